@@ -6,6 +6,8 @@ STORAGE_FULL = "storage_full"
 """Code of a `ConfigError` for a full disk, whose exit code is that of a lost run."""
 NO_SYNCER = "no_syncer"
 """Code of a `ConfigError` for a request to a syncer that is down, or has not started yet."""
+NEWER_RELEASE = "newer_release"
+"""Code of a `NewerRelease`."""
 
 
 class ConfigError(ValueError):
@@ -17,8 +19,8 @@ class ConfigError(ValueError):
         The message.
     code : str
         For programs: ``unknown_key``, ``wrong_type``, ``unknown_word``, ``out_of_range`` or ``conflict`` (with another
-        setting), ``after_the_end``, ``no_validation_set``, ``storage_full``, ``devices_busy``, ``cpu_fallback`` or
-        ``no_syncer``; else it is empty. Also an attribute.
+        setting), ``after_the_end``, ``no_validation_set``, ``storage_full``, ``devices_busy``, ``cpu_fallback``,
+        ``no_syncer`` or ``newer_release``; else it is empty. Also an attribute.
     key : str
         Dotted key of the setting, or empty. Also an attribute.
     """
@@ -27,6 +29,42 @@ class ConfigError(ValueError):
         super().__init__(line)
         self.code = code
         self.key = key
+
+
+class TapeError(ValueError):
+    """A tape, journal or run folder that cannot be read or written as asked."""
+
+
+class NewerRelease(ConfigError, TapeError):
+    """Something stored that only a newer release can read. It is intact, so nothing may skip or replace it as damaged.
+
+    It is both errors, since some readers have always raised the one and some the other.
+
+    Attributes
+    ----------
+    quantity : str
+        What is too new, such as ``format``, ``rule revision``, ``model.numerics`` or ``release``.
+    stored, newest : int or str
+        Its stored value, and the newest that this release knows.
+    """
+
+    quantity: str
+    stored: int | str
+    newest: int | str
+
+    @classmethod
+    def of(
+        cls, where: object, quantity: str, stored: int | str, newest: int | str, unreadable: str | None = None
+    ) -> NewerRelease:
+        """Return the refusal of a file or a run; ``unreadable`` names the part of it that has failed."""
+        line = f"{where} has {quantity} {stored}, newer than {newest}, the newest known here"
+        if unreadable is not None:
+            line += f", and {unreadable} cannot be read"
+        error = cls(f"{line}; upgrade the workbench", code=NEWER_RELEASE)
+        error.quantity = quantity
+        error.stored = stored
+        error.newest = newest
+        return error
 
 
 class ReplayDiffers(RuntimeError):

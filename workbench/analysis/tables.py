@@ -20,13 +20,13 @@ import xarray as xr
 
 from workbench.config import RunConfig
 from workbench.config.derived import loss_unit
-from workbench.config.load import from_toml
 from workbench.datasets import ValidationSet, identify_validation_set
 from workbench.protocol.details import Detail
 from workbench.protocol.records import FIRST_LEARNER, Kind, Record
 from workbench.tape import open_tape
 from workbench.tape.causality.rollbacks import Rollback, rollbacks_of
 from workbench.tape.ledger.vectorized import fragment_sizes
+from workbench.tape.newer_release import read_recorded_config
 from workbench.tape.saved_tables import decode_export
 from workbench.tape.schema import GROUPS as SCHEMA
 from workbench.tape.slices.columns import SlicedColumn
@@ -371,8 +371,9 @@ def accuracies(evals: Mapping[str, Array], tables: Tables) -> Array:
 
 def config_of(tape: xr.DataTree) -> RunConfig:
     """Return the configuration at the start of a tape's run; the defaults if none is stored."""
-    text = tape.attrs.get("config", "")
-    return from_toml(text) if text else RunConfig()
+    if not tape.attrs.get("config"):
+        return RunConfig()
+    return read_recorded_config(tape.attrs, tape.name or "the run")
 
 
 def unit_of(source: TableSource) -> str:

@@ -80,6 +80,7 @@ from workbench.config.methods import (
     note_given,
     split_chosen_method,
 )
+from workbench.config.newer_settings import naming_newer_settings
 from workbench.config.placeholders import AS_TEXT, PLACEHOLDERS, placeholder_keys
 from workbench.config.presets import PRESETS, warn_of_unused_preset
 from workbench.config.registry import from_file, is_optimizer
@@ -408,7 +409,9 @@ def settings_toml(config: RunConfig) -> str:
 
 def from_toml(text: str) -> RunConfig:
     """Return the configuration in ``text``; a preset in it is only recorded, not looked up."""
-    flat = _with_earlier_values(_typed(read_toml(text)))
+    stored = read_toml(text)
+    with naming_newer_settings(stored):
+        flat = _with_earlier_values(_typed(stored))
     if METHOD in flat:
         return replace(RunConfig(), flat)
     config = _build(*split_chosen_method(flat))
@@ -574,4 +577,5 @@ def _values_in(group: Any) -> dict[str, Any]:
 def _read_file(path: Path) -> dict[str, Any]:
     flat = read_toml(read_text(path, "the configuration"), where=str(path))
     announce_code(path.absolute(), named_code(flat))
-    return _as_asked(from_a_file(with_known_keys(flat, TYPED)))
+    with naming_newer_settings(flat, str(path)):
+        return _as_asked(from_a_file(with_known_keys(flat, TYPED)))

@@ -17,11 +17,13 @@ from workbench.analysis.run_sets.sweep_files import is_outdated
 from workbench.effects.codes import LEVEL, NO_CHANGE
 from workbench.effects.grammar import state_claim
 from workbench.effects.store import FORMAT_WITH_OWN_DRAWS, SHARED_DRAWS
+from workbench.errors import NewerRelease
 from workbench.faults.incident_name import CHANGE
 from workbench.protocol.records import SYNCER
 from workbench.tape.run_folder import RunFolder
 from workbench.tape.validity import REVISION, changed_inputs, outdated_text
 from workbench.utils.files import write_private
+from workbench.utils.stored_versions import check_json_format
 
 logger = logging.getLogger(__name__)
 
@@ -202,12 +204,11 @@ def _read_all_findings(run: Path, epoch: int, run_id: str | None) -> list[Effect
 def _read_finding(path: Path) -> EffectFinding | None:
     """Read a finding of this release or an earlier one; None, with a warning, if it is damaged or too new."""
     try:
-        finding = msgspec.json.decode(path.read_bytes(), type=EffectFinding)
-    except (OSError, UnicodeDecodeError, msgspec.MsgspecError) as error:
+        content = path.read_bytes()
+        check_json_format(path, content, FORMAT)
+        finding = msgspec.json.decode(content, type=EffectFinding)
+    except (NewerRelease, OSError, UnicodeDecodeError, msgspec.MsgspecError) as error:
         logger.warning("%s is left out: %s", path, error)
-        return None
-    if finding.format > FORMAT:
-        logger.warning("%s is left out: it has format %d; update the workbench", path, finding.format)
         return None
 
     if finding.format < FORMAT_WITH_OWN_DRAWS:

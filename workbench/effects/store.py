@@ -10,10 +10,11 @@ from pathlib import Path
 import msgspec
 
 from workbench.analysis.run_sets.sweep_files import is_outdated, set_aside
-from workbench.tape.errors import TapeError
+from workbench.errors import NewerRelease
 from workbench.tape.run_folder import RunFolder
 from workbench.tape.validity import UNKNOWN, Inputs, changed_inputs, mixed_inputs
 from workbench.utils.files import write_private
+from workbench.utils.stored_versions import check_json_format
 
 logger = logging.getLogger(__name__)
 
@@ -114,12 +115,14 @@ def read_pairs(run: Path, key: str) -> dict[int, Pair]:
     for path in (RunFolder(run).effects / key).glob("pair-*.json"):
         try:
             number = int(path.stem.removeprefix("pair-"))
-            stored = msgspec.json.decode(path.read_bytes(), type=_PairFile)
+            content = path.read_bytes()
+            check_json_format(path, content, FORMAT)
+            stored = msgspec.json.decode(content, type=_PairFile)
+        except NewerRelease:
+            raise
         except (OSError, ValueError, msgspec.MsgspecError) as error:
             logger.warning("%s is left out: %s", path, error)
             continue
-        if stored.format > FORMAT:
-            raise TapeError(f"{path} has format {stored.format}, newer than {FORMAT}; update the workbench")
         if stored.format < FORMAT_WITH_OWN_DRAWS:
             for arm in stored.arms.values():
                 arm.inputs |= SHARED_DRAWS

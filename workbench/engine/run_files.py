@@ -7,13 +7,15 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from workbench.config import RunConfig, from_toml, registry
+from workbench.config import RunConfig, registry
 from workbench.config.script_trust import trust_command
 from workbench.errors import ConfigError
 from workbench.faults.kinds import NO_FAULTS, FaultPlan
+from workbench.tape.newer_release import read_config_file
 from workbench.tape.run_folder import RunFolder
 from workbench.utils.files import write_private
 from workbench.utils.run_layout import read_run_file
+from workbench.utils.stored_versions import check_json_format
 
 CONTROL_FILE = "control.json"
 PLAN_FILE = "plan.json"
@@ -36,10 +38,13 @@ def save(path: Path, value: Any) -> None:
     write_private(path, msgspec.json.encode(value))
 
 
-def stored(path: Path, kind: type[Kind]) -> Kind | None:
-    """Return the content of such a file, None if there is none; `ConfigError` if it is damaged."""
+def stored(path: Path, kind: type[Kind], newest_format: int | None = None) -> Kind | None:
+    """Return the content of such a file, None if there is none; `ConfigError` if it is damaged or too new."""
     try:
-        return msgspec.json.decode(read_run_file(path), type=kind)
+        content = read_run_file(path)
+        if newest_format is not None:
+            check_json_format(path, content, newest_format)
+        return msgspec.json.decode(content, type=kind)
     except FileNotFoundError:
         return None
     except (OSError, msgspec.DecodeError) as error:
@@ -55,7 +60,7 @@ def read_config(run: Path) -> RunConfig:
     """Return the configuration of a run; this neither executes nor trusts its code."""
     folder = RunFolder(run)
     try:
-        return from_toml(folder.read_config_text())
+        return read_config_file(folder)
     except (OSError, UnicodeDecodeError) as error:
         raise ConfigError(f"cannot read the configuration {folder.config}: {error}") from error
 

@@ -15,6 +15,7 @@ from typing import Final
 
 from workbench.protocol.details import Detail
 from workbench.protocol.records import SYNCER, Kind, Record
+from workbench.utils.stored_versions import check_known
 
 FIRST = 0
 """Revision of runs without a recorded number."""
@@ -191,6 +192,11 @@ class RuleFlags:
         """A peer that waits for a round sends its state even if it holds UPDATEs whose fold is not due yet."""
 
 
+def check_rules(revision: object, where: str) -> None:
+    """Raise `NewerRelease` for a revision above `NEWEST`, under which the machines here would decide otherwise."""
+    check_known(where, "rule revision", revision, NEWEST)
+
+
 @functools.cache
 def flags_of(revision: int) -> RuleFlags:
     """Return the flags of a revision; cached, because the machines read them for every input.
@@ -198,6 +204,7 @@ def flags_of(revision: int) -> RuleFlags:
     >>> flags_of(FIRST).detects_slow_links, flags_of(NEWEST).detects_slow_links
     (False, True)
     """
+    check_rules(revision, "the run")
     return RuleFlags(revision)
 
 

@@ -21,6 +21,7 @@ from workbench.errors import ConfigError
 from workbench.host.apple import MPS, has_mps
 from workbench.protocol.records import SYNCER
 from workbench.tape.errors import TapeError
+from workbench.tape.newer_release import check_tape_is_known
 from workbench.tape.outages import SIMULATED
 from workbench.training.attention import kernel_here
 from workbench.training.devices.environment import DEVICE_ENTRIES, differing_entries, fingerprint, is_deterministic
@@ -45,7 +46,7 @@ NAMES = {"nproc": "threads: nproc", "visible_cores": "threads: visible_cores"}
 
 
 def check_training(tape: xr.DataTree, where: str = "") -> None:
-    """Refuse a tape without arithmetic (`TapeError`): it was imported, or holds no configuration.
+    """Refuse a tape without arithmetic (`TapeError`): it was imported, holds no configuration, or is too new.
 
     ``where`` is the tape as it was typed; its name by default.
     """
@@ -67,6 +68,7 @@ def check_training(tape: xr.DataTree, where: str = "") -> None:
         )
     if not tape.attrs.get("config"):
         raise TapeError(f"{where} holds no configuration; expected the tape of a training run")
+    check_tape_is_known(tape, where)
 
 
 def admit_parts(tape: xr.DataTree, trust: Any) -> None:

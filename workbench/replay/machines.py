@@ -40,6 +40,7 @@ from workbench.protocol.syncer import restart
 from workbench.tape import Input, TapeError, open_tape
 from workbench.tape.checkpoints.machine_states import MachineStates
 from workbench.tape.journal.rerun import MAIL_KEPT, LearnerRerun, decode_syncer_input
+from workbench.tape.newer_release import check_tape_is_known
 from workbench.tape.run_files import layouts_of_header
 from workbench.tape.saved_tables import decode_export
 
@@ -82,6 +83,7 @@ def rerun_machines(run: str | Path | xr.DataTree) -> MachinesReport:
     tape = decode_export(run) if isinstance(run, xr.DataTree) else open_tape(run)
     if not tape.attrs.get("config"):
         raise TapeError(f"{tape.name} holds no configuration; expected the tape of a training run")
+    check_tape_is_known(tape, str(tape.name))
     records = tape.wb.records()
     inputs = tape.wb.inputs()
     if records and not inputs:

@@ -12,6 +12,7 @@ import msgspec
 import numpy as np
 import xarray as xr
 
+from workbench.errors import NewerRelease
 from workbench.protocol.events import Received, SyncerInput
 from workbench.protocol.messages import StateCopy
 from workbench.protocol.records import SYNCER, label_of, learner_of, process_of
@@ -131,6 +132,8 @@ class StoredCheckpoints:
             raise UnusableCheckpoint(MISMATCH, f"checkpoint {number} is of another journal: {self._foreign[number]}")
         try:
             return read_manifest(self._folder.checkpoints, number)
+        except NewerRelease:
+            raise
         except ValueError as error:
             raise UnusableCheckpoint(DAMAGED, str(error)) from error
 
@@ -181,6 +184,8 @@ class StoredCheckpoints:
         assert self._folder is not None
         try:
             return read(self._folder.checkpoints)
+        except NewerRelease:
+            raise
         except (ValueError, LookupError, TypeError) as error:
             raise UnusableCheckpoint(DAMAGED, str(error)) from error
 

@@ -9,12 +9,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from workbench.errors import TapeError as TapeError
 from workbench.utils.files import typed
 from workbench.utils.formatting import byte_size
-
-
-class TapeError(ValueError):
-    """A tape, journal or run folder that cannot be read or written as asked."""
 
 
 class JournalDamaged(TapeError):

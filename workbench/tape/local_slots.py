@@ -14,17 +14,20 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Literal
+from typing import Final, Literal
 
 import msgspec
 
+from workbench.errors import NewerRelease
 from workbench.tape.run_folder import RunFolder, being_written, held
 from workbench.utils.files import write_private
 from workbench.utils.formatting import printable
 from workbench.utils.ownership import layout_at, remove_own, vacate
 from workbench.utils.run_layout import LOCAL_SLOTS_LAYOUT, RUN_LAYOUT, is_run_file
+from workbench.utils.stored_versions import check_json_format
 
 LINK_FILE = "slots.json"
+LINK_FORMAT: Final = 1
 LINK_LAYOUT = layout_at(RUN_LAYOUT, LINK_FILE)
 PREFIX = "workbench-slots-"
 OWNER_FILE = "run"
@@ -52,7 +55,9 @@ def read_link(run: RunFolder) -> SlotsLink | None:
     if not is_run_file(path):
         return None
     try:
-        return msgspec.json.decode(path.read_bytes(), type=SlotsLink)
+        content = path.read_bytes()
+        check_json_format(path, content, LINK_FORMAT)
+        return msgspec.json.decode(content, type=SlotsLink)
     except (FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return None
 
@@ -95,7 +100,7 @@ def new_local_folder(run: RunFolder, root: Path) -> Iterator[RunFolder]:
         with locked(local):
             write_private(local.path / OWNER_FILE, os.fsencode(run.path.resolve()))
             yield local
-            link = SlotsLink(format=1, host=socket.gethostname(), path=str(local.path))
+            link = SlotsLink(format=LINK_FORMAT, host=socket.gethostname(), path=str(local.path))
             vacate(run.path / LINK_FILE, LINK_LAYOUT)
             write_private(run.path / LINK_FILE, msgspec.json.encode(link))
     except BaseException:
@@ -114,7 +119,7 @@ def release_local_folder(run: RunFolder) -> None:
 def sweep_local_folders(root: Path) -> None:
     """Remove the local folders in ``root`` that no run names: at once if they were never filled, else when old."""
     for path in root.glob(f"{PREFIX}*"):
-        with suppress(OSError):  # its run cannot be read, or another process was faster
+        with suppress(OSError, NewerRelease):  # its run cannot be read, or another process was faster
             if _is_unclaimed(path) and _has_expired(path):
                 remove_own(path, LOCAL_SLOTS_LAYOUT)
 

@@ -18,6 +18,7 @@ from workbench.tape.errors import TapeError
 from workbench.tape.run_folder import RunFolder, has_begun
 from workbench.utils.files import write_private
 from workbench.utils.run_layout import read_run_file
+from workbench.utils.stored_versions import check_json_format
 
 logger = logging.getLogger(__name__)
 
@@ -40,13 +41,10 @@ class MergeLosses(msgspec.Struct, frozen=True):
     approximation: str = ""  # names the environment that recomputed the weights, if they are not the run's
 
 
-class _FormatNumber(msgspec.Struct):
-    format: int
-
-
-class _LossGainContents(_FormatNumber):
+class _LossGainContents(msgspec.Struct):
     """The file's content; ``validation_set`` is a digest."""
 
+    format: int
     run_id: str
     validation_set: str
     merges: list[MergeLosses]
@@ -88,8 +86,7 @@ class LossGainFile:
     def _read(self, path: Path) -> list[MergeLosses]:
         try:
             text = read_run_file(path) if path.name == FILE else path.read_bytes()  # the cache is ours
-            if (number := msgspec.json.decode(text, type=_FormatNumber).format) > FORMAT:
-                raise TapeError(f"{path} has format {number}, newer than {FORMAT}; update the workbench")
+            check_json_format(path, text, FORMAT)
             contents = msgspec.json.decode(text, type=_LossGainContents)
         except (FileNotFoundError, NotADirectoryError, PermissionError):
             return []

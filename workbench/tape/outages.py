@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from workbench.config import RunConfig, from_toml
+from workbench.config import RunConfig
 from workbench.config.adapted_defaults import has_chosen_length
 from workbench.config.capabilities import makes_batches
 from workbench.config.chosen_keys import with_adapting
@@ -16,6 +16,7 @@ from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault, FaultPlan
 from workbench.faults.plan import REAL, plan_of
 from workbench.protocol.settings import SECOND
+from workbench.tape.newer_release import read_recorded_config
 from workbench.training.token_counts import estimate_seconds
 
 SIMULATED = "simulated"
@@ -65,7 +66,7 @@ def read_simulated(run: str | Path) -> SimulatedCluster:
     about = attrs.get(SIMULATED)
     if not isinstance(about, dict):
         raise ConfigError(f"{run} is not a simulated cluster; make one: workbench simulate --learners 8 --out FOLDER")
-    config = from_toml(attrs["config"])
+    config = read_recorded_config(attrs, run)
     faults, alone = (
         plan_of({"faults": listed}, config, "virtual").faults
         for listed in (attrs["faults"].get("faults", []), about["one_learner"])

@@ -20,6 +20,7 @@ from workbench.tape.journal.file import read_header
 from workbench.tape.labelled import as_tape
 from workbench.tape.mirror.bucket import is_mirror
 from workbench.tape.mirror.copies import open_mirror, temporary_copy
+from workbench.tape.newer_release import find_newer_release, warn_of_newer_release
 from workbench.tape.opened_commit import OpenedCommit
 from workbench.tape.recorder import PLACE, Recorder
 from workbench.tape.run_files import read_evaluations, with_place_of
@@ -58,7 +59,7 @@ def open_tape(path: PathArgument) -> Tape:
     """Open the tape of a run, which may still be training.
 
     A crashed run is completed first from its journal. That is done in memory if the folder cannot be written, the disk
-    is full, or another reader is completing it.
+    is full, another reader is completing it, or the run is of a newer release.
     While a run is running the tape reaches to the recorder's last commit; before the first, it is built in memory from
     the journal. It stays as it was when it was opened.
 
@@ -103,7 +104,7 @@ def open_tape(path: PathArgument) -> Tape:
     >>> open_tape("/no/such/run")
     Traceback (most recent call last):
     ...
-    workbench.tape.errors.TapeError: /no/such/run holds no tape: there is no such folder; give a run folder or ...
+    workbench.errors.TapeError: /no/such/run holds no tape: there is no such folder; give a run folder or ...
     """
     path = temporary_copy(open_mirror(path)) if is_mirror(path) else Path(path)
     folder = RunFolder(path)
@@ -120,6 +121,7 @@ def open_tape(path: PathArgument) -> Tape:
     source = path.resolve()
     is_inside_run = source.name == folder.tape.name and store.is_repository(path)
     tree.encoding["source"] = str(source.parent if is_inside_run else source)
+    warn_of_newer_release(tree.attrs, tree.encoding["source"])
     return cast(Tape, tree)
 
 
@@ -149,7 +151,8 @@ def _opened(folder: RunFolder) -> xr.DataTree:
     repository = store.open_repository(folder.tape) if written or folder.tape.exists() else None
     if not is_running and (repository is None or _behind(folder, repository)):
         existing = [path for path in (folder.path, folder.tape, folder.tape_lock) if path.exists()]
-        if is_tape_locked or not all(os.access(path, os.W_OK) for path in existing):
+        is_newer = find_newer_release(read_header(folder.journal)) is not None  # we would leave its new columns short
+        if is_tape_locked or is_newer or not all(os.access(path, os.W_OK) for path in existing):
             return _in_memory(folder)
         try:
             _complete(folder)

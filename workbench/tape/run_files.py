@@ -21,6 +21,7 @@ from workbench.tape.errors import FULL, TapeError, no_room
 from workbench.tape.run_folder import RunFolder
 from workbench.utils.files import typed, write_private
 from workbench.utils.run_layout import read_run_file
+from workbench.utils.stored_versions import check_json_format
 
 if TYPE_CHECKING:
     import xarray as xr
@@ -165,13 +166,13 @@ def read_evaluations(folder: Path, run_id: str) -> tuple[list[EvaluationRow], di
     """Return the evaluations made after a run, and the validation set for each digest."""
     path = folder / FILE
     try:
-        contents = msgspec.json.decode(read_run_file(path), type=_EvaluationsFile)
+        text = read_run_file(path)
+        check_json_format(path, text, FORMAT)
+        contents = msgspec.json.decode(text, type=_EvaluationsFile)
     except FileNotFoundError:
         return [], {}
     except (OSError, msgspec.DecodeError) as error:
         raise TapeError(f"{path} cannot be read ({error}); move it away and type workbench evaluate again") from error
-    if contents.format > FORMAT:
-        raise TapeError(f"{path} has format {contents.format}, newer than {FORMAT}; update the workbench")
     if contents.run_id != run_id:
         raise TapeError(f"{path} is of the run {contents.run_id}, not {run_id}; put it back where it was, or remove it")
     return contents.rows, contents.validation_sets

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from tests.engine.real_runs import tiny
@@ -31,6 +32,8 @@ from workbench.engine.remote.handshake import (
     weights_claim,
 )
 from workbench.engine.transport.frames import RunInfo, RunInfoRequest
+from workbench.errors import NewerRelease
+from workbench.protocol.rules import NEWEST
 from workbench.training.program import TrainingProgram, run_header
 
 ADDRESS = "tcp://127.0.0.1:9"
@@ -68,6 +71,13 @@ def test_learner_retries_until_a_syncer_answers_and_reports_the_wait(
     assert script.questions[0] == RunInfoRequest(1, {"seed": "0"})
     (line,) = capsys.readouterr().err.splitlines()
     assert_mentions(line, "L1 waits", f"{ADDRESS}, 0 s", "nothing answers")
+
+
+def test_a_learner_does_not_join_a_run_with_newer_rules(script: Script) -> None:
+    script.answers = [HandshakeReply(msgspec.structs.replace(FACTS, rules=NEWEST + 1), 5)]
+    with pytest.raises(NewerRelease) as refusal:
+        SyncerHandshake(ADDRESS, None, 1, NamedTimeout("connect_limit_s", 60.0)).agree({})
+    assert (refusal.value.stored, refusal.value.newest) == (NEWEST + 1, NEWEST)
 
 
 class Clock:

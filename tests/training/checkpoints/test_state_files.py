@@ -13,6 +13,7 @@ import numpy as np
 import pytest
 from safetensors.numpy import load_file
 
+from workbench.errors import NewerRelease
 from workbench.training.checkpoints import disk_arrays
 from workbench.training.checkpoints.checkpoint_files import (
     ARRAYS,
@@ -113,7 +114,7 @@ def test_a_later_format_is_refused(tmp_path):
     save(tmp_path, 1)
     manifest = tmp_path / "1" / MANIFEST
     manifest.write_text(manifest.read_text().replace('"format": 2', '"format": 3'))
-    with pytest.raises(CheckpointDamaged):
+    with pytest.raises(NewerRelease):
         read_part(tmp_path, 1, "L0")
 
 

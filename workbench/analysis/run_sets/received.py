@@ -17,7 +17,7 @@ from workbench.analysis.tables import Array, Tables
 from workbench.config.combinations import FIXED
 from workbench.config.length.conversions import step_tokens
 from workbench.protocol.records import Kind
-from workbench.protocol.rules import FIRST, flags_of
+from workbench.protocol.rules import FIRST, NEWEST, flags_of
 
 SPARE_STEPS = 2
 """Steps of each learner by which fair runs may differ: one in flight when the run ends, and one from rounding."""
@@ -104,7 +104,8 @@ def _has_chosen_decay(tables: Tables) -> bool:
     if not config.inner.decay_steps:
         return False
     start: Any = next(iter(tables.details_of(Kind.SYNCER_STARTED).values()), {})
-    if flags_of(int(start.get("rules", FIRST))).measures_budgets:
+    rules = min(int(start.get("rules", FIRST)), NEWEST)  # the tape of a newer release may still be compared
+    if flags_of(rules).measures_budgets:
         return True
     if config.until.tokens:
         return config.inner.decay_steps != math.ceil(config.until.tokens / step_tokens(config))

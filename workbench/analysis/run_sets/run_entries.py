@@ -27,6 +27,7 @@ from workbench.protocol.records import KEPT_ALPHA, UNKNOWN_ALPHA
 from workbench.tape import TapeError
 from workbench.tape.journal.file import read_header
 from workbench.tape.run_folder import RunFolder
+from workbench.utils.stored_versions import check_json_format
 
 FORMAT = 1
 _OF_MACHINE = ("jaxlib", "numpy", "device_kind", "cpu_features", "xla_flags")
@@ -103,15 +104,11 @@ def decode_entry(text: Any) -> RunEntry | None:
     """Return the entry in a cell of ``run_record``; None for an empty one. Raises ConfigError: it is unreadable."""
     if not text or not isinstance(text, str):  # NaN after Dataset.where
         return None
+    check_json_format(RUN_RECORD, text.encode(errors="replace"), FORMAT)
     try:
-        content = json.loads(text)
-        if content["format"] <= FORMAT:
-            return _convert_entry(content)
+        return _convert_entry(json.loads(text))
     except (ValueError, TypeError, KeyError, RecursionError, msgspec.ValidationError) as error:
         raise ConfigError(f"{RUN_RECORD} is damaged: {error!s:.100}", code="no_study", key=RUN_RECORD) from error
-    raise ConfigError(
-        f"{RUN_RECORD} has format {content['format']}, newer than {FORMAT}; update the workbench", key=RUN_RECORD
-    )
 
 
 def _convert_entry(content: Mapping[str, Any]) -> RunEntry:

@@ -10,11 +10,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from workbench.tape.errors import TapeError
 from workbench.tape.validity import UNKNOWN
 from workbench.utils.files import write_private
 from workbench.utils.run_layout import is_run_file, read_run_file
 from workbench.utils.run_signatures import is_sweep_run
+from workbench.utils.stored_versions import check_known
 
 RESULT = "result.json"
 """The run's `SweepRunResult`: its final numbers, or why it has none."""
@@ -85,8 +85,7 @@ def read_versioned(path: Path, newest: int = FORMAT) -> dict[str, Any] | None:
     version = content.pop("format", None)
     if not isinstance(version, int):
         return None
-    if version > newest:
-        raise TapeError(f"{path} has format {version}, newer than {newest}; update the workbench")
+    check_known(path, "format", version, newest)
     return content
 
 

@@ -8,12 +8,14 @@ from pathlib import Path
 from typing import Any
 
 from workbench.config import registry
+from workbench.config.groups import CUSTOM_NUMERICS
 from workbench.config.hf.architectures import architecture_settings, gpt2_sizes
 from workbench.config.hf.hub import CONFIG, HUB, TOKENIZER, file_of, open_safetensors, pinned
 from workbench.config.presets import LARGE_MODEL_TIMEOUTS
 from workbench.errors import ConfigError
 from workbench.utils.files import read_text, read_toml
 from workbench.utils.keys.redactor import HIDDEN
+from workbench.utils.stored_versions import check_known
 
 FINE_TUNING: Mapping[str, Any] = {"inner.rate": 5e-5, "eval_batches": 8}
 """Defaults with published weights: a low learning rate, and short evaluations because these models are large."""
@@ -46,7 +48,10 @@ def is_export(name: str) -> bool:
 def parent_settings(name: str) -> dict[str, Any] | None:
     """Return the settings of the run that trained a checkpoint, by dotted key; None for a published model."""
     settings = _stored_settings(name)
-    if settings is not None and settings.get("script.command"):
+    if settings is None:
+        return None
+    check_known(name, "model.numerics", settings.get("model.numerics"), CUSTOM_NUMERICS)
+    if settings.get("script.command"):
         line = f"{name} was trained by a script, whose model is none of the built-in ones; load it in that script"
         raise ConfigError(line, code="conflict", key="model.pretrained")
     return settings
@@ -65,8 +70,9 @@ def _stored_settings(name: str) -> dict[str, Any] | None:
         raise ConfigError(
             f"{name} is not from workbench export --format safetensors; give the folder with its {CONFIG}"
         )
+    check_known(name, "format", metadata["workbench_format"], int(EXPORT_FORMAT))
     if metadata["workbench_format"] != EXPORT_FORMAT:
-        raise ConfigError(f"{name} has format {metadata['workbench_format']:.20}; update the workbench to read it")
+        raise ConfigError(f"{name} is damaged: its format is {metadata['workbench_format']!r:.20}; export it again")
     return read_toml(metadata["config"], name)
 
 

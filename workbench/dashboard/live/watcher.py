@@ -13,7 +13,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from workbench.config import from_toml
 from workbench.dashboard.components.event_text import sentence
 from workbench.dashboard.live.command_history import CommandHistory
 from workbench.dashboard.live.commands import ControlCommand, fault
@@ -28,6 +27,7 @@ from workbench.faults.scenario import Storm, StormFault
 from workbench.protocol.records import Kind, Record
 from workbench.protocol.settings import settings_book_of
 from workbench.supervisor.status import LearnerProcessStatus, RunStatus
+from workbench.tape.newer_release import read_config_file
 from workbench.views.status import OVER, UNANSWERED_S, Alert, AlertTracker, state_of
 
 POLL_EVERY_S = 0.2
@@ -56,7 +56,7 @@ class RunWatcher:
 
     def __init__(self, run: Run, on_alert: Callable[[Path, Alert], None] = lambda path, alert: None) -> None:
         self.run = run
-        self.config = from_toml(run.folder.read_config_text())
+        self.config = read_config_file(run.folder)
         self.lock = threading.Lock()
         self._stopping = threading.Event()
 

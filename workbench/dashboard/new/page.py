@@ -10,7 +10,7 @@ from typing import Any
 import panel as pn
 import param
 
-from workbench.config import PRESETS, RunConfig, from_toml, preset
+from workbench.config import PRESETS, RunConfig, preset
 from workbench.config.aliases import with_known_keys
 from workbench.config.capabilities import opens_corpus, sets_length, steps_in_process
 from workbench.config.combinations import ALWAYS
@@ -45,6 +45,7 @@ from workbench.sweeps.conditions import conditions_of
 from workbench.sweeps.duration import duration_s
 from workbench.sweeps.planning import plan_sweep
 from workbench.sweeps.spec import QUESTION, read_sweep, spec_toml
+from workbench.tape.newer_release import read_config_file
 from workbench.tape.run_folder import RunFolder
 from workbench.utils import formatting
 from workbench.utils.files import read_text
@@ -129,7 +130,7 @@ class _NewExperimentView:
             settings = {key: values for key, values in asked.settings.items() if key != "method"}
             return plan_sweep(settings, seeds=1, **asked.fixed).cells[0].config
         if name:
-            return from_toml(RunFolder(site.folders.path(name)).read_config_text())
+            return read_config_file(RunFolder(site.folders.path(name)))
         self.question = next(iter(QUESTIONS.values()))
         self.begun = dict(self.question.texts)
         return self.question.config

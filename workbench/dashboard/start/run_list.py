@@ -33,7 +33,7 @@ from workbench.config.length import RunLength, Spent
 from workbench.config.load import TYPED
 from workbench.dashboard.folders import BoundedCache, changed_s
 from workbench.dashboard.live.run_state import was_lost
-from workbench.errors import ConfigError
+from workbench.errors import ConfigError, NewerRelease
 from workbench.protocol.syncer.budget import REACHED
 from workbench.tape import TapeError, being_written, open_tape
 from workbench.tape.journal.file import read_header
@@ -358,10 +358,25 @@ def _state(path: Path, seen: TapeSummary, length: RunLength) -> str:
     return "■ stopped" if seen.closed and not was_lost(path) else "✕ lost"
 
 
+def _needs_newer_release(path: Path) -> bool:
+    """Return whether the tape of a run, or without one its journal, has a newer format."""
+    folder = RunFolder(path)
+    try:
+        if folder.tape.is_dir():
+            read_summary(path)
+        else:
+            read_header(folder.journal)
+    except (TapeError, OSError) as error:
+        return isinstance(error, NewerRelease)
+    return False
+
+
 def _without_tape(path: Path) -> str:
     if being_written(path):
         return STARTING
     folder = RunFolder(path)
+    if _needs_newer_release(path):
+        return "✕ of a newer release: upgrade the workbench"
     if folder.tape.is_dir():
         return "✕ damaged: its tape cannot be read"
     try:

@@ -123,11 +123,9 @@ def continued_mirror(folder: RunFolder, journal_bytes: int) -> MirrorSettings | 
 
     Refuse a folder that the mirror has left behind: its history is no longer the run's.
     """
-    settings = stored(folder.path / MIRROR_FILE, MirrorSettings)
+    settings = stored(folder.path / MIRROR_FILE, MirrorSettings, FORMAT)
     if settings is None:
         return None
-    if settings.format > FORMAT:
-        raise ConfigError(f"{folder.path / MIRROR_FILE} has format {settings.format}; update the workbench")
     if settings.inode not in (None, folder.path.stat().st_ino):
         logger.warning("%s", copy_warning(folder.path, settings.url))
         return None
@@ -168,7 +166,7 @@ def copy_warning(run: Path, url: str) -> str:
 
 def linked_url(run: Path) -> str:
     """Return the URL of the mirror that a folder names, or ""."""
-    settings = stored(run / MIRROR_FILE, MirrorSettings)
+    settings = stored(run / MIRROR_FILE, MirrorSettings, FORMAT)
     return "" if settings is None else settings.url
 
 

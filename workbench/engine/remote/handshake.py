@@ -51,6 +51,7 @@ from workbench.engine.transport.sockets import (
 from workbench.errors import ConfigError
 from workbench.protocol.messages import CONTROL
 from workbench.protocol.records import label_of, process_of
+from workbench.protocol.rules import check_rules
 from workbench.training.devices.environment import DEVICE_ENTRIES, differing_entries
 from workbench.utils.logs import NO_PREFIX
 
@@ -221,6 +222,7 @@ class SyncerHandshake:
             if answer.refusal:
                 raise ConfigError(f"refused by the syncer at {self.address}: {answer.refusal}")
             if answer.facts is not None:
+                check_rules(answer.facts.rules, f"the run at {self.address}")
                 self.facts = answer.facts
                 self.origin_ns = answer.origin_ns
                 return

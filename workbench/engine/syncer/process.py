@@ -131,6 +131,7 @@ class HandshakeResponder:
             serves_parts=True,
             restore=own_checkpoint(state, ask.learner),
             script=self._script,
+            rules=state.rules,
         )
 
     def make_room(self, wire: SyncerWire, state: SyncerState) -> str | None:

@@ -142,6 +142,7 @@ class RunInfo(msgspec.Struct, frozen=True):
     serves_parts: bool = False  # whether the syncer answers FETCH, which earlier releases do not
     restore: int = -1  # checkpoint to which the run has returned, if this learner has yet to go on from its part
     script: bytes = b""  # JSON of `workbench.engine.remote.script_comparison.ScriptFacts`, if the run has a script
+    rules: int = 0  # the run's rule revision, which releases before 0.21 do not send
 
 
 class PartRequest(msgspec.Struct, frozen=True):

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import numpy as np
 import xarray as xr
 
-from workbench.config import RunConfig, from_toml
+from workbench.config import RunConfig
 from workbench.config.registry import list_custom_names
 from workbench.protocol.records import EVALUATOR, RENEWED, SUPERVISOR, SYNCER, Kind, keeps_steps, learner_of, process_of
 from workbench.protocol.settings import FixedSettings, VersionedSettings, fixed_settings_of, settings_book_of
@@ -25,6 +25,7 @@ from workbench.tape.causality.rollbacks import is_undone, rollbacks_of
 from workbench.tape.causality.run_state import LearnerAtMoment, Moment, RoundAtMoment
 from workbench.tape.errors import TapeError
 from workbench.tape.ledger.vectorized import totals_at
+from workbench.tape.newer_release import read_recorded_config
 from workbench.tape.slices.tape import SlicedTape, sliced
 
 INITIAL = "initial"
@@ -295,7 +296,9 @@ class TapeStateIndex:
         self._tape = sliced(tree)
         self.index = index_of(tree)
         self.events = self._tape.events
-        self.config: RunConfig | None = from_toml(tree.attrs["config"]) if tree.attrs.get("config") else None
+        self.config: RunConfig | None = None
+        if tree.attrs.get("config"):
+            self.config = read_recorded_config(tree.attrs, tree.name or "the run")
         self.fragments = self.config.fragments if self.config is not None else self.events.highest("fragments", -1) + 1
         fixed = None if self.config is None else fixed_settings_of(self.config)
         self.learners = LearnerStateIndex(tree, self.fragments, fixed)

@@ -40,6 +40,7 @@ from workbench.tape.checkpoints.journal_digests import (
 )
 from workbench.tape.journal.file import read_header
 from workbench.tape.local_slots import is_training, local_folder, read_link
+from workbench.tape.newer_release import check_journal_is_known
 from workbench.tape.run_files import check_unchanged, corpus_at, fragmentation_of_header, put_back, with_place_of
 from workbench.tape.run_folder import (
     RunFolder,
@@ -52,6 +53,7 @@ from workbench.tape.run_folder import (
 )
 from workbench.training.checkpoints.checkpoint_files import (
     CheckpointDamaged,
+    check_formats,
     learner_part,
     list_checkpoints,
     read_manifest,
@@ -131,6 +133,7 @@ def resumable(run: str | Path | ResumableRun, checkpoint: int | None = None) -> 
     if isinstance(run, ResumableRun) and run.is_current:
         return run
     config = run.config if isinstance(run, ResumableRun) else from_toml(with_place_of(folder, header["config"]))
+    _check_stored_states(folder)
     stamp = _stamp_of(folder)
     history, _, notes = read_history(folder, checkpoint)
     if not history.events:
@@ -140,8 +143,14 @@ def resumable(run: str | Path | ResumableRun, checkpoint: int | None = None) -> 
     return ResumableRun(folder, config, header, history, stamp, list(foreign), unusable, notes)
 
 
+def _check_stored_states(folder: RunFolder) -> None:
+    """Refuse checkpoints and autosaves of a newer format, which a resume would pass over, and later delete."""
+    for checkpoints in (folder.checkpoints, *folder.autosave.glob("*/")):
+        check_formats(checkpoints)
+
+
 def idle_header(folder: RunFolder) -> dict[str, Any]:
-    """Return the journal's header of a training run; refuse one that is running."""
+    """Return the journal's header of a training run; refuse one that is running, or has newer rules or settings."""
     if not _is_let_go(folder):
         writer = holder(folder.supervisor_lock) or holder(folder.journal_lock) or "that is about to end"
         raise ConfigError(f"{folder.path} is running, written by process {writer}; stop it first (workbench stop RUN)")
@@ -150,6 +159,7 @@ def idle_header(folder: RunFolder) -> dict[str, Any]:
     header = read_header(folder.journal)
     if not header.get("config"):
         raise ConfigError(f"{folder.path} holds no configuration; expected the folder of a training run")
+    check_journal_is_known(folder, header)
     return header
 
 

@@ -26,6 +26,7 @@ from workbench.tape.errors import TapeError
 from workbench.tape.journal.file import read_header
 from workbench.tape.journal.tail import JournalTail
 from workbench.tape.local_slots import local_folder, read_link
+from workbench.tape.newer_release import check_journal_is_known
 from workbench.tape.run_files import folder_of, fragmentation_of_header
 from workbench.tape.run_folder import RunFolder, being_written, open_run_folder
 from workbench.training.checkpoints.checkpoint_files import CheckpointDamaged, list_checkpoints
@@ -202,6 +203,7 @@ def stored_weights(run: str | Path, checkpoint: int | None = None, averaged: boo
     header = read_header(folder.journal)
     if not header.get("config") or not header.get("initial_digest"):
         raise TapeError(f"{folder.path} has no weights: it is an imported log or a simulated cluster")
+    check_journal_is_known(folder, header)  # the rules say which params are evaluated and exported
     log = _read_merge_log(folder, from_toml(header["config"]).fragments, checkpoint)
     link = read_link(folder) if checkpoint is None else None
     if link is None:

@@ -44,6 +44,7 @@ from workbench.tape.journal.frames import (
 from workbench.tape.run_folder import FileLock
 from workbench.tape.store.batches import ColumnarRecords
 from workbench.utils.files import sync_descriptor
+from workbench.utils.stored_versions import check_known
 
 __all__ = ["Input", "JournalContents", "JournalWriter", "read_header", "read_journal"]
 
@@ -239,8 +240,7 @@ def _read_header_frame(file: BinaryIO, path: Path, file_bytes: int) -> tuple[dic
     header = _decode_payload(_HEADER_DECODER, payload, path)
     if header.get("magic") != MAGIC:
         raise TapeError(f"{refusal}: its header lacks {MAGIC!r}")
-    if header.get("format", 0) > FORMAT:
-        raise TapeError(f"{path} has journal format {header['format']}, newer than {FORMAT}, the newest known here")
+    check_known(path, "journal format", header.get("format"), FORMAT)
     return header, header_end
 
 

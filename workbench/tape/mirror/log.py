@@ -15,6 +15,7 @@ from workbench.tape.errors import TapeError
 from workbench.tape.mirror.bucket import Bucket
 from workbench.utils.ownership import layout_at
 from workbench.utils.run_layout import MIRROR_LAYOUT
+from workbench.utils.stored_versions import check_json_format
 
 LOG = "log"
 ENTRY_BYTES_MAX = 16 << 10
@@ -23,10 +24,6 @@ READERS = 16
 
 class MirrorDamaged(TapeError):
     """An object of a mirror is missing, or differs from what was committed."""
-
-
-class _Versioned(msgspec.Struct):
-    format: int
 
 
 def _key(number: int) -> str:
@@ -109,9 +106,8 @@ class MirrorLog:
                 "if it is the last entry, delete it"
             )
         line, _, segment = content.partition(b"\n")
+        check_json_format(f"the mirror {self.bucket.url}", line, FORMAT)
         try:
-            if (version := msgspec.json.decode(line, type=_Versioned).format) > FORMAT:
-                raise TapeError(f"the mirror {self.bucket.url} has format {version}; update the workbench to read it")
             return msgspec.json.decode(line, type=LeaseEntry), segment
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise MirrorDamaged(f"the mirror {self.bucket.url} is damaged: {_key(number)} is no log entry") from error

@@ -22,6 +22,7 @@ from workbench.tape.schema import FORMAT_NAME, GROUPS, SCHEMA_VERSION, GroupSpec
 from workbench.tape.store.arrays import CHUNK_WIDTH_STEP, ceil_div, decode_chunk, encode_array_metadata, get_dims
 from workbench.tape.store.fetching import fetch_keys
 from workbench.tape.store.row_builders import FRAGMENTS_MAX
+from workbench.utils.stored_versions import check_known
 
 CHUNK_BYTES_MAX = 1 << 30
 UNCHECKED_BYTES = 16 << 20
@@ -446,11 +447,9 @@ def check_root(attrs: dict[str, Any], path: Path | str) -> dict[str, Any]:
         raise TapeError(f"{path} holds data of something else: its root lacks format = {FORMAT_NAME!r}")
 
     version = attrs.get("schema_version")
-    if not isinstance(version, int) or version > SCHEMA_VERSION:
-        raise TapeError(
-            f"{path} has schema version {version}, newer than {SCHEMA_VERSION}, the newest known here; "
-            "update the workbench"
-        )
+    check_known(path, "schema version", version, SCHEMA_VERSION)
+    if not isinstance(version, int):
+        raise damaged(path, f"its schema version is {version!r:.20}")
 
     missing = [name for name in _REQUIRED_ATTRIBUTES if name not in attrs]
     if missing:

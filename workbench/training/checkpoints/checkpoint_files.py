@@ -28,6 +28,7 @@ from workbench.training.checkpoints.write_errors import MakeRoom, RoomMaker, ver
 from workbench.utils.files import private, sync_to_disk
 from workbench.utils.ownership import FILE, foreign_files, layout_at, remove_own, vacate
 from workbench.utils.run_layout import CHECKPOINT_DRAFTS, CHECKPOINT_LAYOUT
+from workbench.utils.stored_versions import check_known
 
 FORMAT = 2
 MANIFEST = "manifest.json"
@@ -176,11 +177,19 @@ def read_manifest(folder: Path, number: int) -> dict[str, Any]:
         raise CheckpointDamaged(f"there is no checkpoint {number} in {folder}; there are: {available}") from error
     except (OSError, msgspec.MsgspecError) as error:
         raise CheckpointDamaged(f"{path} cannot be read: {error}") from error
+    check_known(path, "format", manifest.get("format"), FORMAT)
     if manifest.get("snapshot") != number or not isinstance(manifest.get("digests"), dict):
         raise CheckpointDamaged(f"{path} is no manifest of checkpoint {number}")
     if manifest.get("format", 1) not in (1, FORMAT):
-        raise CheckpointDamaged(f"{path} has format {manifest['format']!r:.20}, which needs a newer release")
+        raise CheckpointDamaged(f"{path} has format {manifest['format']!r:.20}, which no release writes")
     return manifest
+
+
+def check_formats(folder: Path) -> None:
+    """Raise `NewerRelease` if any checkpoint in a folder has a newer format."""
+    for number in list_checkpoints(folder):
+        with suppress(CheckpointDamaged):  # whoever needs that checkpoint reports it
+            read_manifest(folder, number)
 
 
 def read_part(folder: Path, number: int, part: str) -> dict[str, np.ndarray]:

@@ -21,6 +21,7 @@ from workbench.config.custom_code.array_files import ARRAYS, is_intact, load_arr
 from workbench.errors import ConfigError
 from workbench.training.checkpoints.checkpoint_files import arrays_digest, initial_path
 from workbench.training.checkpoints.write_errors import write_verified
+from workbench.utils.stored_versions import check_known
 
 FORMAT = "1"
 FORMAT_WITH_PART_ARRAYS = "2"
@@ -144,8 +145,7 @@ def load_frozen(run: Path) -> dict[str, np.ndarray]:
             frozen = {name: file.get_tensor(name) for name in sorted(file.keys())}
     except (OSError, SafetensorError) as error:
         raise ConfigError(f"the frozen tensors, {path}, cannot be read: {error}") from error
-    if metadata.get("workbench_frozen_format", FORMAT) not in (FORMAT, FORMAT_WITH_PART_ARRAYS):
-        raise ConfigError(f"{path} has a newer format; update the workbench to read it")
+    check_known(path, "format", metadata.get("workbench_frozen_format"), int(FORMAT_WITH_PART_ARRAYS))
     try:
         frozen |= _read_from_parts(run, json.loads(metadata.get("in_parts", "{}")))
     except PartArrayDamaged:

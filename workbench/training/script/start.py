@@ -23,9 +23,10 @@ from workbench.models.recognition import kind_of, layer_of
 from workbench.training.checkpoints.checkpoint_files import initial_path, load_initial
 from workbench.training.checkpoints.frozen_file import load_frozen
 from workbench.utils.files import write_private
+from workbench.utils.stored_versions import check_json_format, check_known
 from workbench_loop.heads import MessageHead
 from workbench_loop.loaded_files import differing_files
-from workbench_loop.plan import FIRST_REVISION, CopyPlan, LoopShape, LoopStart, StartState
+from workbench_loop.plan import FIRST_REVISION, REVISION, CopyPlan, LoopShape, LoopStart, StartState
 from workbench_loop.start_check import start_advice
 
 FORMAT = 4
@@ -151,11 +152,12 @@ def load_description(run: Path | None) -> ScriptDescription:
         raise ConfigError("a script's tensors are in the folder of its run; open the run from there")
     path = description_path(run)
     try:
-        description = msgspec.json.decode(path.read_bytes(), type=ScriptDescription)
+        content = path.read_bytes()
+        check_json_format(path, content, FORMAT)
+        description = msgspec.json.decode(content, type=ScriptDescription)
     except (OSError, msgspec.DecodeError) as error:
         raise ConfigError(f"the description of the script, {path}, cannot be read: {error}") from error
-    if description.format > FORMAT:
-        raise ConfigError(f"{path} has a newer format; update the workbench to read it")
+    check_known(path, "client revision", description.revision, REVISION)
     return description
 
 
