@@ -26,7 +26,7 @@ from workbench.config.custom_code.array_files import folders_with_arrays as fold
 from workbench.config.custom_code.array_files import look_in as look_in
 from workbench.config.custom_code.capture import capture_function, capture_functions, capture_optax, part_name
 from workbench.config.custom_code.capture import is_optimizer as is_optimizer
-from workbench.config.custom_code.inspection import CELL, ORIGIN, innermost, signature_of
+from workbench.config.custom_code.inspection import NO_ORIGIN, innermost, signature_of
 from workbench.config.custom_code.loading import from_file as from_file
 from workbench.config.custom_code.loading import instance_of
 from workbench.config.custom_code.loading import line_about as line_about
@@ -243,7 +243,7 @@ def custom_part(function: Any, prefix: str = "") -> PartSpec:
 
 
 def _with_prefix(source: str, name: str, prefix: str) -> str:
-    return f"{source}\n\n{ORIGIN}{CELL}, line 1\n{prefix}{name} = {name}\n"
+    return f"{source}\n\n{NO_ORIGIN}\n{prefix}{name} = {name}\n"
 
 
 def rebuilt_part(value: Any, name: str) -> PartSpec:

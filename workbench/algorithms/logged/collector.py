@@ -109,10 +109,7 @@ def locate_function(function: Any) -> str | None:
     code = getattr(inspect.unwrap(function), "__code__", None)
     if code is None:
         return None
-    part_line = part_line_at(code.co_filename, code.co_firstlineno)
-    if not part_line:
-        return None
-    return part_line
+    return part_line_at(code.co_filename, code.co_firstlineno)
 
 
 @functools.lru_cache(maxsize=256)

@@ -36,21 +36,21 @@ PART_BYTES_MAX = 4 * 10**9
 MAPPED_BYTES_MIN = 1 << 20
 """Size from which a file is mapped instead of read; each map holds a file descriptor."""
 CHUNK_BYTES = 1 << 20
-_NAMED = re.compile(r'stored_\.load_array\("([0-9a-f]{32})"\)')
+_LOAD_CALL = re.compile(r'stored_\.load_array\("([0-9a-f]{32})"\)')
 _folders: dict[str, None] = {}  # in which to look, in order
 _locks: dict[Path, int] = {}  # file descriptors, by folder
 
 
 def keep_array(array: np.ndarray) -> str:
     """Write an array as it is now, unless this process has it already; return its digest."""
-    digest = _digest(_npy_chunks(array))
-    _keep(digest, _npy_chunks(array))
+    digest = _digest(_serialize_array(array))
+    _keep(digest, _serialize_array(array))
     return digest
 
 
 def array_contents(sources: Iterable[str]) -> dict[str, bytes]:
     """Return the files that some stored texts load, by digest, for another machine."""
-    return {digest: _intact_file(digest).read_bytes() for source in sources for digest in arrays_in(source)}
+    return {digest: _find_intact_file(digest).read_bytes() for source in sources for digest in arrays_in(source)}
 
 
 def keep_contents(contents: Mapping[str, bytes]) -> None:
@@ -62,30 +62,32 @@ def keep_contents(contents: Mapping[str, bytes]) -> None:
 def _keep(digest: str, chunks: Iterable[bytes]) -> None:
     folder = _own_folder(os.getpid())
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)  # the user may have emptied the cache
-    if not (path := folder / f"{digest}.npy").exists():
+    path = folder / f"{digest}.npy"
+    if not path.exists():
         _write(path, chunks)
-    others = [other for other in _folders if other != str(folder)]
+    in_order = [str(folder), *_folders]  # what the caller has passed goes before the files of a stranger's run
     _folders.clear()
-    look_in([str(folder), *others])  # what the caller has passed goes before the files of a stranger's run
+    look_in(in_order)
 
 
 def load_array(digest: str) -> np.ndarray:
     """Return a stored array. Writing to it changes neither its file nor the result of another call."""
     import numpy as np
 
-    path = _intact_file(digest)
-    is_large = path.stat().st_size >= MAPPED_BYTES_MIN
-    return np.asarray(np.load(path, mmap_mode="c" if is_large else None, allow_pickle=False))
+    path = _find_intact_file(digest)
+    if path.stat().st_size < MAPPED_BYTES_MIN:
+        return np.asarray(np.load(path, allow_pickle=False))
+    return np.asarray(np.load(path, mmap_mode="c", allow_pickle=False))
 
 
 def arrays_in(source: str) -> list[str]:
     """Return the digests of the arrays that a stored text loads."""
-    return list(dict.fromkeys(_NAMED.findall(source)))
+    return list(dict.fromkeys(_LOAD_CALL.findall(source)))
 
 
 def array_bytes(source: str) -> int:
     """Return the size of the files that a stored text loads [bytes]."""
-    return sum(_intact_file(digest).stat().st_size for digest in arrays_in(source))
+    return sum(_find_intact_file(digest).stat().st_size for digest in arrays_in(source))
 
 
 def store_arrays(run: Path, source: str) -> None:
@@ -95,11 +97,11 @@ def store_arrays(run: Path, source: str) -> None:
         target = folder / f"{digest}.npy"
         if target.exists():
             continue
-        original = _intact_file(digest)
+        original = _find_intact_file(digest)
         folder.mkdir(mode=0o700, exist_ok=True)
-        of_other_runs = filter(is_intact, _in_runs_beside(run, target.name))
+        of_other_runs = filter(is_intact, _find_in_other_runs(run, target.name))
         if not any(_link(path, target) for path in chain([original], of_other_runs)):
-            _write(target, _file_chunks(original))
+            _write(target, _read_chunks(original))
         sync_to_disk(target)  # nothing else has the data after a loss of power
 
 
@@ -111,7 +113,7 @@ def array_folders() -> tuple[str, ...]:
 def folders_with_arrays(sources: Iterable[str]) -> tuple[str, ...]:
     """Return the first folder that has each array of some stored texts, which stays the same as runs are added."""
     digests = (digest for source in sources for digest in arrays_in(source))
-    return tuple(dict.fromkeys(str(_intact_file(digest).parent) for digest in digests))
+    return tuple(dict.fromkeys(str(_find_intact_file(digest).parent) for digest in digests))
 
 
 def look_in(folders: Iterable[str]) -> None:
@@ -140,12 +142,14 @@ def is_array_file(path: str) -> bool:
     return os.path.dirname(path) in _folders
 
 
-def _intact_file(digest: str) -> Path:
+def _find_intact_file(digest: str) -> Path:
     paths = [Path(folder, f"{digest}.npy") for folder in _folders]
-    if intact := next(filter(is_intact, paths), None):
-        return intact
-    changed = next(filter(os.path.isfile, paths), None)
-    problem = f"{changed} was changed since the run" if changed else f"{ARRAYS}/{digest}.npy of the run is missing"
+    for path in paths:
+        if is_intact(path):
+            return path
+    problem = f"{ARRAYS}/{digest}.npy of the run is missing"
+    if changed := next(filter(os.path.isfile, paths), None):
+        problem = f"{changed} was changed since the run"
     raise ConfigError(f"{problem}; put that file back, or pass the same function or data as trust=")
 
 
@@ -153,15 +157,15 @@ def is_intact(path: Path) -> bool:
     """Return whether the file of an array exists, and has the digest in its name."""
     try:
         status = path.stat()
-        return _file_digest(path, (status.st_ino, status.st_size, status.st_mtime_ns)) == path.stem
+        return _digest_file(path, (status.st_ino, status.st_size, status.st_mtime_ns)) == path.stem
     except OSError:
         return False
 
 
 @functools.lru_cache(maxsize=4096)
-def _file_digest(path: Path, stamp: tuple[int, ...]) -> str:
+def _digest_file(path: Path, stamp: tuple[int, ...]) -> str:
     """Return the digest of a file, which is read again only with another ``stamp``."""
-    return _digest(_file_chunks(path))
+    return _digest(_read_chunks(path))
 
 
 def _digest(chunks: Iterable[bytes]) -> str:
@@ -171,13 +175,13 @@ def _digest(chunks: Iterable[bytes]) -> str:
     return hasher.hexdigest()
 
 
-def _file_chunks(path: Path) -> Iterator[bytes]:
+def _read_chunks(path: Path) -> Iterator[bytes]:
     with open(path, "rb") as file:
         while chunk := file.read(CHUNK_BYTES):
             yield chunk
 
 
-def _npy_chunks(array: np.ndarray) -> Iterator[bytes]:
+def _serialize_array(array: np.ndarray) -> Iterator[bytes]:
     """Yield the file of an array in C order, without a copy of the whole array."""
     from numpy.lib import format as npy
 
@@ -193,9 +197,11 @@ def chunks_of(array: np.ndarray) -> Iterator[bytes]:
     if array.nbytes <= CHUNK_BYTES or not array.ndim:
         yield array.tobytes()
     elif rows := CHUNK_BYTES // (array.nbytes // len(array)):
-        yield from (array[start : start + rows].tobytes() for start in range(0, len(array), rows))
-    else:
-        yield from chain.from_iterable(map(chunks_of, array))
+        for start in range(0, len(array), rows):
+            yield array[start : start + rows].tobytes()
+    else:  # one row is too large
+        for row in array:
+            yield from chunks_of(row)
 
 
 def _write(path: Path, chunks: Iterable[bytes]) -> None:
@@ -208,12 +214,13 @@ def _write(path: Path, chunks: Iterable[bytes]) -> None:
         draft.unlink(missing_ok=True)
 
 
-def _in_runs_beside(run: Path, name: str) -> Iterator[Path]:
+def _find_in_other_runs(run: Path, name: str) -> Iterator[Path]:
     with suppress(OSError):
         yield from run.absolute().parent.glob(f"*/{ARRAYS}/{name}")
 
 
 def _link(path: Path, target: Path) -> bool:
+    """Make a hard link; return whether that was possible."""
     try:
         os.link(path, target)
     except OSError:  # another file system
@@ -240,7 +247,10 @@ def _own_folder(pid: int) -> Path:
 
 
 def _remove_at_exit(folder: Path, pid: int) -> None:
-    atexit.register(lambda: os.getpid() == pid and shutil.rmtree(folder, ignore_errors=True))
+    @atexit.register
+    def remove() -> None:
+        if os.getpid() == pid:  # a forked child inherits this function
+            shutil.rmtree(folder, ignore_errors=True)
 
 
 def _remove_abandoned(parent: Path) -> None:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, NoReturn
 
-from workbench.config.custom_code.inspection import innermost
+from workbench.config.custom_code.inspection import class_of, innermost
 from workbench.errors import ConfigError
 
 
@@ -15,19 +15,29 @@ def is_model_declaration(value: Any) -> bool:
 
 def refuse_bare_model(value: Any) -> None:
     """Refuse a Flax module or a class, alone or with its loss, and a `workbench.Model`; show the function for it."""
-    module = innermost(value[0] if isinstance(value, tuple | list) and value else value)
-    is_class = isinstance(module, type)
-    kind = module if is_class else type(module)
+    module = value
+    if isinstance(value, tuple | list) and value:
+        module = value[0]
+    module = innermost(module)
+    kind = class_of(module)
     packages = {".".join(base.__module__.split(".")[:2]) for base in kind.__mro__}
+
     if is_model_declaration(value):
-        given = "a wb.Model"
-        returned = "wb.Model(…)"
-    elif is_class or packages & {"flax.nnx", "flax.linen"}:
-        given = f"the {'class' if is_class else 'module'} {kind.__name__}"
-        made = f"{kind.__name__}(…)" if is_class else "module"
-        returned = f"wb.Model({made}, loss, example=batch)" if "flax.linen" in packages else f"{made}, loss"
+        _refuse("a wb.Model", "wb.Model(…)")
+    if module is kind:
+        given = f"the class {kind.__name__}"
+        instance = f"{kind.__name__}(…)"
+    elif packages & {"flax.nnx", "flax.linen"}:
+        given = f"the module {kind.__name__}"
+        instance = "module"
     else:
         return
+    if "flax.linen" in packages:
+        _refuse(given, f"wb.Model({instance}, loss, example=batch)")
+    _refuse(given, f"{instance}, loss")
+
+
+def _refuse(given: str, returned: str) -> NoReturn:
     raise ConfigError(
         f"model has {given}, but takes a function that returns the model; pass model=make, with def make(): return "
         f"{returned}",

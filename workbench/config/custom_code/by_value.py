@@ -8,40 +8,43 @@ from __future__ import annotations
 
 import ast
 import dataclasses
-import inspect
 import re
 import textwrap
 from collections.abc import Collection, Iterable
 from enum import Enum
 from functools import partial
 from types import FunctionType, MethodType, ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 
 from workbench.config.custom_code.equivalence import ClassAttribute
 from workbench.config.custom_code.inspection import (
-    CELL,
-    ORIGIN,
-    class_text,
+    NO_ORIGIN,
+    Definition,
     closure_of,
     definition_of,
     derivative_rules,
     file_text,
     first_line,
     only_speeds_up,
-    origin_line,
+    read_class,
     read_globals,
     refuse_edited,
+    strip_wrappers,
+    unreadable,
+    write_origin,
 )
 from workbench.config.custom_code.values import (
+    CONTAINERS,
     ELEMENTS_MAX,
+    Use,
     call_of,
     home_of,
     is_longer,
     kind_of,
     literal_of,
     unstorable,
+    write_dict,
 )
-from workbench.errors import ConfigError
 
 PREAMBLE = """from __future__ import annotations
 
@@ -60,23 +63,12 @@ FIELD_MARKERS = {"ClassVar": "typing", "InitVar": "dataclasses", "KW_ONLY": "dat
 """Annotations that decide the fields of a dataclass, with their modules."""
 
 
-def source_by_value(
-    value: Any, name: str, root: FunctionType, assigned: Collection[ClassAttribute], is_factory: bool
-) -> str:
-    """Return the text of a module that rebuilds a value; `ConfigError` names what cannot be stored.
+class LivePart(NamedTuple):
+    """A value that is to be stored, and how the stored module provides it."""
 
-    Parameters
-    ----------
-    value, name
-        The value, and its name in the module.
-    root
-        A function of its author. Those of the same file or notebook are stored even if they could be imported.
-    assigned
-        Attributes that differ from what the source of their class gives.
-    is_factory
-        Whether ``name`` is a function that returns the value.
-    """
-    return ModuleWriter(root, assigned).module(value, name, is_factory)
+    value: Any
+    name: str
+    is_factory: bool = True  # ``name`` is a function that returns the value, and not the value itself
 
 
 class Unfinished(Exception):
@@ -84,232 +76,310 @@ class Unfinished(Exception):
 
 
 class ModuleWriter:
-    """Statements that make each object once, so that what was shared stays shared."""
+    """Statements that make each object once, so that what was shared stays shared.
+
+    Variables are numbered in the order in which they are made, so that order is part of a stored text and its digest.
+
+    Parameters
+    ----------
+    root
+        A function of the part's author. Those of the same file or notebook are stored even if they could be imported.
+    assigned
+        Attributes that differ from what the source of their class gives.
+    """
 
     def __init__(self, root: FunctionType, assigned: Collection[ClassAttribute]) -> None:
         self._root = root
         self._assigned = assigned
         self._lines: list[str] = []
-        self._variables: dict[int, tuple[str, Any]] = {}  # with the objects, so that no id is used twice
-        self._unfinished: set[int] = set()
-        self._targets: set[str] = set()
-        self._postponed: list[tuple[str, Any, str, str]] = []
+        self._variables: dict[int, tuple[str, Any]] = {}  # by id, with the objects, so that no id is used twice
+        self._unfinished: set[int] = set()  # ids of the values that are being made
+        self._targets: set[str] = set()  # of the assignments so far
+        self._postponed: list[tuple[str, Any, Use]] = []  # assignments of unfinished values
 
-    def module(self, value: Any, name: str, is_factory: bool) -> str:
-        """Return the text of a module that has a value as ``name``, or as the result of a function of that name."""
-        expression = self.expression(value, name, name)
-        last = f"def {name}():\n    return {expression}" if is_factory else f"{name} = {expression}"
-        return "\n".join([PREAMBLE, *self._finish(), last, ""])
+    def write_module(self, part: LivePart) -> str:
+        """Return the text of a module that rebuilds a part; `ConfigError` names what cannot be stored."""
+        value, name, is_factory = part
+        expression = self.write(value, Use(name, name))
+        for target, postponed, use in self._postponed:  # the list may grow meanwhile
+            self._lines.append(f"{target} = {self.write(postponed, use)}")
+        if is_factory:
+            self._lines.append(f"def {name}():\n    return {expression}")
+        else:
+            self._lines.append(f"{name} = {expression}")
+        return "\n".join([PREAMBLE, *self._lines, ""])
 
-    def _finish(self) -> list[str]:
-        while self._postponed:
-            target, value, name, user = self._postponed.pop(0)
-            self._lines.append(f"{target} = {self.expression(value, name, user)}")
-        return self._lines
-
-    def expression(self, value: Any, name: str, user: str) -> str:
-        """Return an expression for a value, which the function ``user`` reads as ``name``."""
-        if id(value) in self._variables:
-            return self._variables[id(value)][0]
-        if id(value) in self._unfinished:
+    def write(self, value: Any, use: Use) -> str:
+        """Return an expression for a value, after adding the statements that it needs."""
+        identity = id(value)
+        if identity in self._variables:
+            return self._variables[identity][0]
+        if identity in self._unfinished:
             raise Unfinished
-        self._unfinished.add(id(value))
+        self._unfinished.add(identity)
         try:
-            return self._new_expression(value, name, user)
+            return self._write_new(value, use)
         except Unfinished:
             if len(self._unfinished) > 1:
                 raise
-            raise unstorable(value, name, user) from None  # it contains itself
+            raise unstorable(value, use) from None  # it contains itself
         finally:
-            self._unfinished.remove(id(value))
+            self._unfinished.remove(identity)
 
-    def _new_expression(self, value: Any, name: str, user: str) -> str:
-        item = partial(self.expression, name=name, user=user)
-        if type(value) in (tuple, list, dict):
+    def _write_new(self, value: Any, use: Use) -> str:
+        kind = type(value)
+        write_member = partial(self.write, use=use)
+        if kind in CONTAINERS:
             if is_longer(value, ELEMENTS_MAX):
-                raise unstorable(value, name, user)
-            return self._container(value, name, user)
-        if type(value) in (set, frozenset):  # sorted, since their order differs between processes
-            return self._keep(value, name, f"{type(value).__name__}([{', '.join(sorted(map(item, value)))}])")
-        if (literal := literal_of(value)) is not None:
-            return self._keep(value, name, literal) if getattr(value, "ndim", 0) else literal
+                raise unstorable(value, use)
+            return self._write_container(value, use)
+        if kind in (set, frozenset):
+            members = sorted(map(write_member, value))  # their order differs between processes
+            return self._keep(value, use.name, f"{kind.__name__}([{', '.join(members)}])")
+        if literal := literal_of(value):
+            if getattr(value, "ndim", 0):  # an array is mutable, so it must stay shared
+                return self._keep(value, use.name, literal)
+            return literal
+
         if isinstance(value, ModuleType):
-            return self._imported(value, f"import {value.__name__}", name)
-        wrapped = inspect.unwrap(value) if callable(value) and not isinstance(value, type) else value
-        is_own = isinstance(wrapped, FunctionType) and wrapped.__globals__ is self._root.__globals__
-        if not is_own and (home := home_of(value)):
-            return self._imported(value, f"from {home[0]} import {home[1]}", home[1])
+            return self._import(value, use.name, f"import {value.__name__}")
+        wrapped = value
+        if not isinstance(value, type):
+            wrapped = strip_wrappers(value)
+        is_authors = isinstance(wrapped, FunctionType) and wrapped.__globals__ is self._root.__globals__
+        if not is_authors and (home := home_of(value)):
+            module, name = home
+            return self._import(value, name, f"from {module} import {name}")
+
         if isinstance(value, type):
-            return self._class(value, name, user)
-        if type(value) in (staticmethod, classmethod):
-            return f"{type(value).__name__}({item(value.__func__)})"
-        if isinstance(value, MethodType):
-            return f"types_.MethodType({item(value.__func__)}, {item(value.__self__)})"
+            return self._write_class(value, use)
+        if kind in (staticmethod, classmethod):
+            return f"{kind.__name__}({write_member(value.__func__)})"
+        if kind is MethodType:
+            return f"types_.MethodType({write_member(value.__func__)}, {write_member(value.__self__)})"
         if isinstance(value, Enum):
-            return f"{item(type(value))}({item(value.value)})"
-        if call := call_of(value, item):
-            return self._keep(value, name, call)
-        if isinstance(value, FunctionType):
-            return self._function(value)
-        if isinstance(wrapped, FunctionType) and (decorated := self._decorated(value, wrapped)):
-            return decorated
-        return item(value.__wrapped__) if only_speeds_up(value) else self._object(value, name, user)
+            return f"{write_member(kind)}({write_member(value.value)})"
+        if call := call_of(value):
+            return self._keep(value, use.name, call.write(write_member))
+        if kind is FunctionType:
+            return self._write_function(value)
+        if isinstance(wrapped, FunctionType) and self._can_decorate_again(value, wrapped):
+            return self._write_decorated(value, wrapped)
+        if only_speeds_up(value):
+            return write_member(value.__wrapped__)
+        return self._write_object(value, use)
 
-    def _container(self, value: Any, name: str, user: str) -> str:
-        item = partial(self.expression, name=name, user=user)
+    def _write_container(self, value: Any, use: Use) -> str:
+        write_member = partial(self.write, use=use)
         if type(value) is tuple:
-            return f"({''.join(f'{item(member)}, ' for member in value)})"
+            members = "".join(f"{write_member(member)}, " for member in value)
+            return f"({members})"
         if type(value) is list:
-            return self._keep(value, name, f"[{', '.join(map(item, value))}]")
-        return self._keep(value, name, f"{{{', '.join(f'{item(key)}: {item(value[key])}' for key in value)}}}")
+            return self._keep(value, use.name, f"[{', '.join(map(write_member, value))}]")
+        return self._keep(value, use.name, write_dict(value, write_member))
 
-    def _new_variable(self, value: Any, name: str) -> str:
-        variable = f"{name if name.isidentifier() else 'value'}_{len(self._variables)}_"
+    # statements
+
+    def _make_variable(self, value: Any, name: str) -> str:
+        if not name.isidentifier():
+            name = "value"
+        variable = f"{name}_{len(self._variables)}_"
         self._variables[id(value)] = variable, value
         return variable
 
     def _keep(self, value: Any, name: str, expression: str) -> str:
+        """Return the variable of a value. If it has none yet, assign an expression to one that starts with ``name``."""
         if id(value) not in self._variables:
-            self._lines.append(f"{self._new_variable(value, name)} = {expression}")
+            self._lines.append(f"{self._make_variable(value, name)} = {expression}")
         return self._variables[id(value)][0]
 
-    def _imported(self, value: Any, statement: str, name: str) -> str:
-        variable = self._new_variable(value, name)
+    def _import(self, value: Any, name: str, statement: str) -> str:
+        """Return the new variable, which starts with ``name``, of what an import statement gives."""
+        variable = self._make_variable(value, name)
         self._lines.append(f"{statement} as {variable}")
         return variable
 
-    def _assign(self, target: str, value: Any, name: str, user: str) -> None:
-        if target not in self._targets:
-            self._targets.add(target)
-            try:
-                self._lines.append(f"{target} = {self.expression(value, name, user)}")
-            except Unfinished:
-                self._postponed.append((target, value, name, user))
+    def _assign(self, target: str, value: Any, use: Use) -> None:
+        """Assign a value to an attribute or an entry, once; at the end of the module if it is not finished yet."""
+        if target in self._targets:
+            return
+        self._targets.add(target)
+        try:
+            self._lines.append(f"{target} = {self.write(value, use)}")
+        except Unfinished:
+            self._postponed.append((target, value, use))
 
-    def _namespace(self, namespace: dict[str, Any]) -> str:
+    def _assign_attributes(self, variable: str, attributes: dict[str, Any], use: Use) -> None:
+        """Assign the attributes of an object one by one, so that a refusal can name the attribute."""
+        for attribute, member in attributes.items():
+            self._assign(f"vars({variable})[{attribute!r}]", member, Use(f"{use.name}.{attribute}", use.user))
+
+    def _write_namespace(self, namespace: dict[str, Any]) -> str:
+        """Return the dict that stands for the global variables of a file or notebook."""
         return self._keep(namespace, "globals", '{"__name__": __name__}')
 
     def _assign_globals(self, namespace: dict[str, Any], variables: dict[str, Any], user: str) -> None:
         for name, value in variables.items():
             if name != "__name__":
-                self._assign(f"{self._namespace(namespace)}[{name!r}]", value, name, user)
+                self._assign(f"{self._write_namespace(namespace)}[{name!r}]", value, Use(name, user))
 
-    def _write_source(self, origin: str, text: str, name: str, closure: Iterable[str] = ()) -> None:
-        """Write ``source_``, a function whose body is a definition."""
+    def _add_source(self, definition: Definition, closure: Iterable[str] = ()) -> None:
+        """Add ``source_``, a function whose body is a definition and whose arguments name its closure."""
+        name, origin, text = definition
+        margin = text.removesuffix(text.lstrip())
+        if not margin:
+            margin = "    "
+            text = _indent(text)
         self._lines.append(f"\n\ndef source_({', '.join(closure)}):")
-        margin = text[: len(text) - len(text.lstrip())]
         if name.isidentifier() and name not in closure:
-            self._lines.append(f"{margin or '    '}global {name}")
-        self._lines += [origin, text if margin else _indented(text), f"{ORIGIN}{CELL}, line 1\n\n"]
+            self._lines.append(f"{margin}global {name}")
+        self._lines += [origin, text, f"{NO_ORIGIN}\n\n"]
 
-    def _function(self, function: FunctionType) -> str:
+    def _import_field_markers(self, text: str) -> None:
+        """Import the `FIELD_MARKERS` in a text. Annotations stay text, and a dataclass looks these up in its module."""
+        for alias, marker in re.findall(rf"(?:([A-Za-z_]\w*)\.)?\b({'|'.join(FIELD_MARKERS)})\b", text):
+            if alias:
+                self._lines.append(f"import {FIELD_MARKERS[marker]} as {alias}")
+            else:
+                self._lines.append(f"from {FIELD_MARKERS[marker]} import {marker}")
+
+    def _execute_again(self, value: Any, definition: Definition, namespace: dict[str, Any]) -> str:
+        """Return the variable of what a definition gives when it is executed again."""
+        name, origin, text = definition
+        code = compile(textwrap.dedent(text), origin, "exec")
+        self._assign_globals(namespace, read_globals(code, namespace, name), name)
+        stored_namespace = self._write_namespace(namespace)
+        self._add_source(definition)
+        self._lines.append(f"types_.FunctionType(source_.__code__, {stored_namespace})()")
+        return self._keep(value, name, f"{stored_namespace}[{name!r}]")
+
+    # functions
+
+    def _write_function(self, function: FunctionType) -> str:
+        """Return the variable of a function. It is made before its variables are assigned, which may refer to it."""
         code = function.__code__
-        user = kind_of(function) if code.co_name == "<lambda>" else code.co_name
-        cells = dict(zip(code.co_freevars, function.__closure__ or (), strict=True))
-        cell_of = {name: self._keep(cell, name, "types_.CellType()") for name, cell in cells.items()}
-        closure = ", ".join(f"{name}={cell}" for name, cell in cell_of.items())
-        namespace = self._namespace(function.__globals__)
-        self._write_function(function)
-        variable = self._keep(function, code.co_name, f"function_(source_, {namespace}, dict({closure}))")
-        for name, value in self._needed(closure_of(function), function).items():
-            self._assign(f"{cell_of[name]}.cell_contents", value, name, user)
-        variables = self._needed(read_globals(code, function.__globals__, user), function)
-        self._assign_globals(function.__globals__, variables, user)
+        namespace = function.__globals__
+        user = code.co_name
+        if user == "<lambda>":
+            user = kind_of(function)
+
+        cells = {
+            name: self._keep(cell, name, "types_.CellType()")
+            for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True)
+        }
+        closure = ", ".join(f"{name}={cell}" for name, cell in cells.items())
+        stored_namespace = self._write_namespace(namespace)
+        self._add_function_source(function)
+        variable = self._keep(function, code.co_name, f"function_(source_, {stored_namespace}, dict({closure}))")
+
+        for name, value in self._select_stored(closure_of(function), function).items():
+            self._assign(f"{cells[name]}.cell_contents", value, Use(name, user))
+        self._assign_globals(namespace, self._select_stored(read_globals(code, namespace, user), function), user)
         for name in ("__defaults__", "__kwdefaults__"):
             if defaults := getattr(function, name):
-                self._assign(f"{variable}.{name}", defaults, "a default", user)
+                self._assign(f"{variable}.{name}", defaults, Use("a default", user))
         for name, value in vars(function).items():
-            self._assign(f"{variable}.{name}", value, name, user)
+            self._assign(f"{variable}.{name}", value, Use(name, user))
         return variable
 
-    def _write_function(self, function: FunctionType) -> None:
-        code = function.__code__
-        origin = origin_line(code.co_filename, code.co_firstlineno)
-        self._write_source(origin, _text_of(function), code.co_name, code.co_freevars)
+    def _add_function_source(self, function: FunctionType) -> None:
+        self._add_source(_read_function(function), function.__code__.co_freevars)
 
-    def _needed(self, variables: dict[str, Any], function: FunctionType) -> dict[str, Any]:
+    def _select_stored(self, variables: dict[str, Any], function: FunctionType) -> dict[str, Any]:
         """Return those of a function's variables that are stored."""
         return variables
 
-    def _import_field_markers(self, text: str) -> None:
-        """Annotations stay text, and a dataclass looks these up at the top level of its module."""
-        for alias, marker in re.findall(rf"(?:([A-Za-z_]\w*)\.)?\b({'|'.join(FIELD_MARKERS)})\b", text):
-            module = FIELD_MARKERS[marker]
-            self._lines.append(f"import {module} as {alias}" if alias else f"from {module} import {marker}")
+    def _can_decorate_again(self, value: Any, function: FunctionType) -> bool:
+        """Return whether the definition of a function gives the opaque object around it, such as a jitted function."""
+        return not function.__closure__ and bool(getattr(definition_of(function), "decorator_list", None))
 
-    def _executed(self, value: Any, name: str, origin: str, text: str, namespace: dict[str, Any]) -> str:
-        """Return the variable of what a definition gives when it is executed again."""
-        code = compile(textwrap.dedent(text), origin, "exec")
-        self._assign_globals(namespace, read_globals(code, namespace, name), name)
-        variables = self._namespace(namespace)
-        self._write_source(origin, text, name)
-        self._lines.append(f"types_.FunctionType(source_.__code__, {variables})()")
-        return self._keep(value, name, f"{variables}[{name!r}]")
-
-    def _decorated(self, value: Any, function: FunctionType) -> str | None:
-        """Return the variable of an opaque object, such as a jitted function, if decorators have made it."""
-        code = function.__code__
-        if code.co_freevars or not getattr(definition_of(function), "decorator_list", None):
-            return None
-        origin = origin_line(code.co_filename, code.co_firstlineno)
-        variable = self._executed(value, code.co_name, origin, _text_of(function), function.__globals__)
+    def _write_decorated(self, value: Any, function: FunctionType) -> str:
+        definition = _read_function(function)
+        variable = self._execute_again(value, definition, function.__globals__)
         for attribute, rule in derivative_rules(value).items():
-            self._assign(f"{variable}.{attribute}", rule, attribute, code.co_name)
+            self._assign(f"{variable}.{attribute}", rule, Use(attribute, definition.name))
         return variable
 
-    def _class(self, kind: type, name: str, user: str) -> str:
-        if kind.__qualname__ != kind.__name__:
-            raise unstorable(kind, name, user)
-        return self._class_beside(kind, self._root, user)
+    # classes and objects
 
-    def _class_beside(self, kind: type, beside: FunctionType, user: str) -> str:
+    def _write_class(self, kind: type, use: Use) -> str:
+        if kind.__qualname__ != kind.__name__:
+            raise unstorable(kind, use)
+        return self._write_class_beside(kind, self._root, use.user)
+
+    def _write_class_beside(self, kind: type, beside: FunctionType, user: str) -> str:
         """Return the variable of a class from the notebook or file of a function."""
-        filename, line, text = class_text(kind, beside, is_nested=kind.__qualname__ != kind.__name__)
-        self._import_field_markers(text)
-        variable = self._executed(kind, kind.__name__, origin_line(filename, line), text, beside.__globals__)
+        definition = read_class(kind, beside)
+        self._import_field_markers(definition.text)
+        variable = self._execute_again(kind, definition, beside.__globals__)
         for attribute, value in vars(kind).items():
             if (kind, attribute) in self._assigned:
-                self._assign(f"{variable}.{attribute}", value, f"{kind.__name__}.{attribute}", user)
+                self._assign(f"{variable}.{attribute}", value, Use(f"{kind.__name__}.{attribute}", user))
         return variable
 
-    def _object(self, value: Any, name: str, user: str) -> str:
+    def _write_object(self, value: Any, use: Use) -> str:
         """Return the variable of a plain container, or of an instance of the author's own class."""
         kind = type(value)
         is_record = dataclasses.is_dataclass(kind) or isinstance(value, tuple)
         if not is_record and kind.__module__ not in (self._root.__globals__.get("__name__"), *PLAIN_MODULES):
-            raise unstorable(value, name, user)
+            raise unstorable(value, use)
         try:
-            maker, arguments, state, items, pairs = (*value.__reduce_ex__(2), None, None, None)[:5]
+            reduction = Reduction(*value.__reduce_ex__(2))
         except TypeError as error:
-            raise unstorable(value, name, user) from error
-        if hasattr(kind, "__setstate__") or not isinstance(state, dict | None):
-            raise unstorable(value, name, user)
-        item = partial(self.expression, name=name, user=user)
-        elements = item(list(items)) if items else ""
-        variable = self._keep(value, name, f"{item(maker)}({', '.join(map(item, arguments or ()))})")
+            raise unstorable(value, use) from error
+        if hasattr(kind, "__setstate__") or not isinstance(reduction.state, dict | None):
+            raise unstorable(value, use)
+
+        write_member = partial(self.write, use=use)
+        elements = reduction.elements and write_member(list(reduction.elements))
+        maker = write_member(reduction.maker)
+        variable = self._keep(value, use.name, f"{maker}({', '.join(map(write_member, reduction.arguments or ()))})")
         if elements:
             self._lines.append(f"{variable}.extend({elements})")
-        for key, member in pairs or ():
-            self._assign(f"{variable}[{item(key)}]", member, name, user)
-        for attribute, member in (state or {}).items():
-            self._assign(f"vars({variable})[{attribute!r}]", member, f"{name}.{attribute}", user)
+        for key, member in reduction.entries or ():
+            self._assign(f"{variable}[{write_member(key)}]", member, use)
+        self._assign_attributes(variable, reduction.state or {}, use)
         return variable
 
 
-def _text_of(function: FunctionType) -> str:
+class Reduction(NamedTuple):
+    """The result of ``__reduce_ex__``, by which `pickle` makes an object again."""
+
+    maker: Any
+    arguments: Any
+    state: Any = None
+    elements: Any = None  # an iterator, for a kind of list
+    entries: Any = None  # an iterator of keys with their values, for a kind of dict
+    state_setter: Any = None
+
+
+def _read_function(function: FunctionType) -> Definition:
+    """Return the source of a function itself, at its own indentation."""
     refuse_edited(function)
     node = definition_of(function)
     if node is None:
-        raise ConfigError(f"the source of {function.__name__} cannot be read; write it in a file or in a notebook cell")
+        raise unreadable(function)
     if isinstance(node, ast.Lambda):
-        return f"    ({ast.get_source_segment(file_text(function), node)})"
-    return "\n".join(file_text(function).split("\n")[first_line(node) - 1 : node.end_lineno])
+        text = f"    ({ast.get_source_segment(file_text(function), node)})"
+    else:
+        lines = file_text(function).split("\n")
+        text = "\n".join(lines[first_line(node) - 1 : node.end_lineno])
+    code = function.__code__
+    return Definition(code.co_name, write_origin(code.co_filename, code.co_firstlineno), text)
 
 
-def _indented(text: str) -> str:
+def _indent(text: str) -> str:
     """Indent a definition, except for the lines that continue a string whose value counts."""
-    nodes = list(ast.walk(ast.parse(text)))
-    docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
-    strings = (node for node in nodes if isinstance(node, ast.Constant | ast.JoinedStr) and node not in docstrings)
-    continued = {line for node in strings for line in range(node.lineno, node.end_lineno or 0)}
-    return "\n".join(line if n in continued or not line else f"    {line}" for n, line in enumerate(text.split("\n")))
+    docstrings = set()
+    continued: set[int] = set()  # numbers of lines, from 0
+    for node in ast.walk(ast.parse(text)):  # a statement comes before its expression
+        if isinstance(node, ast.Expr):
+            docstrings.add(node.value)
+        elif isinstance(node, ast.Constant | ast.JoinedStr) and node not in docstrings:
+            continued.update(range(node.lineno, node.end_lineno or 0))
+
+    lines = text.split("\n")
+    for number, line in enumerate(lines):
+        if line and number not in continued:
+            lines[number] = f"    {line}"
+    return "\n".join(lines)

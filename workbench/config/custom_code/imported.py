@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import math
 import os
 import re
 import runpy
@@ -16,24 +15,24 @@ from types import ModuleType
 from typing import Any
 
 from workbench.config.custom_code.by_value import PLAIN_MODULES
+from workbench.config.custom_code.inspection import class_of
 from workbench.errors import ConfigError
 from workbench_loop.reads import is_tracked
 
 DEPTH_MAX = 4
 """Levels of classes, objects and dicts below a module in which constants are looked for."""
-Constants = dict[tuple[str, ...], Any]
+ConstantPath = tuple[str, ...]
+"""Names of the attributes and keys that lead from a module to a number or a text."""
 
 
 def refuse_changed_modules(name: str, source: str) -> None:
     """Refuse the stored text of the part ``name`` if it uses a module's constant that a new import would not give."""
     trees: dict[ModuleType, ast.Module] = {}
     _add_imports(ast.parse(source), "", trees)
-    read_names = set(re.findall(r"\w+", source))
-    for tree in trees.values():
-        read_names.update(_read_names(tree))
+    read_names = set(re.findall(r"\w+", source)).union(*map(_list_read_names, trees.values()))
     for module, tree in trees.items():
-        suspects = {path: value for path, value in _unwritten(module, tree).items() if path[0] in read_names}
-        if suspects and (path := _first_changed(module, suspects)):
+        suspects = _find_suspects(module, tree, read_names)
+        if suspects and (path := _find_changed(module, suspects)):
             raise ConfigError(
                 f"{name} uses {'.'.join((module.__name__, *path))}, which is {suspects[path]!r:.60} here but not in "
                 f"{Path(module.__file__ or '').name}, and other processes import that file again; write the value "
@@ -43,7 +42,7 @@ def refuse_changed_modules(name: str, source: str) -> None:
 
 def _add_imports(tree: ast.Module, package: str, trees: dict[ModuleType, ast.Module]) -> None:
     """Add the user's modules that a tree imports, directly or not."""
-    for name in _imported_names(tree, package):
+    for name in _list_imports(tree, package):
         module = sys.modules.get(name)
         file = getattr(module, "__file__", None) or ""
         if module and module not in trees and file.endswith(".py") and is_tracked(os.path.realpath(file)):
@@ -52,42 +51,45 @@ def _add_imports(tree: ast.Module, package: str, trees: dict[ModuleType, ast.Mod
                 _add_imports(trees[module], module.__package__ or "", trees)
 
 
-def _imported_names(tree: ast.Module, package: str) -> Iterator[str]:
+def _list_imports(tree: ast.Module, package: str) -> Iterator[str]:
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
-            parent = package.rsplit(".", node.level - 1)[0] if node.level else ""
+            parent = None
+            if node.level:
+                parent = package.rsplit(".", node.level - 1)[0]
             module = ".".join(filter(None, (parent, node.module)))
             yield module
             yield from (f"{module}.{alias.name}" for alias in node.names)
 
 
-def _read_names(tree: ast.Module) -> Iterator[str]:
+def _list_read_names(tree: ast.Module) -> Iterator[str]:
     for node in ast.walk(tree):
-        if isinstance(node, ast.Name | ast.Attribute) and isinstance(node.ctx, ast.Load):
-            yield node.id if isinstance(node, ast.Name) else node.attr
+        match node:
+            case ast.Name(id=name, ctx=ast.Load()) | ast.Attribute(attr=name, ctx=ast.Load()):
+                yield name
 
 
-def _unwritten(module: ModuleType, tree: ast.Module) -> Constants:
-    """Return the constants of a module to whose names its file gives only other literals."""
+def _find_suspects(module: ModuleType, tree: ast.Module, read_names: set[str]) -> dict[ConstantPath, Any]:
+    """Return the constants below ``read_names`` of a module to whose names its file gives only other literals."""
     literals = defaultdict(list)
-    self_assigned = set()
+    variables = set(read_names)
     for node in ast.walk(tree):
-        if isinstance(node, ast.Global):
-            self_assigned.update(node.names)
-        for name, expression in _assignments(node):
+        if isinstance(node, ast.Global):  # the module assigns these itself
+            variables.difference_update(node.names)
+        for name, expression in _list_assignments(node):
             with suppress(ValueError, TypeError):
                 value = ast.literal_eval(expression)
                 literals[name].append(value)
     return {
         path: value
-        for path, value in _constants(vars(module), module.__name__)
-        if path[0] not in self_assigned and value not in literals.get(path[-1], [value])
+        for path, value in _walk_constants(vars(module), module.__name__)
+        if path[0] in variables and value not in literals.get(path[-1], [value])
     }
 
 
-def _assignments(node: ast.AST) -> list[tuple[str, ast.expr]]:
+def _list_assignments(node: ast.AST) -> list[tuple[str, ast.expr]]:
     """Return the names to which a statement, a keyword argument or a dict gives a value, with their expressions."""
     match node:
         case ast.Assign(targets=[target], value=value) | ast.AnnAssign(target=target, value=ast.expr() as value):
@@ -100,31 +102,30 @@ def _assignments(node: ast.AST) -> list[tuple[str, ast.expr]]:
     return []
 
 
-def _constants(
-    namespace: Mapping[Any, Any], module: str, above: tuple[str, ...] = ()
-) -> Iterator[tuple[tuple[str, ...], Any]]:
+def _walk_constants(
+    namespace: Mapping[Any, Any], module: str, above: ConstantPath = ()
+) -> Iterator[tuple[ConstantPath, Any]]:
     """Yield the numbers and texts of a namespace and of the module's own classes and objects, with their paths."""
     for name, value in namespace.items():
         if not isinstance(name, str) or name.startswith("__") or len(above) >= DEPTH_MAX:
             continue
         path = (*above, name)
-        kind = value if isinstance(value, type) else type(value)
         if isinstance(value, bool | int | float | str):
             yield path, value
         elif isinstance(value, dict):
-            yield from _constants(value, module, path)
-        elif kind.__module__ in (module, *PLAIN_MODULES):
-            yield from _constants(getattr(value, "__dict__", {}), module, path)
+            yield from _walk_constants(value, module, path)
+        elif class_of(value).__module__ in (module, *PLAIN_MODULES):
+            yield from _walk_constants(getattr(value, "__dict__", {}), module, path)
 
 
-def _first_changed(module: ModuleType, suspects: Constants) -> tuple[str, ...] | None:
+def _find_changed(module: ModuleType, suspects: dict[ConstantPath, Any]) -> ConstantPath | None:
     """Return the first suspect that executing the module again does not give; the module may have computed it."""
     with suppress(Exception, SystemExit):
-        fresh = dict(_constants(runpy.run_path(module.__file__ or "", run_name=module.__name__), module.__name__))
-        return next((path for path, value in suspects.items() if not _is_same(fresh.get(path), value)), None)
+        namespace = runpy.run_path(module.__file__ or "", run_name=module.__name__)
+        fresh = dict(_walk_constants(namespace, module.__name__))
+        for path, value in suspects.items():
+            fresh_value = fresh.get(path)
+            are_both_nan = value != value and fresh_value != fresh_value
+            if value != fresh_value and not are_both_nan:
+                return path
     return None
-
-
-def _is_same(ours: Any, theirs: Any) -> bool:
-    are_nan = all(isinstance(value, float) and math.isnan(value) for value in (ours, theirs))
-    return are_nan or bool(ours == theirs)

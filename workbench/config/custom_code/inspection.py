@@ -15,7 +15,7 @@ from functools import lru_cache, partial
 from importlib.machinery import SourceFileLoader
 from pathlib import Path
 from types import CodeType, FunctionType, MethodType
-from typing import Any
+from typing import Any, NamedTuple
 
 from workbench.config.custom_code.values import kind_of, name_of
 from workbench.errors import ConfigError
@@ -23,29 +23,63 @@ from workbench.errors import ConfigError
 ORIGIN = "# from "
 """Start of the comment before each stored function, with its file and line."""
 CELL = "a notebook cell"
+NO_ORIGIN = f"{ORIGIN}{CELL}, line 1"
+"""Comment before generated lines, which ends the stored function above them."""
+
+
+class Definition(NamedTuple):
+    """The source of a function or class."""
+
+    name: str
+    origin: str  # see `write_origin`
+    text: str
 
 
 def unwrap_function(function: Any) -> FunctionType:
-    """Return the Python function below decorators such as ``jax.jit``."""
-    unwrapped = inspect.unwrap(function) if callable(function) else function
+    """Return the Python function below decorators such as ``jax.jit``; refuse a lambda and any other value."""
+    unwrapped = strip_wrappers(function)
     if not isinstance(unwrapped, FunctionType) or unwrapped.__name__ == "<lambda>":
-        raise ConfigError(f"{name_of(function)} is {kind_of(function)}; allowed: a function, written with def")
+        raise not_a_function(function)
     return unwrapped
+
+
+def strip_wrappers(value: Any) -> Any:
+    """Return what is below the decorators of a callable, and any other value as it is."""
+    if callable(value):
+        return inspect.unwrap(value)
+    return value
+
+
+def not_a_function(value: Any) -> ConfigError:
+    return ConfigError(f"{name_of(value)} is {kind_of(value)}; allowed: a function, written with def")
+
+
+def unreadable(function: FunctionType) -> ConfigError:
+    return ConfigError(f"the source of {function.__name__} cannot be read; write it in a file or in a notebook cell")
 
 
 def signature_of(function: Any) -> inspect.Signature:
     """Return a function's signature; a wrapper that takes any arguments has that of the function that it wraps."""
-    if inspect.isfunction(function) or isinstance(function, partial):
+    if isinstance(function, FunctionType | partial):
         function = inspect.unwrap(function, stop=_names_its_arguments)
         if isinstance(function, partial):  # without the ``__wrapped__`` that `functools.update_wrapper` adds
             function = partial(function.func, *function.args, **function.keywords)
-    follows = not inspect.isfunction(function)
+    follow_wrapped = not inspect.isfunction(function)
     if sys.version_info >= (3, 14):  # annotations may name what only a type checker imports
         from annotationlib import Format
 
-        return inspect.signature(function, follow_wrapped=follows, annotation_format=Format.FORWARDREF)
+        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
     else:
-        return inspect.signature(function, follow_wrapped=follows)
+        return inspect.signature(function, follow_wrapped=follow_wrapped)
+
+
+def accepts(function: Any, /, *args: Any, **keywords: Any) -> bool:
+    """Return whether a function can be called with some arguments."""
+    try:
+        signature_of(function).bind(*args, **keywords)
+    except TypeError:
+        return False
+    return True
 
 
 def _names_its_arguments(function: Any) -> bool:
@@ -66,7 +100,9 @@ def innermost(function: Any) -> Any:
         return innermost(function.__func__)
     is_flax_module = any(base.__module__.startswith("flax.") for base in type(function).__mro__)  # a model, no part
     call = type(function).__call__
-    return innermost(call) if isinstance(call, FunctionType) and not is_flax_module else function
+    if isinstance(call, FunctionType) and not is_flax_module:
+        return innermost(call)
+    return function
 
 
 def lambda_node(function: FunctionType) -> ast.Lambda:
@@ -75,51 +111,72 @@ def lambda_node(function: FunctionType) -> ast.Lambda:
     The node is shared with other callers, so change only a copy of it.
     """
     code = function.__code__
+    candidates = [node for node in _list_lambdas(file_text(function)) if node.lineno == code.co_firstlineno]
+    if len(candidates) == 1:
+        return candidates[0]
+
     starts = [(line, column) for line, _, column, end in code.co_positions() if line and column is not None and end]
-    nodes = [node for node in _lambdas(file_text(function)) if node.lineno == code.co_firstlineno]
-    for node in reversed(nodes):
-        first = (node.body.lineno, node.body.col_offset)
-        last = (node.end_lineno or 0, node.end_col_offset or 0)
-        if len(nodes) == 1 or (starts and all(first <= start < last for start in starts)):
+    for node in reversed(candidates):
+        body_start = (node.body.lineno, node.body.col_offset)
+        body_end = (node.end_lineno or 0, node.end_col_offset or 0)
+        if starts and all(body_start <= start < body_end for start in starts):
             return node
     raise ConfigError(f"the source of the lambda in line {code.co_firstlineno} cannot be read; write it with def")
 
 
-def class_text(value: type, beside: FunctionType, is_nested: bool = False) -> tuple[str, int, str]:
-    """Return file, line and text of a class; `inspect` finds none that was defined in a notebook cell."""
-    members = (inspect.unwrap(member) for member in vars(value).values() if isinstance(member, FunctionType))
-    files = [member.__code__.co_filename for member in (*members, beside) if member.__globals__ is beside.__globals__]
+def class_of(value: Any) -> type:
+    """Return the class of an object, and a class itself."""
+    if isinstance(value, type):
+        return value
+    return type(value)
+
+
+def list_methods(kind: type) -> list[Any]:
+    """Return the functions that a class itself defines, without their decorators."""
+    return [inspect.unwrap(member) for member in vars(kind).values() if isinstance(member, FunctionType)]
+
+
+def read_class(kind: type, beside: FunctionType) -> Definition:
+    """Return the source of a class from the file or notebook of a function; `inspect` finds none in a cell."""
+    functions = [*list_methods(kind), beside]
+    files = [function.__code__.co_filename for function in functions if function.__globals__ is beside.__globals__]
     cells = [name for name in reversed(linecache.cache) if "ipykernel_" in name or name.startswith("<ipython")]
-    for filename in dict.fromkeys([*files, *cells]):
+    for filename in dict.fromkeys(files + cells):
         lines = linecache.getlines(filename)
-        with suppress(SyntaxError):
+        try:
             tree = ast.parse("".join(lines))
-            for node in reversed(list(ast.walk(tree)) if is_nested else tree.body):
-                if isinstance(node, ast.ClassDef) and node.name == value.__name__:
-                    first = min([node.lineno, *(decorator.lineno for decorator in node.decorator_list)])
-                    return filename, first, "".join(lines[first - 1 : node.end_lineno]).rstrip()
-    raise ConfigError(f"the source of {value.__name__} cannot be read; write it at the top level of a file or a cell")
+        except SyntaxError:
+            continue
+        nodes: list[Any] = tree.body
+        if kind.__qualname__ != kind.__name__:  # it is defined in a function or in another class
+            nodes = list(ast.walk(tree))
+        for node in reversed(nodes):
+            if isinstance(node, ast.ClassDef) and node.name == kind.__name__:
+                line = first_line(node)
+                text = "".join(lines[line - 1 : node.end_lineno]).rstrip()
+                return Definition(node.name, write_origin(filename, line), text)
+    raise ConfigError(f"the source of {kind.__name__} cannot be read; write it at the top level of a file or a cell")
 
 
 def global_names(code: CodeType, user: str) -> Iterator[str]:
-    for step in dis.get_instructions(code):
-        if step.opname in ("STORE_GLOBAL", "DELETE_GLOBAL"):
-            raise ConfigError(
-                f"{user} changes the variable {step.argval} outside of it, which a restart or a replay would lose; "
-                "compute it from the arguments, of which a part of the method may name one `state`"
-            )
-        if step.opname in ("LOAD_GLOBAL", "LOAD_NAME"):
-            yield step.argval
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from global_names(constant, user)
+    """Yield the global variables that the code of the function ``user`` reads; refuse code that assigns one."""
+    for scope in _walk_code(code):
+        for instruction in dis.get_instructions(scope):
+            if instruction.opname in ("STORE_GLOBAL", "DELETE_GLOBAL"):
+                raise ConfigError(
+                    f"{user} changes the variable {instruction.argval} outside of it, which a restart or a replay "
+                    "would lose; compute it from the arguments, of which a part of the method may name one `state`"
+                )
+            if instruction.opname in ("LOAD_GLOBAL", "LOAD_NAME"):
+                yield instruction.argval
 
 
-def origin_line(filename: str, line: int) -> str:
+def write_origin(filename: str, line: int) -> str:
     """Return the comment that says where a stored text comes from."""
     path = Path(filename)
-    origin = str(path.resolve()) if path.exists() and "ipykernel" not in str(path) else CELL
-    return f"{ORIGIN}{origin}, line {line}"
+    if path.exists() and "ipykernel" not in filename:
+        return f"{ORIGIN}{path.resolve()}, line {line}"
+    return f"{ORIGIN}{CELL}, line {line}"
 
 
 def is_builtin(name: str, value: Any) -> bool:
@@ -142,7 +199,17 @@ def derivative_rules(value: Any) -> dict[str, Any]:
 
 
 def read_globals(code: CodeType, namespace: dict[str, Any], user: str) -> dict[str, Any]:
-    """Return the global variables that some code reads, with their values."""
+    """Return the global variables that some code reads, with their values.
+
+    Parameters
+    ----------
+    code
+        Code of a function, or of a whole definition.
+    namespace
+        Variables of its file or notebook.
+    user
+        Name of the function or class, for the error if it assigns a global variable.
+    """
     names = (name for name in global_names(code, user) if name in namespace and name.isidentifier())
     return {name: namespace[name] for name in names if not is_builtin(name, namespace[name])}
 
@@ -162,19 +229,19 @@ def annotation_names(function: FunctionType) -> frozenset[str]:
     if not isinstance(node, ast.FunctionDef):
         return frozenset()
     closure = function.__code__.co_freevars
-    evaluated = _outer_names(node, closure, flags=0)
-    return evaluated - _outer_names(node, closure, flags=__future__.annotations.compiler_flag)
+    evaluated = _find_outer_names(node, closure, flags=0)
+    return evaluated - _find_outer_names(node, closure, flags=__future__.annotations.compiler_flag)
 
 
 @lru_cache(maxsize=256)
-def _outer_names(node: ast.FunctionDef, closure: tuple[str, ...], flags: int) -> frozenset[str]:
+def _find_outer_names(node: ast.FunctionDef, closure: tuple[str, ...], flags: int) -> frozenset[str]:
     """Return the names that the body of a definition reads from outside. The compiler knows their scopes best."""
     tree = ast.parse(f"def enclosing_({', '.join(closure)}): pass")
     enclosing = tree.body[0]
     assert isinstance(enclosing, ast.FunctionDef)
     enclosing.body = [node]
     module = compile(tree, "<names>", "exec", flags, dont_inherit=True)
-    code = next(code for code in _nested_code(module) if code.co_name == node.name)
+    code = next(code for code in _walk_code(module) if code.co_name == node.name)
     return frozenset([*global_names(code, node.name), *code.co_freevars])
 
 
@@ -191,7 +258,7 @@ def definition_of(function: FunctionType) -> ast.FunctionDef | ast.Lambda | None
     with suppress(OSError, SyntaxError, ConfigError):
         if code.co_name == "<lambda>":
             return lambda_node(function)
-        return _definitions(file_text(function)).get((code.co_name, code.co_firstlineno))
+        return _index_definitions(file_text(function)).get((code.co_name, code.co_firstlineno))
     return None
 
 
@@ -207,30 +274,32 @@ def refuse_edited(function: FunctionType) -> None:
     if not path.is_file() or path.stat().st_mtime < psutil.Process().create_time() - 1:
         return
     with suppress(SyntaxError):
-        if code in _nested_code(compile(path.read_bytes(), path, "exec", dont_inherit=True)):
+        if code in _walk_code(compile(path.read_bytes(), path, "exec", dont_inherit=True)):
             return
     raise ConfigError(f"{path} was edited after {code.co_name} was imported from it; reload it, or start Python again")
 
 
-def _nested_code(code: CodeType) -> Iterator[CodeType]:
+def _walk_code(code: CodeType) -> Iterator[CodeType]:
+    """Yield some code, and that of all functions, classes and comprehensions inside it."""
+    yield code
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
-            yield constant
-            yield from _nested_code(constant)
+            yield from _walk_code(constant)
 
 
-def first_line(node: ast.FunctionDef | ast.Lambda) -> int:
+def first_line(node: ast.FunctionDef | ast.ClassDef) -> int:
     """Return the line at which a definition begins, with its decorators."""
-    return min(start.lineno for start in (node, *getattr(node, "decorator_list", ())))
+    return min(start.lineno for start in (node, *node.decorator_list))
 
 
 @lru_cache(maxsize=32)
-def _lambdas(text: str) -> tuple[ast.Lambda, ...]:
+def _list_lambdas(text: str) -> tuple[ast.Lambda, ...]:
     """Return the lambdas of a file or cell, each before those inside it."""
     return tuple(node for node in ast.walk(ast.parse(text)) if isinstance(node, ast.Lambda))
 
 
 @lru_cache(maxsize=32)
-def _definitions(text: str) -> dict[tuple[str, int], ast.FunctionDef]:
+def _index_definitions(text: str) -> dict[tuple[str, int], ast.FunctionDef]:
+    """Return the functions of a file or cell by name and first line."""
     nodes = (node for node in ast.walk(ast.parse(text)) if isinstance(node, ast.FunctionDef))
     return {(node.name, first_line(node)): node for node in nodes}

@@ -77,7 +77,7 @@ def execute(name: str, source: str) -> Callable[..., Any]:
         raise ConfigError(f"{name} cannot be loaded again: {line_about(error)}") from error
     for variable, namespace in vars(module).items():
         if re.fullmatch(r"globals_\d+_", variable):  # of `by_value`; compiled code looks there when it imports
-            namespace.setdefault("__builtins__", vars(module)["__builtins__"])
+            namespace.setdefault("__builtins__", module.__builtins__)
     return function
 
 
@@ -93,15 +93,16 @@ def from_file(value: Any, is_part: Callable[[Any], bool] = callable) -> Any:
     file = local_path(path)
     if not file.is_file():
         raise ConfigError(f"{path} is not a file; allowed: FILE.py:NAME, the file and the name of a function in it")
-    spec = importlib.util.spec_from_file_location(file.stem, file.resolve())
-    assert spec is not None and spec.loader is not None
+    filename = str(file.resolve())
+    spec = importlib.util.spec_from_file_location(file.stem, filename)
+    assert spec is not None
     module = importlib.util.module_from_spec(spec)
-    allow_part_imports(str(file.resolve()), [str(file.resolve().parent)])
-    linecache.checkcache(str(file.resolve()))
+    allow_part_imports(filename, [os.path.dirname(filename)])
+    linecache.checkcache(filename)
     sys.modules.setdefault(spec.name, module)  # a dataclass, such as a Linen module, looks for its module there
     try:
         # Not through the loader, whose cached bytecode misses an edit of the same size within a second.
-        exec(compile(file.read_bytes(), str(file.resolve()), "exec", dont_inherit=True), vars(module))
+        exec(compile(file.read_bytes(), filename, "exec", dont_inherit=True), vars(module))
     except (Exception, SystemExit) as error:
         raise ConfigError(f"{path} cannot be run: {line_about(error)}") from error
     finally:
@@ -124,15 +125,20 @@ def line_about(error: BaseException) -> str:
     except Exception:  # the message is the user's code, too
         text = type(error).__name__
     line = " ".join(text.split())
-    return line if len(line) <= ERROR_MAX else f"{line[: ERROR_MAX - 1]}…"
+    if len(line) > ERROR_MAX:
+        return f"{line[: ERROR_MAX - 1]}…"
+    return line
 
 
 def place_of(name: str, digest: str) -> str:
+    """Return the file name that tracebacks show for a stored text."""
     return f"<{name}@{digest}>"
 
 
 @functools.lru_cache(maxsize=1024)
-def part_line_at(filename: str, number: int) -> str:
-    """Return the part and its original line for a line of a frame; empty unless the file is a `place_of` a part."""
+def part_line_at(filename: str, number: int) -> str | None:
+    """Return the part and its original line for a line of a frame; None unless the file is a `place_of` a part."""
     place = re.fullmatch(r"<(.+)@([0-9a-f]{16})>", filename)
-    return f"{place[1]}, line {line_of(place[2], number)}" if place else ""
+    if place is None:
+        return None
+    return f"{place[1]}, line {line_of(place[2], number)}"

@@ -27,7 +27,9 @@ def named_code(values: Any) -> tuple[str, ...]:
         values = [value for key, value in values.items() if key not in ("script", "script.command")]
     if isinstance(values, list | tuple):
         return tuple(dict.fromkeys(name for value in values for name in named_code(value)))
-    return (values,) if names_code(values) else ()
+    if names_code(values):
+        return (values,)
+    return ()
 
 
 @functools.lru_cache(maxsize=1)  # one command reads its file several times

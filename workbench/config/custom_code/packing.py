@@ -17,7 +17,7 @@ def pack(value: Any) -> tuple[bytes, bytearray] | None:
     """
     packer = _Packer()
     try:
-        return json.dumps(packer.node(value), separators=(",", ":")).encode(), packer.payload
+        return json.dumps(packer.encode(value), separators=(",", ":")).encode(), packer.payload
     except (TypeError, RecursionError):
         return None
 
@@ -28,20 +28,21 @@ def unpack(structure: Any, payload: Any) -> Any:
 
     containers: list[Any] = []
 
-    def value_of(node: dict[str, Any]) -> Any:
+    def decode(node: dict[str, Any]) -> Any:
         ((tag, content),) = node.items()
         if tag == "same":
             return containers[content]
         if tag == "bytes":
             return bytes(payload[content[0] : content[1]])
-        if tag in ("array", "scalar"):
+        if tag == "array":
             dtype, shape, offset = content
-            array = np.ndarray(shape, dtype, payload, offset)
-            return array if tag == "array" else array[()]
+            return np.ndarray(shape, dtype, payload, offset)
+        if tag == "scalar":
+            return decode({"array": content})[()]
         containers.append({"list": list, "tuple": tuple, "dict": dict}[tag](content))
         return containers[-1]
 
-    return json.loads(bytes(structure), object_hook=value_of)
+    return json.loads(bytes(structure), object_hook=decode)
 
 
 class _Packer:
@@ -51,7 +52,7 @@ class _Packer:
         self.payload = bytearray()
         self._numbers: dict[int, int] = {}  # of the containers by id, in the order in which `unpack` makes them
 
-    def node(self, value: Any) -> Any:
+    def encode(self, value: Any) -> Any:
         kind = type(value)
         if kind in PLAIN:
             return value
@@ -60,24 +61,33 @@ class _Packer:
         if kind is bytes:
             return {"bytes": [self._append(value), len(self.payload)]}
         if kind not in (list, tuple, dict):
-            return self._array_node(value)
+            return self._encode_array(value)
         if kind is dict:
-            content = [[self.node(key), self.node(member)] for key, member in value.items()]
+            content = [[self.encode(key), self.encode(member)] for key, member in value.items()]
+        elif PLAIN.issuperset(map(type, value)):  # much faster than a call for each member
+            content = value
         else:
-            content = value if PLAIN.issuperset(map(type, value)) else list(map(self.node, value))
+            content = list(map(self.encode, value))
         self._numbers[id(value)] = len(self._numbers)
         return {kind.__name__: content}
 
-    def _array_node(self, value: Any) -> Any:
+    def _encode_array(self, value: Any) -> Any:
         import numpy as np
 
-        is_array = type(value) in (np.ndarray, np.memmap)
-        if not (is_array or isinstance(value, np.generic)) or value.dtype.kind not in "biufcSUmM" or not value.itemsize:
+        if type(value) in (np.ndarray, np.memmap):
+            tag = "array"
+        elif isinstance(value, np.generic):
+            tag = "scalar"
+        else:
             raise TypeError(type(value))
-        self.payload += bytes(-len(self.payload) % value.dtype.alignment)
-        return {"array" if is_array else "scalar": [value.dtype.str, value.shape, self._append(value.tobytes())]}
+        dtype = value.dtype
+        if dtype.kind not in "biufcSUmM" or not dtype.itemsize:
+            raise TypeError(dtype)
+        self.payload += bytes(-len(self.payload) % dtype.alignment)
+        return {tag: [dtype.str, value.shape, self._append(value.tobytes())]}
 
     def _append(self, content: bytes) -> int:
+        """Add bytes to the payload; return their offset."""
         offset = len(self.payload)
         self.payload += content
         return offset

@@ -10,11 +10,11 @@ import dataclasses
 import inspect
 import sys
 import typing
-from collections.abc import Mapping
-from types import FunctionType, MappingProxyType, NoneType
-from typing import Any, NamedTuple
+from types import FunctionType, NoneType
+from typing import Any
 
 from workbench.config.custom_code.inspection import closure_of
+from workbench.config.custom_code.values import Recipe
 from workbench.host.jax_internals import is_jitted, read_jit_keywords
 
 JAX_TRANSFORMS = {
@@ -29,41 +29,40 @@ JAX_TRANSFORMS = {
 """Transformations of JAX, by the function that each returns. Its closure has their arguments under their names."""
 
 
-class Recipe(NamedTuple):
-    """The call ``maker(*positional, **keywords)``."""
-
-    maker: Any
-    positional: tuple[Any, ...] = ()
-    keywords: Mapping[str, Any] = MappingProxyType({})
-
-
 def recipe_of(value: Any) -> Recipe | None:
     """Return the call that makes a value; None if it needs none of its own."""
     if value is NoneType:  # a member of every optional type, and no variable of its module
         return Recipe(type, (None,))
     if isinstance(value, type):
-        return _lifted_class(value)
+        return _find_lifting_call(value)
     if type(value).__module__ in ("typing", "typing_extensions", "annotationlib"):
-        return _typing_object(value)
+        return _find_typing_call(value)
     if isinstance(value, FunctionType):
-        return _transformed(value)
+        return _find_transform_call(value)
     if is_jitted(value):
-        return _jitted(value)
-    if is_instance(value, "flax.linen", "Module") and value.scope is None:  # a copy would have the id of another module
+        keywords = read_jit_keywords(value)
+        if keywords is None:
+            return None
+        return Recipe(sys.modules["jax"].jit, [value.__wrapped__], keywords)
+    if is_instance(value, "flax.linen.Module") and value.scope is None:  # a copy would have the id of another module
         names = (field.name for field in dataclasses.fields(value) if field.init and field.name != "parent")
-        return Recipe(type(value), (), {name: getattr(value, name) for name in names} | {"parent": None})
-    if is_instance(value, "flax.core", "FrozenDict"):  # a copy would sort its keys
-        return Recipe(type(value), (dict(value.items()),))
-    if is_instance(value, "jax.sharding", "Mesh"):
+        return Recipe(type(value), keywords={name: getattr(value, name) for name in names} | {"parent": None})
+    if is_instance(value, "flax.core.FrozenDict"):  # a copy would sort its keys
+        return Recipe(type(value), [dict(value.items())])
+    if is_instance(value, "jax.sharding.Mesh"):
         return Recipe(type(value), (value.devices, value.axis_names, value.axis_types))
-    if is_instance(value, "datasets.table", "Table"):  # it may only name files of a cache
-        return Recipe(sys.modules["datasets.table"].InMemoryTable, (value.table,))
+    if is_instance(value, "datasets.table.Table"):  # it may only name files of a cache
+        return Recipe(sys.modules["datasets.table"].InMemoryTable, [value.table])
     return None
 
 
-def is_instance(value: Any, module: str, name: str) -> bool:
-    """Return whether a value is of a library's class, without importing the library."""
-    return isinstance(value, getattr(sys.modules.get(module), name, ()))
+def is_instance(value: Any, *classes: str) -> bool:
+    """Return whether a value is of one of some classes, such as ``"torch.Tensor"``, without importing their library."""
+    for dotted_name in classes:
+        module, _, name = dotted_name.rpartition(".")
+        if isinstance(value, getattr(sys.modules.get(module), name, ())):
+            return True
+    return False
 
 
 def plain_named_tuple(kind: type) -> Recipe | None:
@@ -74,7 +73,7 @@ def plain_named_tuple(kind: type) -> Recipe | None:
     return Recipe(collections.namedtuple, (kind.__name__, kind._fields), {"defaults": defaults or None})
 
 
-def _typing_object(value: Any) -> Recipe | None:
+def _find_typing_call(value: Any) -> Recipe | None:
     """Return the call that makes what `pickle` refuses, or only names. It does make the aliases built from these."""
     kind = type(value)
     match kind.__name__:
@@ -92,53 +91,52 @@ def _typing_object(value: Any) -> Recipe | None:
     return None
 
 
-def _below_boundary(function: Any) -> Any:
+def _strip_api_boundary(function: Any) -> Any:
     """Return a function without the wrapper by which JAX shortens tracebacks."""
-    is_boundary = isinstance(function, FunctionType) and function.__code__.co_qualname.startswith("api_boundary.")
-    return closure_of(function).get("fun", function) if is_boundary else function
+    if isinstance(function, FunctionType) and function.__code__.co_qualname.startswith("api_boundary."):
+        return closure_of(function).get("fun", function)
+    return function
 
 
-def _transformed(function: FunctionType) -> Recipe | None:
-    inner = _below_boundary(function)
-    if not isinstance(inner, FunctionType) or not inner.__globals__.get("__name__", "").startswith("jax."):
+def _find_transform_call(function: FunctionType) -> Recipe | None:
+    """Return the call of one of `JAX_TRANSFORMS` that has made a function."""
+    function = _strip_api_boundary(function)
+    if not isinstance(function, FunctionType) or not function.__globals__.get("__name__", "").startswith("jax."):
         return None
-    if (name := JAX_TRANSFORMS.get(inner.__code__.co_qualname)) is None:
+    name = JAX_TRANSFORMS.get(function.__code__.co_qualname)
+    if name is None:
         return None
-    held = closure_of(inner)
-    if "value_and_grad_f" in held:
-        held = closure_of(_below_boundary(held["value_and_grad_f"]))
-    if "fun" not in held:
+    arguments = closure_of(function)
+    if "value_and_grad_f" in arguments:  # grad leaves the work to value_and_grad
+        arguments = closure_of(_strip_api_boundary(arguments["value_and_grad_f"]))
+    if "fun" not in arguments:
         return None
-    maker = getattr(sys.modules["jax"], name)
-    parameters = inspect.signature(maker).parameters
-    keywords = {
-        key: held[key]
-        for key, parameter in parameters.items()
-        # A bare object stands for an argument that was not given.
-        if key in held and key != "fun" and held[key] is not parameter.default and type(held[key]) is not object
-    }
-    return Recipe(maker, (held["fun"],), keywords)
+
+    transformed = arguments.pop("fun")
+    transform = getattr(sys.modules["jax"], name)
+    keywords = {}
+    for key, parameter in inspect.signature(transform).parameters.items():
+        argument = arguments.get(key, parameter.default)
+        if argument is not parameter.default and type(argument) is not object:  # a bare object means "not given"
+            keywords[key] = argument
+    return Recipe(transform, [transformed], keywords)
 
 
-def _jitted(function: Any) -> Recipe | None:
-    keywords = read_jit_keywords(function)
-    if keywords is None:
-        return None
-    return Recipe(sys.modules["jax"].jit, (function.__wrapped__,), keywords)
-
-
-def _lifted_class(kind: type) -> Recipe | None:
+def _find_lifting_call(kind: type) -> Recipe | None:
     """Return the call that makes a class such as ``linen.remat(Block)``."""
     if kind.__module__ != "flax.linen.transforms":
         return None
-    closures = {name: closure_of(member) for name, member in vars(kind).items() if isinstance(member, FunctionType)}
-    lifted = {name: held for name, held in closures.items() if "trafo_kwargs" in held}
-    if not lifted:
+    closures = {}  # of the lifted methods
+    for name, member in vars(kind).items():
+        if isinstance(member, FunctionType) and "trafo_kwargs" in (closure := closure_of(member)):
+            closures[name] = closure
+    if not closures:
         return None
-    first = next(iter(lifted.values()))
+
+    first, *_ = closures.values()
     if first["trafo_args"]:
-        keywords = {"methods": list(lifted), **first["trafo_kwargs"]}
+        keywords = {"methods": list(closures), **first["trafo_kwargs"]}
     else:
-        keywords = {"methods": {name: held["trafo_kwargs"] for name, held in lifted.items()}}
-    maker = sys.modules[kind.__module__].module_class_lift_transform
-    return Recipe(maker, (first["transform"], kind.__base__, *first["trafo_args"]), keywords)
+        keywords = {"methods": {name: closure["trafo_kwargs"] for name, closure in closures.items()}}
+    lift = sys.modules[kind.__module__].module_class_lift_transform
+    return Recipe(lift, (first["transform"], kind.__base__, *first["trafo_args"]), keywords)

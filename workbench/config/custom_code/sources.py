@@ -6,7 +6,7 @@ import hashlib
 import re
 import textwrap
 import tokenize
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 
 from workbench.config.custom_code.array_files import ARRAYS, array_bytes, arrays_in, look_in, store_arrays
@@ -38,19 +38,20 @@ def keep_source(source: str) -> str:
 
 def store(run: Path, texts: Iterable[str]) -> None:
     """Write the sources and arrays of custom parts in some texts, such as configurations, to the folder of a run."""
-    for text in texts:
-        for digest in _DIGEST.findall(text):
-            source = _sources.get(digest)
-            folder = run / FOLDER
-            if source is None or any(folder.glob(f"*-{digest}.py")):
-                continue
-            name = _name(text, digest)
-            if (run / "mirror.json").exists() and array_bytes(source) > LATE_BYTES_MAX:
-                line = f"{name} uses more than {LATE_BYTES_MAX >> 20} MiB of arrays, which a mirrored run cannot gain"
-                raise ConfigError(f"{line}; start a new run with it", code="out_of_range")
-            folder.mkdir(mode=0o700, exist_ok=True)
-            store_arrays(run, source)  # first: whoever finds the source needs them
-            write_private(folder / f"{name}-{digest}.py", source.encode())
+    folder = run / FOLDER
+    for name, digest in _find_parts(texts):
+        source = _sources.get(digest)
+        if source is None or any(folder.glob(f"*-{digest}.py")):
+            continue
+        if (run / "mirror.json").exists() and array_bytes(source) > LATE_BYTES_MAX:
+            raise ConfigError(
+                f"{name} uses more than {LATE_BYTES_MAX >> 20} MiB of arrays, which a mirrored run cannot gain; start "
+                "a new run with it",
+                code="out_of_range",
+            )
+        folder.mkdir(mode=0o700, exist_ok=True)
+        store_arrays(run, source)  # first: whoever finds the source needs them
+        write_private(folder / f"{name}-{digest}.py", source.encode())
 
 
 def list_custom_names(text: str) -> list[str]:
@@ -59,18 +60,24 @@ def list_custom_names(text: str) -> list[str]:
     >>> list_custom_names("merge = 'trimmed(trim=0.25)@3f2a90bc12345678', outer = 'sgd'")
     ['trimmed']
     """
-    return list(dict.fromkeys(_name(text, digest) for digest in _DIGEST.findall(text)))
+    return list(dict.fromkeys(name for name, _ in _find_parts([text])))
 
 
-def _name(text: str, digest: str) -> str:
-    match = re.search(rf"(\w+)(\([^@\n]*\))?@{digest}", text)
-    return match[1] if match else "part"
+def _find_parts(texts: Iterable[str]) -> Iterator[tuple[str, str]]:
+    """Yield the name and the digest of each custom part in some texts."""
+    for text in texts:
+        for digest in _DIGEST.findall(text):
+            if match := re.search(rf"(\w+)(\([^@\n]*\))?@{digest}", text):
+                yield match[1], digest
+            else:
+                yield "part", digest
 
 
 def stored(run: Path) -> dict[str, str]:
     """Return the sources of a run's custom parts by digest, without executing them, and note where its arrays are."""
-    if (run / ARRAYS).is_dir():
-        look_in([str((run / ARRAYS).absolute())])
+    arrays_folder = run.absolute() / ARRAYS
+    if arrays_folder.is_dir():
+        look_in([str(arrays_folder)])
     return {
         path.stem.rpartition("-")[2]: path.read_text(encoding="utf-8")
         for path in sorted((run / FOLDER).glob("*.py"))
@@ -114,29 +121,34 @@ def has_sources(value: str) -> bool:
 def line_of(digest: str, number: int) -> int:
     """Return the line in the original file or notebook cell for a line of a stored source."""
     lines = _sources[digest].splitlines()
-    for back in range(min(number, len(lines)) - 1, -1, -1):
-        if lines[back].startswith(ORIGIN):
-            return int(lines[back].rpartition(" ")[2]) + number - back - 2
+    for index, line in reversed(list(enumerate(lines[:number]))):
+        if line.startswith(ORIGIN):  # it has the original number of the next line, which is ``index + 2`` here
+            return int(line.rpartition(" ")[2]) + number - (index + 2)
     return number
 
 
 def changed_files(texts: Iterable[str]) -> list[str]:
     """Return a line for each custom function whose file has changed since the run, or is gone."""
     notes = []
-    for digest in sorted({digest for text in texts for digest in _DIGEST.findall(text)}):
-        blocks = re.split(rf"^{ORIGIN}", _sources.get(digest, ""), flags=re.MULTILINE)[1:]
+    for digest in sorted({digest for _, digest in _find_parts(texts)}):
+        _preamble, *blocks = re.split(rf"^{ORIGIN}", _sources.get(digest, ""), flags=re.MULTILINE)
         for block in blocks:
             origin, _, text = block.partition("\n")
-            text = textwrap.dedent(text)
+            text = textwrap.dedent(text).rstrip()
             path = Path(origin.rpartition(", line ")[0])
-            if str(path) != CELL and not _holds(path, text.rstrip()):
-                name = next(iter(re.findall(r"^(?:(?:async )?def|class) (\w+)", text, re.MULTILINE)), "a function")
-                now = f"was changed since the run: {name} is another now" if path.is_file() else f"is gone, with {name}"
-                notes.append(f"{path} {now}; the run's own text is used")
+            if str(path) == CELL or _file_has_text(path, text):
+                continue
+            name = "a function"
+            if definition := re.search(r"^(?:(?:async )?def|class) (\w+)", text, re.MULTILINE):
+                name = definition[1]
+            if path.is_file():
+                notes.append(f"{path} was changed since the run: {name} is another now; the run's own text is used")
+            else:
+                notes.append(f"{path} is gone, with {name}; the run's own text is used")
     return notes
 
 
-def _holds(path: Path, text: str) -> bool:
+def _file_has_text(path: Path, text: str) -> bool:
     """Return whether a file has a function's text, at any indentation."""
     try:
         with tokenize.open(path) as file:
@@ -146,17 +158,18 @@ def _holds(path: Path, text: str) -> bool:
     if text.startswith("(lambda"):  # it may begin anywhere in a line
         return " ".join(text[1:-1].split()) in " ".join(" ".join(lines).split())
     wanted = text.splitlines()
-    starts = (n for n, line in enumerate(lines) if line.strip() == wanted[0].strip())
-    return any(textwrap.dedent("\n".join(lines[n : n + len(wanted)])) == "\n".join(wanted) for n in starts)
+    for start, line in enumerate(lines):
+        if line.strip() == wanted[0].strip():
+            candidate = textwrap.dedent("\n".join(lines[start : start + len(wanted)]))
+            if candidate == "\n".join(wanted):
+                return True
+    return False
 
 
 def refuse_untrusted(texts: Iterable[str]) -> None:
     """Refuse, by name, a custom part in some texts that this process may not execute."""
-    for text in texts:
-        for digest in _DIGEST.findall(text):
-            if digest in _sources:
-                continue
-            name = _name(text, digest)
+    for name, digest in _find_parts(texts):
+        if digest not in _sources:
             raise ConfigError(
                 f"{name} is Python code stored in the run, and is executed only if you trust it: give trust=True "
                 f"(--trust), or the same function as trust={name}; read it in {FOLDER}/{name}-{digest}.py of the run"

@@ -64,7 +64,9 @@ class Restored:
         if hasattr(type(self._target), "__setstate__"):
             self._target.__setstate__(state)
             return
-        attributes, slots = state if isinstance(state, tuple) else (state, {})
+        if not isinstance(state, tuple):
+            state = state, {}
+        attributes, slots = state
         if attributes:
             vars(self._target).update(attributes)
         for name, value in slots.items():

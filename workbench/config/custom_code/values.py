@@ -7,9 +7,10 @@ import inspect
 import io
 import math
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
-from typing import Any
+from types import MappingProxyType
+from typing import Any, NamedTuple
 
 from workbench.errors import ConfigError
 from workbench.host.jax_internals import is_initializer
@@ -19,58 +20,87 @@ ARRAY_MAX = 10_000
 SOURCE_BYTES_MAX = 4 << 20
 ELEMENTS_MAX = SOURCE_BYTES_MAX // 3
 """Number of elements beyond which no text of a container fits into a stored source."""
+CONTAINERS = (list, tuple, dict)
 
 
-def call_of(value: Any, expression: Callable[[Any], str]) -> str | None:
+class Use(NamedTuple):
+    """The way to a value: the function ``user`` reads it, or what holds it, as the variable ``name``."""
+
+    name: str
+    user: str
+
+    def __str__(self) -> str:
+        return f"{self.user} uses {self.name}"
+
+
+class Recipe(NamedTuple):
+    """The call ``maker(*positional, **keywords)``."""
+
+    maker: Any
+    positional: Iterable[Any] = ()
+    keywords: Mapping[str, Any] = MappingProxyType({})
+
+    def write(self, expression: Callable[[Any], str]) -> str:
+        """Return the text of the call, given a function that returns the text of any value."""
+        arguments = list(map(expression, self.positional))
+        arguments += [f"{name}={expression(value)}" for name, value in self.keywords.items()]
+        return f"{expression(self.maker)}({', '.join(arguments)})"
+
+
+def call_of(value: Any) -> Recipe | None:
     """Return the call that rebuilds a partial, an initializer of JAX or a plain dataclass; None for anything else."""
-    maker: Any = type(value)
     if type(value) is partial:
-        positional = [value.func, *value.args]
-        keywords = dict(value.keywords)
-    elif is_initializer(value):
-        maker = value.__globals__[value.__qualname__.partition(".")[0]]
-        held = {name: parameter.default for name, parameter in inspect.signature(value).parameters.items()}
-        held |= inspect.getclosurevars(value).nonlocals
-        names = inspect.signature(maker).parameters
-        if names.keys() - held.keys():
-            return None
-        positional = []
-        keywords = {name: held[name] for name in names}
-    elif dataclasses.is_dataclass(type(value)) and not hasattr(value, "__post_init__"):  # that would act twice
-        fields = {field.name: field for field in dataclasses.fields(value)}
-        if not all(field.init for field in fields.values()) or getattr(value, "__dict__", {}).keys() - fields.keys():
-            return None
-        changed = (name for name, field in fields.items() if getattr(value, name) is not field.default)
-        positional = []
-        keywords = {name: getattr(value, name) for name in changed}
-        if not _takes_keywords(maker, keywords):  # it has a constructor of its own, as a layer of Equinox has
-            return None
-    else:
-        return None
-    arguments = [*map(expression, positional), *(f"{name}={expression(item)}" for name, item in keywords.items())]
-    return f"{expression(maker)}({', '.join(arguments)})"
+        return Recipe(partial, (value.func, *value.args), value.keywords)
+    if is_initializer(value):
+        return _find_initializer_call(value)
+    if dataclasses.is_dataclass(type(value)) and not hasattr(value, "__post_init__"):  # that would act twice
+        return _find_dataclass_call(value)
+    return None
 
 
-def _takes_keywords(kind: Any, keywords: dict[str, Any]) -> bool:
+def _find_initializer_call(initializer: Any) -> Recipe | None:
+    """Return the call of an initializer's factory, whose arguments are in its closure or among its defaults."""
+    factory = initializer.__globals__[initializer.__qualname__.partition(".")[0]]
+    variables = {name: parameter.default for name, parameter in inspect.signature(initializer).parameters.items()}
+    variables |= inspect.getclosurevars(initializer).nonlocals
     try:
-        inspect.signature(kind.__init__).bind(None, **keywords)
-    except TypeError:
-        return False
-    return True
+        return Recipe(factory, keywords={name: variables[name] for name in inspect.signature(factory).parameters})
+    except KeyError:  # it has not kept one of them
+        return None
+
+
+def _find_dataclass_call(instance: Any) -> Recipe | None:
+    """Return the call of a dataclass with the fields that differ from their defaults."""
+    defaults = {}
+    for field in dataclasses.fields(instance):
+        if not field.init:
+            return None
+        defaults[field.name] = field.default
+    if getattr(instance, "__dict__", {}).keys() - defaults:
+        return None
+
+    keywords = {name: value for name, default in defaults.items() if (value := getattr(instance, name)) is not default}
+    try:
+        inspect.signature(type(instance).__init__).bind(None, **keywords)
+    except TypeError:  # it has a constructor of its own, as a layer of Equinox has
+        return None
+    return Recipe(type(instance), keywords=keywords)
 
 
 def home_of(value: Any) -> tuple[str, str] | None:
     """Return the module and name by which another process can import a value."""
     module = getattr(value, "__module__", None)
     name = getattr(value, "__name__", None)
-    if not isinstance(module, str) or not isinstance(name, str) or module == "__main__" or not name.isidentifier():
+    if not isinstance(module, str) or module == "__main__":
+        return None
+    if not isinstance(name, str) or not name.isidentifier():
         return None
     if getattr(sys.modules.get(module), name, None) is not value:
         return None
-    return _public_module(module, name), name
+    return _find_public_module(module, name), name
 
 
-def _public_module(module: str, name: str) -> str:
+def _find_public_module(module: str, name: str) -> str:
     """Return the outermost package of the workbench that exports a name of ``module``, else ``module`` itself.
 
     Stored code is executed by later releases, in which the defining module may have moved.
@@ -87,19 +117,34 @@ def _public_module(module: str, name: str) -> str:
 
 def members_of(value: Any) -> Iterator[Any]:
     """Yield a value and all that its lists, tuples and dicts hold, each of these only once."""
-    pending = [iter([value])]
+    pending: list[Iterable[Any]] = [[value]]
     seen = set()
     while pending:
         for member in pending.pop():
             yield member
-            if type(member) in (list, tuple, dict) and id(member) not in seen:
-                seen.add(id(member))
-                pending.append(iter(member.values() if type(member) is dict else member))
+            if type(member) not in CONTAINERS or id(member) in seen:
+                continue
+            seen.add(id(member))
+            if type(member) is dict:
+                pending.append(member.values())
+            else:
+                pending.append(member)
 
 
 def is_longer(value: Any, limit: int, with_arrays: bool = True) -> bool:
-    """Return whether a value has more elements than a limit; three characters of a text count as one.
+    """Return whether a value has more elements than a limit.
 
+    Parameters
+    ----------
+    value
+        Any value. Nested containers are searched, and three characters of a string count as one element.
+    limit
+        Number of elements.
+    with_arrays
+        Whether each element of a numpy array counts. Otherwise the array counts as one.
+
+    Examples
+    --------
     >>> is_longer({"a": [1, 2]}, 4), is_longer("abc" * 9, 4)
     (False, True)
     """
@@ -118,30 +163,44 @@ def is_longer(value: Any, limit: int, with_arrays: bool = True) -> bool:
 
 def literal_of(value: Any) -> str | None:
     """Return the literal of a constant, None for anything else."""
-    return None if is_longer(value, ELEMENTS_MAX) else _literal(value)
+    if is_longer(value, ELEMENTS_MAX):
+        return None
+    try:
+        return _write_literal(value)
+    except _NoLiteral:
+        return None
 
 
-def _literal(value: Any) -> str | None:
-    if value is None or isinstance(value, bool | int | str | bytes):
-        return repr(value) if type(value).__module__ == "builtins" else None
-    if type(value) is float:
-        return repr(value) if math.isfinite(value) else f'float("{value}")'
-    if type(value) in (tuple, list, set, frozenset):
-        items = [_literal(item) for item in value]
-        if any(item is None for item in items):
-            return None
-        return f"{type(value).__name__}([{', '.join(map(str, items))}])"
-    if type(value) is dict:
-        pairs = [(_literal(key), _literal(item)) for key, item in value.items()]
-        return None if any(None in pair for pair in pairs) else f"{{{', '.join(f'{k}: {v}' for k, v in pairs)}}}"
-    if type(type(value)).__module__ == "numpy" and getattr(value, "isbuiltin", False):
+class _NoLiteral(Exception):
+    """A value is no constant, or holds something that is none."""
+
+
+def _write_literal(value: Any) -> str:
+    kind = type(value)
+    if kind is float and not math.isfinite(value):
+        return f'float("{value}")'
+    if value is None or kind in (bool, int, float, str, bytes):
+        return repr(value)
+    if kind in (tuple, list, set, frozenset):
+        return f"{kind.__name__}([{', '.join(map(_write_literal, value))}])"
+    if kind is dict:
+        return write_dict(value, _write_literal)
+    if type(kind).__module__ == "numpy" and getattr(value, "isbuiltin", False):
         return f'numpy.dtype("{value.name}")'
-    if type(value).__module__ == "numpy" and hasattr(value, "dtype"):
-        if value.size > ARRAY_MAX or value.dtype.kind not in "biuf":
-            return None
-        elements = _literal(value.tolist())
-        return f'numpy.array({elements}, "{value.dtype}")' + ("" if value.ndim else "[()]")
-    return None
+
+    is_array = kind.__module__ == "numpy" and hasattr(value, "dtype")
+    if not is_array or value.size > ARRAY_MAX or value.dtype.kind not in "biuf":
+        raise _NoLiteral
+    array = f'numpy.array({_write_literal(value.tolist())}, "{value.dtype}")'
+    if value.ndim:
+        return array
+    return f"{array}[()]"
+
+
+def write_dict(table: dict[Any, Any], expression: Callable[[Any], str]) -> str:
+    """Return the text of a dict, given a function that returns the text of any value."""
+    entries = ", ".join(f"{expression(key)}: {expression(value)}" for key, value in table.items())
+    return f"{{{entries}}}"
 
 
 def name_of(value: Any) -> str:
@@ -149,33 +208,39 @@ def name_of(value: Any) -> str:
 
 
 def kind_of(value: Any) -> str:
-    kind = type(value)
+    """Return what a value is, for a message: "an open file", "a lambda"."""
+    module = type(value).__module__
     if isinstance(value, io.IOBase):
         return "an open file"
     if hasattr(value, "acquire") and hasattr(value, "release"):
         return "a lock"
-    if kind.__module__.startswith(("numpy.random", "random")):
+    if module.startswith(("numpy.random", "random")):
         return "a random generator"
     if isinstance(value, Iterator):
         return "an iterator"
-    if kind.__module__.startswith("jax"):
-        return "an array on a device" if hasattr(value, "shape") else f"a {kind.__name__} of jax"
-    if kind.__module__ == "numpy" and hasattr(value, "size"):
+    if module.startswith("jax"):
+        if hasattr(value, "shape"):
+            return "an array on a device"
+        return f"a {type(value).__name__} of jax"
+    if module == "numpy" and hasattr(value, "size"):
         return f"an array of {value.size:,} elements"
     if name_of(value) == "<lambda>":
         return "a lambda"
     if isinstance(value, type):
         return "a class"
-    return f"a value of type {kind.__name__}"
+    return f"a value of type {type(value).__name__}"
 
 
-def unstorable(value: Any, name: str, user: str) -> ConfigError:
-    """Return the refusal of a value that the function ``user`` reads as ``name``."""
+def unstorable(value: Any, use: Use) -> ConfigError:
+    """Return the error for a value that cannot be stored, with what to do instead."""
     kind = kind_of(value)
-    advice = {
-        "a random generator": f"make it inside {user} from its arguments, as np.random.default_rng([seed, n])",
-        "an iterator": "keep the examples in an array or a list, and index that",
-    }.get(kind, f"make it inside {user}")
-    if name == user:  # the part is no function, but an optimiser or a data set
-        return ConfigError(f"{name} holds {kind}, which cannot be stored with the run; pass a function that makes it")
-    return ConfigError(f"{user} uses {name}, which is or holds {kind}, and so cannot be stored with the run; {advice}")
+    if use.name == use.user:  # the part is no function, but an optimiser or a data set
+        return ConfigError(
+            f"{use.name} holds {kind}, which cannot be stored with the run; pass a function that makes it"
+        )
+    advice = f"make it inside {use.user}"
+    if kind == "a random generator":
+        advice += " from its arguments, as np.random.default_rng([seed, n])"
+    elif kind == "an iterator":
+        advice = "keep the examples in an array or a list, and index that"
+    return ConfigError(f"{use}, which is or holds {kind}, and so cannot be stored with the run; {advice}")
