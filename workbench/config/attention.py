@@ -41,9 +41,13 @@ class DeviceFacts(NamedTuple):
     @property
     def kernel(self) -> str:
         """Its fastest attention kernel."""
+        if self.kind in OLD_TPUS:
+            return XLA
         if self.kind.startswith("TPU"):
-            return XLA if self.kind in OLD_TPUS else SPLASH
-        return CUDNN if self.compute_capability >= AMPERE else XLA
+            return SPLASH
+        if self.compute_capability >= AMPERE:
+            return CUDNN
+        return XLA
 
 
 class KernelChoice(NamedTuple):
@@ -69,49 +73,63 @@ def choose_kernel(model: ModelConfig, device: DeviceFacts) -> KernelChoice:
     >>> [choose_kernel(model, DeviceFacts(kind)).kernel for kind in ("TPU v6 lite", "cpu")]
     ['splash', 'xla']
     """
-    if _has_kernel(model) and model.dtype == "bf16" and 0 < device.compute_capability < AMPERE:
-        return KernelChoice(PLAIN, _old_gpu_note(device))
-    wanted = device.kernel if model.attention == AUTO else model.attention
-    if wanted == XLA or not _has_kernel(model):
+    if not _has_kernel(model):
         return KernelChoice(XLA)
-    if wanted != device.kernel:
-        need = f"another device than {device.kind}"
-    elif wanted == SPLASH:
-        need = _splash_needs(model)
-    else:
-        need = _cudnn_needs(model, device)
-    return KernelChoice(XLA, fallback_note(wanted, need)) if need else KernelChoice(wanted)
+    if model.dtype == "bf16" and 0 < device.compute_capability < AMPERE:
+        return KernelChoice(
+            PLAIN,
+            f"attention falls back to plain products, which keep all scores in memory: the {device.kind} has compute "
+            f"capability {device.compute_capability:.1f}, and below {AMPERE:.1f} XLA computes all bf16 products in "
+            "float32",
+        )
+
+    kernel = model.attention
+    if kernel == AUTO:
+        kernel = device.kernel
+    if need := _find_unmet_need(kernel, model, device):
+        return KernelChoice(XLA, fallback_note(kernel, need))
+    return KernelChoice(kernel)
 
 
 def fallback_note(kernel: str, need: str) -> str:
     return f"attention falls back to XLA's kernel, which keeps all scores in memory: {kernel} needs {need}"
 
 
-def _old_gpu_note(device: DeviceFacts) -> str:
-    return (
-        f"attention falls back to plain products, which keep all scores in memory: the {device.kind} has compute "
-        f"capability {device.compute_capability:.1f}, and below {AMPERE:.1f} XLA computes all bf16 products in float32"
-    )
+def _find_unmet_need(kernel: str, model: ModelConfig, device: DeviceFacts) -> str | None:
+    """Return what a kernel needs to run a model on a device, in words; None if it can."""
+    if kernel == XLA:
+        return None
+    if kernel != device.kernel:
+        return f"another device than {device.kind}"
+    if kernel == SPLASH:
+        return _find_splash_need(model)
+    return _find_cudnn_need(model, device)
 
 
-def _splash_needs(model: ModelConfig) -> str:
+def _find_splash_need(model: ModelConfig) -> str | None:
     if model.seq_len % SPLASH_TILE:
         return f"a multiple of {SPLASH_TILE} as model.seq_len, not {model.seq_len}"
-    if (size := _head_size(model)) not in SPLASH_HEAD_SIZES:
-        return f"a head size among {', '.join(map(str, SPLASH_HEAD_SIZES))}, not {size}"
-    return "" if model.precision == "default" else f"model.precision = default, not {model.precision}"
+    if (head_size := _head_size(model)) not in SPLASH_HEAD_SIZES:
+        return f"a head size among {', '.join(map(str, SPLASH_HEAD_SIZES))}, not {head_size}"
+    if model.precision != "default":
+        return f"model.precision = default, not {model.precision}"
+    return None
 
 
-def _cudnn_needs(model: ModelConfig, device: DeviceFacts) -> str:
+def _find_cudnn_need(model: ModelConfig, device: DeviceFacts) -> str | None:
     if model.dtype != "bf16":
         return f"model.dtype = bf16, not {model.dtype}"
     is_blackwell = int(device.compute_capability) == BLACKWELL
     if is_blackwell and device.deterministic and device.cudnn_version < DETERMINISTIC_ON_BLACKWELL:
         major, minor = divmod(device.cudnn_version // 100, 100)
         return f"cuDNN 9.18 on the {device.kind}, not {major}.{minor}, or machine.deterministic = false"
-    size = _head_size(model)
-    largest = 256 if device.compute_capability >= HOPPER else 128
-    return f"a multiple of 8 up to {largest} as head size, not {size}" if size % 8 or size > largest else ""
+    head_size = _head_size(model)
+    head_size_max = 128
+    if device.compute_capability >= HOPPER:
+        head_size_max = 256
+    if head_size % 8 or head_size > head_size_max:
+        return f"a multiple of 8 up to {head_size_max} as head size, not {head_size}"
+    return None
 
 
 def _head_size(model: ModelConfig) -> int:

@@ -18,24 +18,29 @@ def split_paths(value: str) -> list[str]:
     >>> split_paths("/c4/train-*.json.gz:/dumps/12:00/val.jsonl")
     ['/c4/train-*.json.gz', '/dumps/12:00/val.jsonl']
     """
-    return [value] if os.path.lexists(value) or "://" in value or scheme_of(value) else re.split(r":(?=/)", value)
+    if os.path.lexists(value) or "://" in value or scheme_of(value):
+        return [value]
+    return re.split(r":(?=/)", value)
 
 
 def join_paths(paths: PathOrPaths) -> str:
     """Return the ``data.path`` for these files, folders and globs, each made absolute."""
-    entries = [paths] if isinstance(paths, str | os.PathLike) else paths
-    return ":".join(absolute(part) for entry in entries for part in split_paths(os.fspath(entry)))
+    if isinstance(paths, str | os.PathLike):
+        paths = [paths]
+    return ":".join(absolute(entry) for path in paths for entry in split_paths(os.fspath(path)))
 
 
 def absolute(entry: str) -> str:
     """Return an absolute path. A link to a file keeps its name: in a Hugging Face cache its target is only a hash."""
     path = local_path(os.path.expanduser(entry))
-    return str(path.resolve() if os.path.isdir(path) else path.parent.resolve() / path.name)
+    if os.path.isdir(path):
+        return str(path.resolve())
+    return str(path.parent.resolve() / path.name)
 
 
 def matches(entry: str) -> list[str]:
     """Return the existing paths that one entry names, sorted."""
-    local_path(entry, "data.path")
+    local_path(entry, "data.path")  # refuses a URL
     entry = os.path.expanduser(entry)
     if os.path.lexists(entry):
         return [entry]

@@ -26,12 +26,16 @@ class Earlier:
 
     def applies_to(self, stored: Mapping[str, Any]) -> bool:
         """Return whether some values by key, which lack the setting, are of its earlier time."""
-        if self.beside not in stored or self.added_with in stored or (self.same_as and self.same_as not in stored):
+        if self.beside not in stored or self.added_with in stored:
+            return False
+        if self.same_as and self.same_as not in stored:
             return False
         return holds(self.only_with, stored)
 
     def value_in(self, stored: Mapping[str, Any]) -> Any:
-        return stored[self.same_as] if self.same_as else self.value
+        if self.same_as:
+            return stored[self.same_as]
+        return self.value
 
 
 def holds(condition: tuple[Any, ...], values: Mapping[str, Any]) -> bool:
@@ -43,7 +47,9 @@ def holds(condition: tuple[Any, ...], values: Mapping[str, Any]) -> bool:
     if not condition:
         return True
     key, *allowed = condition
-    return values.get(key) in allowed if allowed else bool(values.get(key))
+    if allowed:
+        return values.get(key) in allowed
+    return bool(values.get(key))
 
 
 @dataclass(frozen=True)
@@ -82,26 +88,51 @@ class Setting:
     @property
     def stored_type(self) -> Any:
         """Type of a single value; a number with a slot may be the text of a function instead."""
-        return self.kind | str if self.slot else self.kind
+        if self.slot:
+            return self.kind | str
+        return self.kind
 
 
-def setting(default: Any, help: str, low: float = -math.inf, high: float = math.inf, **known: Any) -> Any:
-    """Declare a setting as a field of a configuration class; ``known`` are further attributes of `Setting`."""
-    return field(default=default, metadata={"setting": Setting(default, help, low, high, **known)})
+def setting(default: Any, help: str, low: float = -math.inf, high: float = math.inf, **attributes: Any) -> Any:
+    """Declare a setting as a field of a configuration class.
+
+    Parameters
+    ----------
+    default
+        Its value if none is given.
+    help
+        Description in one line, with the unit.
+    low, high
+        Range of a number, ends included.
+    **attributes
+        Further attributes of `Setting`.
+    """
+    return field(default=default, metadata={"setting": Setting(default, help, low, high, **attributes)})
 
 
-def shared(**known: Any) -> dict[str, Any]:
+def shared(**attributes: Any) -> dict[str, Any]:
     """Return metadata for a group's field: attributes of `Setting` for all settings of the group without them."""
-    return {"shared": known}
+    return {"shared": attributes}
 
 
 def declared(spec: dataclasses.Field[Any], annotation: Any, of: dataclasses.Field[Any] | None = None) -> Setting:
-    """Return the declaration of a field, with its type and the attributes of its group."""
+    """Return the declaration of a field, with its type and the attributes of its group.
+
+    Parameters
+    ----------
+    spec
+        A field that `setting` has made.
+    annotation
+        Its type, such as ``int | None`` or ``tuple[float, ...]``.
+    of
+        The field of `RunConfig` that holds its group, if it is in one.
+    """
     declaration: Setting = spec.metadata["setting"]
-    common = {} if of is None else of.metadata["shared"]
-    common = {name: value for name, value in common.items() if not getattr(declaration, name)}
+    inherited = {}
+    if of is not None:
+        inherited = {name: value for name, value in of.metadata["shared"].items() if not getattr(declaration, name)}
     kind, *rest = get_args(annotation) or (annotation,)
-    return dataclasses.replace(declaration, kind=kind, optional=NoneType in rest, several=Ellipsis in rest, **common)
+    return dataclasses.replace(declaration, kind=kind, optional=NoneType in rest, several=Ellipsis in rest, **inherited)
 
 
 ConfigT = TypeVar("ConfigT")
@@ -120,10 +151,10 @@ def with_documented_names(cls: type[ConfigT]) -> type[ConfigT]:
     @functools.wraps(init)
     def init_with_documented_names(self: ConfigT, /, *args: Any, **values: Any) -> None:
         for name in stored_names.keys() & values.keys():
-            if stored_names[name] in values:
-                line = f"{stored_names[name]} and {name} are the same setting; give one"
-                raise ConfigError(line, code="conflict", key=stored_names[name])
-            values[stored_names[name]] = values.pop(name)
+            key = stored_names[name]
+            if key in values:
+                raise ConfigError(f"{key} and {name} are the same setting; give one", code="conflict", key=key)
+            values[key] = values.pop(name)
         init(self, *args, **values)
 
     cls.__init__ = init_with_documented_names  # type: ignore[method-assign, assignment]

@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from typing import Any
 
 from workbench.config.methods import METHODS
-from workbench.config.registry import read_part
 from workbench.config.requirements import STAR, has_rows
 
 
@@ -17,8 +16,10 @@ def emulated(values: Mapping[str, Any]) -> list[str]:
     ['ring relayed by the syncer']
     """
     labels = []
-    if values["topology"] != STAR:
-        exchange = "gossip" if has_rows(values["topology"]) else read_part(values["topology"]).name
-        labels.append(f"{exchange} relayed by the syncer")
-    labels += [method.emulation_label(values) for method in METHODS.values() if method.emulation_label is not None]
-    return [label for label in dict.fromkeys(labels) if label]  # methods that share a part share its label
+    topology = values["topology"]
+    if has_rows(topology):
+        labels.append("gossip relayed by the syncer")
+    elif topology != STAR:
+        labels.append(f"{topology} relayed by the syncer")
+    labels += [method.emulation_label(values) for method in METHODS.values() if method.emulation_label]
+    return list(filter(None, dict.fromkeys(labels)))  # methods that share a part share its label

@@ -15,6 +15,7 @@ from typing import Any
 
 from workbench.config.custom_code.capture import capture_data
 from workbench.config.custom_code.loading import execute, line_about
+from workbench.config.custom_code.recipes import is_instance
 from workbench.config.custom_code.sources import keep_source
 from workbench.errors import ConfigError
 
@@ -46,13 +47,17 @@ def count_split(value: str) -> int | None:
     (360, None)
     """
     match = _SPLIT.fullmatch(value)
-    return None if match is None else int(match[1])
+    if match is None:
+        return None
+    return int(match[1])
 
 
 def count_split_batches(value: str, batch_size: int) -> int | None:
     """Return the batches that hold all of `count_split`; None for files."""
     count = count_split(value)
-    return None if count is None else math.ceil(count / batch_size)
+    if count is None:
+        return None
+    return math.ceil(count / batch_size)
 
 
 def is_examples(value: Any) -> bool:
@@ -69,16 +74,18 @@ def is_examples(value: Any) -> bool:
         return any(map(is_examples, value))
     if isinstance(value, list):
         return bool(value) and not isinstance(value[0], str | os.PathLike) and not callable(value[0])
-    return bool(value.shape) if _is_array(value) else isinstance(value, Iterable) or _is_data_set(value)
+    if _is_array(value):
+        return bool(value.shape)
+    return isinstance(value, Iterable) or _is_data_set(value)
 
 
 def complete(data: Any) -> str:
     """Keep examples as they are now; return the value of ``data.custom`` for them."""
     if isinstance(data, list):
         _refuse_listed_columns(data)
-        data = stacked(data, range(len(data)))
+        data = _stack_examples(list(enumerate(data)))
     if is_columns(data) or _is_frame(data):
-        source = capture_data(_checked_columns(data), NAME)
+        source = capture_data(_convert_columns(data), NAME)
     else:
         _check_data_set(data)
         source = capture_data(data, NAME)
@@ -89,15 +96,17 @@ def complete(data: Any) -> str:
 def complete_split(split: Any) -> str:
     """Keep a validation split as it is now; return the value of ``data.validation`` for it."""
     if not is_examples(split):
-        line = f"{SPLIT_KEY} = {split!r:.60} holds no examples; allowed: examples in the form of data, or a glob"
-        raise ConfigError(line, code="wrong_type", key=SPLIT_KEY)
+        raise _refusal(
+            f"{SPLIT_KEY} = {split!r:.60} holds no examples; allowed: examples in the form of data, or a glob",
+            SPLIT_KEY,
+        )
     try:
         _, _, digest = complete(split).partition("@")
     except ConfigError as error:
         raise ConfigError(f"in {SPLIT_KEY}, {error}", code=error.code, key=SPLIT_KEY) from error
     count = count_examples(split)
     if not count:
-        raise ConfigError(f"{SPLIT_KEY} has no examples", code="wrong_type", key=SPLIT_KEY)
+        raise _refusal(f"{SPLIT_KEY} has no examples", SPLIT_KEY)
     return f"{NAME}(count={count})@{digest}"
 
 
@@ -107,36 +116,41 @@ def is_columns(data: Any) -> bool:
 
 
 def count_examples(data: Any) -> int:
-    return len(next(iter(_fields(data).values())) if is_columns(data) else data)
+    if is_columns(data):
+        first_column = next(iter(_list_leaves(data).values()))
+        return len(first_column)
+    return len(data)
 
 
 def batch_of(data: Any, indices: Sequence[int]) -> Any:
     """Return the examples with some indices, on the leading axis of new numpy arrays."""
     if is_columns(data):
-        return _mapped(lambda _, column: column[list(indices)], data)
-    return stacked([_example(data, index) for index in indices], indices)
+        return _map_leaves(lambda _, column: column[list(indices)], data)
+    return _stack_examples([(index, _read_example(data, index)) for index in indices])
 
 
-def stacked(examples: Sequence[Any], indices: Sequence[int]) -> Any:
-    """Return examples as one batch; tuples and dicts keep their structure, and a list counts as an array."""
+def _stack_examples(examples: Sequence[tuple[int, Any]]) -> Any:
+    """Return examples, each with its index, as one batch; tuples and dicts keep their structure, a list is an array."""
     import numpy as np
 
-    rows = [_fields(example) for example in examples]
-    for index, row in zip(indices, rows, strict=True):
-        if row.keys() != rows[0].keys():
-            raise _refusal(f"example {index} of data has other fields than example {indices[0]}; give all the same")
+    first_index, first_example = examples[0]
+    rows = [(index, _list_leaves(example)) for index, example in examples]
+    paths = _list_leaves(first_example).keys()
+    for index, row in rows:
+        if row.keys() != paths:
+            raise _refusal(f"example {index} of data has other fields than example {first_index}; give all the same")
 
-    def column(path: str, _: Any) -> Any:
-        arrays = [_numbers(row[path], f"data[{index}]{path}") for index, row in zip(indices, rows, strict=True)]
-        for index, array in zip(indices, arrays, strict=True):
+    def stack_column(path: str, _: Any) -> Any:
+        arrays = [_as_numbers(row[path], f"data[{index}]{path}") for index, row in rows]
+        for (index, _), array in zip(rows, arrays, strict=True):
             if array.shape != arrays[0].shape:
                 raise _refusal(
-                    f"data[{index}]{path} has the shape {array.shape}, and data[{indices[0]}]{path} has "
+                    f"data[{index}]{path} has the shape {array.shape}, and data[{first_index}]{path} has "
                     f"{arrays[0].shape}; pad or cut all examples to one shape"
                 )
         return np.stack(arrays)
 
-    return _mapped(column, examples[0])
+    return _map_leaves(stack_column, first_example)
 
 
 def _is_array(value: Any) -> bool:
@@ -145,37 +159,40 @@ def _is_array(value: Any) -> bool:
 
 def _is_frame(value: Any) -> bool:
     """Return whether a value is a DataFrame of pandas, whose ``[i]`` is a column and not an example."""
-    pandas = sys.modules.get("pandas")
-    return pandas is not None and isinstance(value, pandas.DataFrame)
+    return is_instance(value, "pandas.DataFrame")
 
 
 def _is_data_set(value: Any) -> bool:
     return all(hasattr(type(value), name) for name in ("__len__", "__getitem__"))
 
 
-def _mapped(function: Callable[[str, Any], Any], tree: Any, path: str = "") -> Any:
+def _map_leaves(function: Callable[[str, Any], Any], tree: Any, path: str = "") -> Any:
     """Return tuples and dicts with ``function(path, leaf)`` for each leaf; a path is written as ``['x'][0]``."""
     if isinstance(tree, Mapping):
-        return {key: _mapped(function, member, f"{path}[{key!r}]") for key, member in tree.items()}
+        return {key: _map_leaves(function, member, f"{path}[{key!r}]") for key, member in tree.items()}
     if isinstance(tree, tuple):
-        members = [_mapped(function, member, f"{path}[{at}]") for at, member in enumerate(tree)]
-        return type(tree)(*members) if hasattr(tree, "_fields") else tuple(members)
+        members = [_map_leaves(function, member, f"{path}[{index}]") for index, member in enumerate(tree)]
+        if hasattr(tree, "_fields"):  # a named tuple
+            return type(tree)(*members)
+        return tuple(members)
     return function(path, tree)
 
 
-def _fields(tree: Any) -> dict[str, Any]:
+def _list_leaves(tree: Any) -> dict[str, Any]:
     """Return the leaves of tuples and dicts by path."""
     leaves: dict[str, Any] = {}
-    _mapped(leaves.__setitem__, tree)
+    _map_leaves(leaves.__setitem__, tree)
     return leaves
 
 
-def _numbers(value: Any, place: str) -> Any:
+def _as_numbers(value: Any, place: str) -> Any:
     """Return a value as a numpy array of numbers, if possible without a copy."""
     import numpy as np
 
     try:
-        array = np.asarray(value.detach().cpu() if hasattr(value, "detach") else value)
+        if hasattr(value, "detach"):  # a tensor of PyTorch
+            value = value.detach().cpu()
+        array = np.asarray(value)
     except (TypeError, ValueError) as error:
         raise _refusal(f"{place} is no array ({line_about(error)}); pad or cut its rows to one shape") from error
     if array.dtype.kind not in "biufc" and array.dtype.isbuiltin != 2:  # 2 is a type such as bfloat16
@@ -183,19 +200,19 @@ def _numbers(value: Any, place: str) -> Any:
     return array
 
 
-def _checked_columns(data: Any) -> Any:
+def _convert_columns(data: Any) -> Any:
     """Return arrays as those of numpy; refuse them unless each has a row for each example."""
 
-    def column(path: str, value: Any) -> Any:
+    def convert_column(path: str, value: Any) -> Any:
         if _is_data_set(value) and not (_is_array(value) or _is_frame(value) or isinstance(value, list | str)):
             raise _refusal(f"data{path} is a data set of its own; {_SPLIT_ADVICE}")
-        array = _numbers(value, f"data{path}")
+        array = _as_numbers(value, f"data{path}")
         if not array.ndim:
             raise _refusal(f"data{path} is one number; give an array with a row for each example")
         return array
 
-    columns = _mapped(column, data)
-    lengths = {f"data{path}": len(array) for path, array in _fields(columns).items()}
+    columns = _map_leaves(convert_column, data)
+    lengths = {f"data{path}": len(array) for path, array in _list_leaves(columns).items()}
     if len(set(lengths.values())) > 1:
         listed = ", ".join(f"{place} has {length:,}" for place, length in lengths.items())
         line = f"the arrays of data need one row for each example, but {listed:.200}"
@@ -234,23 +251,23 @@ def _check_copy(data: Any, copy: Any) -> None:
     """Refuse a data set whose stored copy gives other examples, or other ones at a second reading."""
     import numpy as np
 
-    indices = sorted({at * (len(data) - 1) // (PROBES - 1) for at in range(PROBES)})
-    first = _fields(batch_of(copy, indices))
-    for other, order in ((copy, -1), (data, 1)):
-        for path, column in _fields(batch_of(other, indices[::order])).items():
-            if path not in first or np.asarray(column[::order]).tobytes() != first[path].tobytes():
+    indices = sorted({probe * (len(data) - 1) // (PROBES - 1) for probe in range(PROBES)})
+    first = _list_leaves(batch_of(copy, indices))
+    for data_set, step in ((copy, -1), (data, 1)):  # backwards, in case an example depends on the one before
+        for path, column in _list_leaves(batch_of(data_set, indices[::step])).items():
+            if path not in first or np.asarray(column[::step]).tobytes() != first[path].tobytes():
                 raise _refusal(
                     f"data[i]{path} differs from one reading to the next, so the run could not be replayed; seed "
                     "random numbers with the index, as np.random.default_rng(i), or draw them in the loss from its key"
                 )
 
 
-def _example(data: Any, index: int) -> Any:
+def _read_example(data: Any, index: int) -> Any:
     try:
         return data[index]
     except Exception as error:
         raise _refusal(f"data[{index}] fails with {line_about(error)}; it must give one example") from error
 
 
-def _refusal(line: str) -> ConfigError:
-    return ConfigError(line, code="wrong_type", key=KEY)
+def _refusal(line: str, key: str = KEY) -> ConfigError:
+    return ConfigError(line, code="wrong_type", key=key)

@@ -12,9 +12,14 @@ KEEPS_STEPS = "keeps_steps"
 
 
 def fold_caveats(custom: str, other: str, counts_steps: Callable[[], bool]) -> Iterator[Caveat]:
-    """Yield a caveat if ``custom`` is a custom fold that may train unlike the fold ``other`` with the same formula.
+    """Yield a caveat if a custom fold may train unlike a built-in one with the same formula.
 
-    ``counts_steps`` returns whether the custom fold's steps count in its run.
+    Parameters
+    ----------
+    custom, other
+        Values of ``fold`` in two runs. There is no caveat unless the first is a custom function.
+    counts_steps
+        Returns whether the custom fold's steps count in its run.
     """
     if not list_custom_names(custom):
         return

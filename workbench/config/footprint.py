@@ -118,7 +118,7 @@ def estimate_footprint(
     checkpoints_max
         Most checkpoints to count, as on a disk that has no room for all.
     """
-    sizes = _with_guesses(config, sizes or sizes_of(config))
+    sizes = _add_estimates(config, sizes or sizes_of(config))
     least = least_footprint(
         config, work, sizes, on_accelerator=on_accelerator, device_groups=device_groups, learners=learners
     )
@@ -129,9 +129,10 @@ def estimate_footprint(
     host_bytes = least.host_bytes + overhead.fixed_bytes + round(4 * sizes.params * copies) + 8 * sizes.frozen
     if config.script.command:
         host_bytes += (learners + 1) * SCRIPT_BYTES
-    checkpoints = min(checkpoints_max, _checkpoints(config, work, sizes))
+
+    checkpoints = min(checkpoints_max, _count_checkpoints(config, work, sizes))
     states_bytes = round(checkpoints * checkpoint_bytes(config, sizes))
-    disk_bytes = _weights_on_disk(config, work, sizes) + states_bytes + _autosave_bytes(config, work, sizes)
+    disk_bytes = _weights_bytes(config, work, sizes) + states_bytes + _autosave_bytes(config, work, sizes)
     return Footprint(host_bytes, least.device_bytes, disk_bytes + JOURNAL_RESERVE_BYTES)
 
 
@@ -144,27 +145,43 @@ def least_footprint(
     device_groups: int = 1,
     learners: int | None = None,
 ) -> Footprint:
-    """Return what some work certainly takes; the arguments are those of `estimate_footprint`."""
-    learners = learners or learners_here(config, work)
-    sizes = _with_certainties(config, sizes)
-    processes = learners if work in (Work.REAL, Work.LEARNER) else 0
-    stepping = processes or min(learners, 1)
-    groups = device_groups if on_accelerator else 1
-    waiting = 0 if processes else max(0, math.ceil(learners / groups) - 1)
-    devices = size_of(config.inner.mesh)
-    state_bytes = sizes.device_state_bytes or (4 * sizes.params + (sizes.opt_state_bytes or 0)) // devices
-    step_bytes = sizes.step_bytes or state_bytes + 4 * (sizes.params + sizes.frozen) // devices
-    device_bytes = step_bytes + waiting * state_bytes if learners else 0
+    """Return what some work certainly takes.
 
-    host_bytes = processes * LEARNER_BYTES + stepping * 4 * sizes.params
+    Parameters
+    ----------
+    config, work, sizes, on_accelerator, device_groups, learners
+        As for `estimate_footprint`.
+    """
+    learners = learners or learners_here(config, work)
+    sizes = _keep_certain_sizes(config, sizes)
+    devices = size_of(config.inner.mesh)
+    params_bytes = 4 * sizes.params
+    frozen_bytes = 4 * sizes.frozen
+    state_bytes = sizes.device_state_bytes or (params_bytes + (sizes.opt_state_bytes or 0)) // devices
+    device_bytes = sizes.step_bytes or state_bytes + (params_bytes + frozen_bytes) // devices
+
+    if not learners:
+        stepping = host_bytes = device_bytes = 0
+    elif work in (Work.REAL, Work.LEARNER):  # each learner has a process
+        stepping = learners
+        host_bytes = learners * LEARNER_BYTES
+    else:  # one makes a step, while the states of the others wait on the same devices
+        stepping = 1
+        host_bytes = 0
+        if on_accelerator:
+            learners = math.ceil(learners / device_groups)
+        device_bytes += (learners - 1) * state_bytes
+
+    host_bytes += stepping * params_bytes
     if not on_accelerator:
         host_bytes += stepping * devices * device_bytes
+        device_bytes = 0
     if work != Work.LEARNER:
         host_bytes += rows_bytes(config, sizes.params)
-    host_bytes = max(host_bytes, 8 * sizes.params + 4 * sizes.frozen)  # initial weights, as tensors and as fragments
-    checkpoints = _certain_checkpoints(config, work)
-    disk_bytes = _weights_on_disk(config, work, sizes) + checkpoints * checkpoint_bytes(config, sizes)
-    return Footprint(host_bytes, device_bytes if on_accelerator else 0, disk_bytes)
+    host_bytes = max(host_bytes, 2 * params_bytes + frozen_bytes)  # initial weights, as tensors and as fragments
+
+    states_bytes = _count_certain_checkpoints(config, work) * checkpoint_bytes(config, sizes)
+    return Footprint(host_bytes, device_bytes, _weights_bytes(config, work, sizes) + states_bytes)
 
 
 def learners_here(config: RunConfig, work: Work) -> int:
@@ -180,11 +197,15 @@ def checkpoint_bytes(config: RunConfig, sizes: ModelSizes) -> int:
 
 def rows_bytes(config: RunConfig, params: int) -> int:
     """Return the memory for each learner's params and outer state under gossip, before and after a merge."""
-    vectors = 2 if config.outer in WITH_MOMENTUM else 1
-    return 2 * config.learners * vectors * 4 * params if has_rows(config.topology) else 0
+    if not has_rows(config.topology):
+        return 0
+    row_bytes = 4 * params
+    if config.outer in WITH_MOMENTUM:
+        row_bytes *= 2
+    return 2 * config.learners * row_bytes
 
 
-def _with_certainties(config: RunConfig, sizes: ModelSizes) -> ModelSizes:
+def _keep_certain_sizes(config: RunConfig, sizes: ModelSizes) -> ModelSizes:
     """Return sizes with what the settings guarantee, and without what they do not."""
     if config.script.command:  # its frozen tensors may have any dtype
         return sizes._replace(frozen=0)
@@ -193,22 +214,27 @@ def _with_certainties(config: RunConfig, sizes: ModelSizes) -> ModelSizes:
     return sizes
 
 
-def _with_guesses(config: RunConfig, sizes: ModelSizes) -> ModelSizes:
+def _add_estimates(config: RunConfig, sizes: ModelSizes) -> ModelSizes:
     """Return sizes in which what was neither traced nor compiled is estimated."""
-    opt_bytes = opt_state_bytes(config.inner, sizes.params) if sizes.opt_state_bytes is None else sizes.opt_state_bytes
+    params, frozen, opt_bytes, state_bytes, step_bytes = sizes
+    if opt_bytes is None:
+        opt_bytes = opt_state_bytes(config.inner, params)
     devices = size_of(config.inner.mesh)
     shards = parse_mesh(config.inner.mesh).get(MODEL, 1)  # the axis data replicates params and grads
-    state_bytes = sizes.device_state_bytes or 4 * sizes.params // shards + opt_bytes // devices
-    # Params are never donated, so a step holds the new ones beside its grads.
-    step_bytes = state_bytes + (8 * sizes.params + 4 * sizes.frozen) // shards + activation_bytes(config) // devices
-    return ModelSizes(sizes.params, sizes.frozen, opt_bytes, state_bytes, sizes.step_bytes or step_bytes)
+    if not state_bytes:
+        state_bytes = 4 * params // shards + opt_bytes // devices
+    if not step_bytes:  # params are never donated, so a step holds the new ones beside its grads
+        step_bytes = state_bytes + (8 * params + 4 * frozen) // shards + activation_bytes(config) // devices
+    return ModelSizes(params, frozen, opt_bytes, state_bytes, step_bytes)
 
 
-def _weights_on_disk(config: RunConfig, work: Work, sizes: ModelSizes) -> int:
+def _weights_bytes(config: RunConfig, work: Work, sizes: ModelSizes) -> int:
     if work not in TRAINING:
         return 0
-    initial_bytes = 4 * sizes.params if work in (Work.REAL, Work.SYNCER) else 0
-    return initial_bytes + slots_needed(config.anchor, config.anchors_kept) * 8 * sizes.params + 4 * sizes.frozen
+    copies = 2 * slots_needed(config.anchor, config.anchors_kept)  # a slot has params and outer state
+    if work != Work.VIRTUAL:
+        copies += 1  # the initial weights
+    return 4 * (copies * sizes.params + sizes.frozen)
 
 
 def _autosave_bytes(config: RunConfig, work: Work, sizes: ModelSizes) -> int:
@@ -218,34 +244,39 @@ def _autosave_bytes(config: RunConfig, work: Work, sizes: ModelSizes) -> int:
     return checkpoint_bytes(config, sizes) - config.learners * 8 * sizes.params
 
 
-def _checkpoints(config: RunConfig, work: Work, sizes: ModelSizes) -> float:
+def _count_checkpoints(config: RunConfig, work: Work, sizes: ModelSizes) -> float:
     """Return the most checkpoints on disk at a time. One is deleted only once the next is complete."""
     if work == Work.LEARNER:
         return 2 / config.learners  # its own part, and a peer's state
     if work not in TRAINING:
         return 2  # recomputed ones, and a fork
-    scheduled = _scheduled_checkpoints(config, work)
-    if not config.checkpoints_kept:  # without a known end there is no peak, so the first ones have to stand for it
-        return scheduled if scheduled < math.inf else OLDER_MAX
+    scheduled = _count_scheduled_checkpoints(config, work)
+    if not config.checkpoints_kept:  # all are kept
+        if scheduled == math.inf:  # without a known end there is no peak, so the first ones have to stand for it
+            return OLDER_MAX
+        return scheduled
     older = min(OLDER_MAX, config.machine.checkpoint_budget_gb * 1e9 // max(1, checkpoint_bytes(config, sizes)))
     return min(scheduled, config.checkpoints_kept + older + 1)
 
 
-def _scheduled_checkpoints(config: RunConfig, work: Work) -> float:
+def _count_scheduled_checkpoints(config: RunConfig, work: Work) -> float:
     """Return how many checkpoints a run saves, with that of a stop; infinite if that depends on its duration."""
-    autosaves = bool(autosave_interval_s(config))
+    autosaves = autosave_interval_s(config)
     if config.checkpoint_every_s or (autosaves and work != Work.VIRTUAL):
         return math.inf
-    if config.checkpoint_every and not is_limit(config.rounds):
-        return math.inf
-    counted = (
-        (config.rounds - 1) // config.checkpoint_every if config.checkpoint_every else len(late_checkpoints(config))
-    )
-    return max(CHECKPOINTS_MIN, counted + 1) if counted or config.checkpoint_every or autosaves else 0
+    if config.checkpoint_every:
+        if not is_limit(config.rounds):
+            return math.inf
+        count = (config.rounds - 1) // config.checkpoint_every
+    else:
+        count = len(late_checkpoints(config))
+        if not count and not autosaves:
+            return 0
+    return max(CHECKPOINTS_MIN, count + 1)
 
 
-def _certain_checkpoints(config: RunConfig, work: Work) -> int:
-    """Return those of `_checkpoints` that the user has asked for, and before which the run cannot end."""
+def _count_certain_checkpoints(config: RunConfig, work: Work) -> int:
+    """Return the checkpoints on disk that the user has asked for, and before which the run cannot end."""
     may_end_early = config.until != UntilConfig() or bool(config.script.command)
     if work not in TRAINING or not config.checkpoint_every or may_end_early or has_preset_checkpoints(config):
         return 0

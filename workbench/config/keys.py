@@ -49,35 +49,44 @@ CHOSEN_METHOD = "chosen_method"
 
 _TYPES = get_type_hints(RunConfig)
 GROUPS: Mapping[str, Any] = types.MappingProxyType(
-    {n: kind for n, kind in _TYPES.items() if dataclasses.is_dataclass(kind)}
+    {name: kind for name, kind in _TYPES.items() if dataclasses.is_dataclass(kind)}
 )
 """Nested groups of keys, such as ``model``, with their dataclasses."""
 
 
-def _settings() -> dict[str, Setting]:
-    table: dict[str, Setting] = {}
+def _collect_settings() -> dict[str, Setting]:
+    settings = {}
     for field in dataclasses.fields(RunConfig):
         if group := GROUPS.get(field.name):
-            hints = get_type_hints(group)
-            table |= {f"{field.name}.{f.name}": declared(f, hints[f.name], field) for f in dataclasses.fields(group)}
+            annotations = get_type_hints(group)
+            for member in dataclasses.fields(group):
+                settings[f"{field.name}.{member.name}"] = declared(member, annotations[member.name], field)
         elif "setting" in field.metadata:
-            table[field.name] = declared(field, _TYPES[field.name])
-    return table
+            settings[field.name] = declared(field, _TYPES[field.name])
+    return settings
 
 
-SETTINGS: Mapping[str, Setting] = types.MappingProxyType(_settings())
+def _list_choices(setting: Setting) -> tuple[str, ...]:
+    if setting.slot and not setting.choices:
+        return tuple(registry.members(setting.slot))
+    return setting.choices
+
+
+SETTINGS: Mapping[str, Setting] = types.MappingProxyType(_collect_settings())
 """Declaration of every setting by its dotted key, in the order of the dataclasses."""
 
 CHOICES: Mapping[str, tuple[str, ...]] = types.MappingProxyType(
-    {k: words for k, s in SETTINGS.items() if (words := s.choices or tuple(registry.members(s.slot) if s.slot else ()))}
+    {key: words for key, setting in SETTINGS.items() if (words := _list_choices(setting))}
 )
 """Allowed words of each key that has choices."""
 
 
 def slot_of(key: str) -> str:
     """Return the key of the slot whose part has the option ``key``: ``merge`` for ``merge.trim``; else an empty one."""
-    slot, dot, _ = key.rpartition(".")
-    return slot if dot and slot in SETTINGS and SETTINGS[slot].slot else ""
+    slot, _, _option = key.rpartition(".")
+    if slot in SETTINGS and SETTINGS[slot].slot:
+        return slot
+    return ""
 
 
 def resolve_options(values: Mapping[str, Any], present: Callable[[str], str]) -> dict[str, Any]:
@@ -99,9 +108,12 @@ def with_options(values: Mapping[str, Any], present: Callable[[str], str]) -> di
     merged = {key: value for key, value in values.items() if not slot_of(key)}
     for key in values.keys() - merged.keys():
         slot, _, option = key.rpartition(".")
-        if slot == outer_schedule.KEY and not outer_schedule.is_schedule(merged.get(slot, present(slot))):
-            line = f"{documented_key(slot)} is a number, so it has no option {option!r}; give it a schedule with one"
-            raise ConfigError(line, code="unknown_key", key=key)
+        if _is_constant_rate(slot, merged.get(slot, present(slot))):
+            raise ConfigError(
+                f"{documented_key(slot)} is a number, so it has no option {option!r}; give it a schedule with one",
+                code="unknown_key",
+                key=key,
+            )
         part = registry.read_part(merged.get(slot) or present(slot))
         merged[slot] = str(part.changed({option: values[key]}))
     return merged
@@ -109,9 +121,14 @@ def with_options(values: Mapping[str, Any], present: Callable[[str], str]) -> di
 
 def options_of(slot: str, value: str | float) -> dict[str, Any]:
     """Return the options of a slot's part by dotted key; a number in place of a schedule has none."""
-    if slot == outer_schedule.KEY and not outer_schedule.is_schedule(value):
+    if _is_constant_rate(slot, value):
         return {}
     return {f"{slot}.{name}": option for name, option in registry.read_part(str(value)).options.items()}
+
+
+def _is_constant_rate(key: str, value: Any) -> bool:
+    """Return whether a value is meant as a number for the outer learning rate, whose slot may also hold a schedule."""
+    return key == outer_schedule.KEY and not outer_schedule.is_schedule(value)
 
 
 def live_keys(*classes: str) -> tuple[str, ...]:
@@ -124,9 +141,7 @@ _all_values = operator.attrgetter(*SETTINGS)
 
 
 def value_of(config: Any, key: str) -> Any:
-    for part in key.split("."):
-        config = getattr(config, part)
-    return config
+    return operator.attrgetter(key)(config)
 
 
 def flatten(config: RunConfig) -> dict[str, Any]:
@@ -157,31 +172,36 @@ def setting_of(key: str) -> Setting | None:
         raise ConfigError(
             "method stands for several settings, which hold for a whole run; train another run with it", key=key
         )
-    group = key.split(".", 1)[0]
-    there = documented_keys(known for known in SETTINGS if known.startswith(f"{group}."))
+    group, _, _name = key.partition(".")
+    keys_in_group = documented_keys(known for known in SETTINGS if known.startswith(f"{group}."))
     if key in GROUPS:
-        raise ConfigError(f"{key} is a group of keys, not a key; allowed: {there}", code="unknown_key", key=key)
-    near = _nearest(key)
-    hint = f"; nearest: {', '.join(near)}" if near else ""
+        raise ConfigError(f"{key} is a group of keys, not a key; allowed: {keys_in_group}", code="unknown_key", key=key)
+
+    line = f"unknown key {key!r}"
+    if similar_keys := _find_similar_keys(key):
+        line += f"; nearest: {', '.join(similar_keys)}"
     slot, _, option = key.partition("_")
     if slot in SLOT_KEYS and option:
-        hint += f"; an option of {slot} has a dot, as in {f'{slot}.{option}'!r}"
-    allowed = f"allowed: {there}" if group in GROUPS else "all keys: workbench train --keys"
-    raise ConfigError(f"unknown key {key!r}{hint}; {allowed}", code="unknown_key", key=key)
+        line += f"; an option of {slot} has a dot, as in {f'{slot}.{option}'!r}"
+    if group in GROUPS:
+        line += f"; allowed: {keys_in_group}"
+    else:
+        line += "; all keys: workbench train --keys"
+    raise ConfigError(line, code="unknown_key", key=key)
 
 
-def _nearest(key: str) -> list[str]:
+def _find_similar_keys(key: str) -> list[str]:
     """Return up to three documented keys of which a spelling resembles ``key``, as a whole or by its last word."""
     key = key.lower()
-    last = key.rsplit(".", 1)[-1]
-    stored_keys = {
-        spelling: stored
+    keys_by_spelling = {
+        spelling: documented_key(stored)
         for stored in SETTINGS
         for spelling in (stored, documented_key(stored), *ALIASES.get(stored, ()))
     }
-    same_word = [spelling for spelling in stored_keys if spelling.rsplit(".", 1)[-1] == last]
-    spellings = same_word + difflib.get_close_matches(key, stored_keys, 3, 0.6)
-    return list(dict.fromkeys(documented_key(stored_keys[spelling]) for spelling in spellings))[:3]
+    last_word = key.split(".")[-1]
+    spellings = [spelling for spelling in keys_by_spelling if spelling.split(".")[-1] == last_word]
+    spellings += difflib.get_close_matches(key, keys_by_spelling)
+    return list(dict.fromkeys(keys_by_spelling[spelling] for spelling in spellings))[:3]
 
 
 WORDS: Mapping[type, str] = types.MappingProxyType(
@@ -195,6 +215,8 @@ NUMBERS: Mapping[type, type] = types.MappingProxyType({int: numbers.Integral, fl
 INT_MAX = 2**63 - 1
 """Largest whole number in a tape or a message."""
 SHOWN_MAX = 60
+"""Most characters of a value in a message."""
+_TRUTH_VALUES = {"true": True, "false": False}
 
 
 def quote_value(value: Any) -> str:
@@ -207,7 +229,9 @@ def quote_value(value: Any) -> str:
         text = repr(_as_python(value))
     except ValueError:  # Python converts only a few thousand digits
         return "a whole number of more digits than can be written"
-    return text if len(text) <= SHOWN_MAX else f"{text[:SHOWN_MAX]}… ({len(text):,} characters)"
+    if len(text) > SHOWN_MAX:
+        return f"{text[:SHOWN_MAX]}… ({len(text):,} characters)"
+    return text
 
 
 def _as_python(value: Any) -> Any:
@@ -229,7 +253,13 @@ def span(key: str) -> str:
         return ""
     if key == ROUNDS:
         return f"{setting.low} or more, or none"
-    return " to ".join(str(limit) if isinstance(limit, int) else f"{limit:g}" for limit in (setting.low, setting.high))
+    return f"{_write_limit(setting.low)} to {_write_limit(setting.high)}"
+
+
+def _write_limit(limit: float) -> str:
+    if isinstance(limit, int):
+        return str(limit)
+    return f"{limit:g}"
 
 
 def allowed(key: str) -> str:
@@ -241,7 +271,9 @@ def allowed(key: str) -> str:
     if key == COMMAND:
         return "a list of words"
     words = ", ".join(CHOICES.get(key, ())) or span(key) or WORDS[SETTINGS[key].kind]
-    return words + (", or none" if SETTINGS[key].optional else "")
+    if SETTINGS[key].optional:
+        words += ", or none"
+    return words
 
 
 def convert(key: str, value: Any) -> Any:
@@ -250,21 +282,24 @@ def convert(key: str, value: Any) -> Any:
     if setting is None:
         return value
     if key == COMMAND:
-        return _command_of(value)
+        return _convert_command(value)
     if key == ROUNDS and (value is None or (isinstance(value, str) and value.strip().lower() == "none")):
         return NO_LIMIT
+
     if isinstance(value, os.PathLike):
         value = os.fspath(value)
-    if key == "data.path" and isinstance(value, list | tuple) and all(isinstance(v, str | os.PathLike) for v in value):
-        value = join_paths(value)
-    if key == "model.frozen" and isinstance(value, list | tuple) and all(isinstance(glob, str) for glob in value):
-        value = ",".join(value)
+    if isinstance(value, list | tuple):
+        if key == "data.path" and all(isinstance(path, str | os.PathLike) for path in value):
+            value = join_paths(value)
+        elif key == "model.frozen" and all(isinstance(glob, str) for glob in value):
+            value = ",".join(value)
     if key == "model.own":
         refuse_bare_model(value)
     if key == examples.KEY and examples.is_examples(value):
         return examples.complete(value)
     if key == examples.SPLIT_KEY:
-        return _validation_of(value)
+        return _convert_validation(value)
+
     value = _as_python(value)
     if isinstance(value, datetime.timedelta) and is_in_seconds(key):
         value = value.total_seconds()
@@ -275,19 +310,24 @@ def convert(key: str, value: Any) -> Any:
         if key in (inner_optimizers.OPTIMIZER, inner_optimizers.SCHEDULE):
             return inner_optimizers.complete(key, setting.choices, value)
         return registry.complete(setting.slot, key, value)
+    return _convert_plain_value(key, setting, value)
+
+
+def _convert_plain_value(key: str, setting: Setting, value: Any) -> Any:
+    """Return a number, a truth value, a word or a list of numbers in the type of its key; it may be given as text."""
     if isinstance(value, str) and (setting.kind is not str or key in CHOICES):
-        value = _read(key, setting, value.strip())
+        value = _read_text(key, setting, value.strip())
     if value is None and setting.optional:
         return None
     if not setting.several:
-        return _checked(key, setting.kind, value)
+        return _check_value(key, setting, value)
     if not isinstance(value, list | tuple):
-        raise ConfigError(
-            f"{documented_key(key)} = {quote_value(value)} is not a list; allowed: a list of numbers",
-            code="wrong_type",
-            key=key,
-        )
-    return tuple(_checked(key, setting.kind, item) for item in unquoted_numbers(value))
+        raise _make_value_error(key, value, "is not a list; allowed: a list of numbers")
+    return tuple(_check_value(key, setting, member) for member in unquoted_numbers(value))
+
+
+def _make_value_error(key: str, value: Any, problem: str, code: str = "wrong_type") -> ConfigError:
+    return ConfigError(f"{documented_key(key)} = {quote_value(value)} {problem}", code=code, key=key)
 
 
 def expand_grace(values: Mapping[str, Any]) -> dict[str, Any]:
@@ -303,15 +343,11 @@ def expand_grace(values: Mapping[str, Any]) -> dict[str, Any]:
     try:
         window_s = convert(GRACE_S, duration)
     except ConfigError as error:
-        line = (
-            f"grace = {quote_value(duration)} is no possible duration; allowed: {span(GRACE_S)} s, as in 0.2 or 200ms"
-        )
-        raise ConfigError(line, code=error.code, key=GRACE) from None
+        problem = f"is no possible duration; allowed: {span(GRACE_S)} s, as in 0.2 or 200ms"
+        raise _make_value_error(GRACE, duration, problem, error.code) from None
     if convert(GRACE_S, values.get(GRACE_S, window_s)) != window_s:
-        line = (
-            f"grace = {quote_value(duration)} and grace_s = {quote_value(values[GRACE_S])} are two durations; give one"
-        )
-        raise ConfigError(line, code="conflict", key=GRACE)
+        problem = f"and grace_s = {quote_value(values[GRACE_S])} are two durations; give one"
+        raise _make_value_error(GRACE, duration, problem, "conflict")
     return {**values, GRACE: "fixed", GRACE_S: window_s}
 
 
@@ -332,7 +368,7 @@ def live_value(key: str, value: Any) -> Any:
     return convert(key, value)
 
 
-def _validation_of(value: Any) -> str:
+def _convert_validation(value: Any) -> str:
     """Return the value of ``data.validation`` for a glob, for examples, or for None."""
     if value is None:
         return ""
@@ -342,54 +378,61 @@ def _validation_of(value: Any) -> str:
     return value
 
 
-def _command_of(value: Any) -> tuple[str, ...]:
+def _convert_command(value: Any) -> tuple[str, ...]:
     """Return the words of a command, given as a list or as the JSON text of one."""
     words = value
     if isinstance(value, str):
         with contextlib.suppress(ValueError, RecursionError):
             words = json.loads(value)
     if not isinstance(words, list | tuple) or not all(isinstance(word, str | os.PathLike) for word in words):
-        raise ConfigError(
-            f"{COMMAND} = {quote_value(value)} is not a list of texts; type the command after --, "
-            'as in -- python train.py; in Python: script=["python", "train.py"]',
-            code="wrong_type",
-            key=COMMAND,
+        raise _make_value_error(
+            COMMAND,
+            value,
+            "is not a list of texts; type the command after --, as in -- python train.py; in Python: "
+            'script=["python", "train.py"]',
         )
     command = tuple(map(os.fsdecode, words))
-    if command[:1] == ("",) or any(re.search("[\0\ud800-\udfff]", word) for word in command):
-        line = f"{COMMAND} = {quote_value(value)} cannot be executed; allowed: a program and its arguments, in UTF-8"
-        raise ConfigError(line, code="wrong_type", key=COMMAND)
+    if command[:1] == ("",) or re.search("[\0\ud800-\udfff]", "".join(command)):
+        raise _make_value_error(COMMAND, value, "cannot be executed; allowed: a program and its arguments, in UTF-8")
     return command
 
 
-def _checked(key: str, kind: type, value: Any) -> Any:
+def _check_value(key: str, setting: Setting, value: Any) -> Any:
     """Return a single value in the type of its key; refuse another type, a number out of range and an unknown word."""
-    wrong = f"is not {WORDS[kind]}"
-    if isinstance(value, list):
-        wrong += f" (to compare several values, sweep {{{documented_key(key)!r}: [...]}})"
-    code = "wrong_type"
+    kind = setting.kind
     if kind is int and isinstance(value, float) and value.is_integer():
         value = int(value)  # such as 1e3 in a file
+
     if kind in NUMBERS and isinstance(value, NUMBERS[kind]) and not isinstance(value, bool):
         with contextlib.suppress(OverflowError):  # a whole number beyond the range of floats
             number = kind(value)
-            if SETTINGS[key].low <= number <= SETTINGS[key].high:
+            if setting.low <= number <= setting.high:
                 return number
-        wrong = "is out of range"
+        problem = "is out of range"
         code = "out_of_range"
     elif kind not in NUMBERS and isinstance(value, kind):
-        if value in CHOICES.get(key, (value,)):
+        if key not in CHOICES or value in CHOICES[key]:
             return value
-        wrong = f"is unknown{nearest(str(value), CHOICES[key])}"
+        problem = f"is unknown{nearest(str(value), CHOICES[key])}"
         code = "unknown_word"
-    accepted = f"{allowed(key)}, or a duration" if key == GRACE else allowed(key)
-    raise ConfigError(f"{documented_key(key)} = {quote_value(value)} {wrong}; allowed: {accepted}", code=code, key=key)
+    else:
+        problem = f"is not {WORDS[kind]}"
+        code = "wrong_type"
+        if isinstance(value, list):
+            problem += f" (to compare several values, sweep {{{documented_key(key)!r}: [...]}})"
+
+    problem += f"; allowed: {allowed(key)}"
+    if key == GRACE:
+        problem += ", or a duration"
+    raise _make_value_error(key, value, problem, code)
 
 
 def split_values(text: str) -> list[str]:
     """Split several typed values at semicolons if there are any, and otherwise at the commas outside parentheses."""
-    words = text.split(";") if ";" in text else re.split(r",(?![^()]*\))", text)
-    return [word.strip() for word in words if word.strip()]
+    separator = r",(?![^()]*\))"
+    if ";" in text:
+        separator = ";"
+    return [word.strip() for word in re.split(separator, text) if word.strip()]
 
 
 def parse(key: str, text: str) -> Any:
@@ -397,39 +440,44 @@ def parse(key: str, text: str) -> Any:
     setting = setting_of(key)
     text = text.strip()
     if setting is None:
-        return _literal(text)
-    if setting.slot and (key != outer_schedule.KEY or outer_schedule.is_schedule(text)):
+        return _read_option(text)
+    if setting.slot and not _is_constant_rate(key, text):
         return word_of(text, CHOICES.get(key, ()))
     if key == examples.SPLIT_KEY:
         return unquoted(text)
     if is_grace_duration(key, text):  # `expand_grace` makes two settings of it where they are applied
         return expand_grace({key: text})[GRACE_S]
-    return convert(key, text if key in CHOICES else unquoted(text))
+    if key not in CHOICES:
+        text = unquoted(text)
+    return convert(key, text)
 
 
-def _literal(text: str) -> Any:
+def _read_option(text: str) -> Any:
+    """Return the number, truth value or string that a text spells."""
     for kind in (int, float):
         with contextlib.suppress(ValueError):
             return kind(text)
-    return {"true": True, "false": False}.get(text.lower(), unquoted(text))
+    return _TRUTH_VALUES.get(text.lower(), unquoted(text))
 
 
-def _read(key: str, setting: Setting, text: str) -> Any:
+def _read_text(key: str, setting: Setting, text: str) -> Any:
     """Return what a text stands for; a text that stands for nothing is returned as it is, for its error."""
     if setting.optional and text.lower() == "none":
         return None
     if setting.several:
-        items = text.removeprefix("[").removesuffix("]").split(",")
-        return [_number(key, setting.kind, item.strip()) for item in items if item.strip()]
-    if setting.kind is str:
+        members = map(str.strip, text.removeprefix("[").removesuffix("]").split(","))
+        return [_read_scalar(key, setting.kind, member) for member in members if member]
+    return _read_scalar(key, setting.kind, text)
+
+
+def _read_scalar(key: str, kind: type, text: str) -> Any:
+    if kind is str:
         return word_of(text, CHOICES[key])
-    return _number(key, setting.kind, text)
-
-
-def _number(key: str, kind: type, text: str) -> Any:
+    if kind is bool:
+        return _TRUTH_VALUES.get(unquoted(text).lower(), text)
     try:
-        return {"true": True, "false": False}[unquoted(text).lower()] if kind is bool else number_of(key, text, kind)
+        return number_of(key, text, kind)
     except ConfigError:  # also a ValueError, but it says more
         raise
-    except (KeyError, ValueError, OverflowError):
+    except (ValueError, OverflowError):
         return text

@@ -44,12 +44,15 @@ def has_unknown_outer_learning_rate(config: RunConfig) -> bool:
     is_scheduled = isinstance(values.get("outer_rate"), str)
     if values.get("outer", "sgd") == "sgd" and not is_scheduled:  # it has ``outer_rate``, or no learning rate at all
         return False
-    return not set(OUTER_LEARNING_RATES) & set(learning_rates(config))
+    return set(OUTER_LEARNING_RATES).isdisjoint(learning_rates(config))
 
 
 def needed_tuning(config: RunConfig) -> list[str]:
     """Return the learning rates that a fair comparison tunes: `learning_rates`, and perhaps `UNKNOWN_OUTER`."""
-    return learning_rates(config) + [UNKNOWN_OUTER] * has_unknown_outer_learning_rate(config)
+    keys = learning_rates(config)
+    if has_unknown_outer_learning_rate(config):
+        keys.append(UNKNOWN_OUTER)
+    return keys
 
 
 def untuned_of(needed: Iterable[str], tuned: Collection[str]) -> str:
@@ -58,5 +61,6 @@ def untuned_of(needed: Iterable[str], tuned: Collection[str]) -> str:
     >>> untuned_of(["inner.rate", "outer"], ["outer.step_size"])
     'inner.rate'
     """
-    done = {*tuned, *(UNKNOWN_OUTER for key in tuned if key.startswith(("outer.", "outer_rate")))}
-    return " ".join(key for key in needed if key not in done)
+    if any(key.startswith(("outer.", "outer_rate")) for key in tuned):
+        tuned = [*tuned, UNKNOWN_OUTER]
+    return " ".join(key for key in needed if key not in tuned)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 from workbench.config.keys import options_of
@@ -12,6 +13,7 @@ LONGER = "also lengthens"
 SHORTER = "also shortens"
 UNKNOWN = "may also change the length of"
 
+_SCALING_KEYS = ("merge", "outer", "outer_momentum", "correct", "weights")
 _RULES_BY_LENGTH = ("mean", "rda", "rda_all")
 """Merge rules that give ever more tensors the mean of the contributions' norms, which the norm of their mean lacks."""
 _WITH_MOMENTUM = ("nesterov", "heavy_ball")
@@ -31,58 +33,63 @@ def step_length_change(before: Mapping[str, Any], after: Mapping[str, Any]) -> s
     """
     if "gradient" in (before.get("inner.payload"), after.get("inner.payload")):  # there is no outer optimiser
         return ""
-    rates, new_rates = map(_learning_rates, (before, after))
+    rates = _find_learning_rates(before)
+    new_rates = _find_learning_rates(after)
     if any(rates[key] != new_rates[key] for key in rates.keys() & new_rates.keys()):
         return ""
-    directions = {_of_merge(before, after), _of_optimizer(before, after), _of_scaling(before, after)} - {""}
+
+    changed = {key for key in _SCALING_KEYS if before.get(key) != after.get(key)}
+    directions = set()
+    if "merge" in changed:
+        directions.add(_compare_merge_rules(before, after))
+    if changed & {"outer", "outer_momentum"}:
+        directions.add(_compare(_find_momentum(before), _find_momentum(after)))
+    # A correction and a discount on staleness both scale the outer gradient.
+    has_discount = any(str(settings.get("weights")).startswith("discounted") for settings in (before, after))
+    if "correct" in changed or ("weights" in changed and has_discount):
+        directions.add(UNKNOWN)
+
+    directions.discard(None)
     if not directions:
         return ""
-    direction = directions.pop() if len(directions) == 1 else UNKNOWN
-    return f"{direction} the outer step, at a learning rate that was not tuned for it"
+    if len(directions) > 1:
+        directions = {UNKNOWN}
+    return f"{directions.pop()} the outer step, at a learning rate that was not tuned for it"
 
 
-def _learning_rates(settings: Mapping[str, Any]) -> dict[str, Any]:
-    try:
-        values = {**settings, **options_of("outer", str(settings.get("outer", "sgd")))}
-    except ValueError:  # the history of a setting that changed during a run
-        values = dict(settings)
+def _find_learning_rates(settings: Mapping[str, Any]) -> dict[str, Any]:
+    values = dict(settings)
+    with suppress(ValueError):  # the history of a setting that changed during a run
+        values |= options_of("outer", str(settings.get("outer", "sgd")))
     return {key: values[key] for key in OUTER_LEARNING_RATES if key in values}
 
 
-def _of_merge(before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
+def _compare_merge_rules(before: Mapping[str, Any], after: Mapping[str, Any]) -> str | None:
     rules = before.get("merge"), after.get("merge")
-    if rules[0] == rules[1]:
-        return ""
     if not all(rule in _RULES_BY_LENGTH for rule in rules):
         return UNKNOWN
     if before.get("learners") == after.get("learners") == 1:  # these rules leave a lone contribution as it is
-        return ""
-    return _direction(*map(_RULES_BY_LENGTH.index, rules))
+        return None
+    return _compare(*map(_RULES_BY_LENGTH.index, rules))
 
 
-def _of_optimizer(before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
-    momentum, new_momentum = map(_momentum, (before, after))
-    if isinstance(momentum, float) and isinstance(new_momentum, float):
-        return _direction(momentum, new_momentum)
-    return UNKNOWN if any(before.get(key) != after.get(key) for key in ("outer", "outer_momentum")) else ""
-
-
-def _momentum(settings: Mapping[str, Any]) -> Any:
+def _find_momentum(settings: Mapping[str, Any]) -> float | None:
     """Return the momentum that sets the length of a steady step; None for an optimiser without such a formula."""
-    outer = settings.get("outer", _WITH_MOMENTUM[0])
+    outer = settings.get("outer", "nesterov")
     if outer == "sgd":
         return 0.0
-    return settings.get("outer_momentum") if outer in _WITH_MOMENTUM else None
+    momentum = settings.get("outer_momentum")
+    if outer in _WITH_MOMENTUM and isinstance(momentum, float):
+        return momentum
+    return None
 
 
-def _of_scaling(before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
-    """Return the direction for a correction and for a discount on staleness, which both scale the outer gradient."""
-    weights = {str(settings.get("weights")) for settings in (before, after)}
-    has_other_discount = len(weights) > 1 and any(rule.startswith("discounted") for rule in weights)
-    return UNKNOWN if has_other_discount or before.get("correct") != after.get("correct") else ""
-
-
-def _direction(before: float, after: float) -> str:
-    if before == after:
-        return ""
-    return LONGER if after > before else SHORTER
+def _compare(before: float | None, after: float | None) -> str | None:
+    """Return what happens to the step if a number that lengthens it changes; None if nothing does."""
+    if before is None or after is None:
+        return UNKNOWN
+    if after > before:
+        return LONGER
+    if after < before:
+        return SHORTER
+    return None

@@ -1,6 +1,6 @@
 """Parts of a method that are chosen by a setting: a built-in function with its options, or a custom function.
 
-The value of the setting is text: ``rda``, ``trimmed(trim=0.25)``, and for an own part also the digest of its source,
+The value of the setting is text: ``rda``, ``trimmed(trim=0.25)``, and for a custom part also the digest of its source,
 ``trimmed(trim=0.25)@3f2a90bc12345678``. The source is in the run's folder as ``parts/trimmed-3f2a90bc12345678.py``.
 Reading configurations and tapes never executes it. Only `function_of` does, for sources from this process and from
 trusted folders. The code itself is the job of `workbench.config.custom_code`, for which this module is the entry.
@@ -14,12 +14,13 @@ import importlib.util
 import re
 import traceback
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from workbench.config import examples
 from workbench.config.aliases import documented_key, nearest, unquoted_numbers, word_of
-from workbench.config.calling import ARGUMENTS, can_call, is_state_or_context
+from workbench.config.calling import ARGUMENTS, CTX, OPTION_TYPES, can_call, is_state_or_context
 from workbench.config.custom_code.array_files import ARRAYS as ARRAYS
 from workbench.config.custom_code.array_files import array_folders as array_folders
 from workbench.config.custom_code.array_files import folders_with_arrays as folders_with_arrays
@@ -31,6 +32,7 @@ from workbench.config.custom_code.loading import from_file as from_file
 from workbench.config.custom_code.loading import instance_of
 from workbench.config.custom_code.loading import line_about as line_about
 from workbench.config.custom_code.loading import place_of as place_of
+from workbench.config.custom_code.named_files import names_code
 from workbench.config.custom_code.sources import FOLDER as FOLDER
 from workbench.config.custom_code.sources import changed_files as changed_files
 from workbench.config.custom_code.sources import digest_of as digest_of
@@ -48,6 +50,7 @@ from workbench.config.custom_code.sources import trusted as trusted
 from workbench.errors import ConfigError
 
 PACKAGE = "workbench.algorithms"
+_PACKAGE_FOLDER = Path(__file__).parents[1] / "algorithms"
 FINISHED = "optax_optimizer"
 """Name of the part that rebuilds a finished inner optimiser, such as ``optax.adam(1e-3)``."""
 FINISHED_BY = f"{FINISHED}_from_"
@@ -56,15 +59,17 @@ UNNAMED = "own"
 """Stored name of a part that was given as several functions, such as ``(init, loss)``."""
 
 
-def _literal(value: Any) -> str:
-    """Return an option as `read_part` reads it; infinity has no literal, but too large a number is infinite."""
-    return repr(value).replace("inf", "1e999") if type(value) is float else repr(value)
+def _write_option(value: Any) -> str:
+    """Return an option as `read_part` reads it."""
+    if type(value) is float:  # infinity has no literal, but too large a number is infinite
+        return repr(value).replace("inf", "1e999")
+    return repr(value)
 
 
 class PartSpec(NamedTuple):
     """Function chosen by a setting, with its options (numbers, text or truth values).
 
-    ``digest`` is that of an own part's source, 16 hexadecimal digits; empty for a built-in part.
+    ``digest`` is that of a custom part's source, 16 hexadecimal digits; empty for a built-in part.
     """
 
     name: str
@@ -72,24 +77,31 @@ class PartSpec(NamedTuple):
     digest: str = ""
 
     def __str__(self) -> str:
-        options = ", ".join(f"{name}={_literal(value)}" for name, value in self.options.items())
-        call = f"{self.name}({options})" if options else self.name
-        return f"{call}@{self.digest}" if self.digest else call
+        text = self.name
+        if options := ", ".join(f"{name}={_write_option(value)}" for name, value in self.options.items()):
+            text += f"({options})"
+        if self.digest:
+            text += f"@{self.digest}"
+        return text
 
     def changed(self, options: Mapping[str, Any]) -> PartSpec:
         """Return the part with other options, each of the type of its present value."""
         updated = dict(self.options)
-        for name, given in options.items():
+        for name, value in options.items():
             if name not in updated:
-                there = ", ".join(updated) or "none"
-                raise ConfigError(f"{self.name} has no option {name!r}{nearest(name, updated)}; it has: {there}")
+                names = ", ".join(updated) or "none"
+                raise ConfigError(f"{self.name} has no option {name!r}{nearest(name, updated)}; it has: {names}")
             kind = type(updated[name])
-            value = unquoted_numbers(given) if kind in (int, float) else given
-            if (type(value) is not kind and not (kind is float and type(value) is int)) or value != value:
+            if kind in (int, float):
+                value = unquoted_numbers(value)
+            if kind is float and type(value) is int:
+                value = float(value)
+            if type(value) is not kind or value != value:  # NaN has no literal
                 problem = f"{self.name}: {name} = {value!r:.60} is not like {updated[name]!r}, its present value"
-                hint = f"""; a string needs quotes, in a shell '"{value!s:.60}"'""" if kind is str else ""
-                raise ConfigError(problem + hint)
-            updated[name] = kind(value)
+                if kind is str:
+                    problem += f"""; a string needs quotes, in a shell '"{value!s:.60}"'"""
+                raise ConfigError(problem)
+            updated[name] = value
         return self._replace(options=updated)
 
 
@@ -104,16 +116,14 @@ def read_part(text: str) -> PartSpec:
     if match := re.search(r"@([0-9a-f]{16})$", text):
         text = text[: match.start()]
         digest = match[1]
-    try:
-        tree: Any = ast.parse(text, mode="eval").body
-        if isinstance(tree, ast.Name):
-            return PartSpec(tree.id, {}, digest)
-        if isinstance(tree, ast.Call) and isinstance(tree.func, ast.Name) and not tree.args:
-            options = {str(word.arg): ast.literal_eval(word.value) for word in tree.keywords if word.arg}
-            if len(options) == len(tree.keywords) and all(type(v) in (bool, int, float, str) for v in options.values()):
-                return PartSpec(tree.func.id, options, digest)
-    except (SyntaxError, ValueError, RecursionError, MemoryError):
-        pass
+    with suppress(SyntaxError, ValueError, RecursionError, MemoryError):
+        match ast.parse(text, mode="eval").body:
+            case ast.Name(id=name):
+                return PartSpec(name, {}, digest)
+            case ast.Call(func=ast.Name(id=name), args=[], keywords=keywords):
+                options = {keyword.arg: ast.literal_eval(keyword.value) for keyword in keywords if keyword.arg}
+                if len(options) == len(keywords) and all(type(value) in OPTION_TYPES for value in options.values()):
+                    return PartSpec(name, options, digest)
     raise ValueError(text)
 
 
@@ -123,69 +133,84 @@ def members(folder: str) -> Mapping[str, dict[str, Any]]:
 
     They are the files of ``workbench/algorithms/FOLDER``, or the functions of ``workbench/algorithms/FOLDER.py``.
     """
-    if not _place(folder).is_dir():
-        functions = _functions(_place(folder).with_suffix(".py"))
-        return {node.name: _options(node) for node in functions if not node.name.startswith("_")}
-    options_of: dict[str, dict[str, Any]] = {}
-    for path in sorted(_place(folder).glob("[a-z]*.py")):
-        own = [_options(node) for node in _functions(path) if node.name == path.stem]
-        options_of[path.stem] = own[0] if own else {}
-    return options_of
+    place = _PACKAGE_FOLDER / folder
+    if not place.is_dir():
+        functions = _index_functions(place.with_suffix(".py"))
+        return {name: _read_options(node) for name, node in functions.items() if not name.startswith("_")}
+    paths = sorted(place.glob("[a-z]*.py"))
+    return {path.stem: _read_options(_index_functions(path).get(path.stem)) for path in paths}
 
 
 @functools.cache
 def least_quorum(name: str) -> int:
     """Return the fewest contributions that a built-in merge rule can merge: ``QUORUM`` in its file, else 1."""
-    path = _place("aggregators") / f"{name}.py"
-    lines = ast.parse(path.read_text(encoding="utf-8")).body if path.exists() else []
-    assigned = (line for line in lines if isinstance(line, ast.Assign))
-    return next((ast.literal_eval(node.value) for node in assigned if ast.unparse(node.targets[0]) == "QUORUM"), 1)
+    for statement in _read_statements(_PACKAGE_FOLDER / f"aggregators/{name}.py"):
+        match statement:
+            case ast.Assign(targets=[ast.Name(id="QUORUM")], value=quorum):
+                return int(ast.literal_eval(quorum))
+    return 1
 
 
-def _place(folder: str) -> Path:
-    return Path(__file__).parents[1] / "algorithms" / folder
+def _read_statements(path: Path) -> list[ast.stmt]:
+    if not path.exists():
+        return []
+    return ast.parse(path.read_bytes()).body
 
 
-def _functions(path: Path) -> list[ast.FunctionDef]:
-    tree = ast.parse(path.read_text(encoding="utf-8")) if path.exists() else ast.Module([], [])
-    return [node for node in tree.body if isinstance(node, ast.FunctionDef)]
+def _index_functions(path: Path) -> dict[str, ast.FunctionDef]:
+    return {node.name: node for node in _read_statements(path) if isinstance(node, ast.FunctionDef)}
 
 
-def _options(node: ast.FunctionDef) -> dict[str, Any]:
-    pairs = zip(node.args.kwonlyargs, node.args.kw_defaults, strict=True)
-    return {name.arg: ast.literal_eval(default) for name, default in pairs if default is not None}
+def _read_options(function: ast.FunctionDef | None) -> dict[str, Any]:
+    """Return the defaults of a function's keyword-only parameters."""
+    if function is None:
+        return {}
+    defaults = zip(function.args.kwonlyargs, function.args.kw_defaults, strict=True)
+    return {name.arg: ast.literal_eval(default) for name, default in defaults if default}
 
 
 def complete(folder: str, key: str, value: Any) -> str:
-    """Return the stored value of a slot's setting, for a function or for text.
+    """Return the stored value of a slot's setting. Missing options get their defaults, so that the tape has them all.
 
-    Missing options get their defaults, so that the tape has all of them.
+    Parameters
+    ----------
+    folder
+        The slot, as in `members`.
+    key
+        Its setting, for messages.
+    value
+        A text as `read_part` reads it, or what `custom_part` takes.
     """
     if callable(value) or isinstance(value, tuple) or is_optimizer(value):
         part = custom_part(value)
         if callable(value):
             _check_arguments(folder, value)
         return str(part)
-    if not value and not members(folder):
+    built_in = members(folder)
+    if not value and not built_in:
         return ""
+
     refuse_file_name(key, value)
-    allowed = f"allowed: {', '.join([*members(folder), 'a custom function as FILE.py:NAME'])}"
-    unknown = f"{documented_key(key)} = {value!r:.100} is unknown"
     try:
         part = read_part(value)
     except ValueError:
-        raise ConfigError(f"{unknown}; {allowed}", code="unknown_word", key=key) from None
-    if part.digest:
-        return str(part)
-    name = word_of(part.name, tuple(members(folder)))
-    if name not in members(folder):
-        raise ConfigError(f"{unknown}{nearest(name, members(folder))}; {allowed}", code="unknown_word", key=key)
-    return str(PartSpec(name, members(folder)[name]).changed(part.options))
+        hint = ""
+    else:
+        if part.digest:
+            return str(part)
+        name = word_of(part.name, tuple(built_in))
+        if name in built_in:
+            return str(PartSpec(name, built_in[name]).changed(part.options))
+        hint = nearest(name, built_in)
+    allowed = ", ".join([*built_in, "a custom function as FILE.py:NAME"])
+    raise ConfigError(
+        f"{documented_key(key)} = {value!r:.100} is unknown{hint}; allowed: {allowed}", code="unknown_word", key=key
+    )
 
 
 def refuse_file_name(key: str, value: Any) -> None:
     """Refuse ``FILE.py:NAME`` where no file is run, since the text may come from a tape or a message."""
-    if isinstance(value, str) and re.search(r"\.py:\w+$", value):
+    if names_code(value):
         raise ConfigError(
             f"{documented_key(key)} = {value!r:.100} names a file, which is not run here; in Python, import the "
             "function and pass the function itself (FILE.py:NAME is for --set and --config)",
@@ -197,7 +222,8 @@ def refuse_file_name(key: str, value: Any) -> None:
 def _check_arguments(folder: str, function: Any) -> None:
     """Refuse a function that its slot cannot call; one without arguments may return an optimiser."""
     arguments = ARGUMENTS.get(folder)
-    if arguments is None or (folder == "outer" and returns_another(function)) or can_call(function, arguments):
+    is_optimizer_factory = folder == "outer" and returns_another(function)
+    if arguments is None or is_optimizer_factory or can_call(function, arguments):
         return
     name = part_name(function)
     parameters = ", ".join(filter(None, [*arguments.inputs, arguments.following, "*, option=0.5"]))
@@ -206,7 +232,7 @@ def _check_arguments(folder: str, function: Any) -> None:
 
 def takes_context(function: Any) -> bool:
     """Return whether a function declares ``ctx``; with a default other than None that is one of its options."""
-    parameter = signature_of(function).parameters.get("ctx")
+    parameter = signature_of(function).parameters.get(CTX)
     return parameter is not None and is_state_or_context(parameter)
 
 
@@ -226,23 +252,23 @@ def custom_part(function: Any, prefix: str = "") -> PartSpec:
     if isinstance(function, tuple):
         return PartSpec(UNNAMED, {}, keep_source(capture_functions(function, UNNAMED)))
     source = capture_function(function)
+    name = part_name(function)
     is_wrapper = innermost(function) is not function  # it may have bound an argument to any value
     options = {}
-    for name, parameter in signature_of(function).parameters.items():
-        if parameter.kind is parameter.KEYWORD_ONLY and not is_state_or_context(parameter):
-            if type(parameter.default) in (bool, int, float, str):
-                options[name] = parameter.default
-            elif parameter.default is parameter.empty or not is_wrapper:
-                raise ConfigError(
-                    f"{part_name(function)}: the option {name} needs a default that is a number, text, True or False"
-                )
-    name = part_name(function)
+    for option, parameter in signature_of(function).parameters.items():
+        if parameter.kind is not parameter.KEYWORD_ONLY or is_state_or_context(parameter):
+            continue
+        if type(parameter.default) in OPTION_TYPES:
+            options[option] = parameter.default
+        elif parameter.default is parameter.empty or not is_wrapper:
+            raise ConfigError(f"{name}: the option {option} needs a default that is a number, text, True or False")
     if prefix:
-        source = _with_prefix(source, name, prefix)
+        source = _add_alias(source, name, prefix)
     return PartSpec(prefix + name, options, keep_source(source))
 
 
-def _with_prefix(source: str, name: str, prefix: str) -> str:
+def _add_alias(source: str, name: str, prefix: str) -> str:
+    """Return a source that also has its function ``name`` under that name with a prefix."""
     return f"{source}\n\n{NO_ORIGIN}\n{prefix}{name} = {name}\n"
 
 
@@ -254,15 +280,25 @@ def rebuilt_part(value: Any, name: str) -> PartSpec:
 def admit(trusted: Any, sources: Mapping[str, str], texts: Iterable[str]) -> None:
     """Allow this process to execute the custom parts in some texts, if the caller trusts or has their functions.
 
-    ``trusted`` is True for all of the run's ``sources`` (by digest), or a function or several that trust their own
-    source, if the run has the same one. A part that is not trusted is refused by name.
+    Parameters
+    ----------
+    trusted
+        True for all of ``sources``. Or a function, an optimiser or examples, or a list of these: each trusts its own
+        source, if the run has the same one.
+    sources
+        Those of the run, by digest.
+    texts
+        Values of settings, or whole configurations. A part in them that is not trusted is refused by name.
     """
     if trusted is True:
         trust(sources)
-    elif _is_only_examples(trusted) or trusted:
-        several = isinstance(trusted, list | tuple) and not is_optimizer(trusted) and not _is_only_examples(trusted)
-        for value in trusted if several else [trusted]:
+    elif _is_only_examples(trusted):
+        _trust_value(trusted)
+    elif isinstance(trusted, list | tuple) and not is_optimizer(trusted):
+        for value in trusted:
             _trust_value(value)
+    elif trusted:
+        _trust_value(trusted)
     refuse_untrusted(texts)
 
 
@@ -281,30 +317,43 @@ def _trust_value(value: Any) -> None:
     if is_optimizer(value):
         rebuilt_part(value, FINISHED)
     elif callable(value):
-        keep_source(_with_prefix(trusted()[part.digest], part.name, FINISHED_BY))
+        keep_source(_add_alias(trusted()[part.digest], part.name, FINISHED_BY))
 
 
 def function_of(folder: str, part: PartSpec) -> Callable[..., Any]:
     """Return the function of a part; the source of a custom one is executed once for each run, arm and replay."""
-    if not part.digest:
-        own = f".{part.name}" if _place(folder).is_dir() else ""
-        return getattr(importlib.import_module(f"{PACKAGE}.{folder}{own}"), part.name)  # type: ignore[no-any-return]
-    return instance_of(part.name, part.digest)
+    if part.digest:
+        return instance_of(part.name, part.digest)
+    module = f"{PACKAGE}.{folder}"
+    if (_PACKAGE_FOLDER / folder).is_dir():
+        module += f".{part.name}"
+    return getattr(importlib.import_module(module), part.name)  # type: ignore[no-any-return]
 
 
 def where(folder: str, part: PartSpec, error: BaseException | None = None) -> str:
-    """Return a part's name, and the line of its error or of its start, in the original file or notebook cell."""
-    if not part.digest:
-        return part.name
-    frames = traceback.extract_tb(error.__traceback__ if error else None)
-    frames_in_part = [frame for frame in frames if frame.filename == place_of(part.name, part.digest)]
-    if frames_in_part:
-        return f"{part.name}, line {line_of(part.digest, frames_in_part[-1].lineno or 0)}"
-    if error is not None:
-        return part.name
-    code = innermost(function_of(folder, part)).__code__
-    is_stored = code.co_filename == place_of(part.name, part.digest)
-    return f"{part.name}, line {line_of(part.digest, code.co_firstlineno) if is_stored else code.co_firstlineno}"
+    """Return a part's name for a message; for a custom one, with a line in its original file or notebook cell.
+
+    Parameters
+    ----------
+    folder, part
+        The slot, and its part.
+    error
+        An error whose innermost line in the part is named, if it has one. By default the part's first line is.
+    """
+    name, _, digest = part
+    if not digest:
+        return name
+    filename = place_of(name, digest)
+    if error is None:
+        code = innermost(function_of(folder, part)).__code__
+        line = code.co_firstlineno
+        if code.co_filename == filename:  # and not in a module that the part imports
+            line = line_of(digest, line)
+        return f"{name}, line {line}"
+    for frame in reversed(traceback.extract_tb(error.__traceback__)):
+        if frame.filename == filename:
+            return f"{name}, line {line_of(digest, frame.lineno or 0)}"
+    return name
 
 
 def without_options(value: str) -> str:

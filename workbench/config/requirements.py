@@ -37,7 +37,19 @@ def is_built_in(value: str, name: str) -> bool:
 
 
 def refusal(values: Mapping[str, Any], slot: str, key: str, needed: str, why: str) -> ConfigError:
-    """Return the error for a part in ``slot`` that cannot work with the value of ``key``."""
+    """Return the error for a part that cannot work with the value of another setting.
+
+    Parameters
+    ----------
+    values
+        All settings, by stored key.
+    slot, key
+        The setting that chooses the part, and the one that it cannot work with.
+    needed
+        What to type instead.
+    why
+        The reason, as a clause.
+    """
     value = str(values[key]).partition("(")[0].lower()
     part = read_part(values[slot]).name
     line = f"{slot} = {part} cannot work with {documented_key(key)} = {value}: {why} (try {needed})"
@@ -45,8 +57,21 @@ def refusal(values: Mapping[str, Any], slot: str, key: str, needed: str, why: st
 
 
 def require(values: Mapping[str, Any], slot: str, needs: Requirements) -> None:
-    """Raise `ConfigError` for the first setting that lacks a value which the part in ``slot`` needs."""
+    """Raise `ConfigError` for the first setting that lacks a value which a part needs.
+
+    Parameters
+    ----------
+    values
+        All settings, by stored key.
+    slot
+        The setting that chooses the part.
+    needs
+        What the part requires. The error suggests the first of the allowed values.
+    """
     for key, (allowed, why) in needs.items():
-        if values[key] not in allowed:
-            needed = "built-in data" if allowed[0] == "" else f"{documented_key(key)}={allowed[0]}"
-            raise refusal(values, slot, key, needed, why)
+        if values[key] in allowed:
+            continue
+        needed = f"{documented_key(key)}={allowed[0]}"
+        if allowed[0] == "":  # only ``data.custom`` must be empty for some parts
+            needed = "built-in data"
+        raise refusal(values, slot, key, needed, why)

@@ -34,21 +34,24 @@ def are_splits(folders: Collection[str]) -> bool:
     >>> are_splits(["train", "val", "labels"]), are_splits(["bus", "car", "train"])
     (True, False)
     """
-    splits = [split for split in map(split_of_folder, folders) if split]
-    return "train" in splits and 2 * len(splits) >= len(folders) and (len(set(splits)) > 1 or len(folders) == 1)
+    splits = list(filter(None, map(split_of_folder, folders)))
+    if "train" not in splits or 2 * len(splits) < len(folders):
+        return False
+    return len(set(splits)) > 1 or len(folders) == 1  # beside other folders, a lone "train" is a class
 
 
 def count_classes(path: str) -> int:
     """Return the number of class folders in ``data.path``; at least 2, the fewest classes of a model."""
     folders = [Path(match) for entry in split_paths(path) for match in matches(entry) if os.path.isdir(match)]
     if len(folders) == 1:
-        folders = _subfolders(folders[0])
+        folders = _list_subfolders(folders[0])
     if are_splits([folder.name for folder in folders]):
-        folders = [sub for folder in folders if split_of_folder(folder.name) == "train" for sub in _subfolders(folder)]
+        train_folders = [folder for folder in folders if split_of_folder(folder.name) == "train"]
+        folders = [subfolder for folder in train_folders for subfolder in _list_subfolders(folder)]
     return max(2, len({folder.name for folder in folders}))
 
 
-def _subfolders(folder: Path) -> list[Path]:
+def _list_subfolders(folder: Path) -> list[Path]:
     try:
         return [path for path in folder.iterdir() if path.is_dir() and not path.name.startswith((".", "__MACOSX"))]
     except OSError:  # reported when the data is opened

@@ -93,10 +93,10 @@ def _decoder_settings(config: dict[str, Any], path: Path) -> dict[str, Any]:
     if config.get("num_key_value_heads") is None:
         config["num_key_value_heads"] = config.get("num_attention_heads")
     _check_sizes(config, (LLAMA_KEYS[name] for name in ("layers", "width", "heads", "kv_heads", "mlp", "vocab")), path)
+
     implemented: dict[str, tuple[Any, ...]] = {
         "hidden_act": ("silu", "swish"),
-        # Qwen2 has its biases whatever this key says; elsewhere it would also give the output projection one.
-        "attention_bias": (False, True) if family.qkv_bias else (False,),
+        "attention_bias": (False,),  # it would also give the output projection one
         "mlp_bias": (False,),
         "attention_dropout": (0, None),
         "rope_type": ("default",),
@@ -104,39 +104,47 @@ def _decoder_settings(config: dict[str, Any], path: Path) -> dict[str, Any]:
         "partial_rotary_factor": (1, None),
         "use_mrope": (False,),
     }
+    if family.qkv_bias:  # Qwen2 has its biases whatever this key says
+        implemented["attention_bias"] = (False, True)
     _check_layer_types(config.get("layer_types"), path)
     if "sliding_window" not in family.defaults:
         implemented["sliding_window"] = (None,)
     known = {*LLAMA_KEYS.values(), *ROPE_KEYS, *family.defaults, "head_dim", "layer_types"}
     _check_keys(config, implemented, known, path)
+
     fields = {
         "kind": "decoder",
         "hf_type": config["model_type"],
         **{name: config[key] for name, key in LLAMA_KEYS.items()},
-        "head_dim": _head_dim(config, path),
+        "head_dim": _read_head_dim(config, path),
         "qkv_bias": family.qkv_bias,
         "qk_norm": family.qk_norm,
-        "sliding_window": _sliding_window(config, path),
-        **_rope_fields(config, path),
+        "sliding_window": _read_sliding_window(config, path),
+        **_read_rope_fields(config, path),
     }
     return {f"model.{name}": value for name, value in fields.items()}
 
 
-def _head_dim(config: Mapping[str, Any], path: Path) -> int:
+def _read_head_dim(config: Mapping[str, Any], path: Path) -> int:
     """Return ``model.head_dim``: 0 where it is width over heads, so that it follows other sizes from scratch."""
-    if config.get("head_dim") is None:
+    head_dim: int | None = config.get("head_dim")
+    if head_dim is None:
         return 0
     _check_sizes(config, ["head_dim"], path)
-    return 0 if config["head_dim"] * config["num_attention_heads"] == config["hidden_size"] else config["head_dim"]
+    if head_dim * config["num_attention_heads"] == config["hidden_size"]:
+        return 0
+    return head_dim
 
 
 def _check_layer_types(layer_types: Any, path: Path) -> None:
-    for layer_type in layer_types if isinstance(layer_types, list) else [layer_types]:
+    if not isinstance(layer_types, list):
+        layer_types = [layer_types]
+    for layer_type in layer_types:
         if layer_type not in (None, "full_attention"):
             raise ConfigError(f"{path}: layer_types has {layer_type!r:.80}; allowed: full_attention")
 
 
-def _sliding_window(config: Mapping[str, Any], path: Path) -> int:
+def _read_sliding_window(config: Mapping[str, Any], path: Path) -> int:
     """Return the window of all layers [tokens], 0 for none; refuse one that only some layers may have."""
     # Where layer_types is given it decides, and it has been checked to name only full attention.
     if config.get("sliding_window") is None or config.get("layer_types"):
@@ -153,13 +161,15 @@ def _sliding_window(config: Mapping[str, Any], path: Path) -> int:
     return 0
 
 
-def _rope_fields(config: Mapping[str, Any], path: Path) -> dict[str, Any]:
+def _read_rope_fields(config: Mapping[str, Any], path: Path) -> dict[str, Any]:
     """Return RoPE's base and scaling by field of `ModelConfig`, from either spelling."""
     readings = [_read_rope(config, key, path) for key in ROPE_KEYS if config.get(key)]
-    if readings and readings[0] != readings[-1]:
-        raise ConfigError(f"{path}: {' and '.join(ROPE_KEYS)} differ; transformers 4 and 5 would read other models")
     unscaled = {name: getattr(ModelConfig, name) for name in ("rope_scaling", *LLAMA3_ROPE_KEYS)}
-    return unscaled | (readings[0] if readings else {})
+    if not readings:
+        return unscaled
+    if readings[0] != readings[-1]:
+        raise ConfigError(f"{path}: {' and '.join(ROPE_KEYS)} differ; transformers 4 and 5 would read other models")
+    return unscaled | readings[0]
 
 
 def _read_rope(config: Mapping[str, Any], key: str, path: Path) -> dict[str, Any]:
@@ -216,6 +226,7 @@ def _check_sizes(config: Mapping[str, Any], keys: Iterable[str], path: Path) -> 
 
 
 def _check_keys(config: Mapping[str, Any], implemented: Mapping[str, Any], known: set[str], path: Path) -> None:
+    """Refuse a key with another than its ``implemented`` values, and one that is neither ``known`` nor `INERT`."""
     for key, values in implemented.items():
         if key in config and config[key] not in values:
             allowed = " or ".join(map(json.dumps, values))

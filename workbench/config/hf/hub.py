@@ -32,7 +32,9 @@ def pinned(name: str, file: str = CONFIG) -> str:
     if not name.startswith(HUB):
         return str(local_path(name, "model").expanduser().resolve())
     commit = re.search(r"/snapshots/([0-9a-f]{40})/", file_of(name, file).as_posix())
-    return f"{name.partition('@')[0]}@{commit[1]}" if commit else name
+    if commit is None:
+        return name
+    return f"{name.partition('@')[0]}@{commit[1]}"
 
 
 def file_of(name: str, file: str) -> Path:
@@ -56,7 +58,10 @@ def file_of(name: str, file: str) -> Path:
 def optional_file(name: str, file: str) -> Path | None:
     """Return `file_of`, or None if the model has no such file; `ConfigError` if the hub cannot be asked."""
     if not name.startswith(HUB):
-        return Path(name, file) if Path(name, file).is_file() else None
+        path = Path(name, file)
+        if not path.is_file():
+            return None
+        return path
     from huggingface_hub import try_to_load_from_cache
 
     try:

@@ -47,21 +47,23 @@ def is_export(name: str) -> bool:
 
 def parent_settings(name: str) -> dict[str, Any] | None:
     """Return the settings of the run that trained a checkpoint, by dotted key; None for a published model."""
-    settings = _stored_settings(name)
-    if settings is None:
+    if is_run(name):
+        settings = read_toml(read_text(Path(name, "config.toml"), "the configuration"), name)
+    elif is_export(name):
+        settings = _read_export_settings(name)
+    else:
         return None
     check_known(name, "model.numerics", settings.get("model.numerics"), CUSTOM_NUMERICS)
     if settings.get("script.command"):
-        line = f"{name} was trained by a script, whose model is none of the built-in ones; load it in that script"
-        raise ConfigError(line, code="conflict", key="model.pretrained")
+        raise ConfigError(
+            f"{name} was trained by a script, whose model is none of the built-in ones; load it in that script",
+            code="conflict",
+            key="model.pretrained",
+        )
     return settings
 
 
-def _stored_settings(name: str) -> dict[str, Any] | None:
-    if is_run(name):
-        return read_toml(read_text(Path(name, "config.toml"), "the configuration"), name)
-    if not is_export(name):
-        return None
+def _read_export_settings(name: str) -> dict[str, Any]:
     if name.endswith(".json"):
         raise ConfigError(f"{name} is a file; give a folder that holds it as {CONFIG}")
     with open_safetensors(Path(name)) as file:
@@ -83,9 +85,11 @@ def published_origin(name: str, of_weights: bool = False) -> str:
         if name in visited:
             raise ConfigError(f"{name} was overwritten by a run that started from it; put the original file back")
         visited.add(name)
-        if settings.get("model.origin") and not of_weights:
+        if of_weights and settings.get("model.from_scratch"):
+            return ""
+        if not of_weights and settings.get("model.origin"):
             return str(settings["model.origin"])
-        name = "" if of_weights and settings.get("model.from_scratch") else settings.get("model.pretrained", "")
+        name = settings.get("model.pretrained", "")
     return name
 
 
@@ -100,7 +104,7 @@ def checkpoint_settings(name: str) -> dict[str, Any]:
     parent = parent_settings(name)
     if parent is None:
         settings = {**architecture_settings(file_of(name, CONFIG)), **FINE_TUNING}
-        settings |= _timeouts(settings)
+        settings |= _choose_timeouts(settings)
         if name.startswith(HUB):
             settings["data.tokenizer"] = name
         elif Path(name, TOKENIZER).is_file():
@@ -111,33 +115,41 @@ def checkpoint_settings(name: str) -> dict[str, Any]:
         # Earlier releases did not record GPT-2's vocabulary and tokenizer.
         published = checkpoint_settings(published_origin(name))
         settings |= {key: value for key, value in published.items() if key not in FINE_TUNING}
-    return {key: value for key, value in settings.items() if key not in NOT_INHERITED} | _timeouts(settings)
+    return {key: value for key, value in settings.items() if key not in NOT_INHERITED} | _choose_timeouts(settings)
 
 
-def _timeouts(settings: Mapping[str, Any]) -> dict[str, Any]:
+def _choose_timeouts(settings: Mapping[str, Any]) -> dict[str, Any]:
     """Return the timeouts of the large presets, if the model is of their size."""
     vocab, layers, width, mlp = (settings.get(f"model.{name}", 0) for name in ("vocab", "layers", "width", "mlp"))
-    return dict(LARGE_MODEL_TIMEOUTS) if width * (vocab + 3 * layers * mlp) >= LARGE_PARAMS else {}
+    if width * (vocab + 3 * layers * mlp) < LARGE_PARAMS:
+        return {}
+    return LARGE_MODEL_TIMEOUTS
 
 
 def with_pretrained(given: Mapping[str, Any]) -> dict[str, Any]:
     """Pin ``model.pretrained``, so that a replay loads the same files, and add its settings to the given ones."""
     name = pinned(given["model.pretrained"])
     defaults = checkpoint_settings(name)
+    is_gpt2 = defaults.get("model.kind") == "gpt2"
     if given.get("model.from_scratch"):
         dropped = set(FINE_TUNING)
-        if given.get("data.tokenizer") and defaults.get("model.kind") != "gpt2":
+        if given.get("data.tokenizer") and not is_gpt2:
             dropped |= {"model.vocab", "data.eos_token"}  # they follow from that tokenizer
         defaults = {key: value for key, value in defaults.items() if key not in dropped}
+
     settings = {**defaults, **given, "model.pretrained": name}
     # A stored config.toml spells out every key: its bytes and their 256 ids are not a choice against the checkpoint.
     if not settings.get("data.tokenizer") and defaults.get("data.tokenizer"):
         settings["data.tokenizer"] = defaults["data.tokenizer"]
-    if defaults.get("model.kind") == "gpt2":
+    if is_gpt2:
         settings["model.vocab"] = defaults["model.vocab"]
-    if "model.own" not in given and is_export(name) and HIDDEN in settings.get("model.own", ""):
+    if "model.own" in given:
+        return settings
+
+    custom_model = settings.get("model.own", "")
+    if is_export(name) and HIDDEN in custom_model:
         raise ConfigError(f"{name} lacks a key among the options of its model; add --set model.custom=FILE.py:NAME")
-    if "model.own" not in given and not registry.has_sources(settings.get("model.own", "")):
+    if not registry.has_sources(custom_model):
         raise ConfigError(
             f"{name} is a custom model, and stored code is not executed; add --set model.custom=FILE.py:NAME"
         )

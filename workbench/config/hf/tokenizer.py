@@ -5,13 +5,14 @@ from __future__ import annotations
 import copy
 import json
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from workbench.config.data_paths import absolute
 from workbench.config.groups import DataConfig
-from workbench.config.hf.hub import HUB, file_of, pinned
+from workbench.config.hf.hub import HUB, TOKENIZER_CONFIG, file_of, pinned
 from workbench.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -31,7 +32,9 @@ def tokenizer_file(name: str, run: Path | None = None) -> Path:
         return run / TOKENIZER_FILE
     if name.startswith(HUB):
         return file_of(name, TOKENIZER_FILE)
-    path = Path(name, TOKENIZER_FILE) if Path(name).is_dir() else Path(name)
+    path = Path(name)
+    if path.is_dir():
+        path /= TOKENIZER_FILE
     if not path.is_file():
         raise ConfigError(
             f"the tokenizer {path} does not exist; allowed: hf:OWNER/NAME, a {TOKENIZER_FILE}, or a folder with one",
@@ -51,6 +54,7 @@ def load_tokenizer(path: Path) -> Tokenizer:
 
 @lru_cache(maxsize=4)
 def _load(path: Path, version: tuple[int, int]) -> Tokenizer:
+    """Load a file, which is read again only with another ``version``."""
     from tokenizers import Tokenizer
 
     try:
@@ -84,19 +88,26 @@ def eos_token(data: DataConfig, run: Path | None = None) -> str:
 def eos_id(data: DataConfig, run: Path | None = None) -> int | None:
     """Return the id that follows each document; None with ``data.eos_token = none``."""
     token = eos_token(data, run)
-    return None if token == NO_EOS else _token_id("data.eos_token", token, data.tokenizer, run)
+    if token == NO_EOS:
+        return None
+    return _find_token_id("data.eos_token", token, data.tokenizer, run)
 
 
 def bos_id(data: DataConfig, run: Path | None = None) -> int | None:
     """Return the id that precedes each document; None if there is none."""
-    return _token_id("data.bos_token", data.bos_token, data.tokenizer, run) if data.has_bos else None
+    if not data.has_bos:
+        return None
+    return _find_token_id("data.bos_token", data.bos_token, data.tokenizer, run)
 
 
-def _token_id(key: str, token: str, name: str, run: Path | None) -> int:
+def _find_token_id(key: str, token: str, name: str, run: Path | None) -> int:
     token_id = load_tokenizer(tokenizer_file(name, run)).token_to_id(token)
     if token_id is None:
-        line = f"{key} = {token!r} is not a token of {name}; allowed: a token's text, or {NO_EOS}"
-        raise ConfigError(line, code="unknown_word", key=key)
+        raise ConfigError(
+            f"{key} = {token!r} is not a token of {name}; allowed: a token's text, or {NO_EOS}",
+            code="unknown_word",
+            key=key,
+        )
     return int(token_id)
 
 
@@ -114,11 +125,16 @@ def template_ids(tokenizer: Tokenizer) -> tuple[list[int], list[int]]:
 def published_bos(name: str) -> str:
     """Return the token that a tokenizer puts before each text; "" if there is none."""
     tokenizer = load_tokenizer(tokenizer_file(name))
-    tokens = [tokenizer.id_to_token(token_id) for token_id in template_ids(tokenizer)[0]]
-    if len(tokens) > 1:
-        line = f"{name} puts {len(tokens)} tokens before each text; type --set data.bos_token=TOKEN, or {NO_EOS}"
-        raise ConfigError(line, code="conflict", key="data.bos_token")
-    return str(tokens[0]) if tokens else ""
+    before, _after = template_ids(tokenizer)
+    if not before:
+        return ""
+    if len(before) > 1:
+        raise ConfigError(
+            f"{name} puts {len(before)} tokens before each text; type --set data.bos_token=TOKEN, or {NO_EOS}",
+            code="conflict",
+            key="data.bos_token",
+        )
+    return str(tokenizer.id_to_token(before[0]))
 
 
 def with_bos_template(tokenizer: Tokenizer, token_id: int | None) -> Tokenizer:
@@ -126,11 +142,11 @@ def with_bos_template(tokenizer: Tokenizer, token_id: int | None) -> Tokenizer:
     from tokenizers.processors import TemplateProcessing
 
     tokenizer = copy.deepcopy(tokenizer)
-    if template_ids(tokenizer) == ([] if token_id is None else [token_id], []):
-        return tokenizer
+    template = template_ids(tokenizer)
     if token_id is None:
-        tokenizer.post_processor = None
-    else:
+        if any(template):
+            tokenizer.post_processor = None
+    elif template != ([token_id], []):
         # The template's own name for the token, since its syntax gives a meaning to spaces, colons and dollar signs.
         bos = {"id": "bos", "ids": [token_id], "tokens": [tokenizer.id_to_token(token_id)]}
         tokenizer.post_processor = TemplateProcessing("bos $A", "bos $A bos:1 $B:1", [bos])
@@ -138,25 +154,28 @@ def with_bos_template(tokenizer: Tokenizer, token_id: int | None) -> Tokenizer:
 
 
 def _detect_eos(name: str, run: Path | None = None) -> str:
+    """Return the end-of-document token of a tokenizer, as ``data.eos_token`` stores it: empty if none is known."""
     path = tokenizer_file(name, run)
     tokenizer = load_tokenizer(path)
-    file = "tokenizer_config.json"
-    try:
-        settings = file_of(name, file) if name.startswith(HUB) else path.with_name(file)
-        declared = json.loads(settings.read_bytes())["eos_token"]
-        declared = declared["content"] if isinstance(declared, dict) else declared
-    except (OSError, ValueError, KeyError, TypeError):  # the file is optional, and so is the key
-        declared = None
     # Special tokens first: RoBERTa ends with </s>, and has kept GPT-2's <|endoftext|> as an unused ordinary entry.
     special = {token.content for token in tokenizer.get_added_tokens_decoder().values() if token.special}
-    usual = sorted(EOS_TOKENS, key=lambda token: token not in special)
-    candidates = [declared, *usual] if isinstance(declared, str) else usual
+    candidates = sorted(EOS_TOKENS, key=lambda token: token not in special)
+
+    with suppress(OSError, ValueError, KeyError, TypeError):  # the file is optional, and so is the key
+        config_path = path.with_name(TOKENIZER_CONFIG)
+        if name.startswith(HUB):
+            config_path = file_of(name, TOKENIZER_CONFIG)
+        match json.loads(config_path.read_bytes())["eos_token"]:
+            case str(declared) | {"content": str(declared)}:
+                candidates.insert(0, declared)
     return next((token for token in candidates if tokenizer.token_to_id(token) is not None), "")
 
 
 def pinned_tokenizer(name: str) -> str:
     """Return ``hf:NAME@commit`` or an absolute path."""
-    return pinned(name, TOKENIZER_FILE) if name.startswith(HUB) else absolute(name)
+    if name.startswith(HUB):
+        return pinned(name, TOKENIZER_FILE)
+    return absolute(name)
 
 
 def with_tokenizer(given: Mapping[str, Any]) -> dict[str, Any]:

@@ -51,14 +51,17 @@ def separate_settings(values: Mapping[str, Any]) -> dict[str, Any]:
     streams = values["data.streams"]
     joint_batch = values["inner.batch"]
     global_batch = values["global_batch"]
+    step_s = values["virtual.step_s"]
+    separate = {"learners": streams, "data.streams": 1}
     if values.get("script.command"):
-        separate = {"learners": streams, "data.streams": 1, "virtual.step_s": values["virtual.step_s"]}
-        return separate | {BATCH_SCALE: values[BATCH_SCALE] / streams}
-    batch = next(rows for rows in range(max(1, joint_batch // streams), 0, -1) if not global_batch % rows)
-    separate = {"learners": streams, "data.streams": 1, "inner.batch": batch}
-    separate["virtual.step_s"] = values["virtual.step_s"]
+        return separate | {"virtual.step_s": step_s, BATCH_SCALE: values[BATCH_SCALE] / streams}
+
+    batch = max(1, joint_batch // streams)
+    while global_batch % batch:  # it must consist of whole micro-batches
+        batch -= 1
+    separate |= {"inner.batch": batch, "virtual.step_s": step_s}
     if global_batch and batch * streams != joint_batch:
-        separate["virtual.step_s"] = values["virtual.step_s"] * batch * streams / joint_batch
+        separate["virtual.step_s"] = step_s * batch * streams / joint_batch
         separate["accumulation_max"] = max(values["accumulation_max"], math.ceil(global_batch / (batch * streams)))
     return separate
 

@@ -31,7 +31,10 @@ def check_stable(values: Mapping[str, Any], learners: int) -> None:
         return
     if isinstance(values["outer_rate"], str):  # the range is that of a constant learning rate
         return
-    momentum = values["outer_momentum"] if values["outer"] == "heavy_ball" else 0.0
+
+    momentum = values["outer_momentum"]
+    if values["outer"] == "sgd":
+        momentum = 0.0
     gamma = options["pull"] * values["outer_rate"]
     limit = pull_limit(momentum, learners)
     if not 0 < gamma < limit:

@@ -11,7 +11,9 @@ from workbench.config.registry import read_part
 
 def pipeline_label(values: Mapping[str, Any]) -> str:
     """Return the label of a run whose learners are pipelines; else an empty one."""
-    return "pipelines modelled by their step time" if read_part(values["work"]).name == "pipeline" else ""
+    if read_part(values["work"]).name == "pipeline":
+        return "pipelines modelled by their step time"
+    return ""
 
 
 METHOD = Method(

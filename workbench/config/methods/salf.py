@@ -33,8 +33,9 @@ def _check(values: Mapping[str, Any], learners: int) -> None:
 
 
 def _emulation_label(values: Mapping[str, Any]) -> str:
-    is_masked = read_part(values["merge"]).name == "layerwise" and values["work"] != FIXED
-    return "layers past the deadline masked after the step" if is_masked else ""
+    if read_part(values["merge"]).name == "layerwise" and values["work"] != FIXED:
+        return "layers past the deadline masked after the step"
+    return ""
 
 
 METHOD = Method(
