@@ -164,7 +164,7 @@ class Browser(Component):
     pong: counts the answers to pings; -1 asks for no more
     """
 
-    scripts = ("make", "known", "palette", "cell", "browser")
+    scripts = ("make", "known", "nested_plots", "palette", "cell", "browser")
     place = param.Dict(default={})
     to = param.String(default="")
     signs = param.List(default=SIGNS)
