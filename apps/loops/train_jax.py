@@ -1,7 +1,7 @@
 """An MLP on bytes in JAX and optax, whose step donates its arguments. A run needs the lines that end in ``# joins``.
 
-python train_jax.py                                         # alone
-workbench train --set learners=2 -- python train_jax.py     # as two learners
+python train_jax.py                                                           # alone
+workbench train --set learners=2 --set fragments=4 -- python train_jax.py     # as two learners
 """
 
 import argparse

@@ -1,7 +1,7 @@
 """An MLP on bytes in Flax NNX, with batch statistics and dropout. A run needs the lines that end in ``# joins``.
 
-python train_nnx.py                                         # alone
-workbench train --set learners=2 -- python train_nnx.py     # as two learners
+python train_nnx.py                                                           # alone
+workbench train --set learners=2 --set fragments=4 -- python train_nnx.py     # as two learners
 """
 
 import argparse

@@ -1,7 +1,7 @@
 """A bigram model of bytes in numpy, trained by SGD with momentum. A run needs the lines that end in ``# joins``.
 
-python train_numpy.py                                         # alone
-workbench train --set learners=2 -- python train_numpy.py     # as two learners
+python train_numpy.py                                                           # alone
+workbench train --set learners=2 --set fragments=3 -- python train_numpy.py     # as two learners
 """
 
 import argparse

@@ -1,11 +1,14 @@
 from __future__ import annotations
 
 import json
+import shlex
+import sys
 from pathlib import Path
 
 import pytest
 
 import workbench as wb
+from workbench.cli.examples import suggest_commands
 from workbench.cli.main import main
 
 ROOT = Path(__file__).parents[2]
@@ -38,3 +41,16 @@ def test_a_clone_that_has_lost_its_links_is_refused(tmp_path, monkeypatch):
     (tmp_path / "notebooks").write_text("../../notebooks")
     monkeypatch.setattr("workbench.cli.examples.EXAMPLES", tmp_path)
     assert main(["examples", str(tmp_path / "lab")]) == 2
+
+
+def test_suggestions_name_this_interpreter_if_its_environment_is_not_activated(monkeypatch, tmp_path):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert {shlex.split(command)[0] for command in suggest_commands()} == {sys.executable}
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent))
+    assert [command.split()[0] for command in suggest_commands()] == ["workbench", "workbench", "panel", "jupyter"]
+
+
+def test_jupyter_lab_is_suggested_only_where_it_is_installed(monkeypatch):
+    with_jupyter = suggest_commands()
+    monkeypatch.setattr("workbench.cli.examples.find_spec", lambda name: None)
+    assert suggest_commands() == with_jupyter[:-1]

@@ -7,6 +7,8 @@ import filecmp
 import os
 import shlex
 import shutil
+import sys
+from importlib.util import find_spec
 from pathlib import Path
 
 from workbench.cli import options
@@ -44,13 +46,40 @@ def run_examples(arguments: argparse.Namespace) -> int:
         *(f"kept your version of {name}" for name in kept),
         "next:",
         f"  cd {shlex.quote(str(folder))}",
-        "  workbench replay data/demo-tape",
-        "  workbench train -- python loops/train_jax.py",
-        "  panel serve apps/dashboard.py --address 127.0.0.1",
-        "  jupyter lab notebooks    # after pip install jupyterlab",
+        *(f"  {command}" for command in suggest_commands()),
     ]
+    if find_spec("jupyterlab") is None:
+        lines.append("the notebooks need JupyterLab: pip install jupyterlab, and then jupyter lab notebooks")
     output.print_result(arguments.json, {"folder": str(folder), "written": written, "kept": kept}, lines)
     return 0
+
+
+def suggest_commands() -> list[str]:
+    """Return shell commands that succeed in the folder of the examples, with this installation.
+
+    A replay of the example tape is not among them: it is bit-exact only with the jaxlib and the CPU that recorded it.
+    """
+    workbench = _spell_program("workbench", module="workbench")
+    panel = _spell_program("panel", module="panel")
+    python = _spell_program("python")
+    commands = [
+        f"{workbench} inspect data/demo-tape",
+        f"{workbench} train --set learners=2 --set fragments=4 -- {python} loops/train_jax.py",  # it has four tensors
+        f"{panel} serve apps/dashboard.py --auth-module apps/auth.py --address 127.0.0.1",
+    ]
+    if find_spec("jupyterlab") is not None:
+        jupyter = _spell_program("jupyter", module="jupyter")
+        commands.append(f"{jupyter} lab notebooks")
+    return commands
+
+
+def _spell_program(name: str, module: str | None = None) -> str:
+    """Return a program's name if a shell finds this environment's by it, and else a call of this interpreter."""
+    found = shutil.which(name)
+    if found is not None and Path(found).parent == Path(sys.executable).parent:
+        return name
+    python = shlex.quote(sys.executable)
+    return python if module is None else f"{python} -m {module}"
 
 
 def copy_examples(folder: Path) -> tuple[list[str], list[str]]:
