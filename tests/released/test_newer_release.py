@@ -196,6 +196,7 @@ def test_the_readers_of_newer_settings_name_the_cause(run, edit):
     assert refusal_of(read_config, run) == expected
     assert refusal_of(wb.open_tape(run).wb.summary) == expected
     assert refusal_of(wb.open_tape(run).wb.at, 0.5) == expected
+    assert "newer release" in run_list.summary(run).state
 
 
 def test_newer_numerics_are_refused_from_a_file_and_as_a_model(run):

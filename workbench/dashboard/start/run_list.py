@@ -37,6 +37,7 @@ from workbench.errors import ConfigError, NewerRelease
 from workbench.protocol.syncer.budget import REACHED
 from workbench.tape import TapeError, being_written, open_tape
 from workbench.tape.journal.file import read_header
+from workbench.tape.newer_release import read_config_file
 from workbench.tape.notes import read_note
 from workbench.tape.reader import TapeSummary, read_summary
 from workbench.tape.run_folder import RunFolder, read_outcome
@@ -96,6 +97,8 @@ def summary(path: Path) -> RunSummary:
     changed = changed_s(path)
     settings, length = _settings(path)
     seen = _read_summary(path, changed)
+    if (seen is None or not settings) and _needs_newer_release(path):
+        return RunSummary("✕ of a newer release: upgrade the workbench", changed_s=changed, settings=settings)
     if seen is None:
         return RunSummary(_without_tape(path), changed_s=changed, settings=settings)
     if seen.imported:
@@ -359,14 +362,15 @@ def _state(path: Path, seen: TapeSummary, length: RunLength) -> str:
 
 
 def _needs_newer_release(path: Path) -> bool:
-    """Return whether the tape of a run, or without one its journal, has a newer format."""
+    """Return whether the tape of a run, or without one its journal, or its settings are too new to be read."""
     folder = RunFolder(path)
     try:
         if folder.tape.is_dir():
             read_summary(path)
         else:
             read_header(folder.journal)
-    except (TapeError, OSError) as error:
+        read_config_file(folder)
+    except (ConfigError, TapeError, OSError, UnicodeDecodeError) as error:
         return isinstance(error, NewerRelease)
     return False
 
@@ -375,8 +379,6 @@ def _without_tape(path: Path) -> str:
     if being_written(path):
         return STARTING
     folder = RunFolder(path)
-    if _needs_newer_release(path):
-        return "✕ of a newer release: upgrade the workbench"
     if folder.tape.is_dir():
         return "✕ damaged: its tape cannot be read"
     try:
