@@ -80,6 +80,8 @@ def test_summary_has_the_keys_of_train(tape: xr.DataTree) -> None:
         "tokens_rolled_back",
         "tokens_local",
         "epochs",
+        "unread_share",
+        "repeated_share",
         "val_loss_first",
         "val_loss_last",
         "merged_share",

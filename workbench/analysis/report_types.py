@@ -2,6 +2,7 @@
 
 from typing import Any, TypedDict
 
+from workbench.analysis.epochs import UnreadData
 from workbench.analysis.metrics import incident_rows
 from workbench.analysis.metrics.exchanges import ExchangesReport
 from workbench.analysis.metrics.faults import FaultOutcome, UninjectedFault
@@ -49,6 +50,7 @@ class RunIncidents(UnexpectedIncidents):
     recoveries: list[incident_rows.RecoveredState]
     snapshots: incident_rows.CheckpointsTaken
     resumes: list[incident_rows.ResumedRun]
+    unread_data: UnreadData | None
 
 
 class SurprisesReport(TypedDict):
@@ -86,11 +88,14 @@ class OverviewReport(TypedDict):
     """A run as a whole.
 
     epochs: passes over the training set
+    unread_share, repeated_share: of the training set, never read and read more than once
     faults_unstruck: planned faults that the run ended before; empty while it goes on
     """
 
     run: RunFacts
     epochs: float | None
+    unread_share: float | None
+    repeated_share: float | None
     ledger: LedgerSummary
     participation: ParticipationSummary
     staleness: StalenessSummary

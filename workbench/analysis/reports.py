@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, TypeVar, cast
 import numpy as np
 import xarray as xr
 
-from workbench.analysis.epochs import epochs
+from workbench.analysis.epochs import epochs, find_unread_data, report_coverage
 from workbench.analysis.metrics import (
     exchanges,
     goodput,
@@ -83,9 +83,12 @@ def overview(source: TableSource, *, written: bool = False) -> OverviewReport:
     participation_report = participation.report(source)
     goodput_report = goodput.report(source)
     run = facts(source, written=written)
+    coverage = report_coverage(source)
     return {
         "run": run,
         "epochs": epochs(source),
+        "unread_share": coverage["unread_share"],
+        "repeated_share": coverage["repeated_share"],
         "ledger": _summarize(ledger_report, ledger.LedgerSummary),
         "participation": _summarize(participation_report, participation.ParticipationSummary),
         "staleness": _summarize(staleness.report(source), staleness.StalenessSummary),
@@ -95,7 +98,7 @@ def overview(source: TableSource, *, written: bool = False) -> OverviewReport:
         "exchanges": exchanges.report(source),
         "faults": fault_effects(tables),
         "faults_unstruck": [] if run["state"] == RUNNING else _uninjected(tables, run["faults_planned"], run["clock"]),
-        "incidents": _collect_incidents(tables, run["clock"]),
+        "incidents": _collect_incidents(source, run["clock"]),
         "learners": _learners(tables, ledger_report, participation_report, goodput_report),
     }
 
@@ -105,7 +108,8 @@ def _summarize(report: Mapping[str, object], summary_type: type[SummaryT]) -> Su
     return cast(SummaryT, {key: value for key, value in report.items() if key in summary_type.__annotations__})
 
 
-def _collect_incidents(tables: Tables, clock: str) -> RunIncidents:
+def _collect_incidents(source: TableSource, clock: str) -> RunIncidents:
+    tables = tables_of(source)
     lost = incidents.quorums_lost(tables)
     return {
         "lost_work": lost_work(tables),
@@ -125,6 +129,7 @@ def _collect_incidents(tables: Tables, clock: str) -> RunIncidents:
         "directions": cancelled(tables),
         "refused": incidents.refused(tables),
         "quarantines": incidents.quarantines(tables),
+        "unread_data": find_unread_data(source),
         "recoveries": incidents.recoveries(tables),
         "snapshots": incidents.checkpoints_taken(tables),
         "resumes": incidents.resumes(tables),

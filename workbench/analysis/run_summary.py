@@ -9,7 +9,7 @@ import numpy as np
 import xarray as xr
 
 from workbench.algorithms.logged.entries import VALIDATION_PREFIX
-from workbench.analysis.epochs import epochs
+from workbench.analysis.epochs import epochs, report_coverage
 from workbench.analysis.metrics.availability import gaps
 from workbench.analysis.metrics.contribution_staleness import average_contributions, measure_contributions
 from workbench.analysis.metrics.evaluations import find_evaluation_times_s, locate_evaluations, read_last_metrics
@@ -207,7 +207,8 @@ def summary(source: TableSource, config: RunConfig | None = None, sizes: Sequenc
         ``merge_availability``, ``participation`` (attendance: contributions over those expected of unharmed learners),
         ``staleness_versions`` and ``local_steps`` (means over merged contributions), ``staleness_dropped`` and
         ``staleness_all`` (means over dropped contributions, and over both);
-        ``time_s`` from the start of training to the close of the run [s]. ``epochs`` are passes over the training set.
+        ``time_s`` from the start of training to the close of the run [s]. ``epochs`` are passes over the training set,
+        of which ``unread_share`` was never read and ``repeated_share`` more than once.
         ``ended_by`` names the limit that ended the run: ``rounds``, ``tokens`` (also for epochs), ``seconds``,
         ``loss``, or ``script`` for the end of its loop; None if it has reached none.
         ``validation_NAME`` is the last value of each scalar metric of a custom loss or a script.
@@ -246,6 +247,7 @@ def _compute_numbers(source: TableSource, tables: Tables) -> dict[str, Any]:
         "merges": len(tables["merges"]["event"]),
         **ledger_of(tables).totals(),
         "epochs": epochs(source),
+        **report_coverage(source),
         "val_loss_first": first,
         "val_loss_last": losses[-1] if losses else None,
         **({"accuracy": right[-1]} if losses and np.isfinite(right[-1]) else {}),

@@ -37,6 +37,7 @@ AXES = {
 POINTS_MAX = 12
 VALUE_MAX = 28
 """Most points of the axis, and longest setting [characters], that are shown."""
+COVERAGE = ("unread_share", "repeated_share")
 HELD = {
     "tokens": "tokens processed",
     "joint_batch": "global batch [tokens]",
@@ -90,10 +91,7 @@ def render_comparison(comparison: Comparison) -> Iterator[Any]:
     yield ""
     yield from _divergences(comparison, letters)
     yield ""
-    known = [
-        name for name in comparison.differences if name != "epochs" or any(run[name] for run in comparison.figures)
-    ]
-    final_rows = [comparison_row(comparison, name) for name in known]
+    final_rows = [comparison_row(comparison, name) for name in _list_shown_figures(comparison)]
     yield aligned("at the end (difference to A)", heads, final_rows)
     yield from _validation_sets(comparison, letters)
     for row in comparison.reached:
@@ -159,6 +157,13 @@ def _held(value: Any) -> str:
     return value[:8] if isinstance(value, str) else formatting.number(value)
 
 
+def _list_shown_figures(comparison: Comparison) -> list[str]:
+    """Return the names of the final figures, without those on the training set that no run has."""
+    optional = ("epochs", *COVERAGE)
+    unknown = [name for name in optional if all(run.get(name) is None for run in comparison.figures)]
+    return [name for name in comparison.differences if name not in unknown]
+
+
 def _divergences(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
     for letter, divergence, why in zip(
         letters[1:], comparison.divergences[1:], comparison.incomparable[1:], strict=True
@@ -204,6 +209,7 @@ def _groups(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
             *(_cell(name, row["figures"][name], row is first) for row in comparison.groups),
         )
         for name in comparison.differences
+        if name not in COVERAGE or name in _list_shown_figures(comparison)
     ]
     title = f"mean over seeds, {first['level']:.0%} t-interval [difference to {names[0]}]"
     yield aligned(title, ("", *heads), rows)

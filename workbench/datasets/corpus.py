@@ -61,18 +61,12 @@ class Corpus:
     def shard(self, learner: int, learners: int) -> TokenStream:
         """Return the training files of one learner with ``shards = "file"``.
 
-        Files are assigned by descending size (equal ones by the hash of the name), each to the learner with the fewest
-        bytes so far. A learner ``m`` that was added later reads the files of learner ``m mod learners``.
+        A learner ``m`` that was added later reads the files of learner ``m mod learners``.
         """
         if learners not in self._shards:
             files = self.train.files
             sizes = self.train.files.sizes.tolist()
-            assigned: list[list[int]] = [[] for _ in range(learners)]
-            totals = [0] * learners
-            for index in sorted(range(len(files)), key=lambda i: (-sizes[i], *_by_hash(files.names[i]))):
-                least = totals.index(min(totals))
-                assigned[least].append(index)
-                totals[least] += sizes[index]
+            assigned = assign_files(files.names, sizes, learners)
             self._shards[learners] = tuple(self.stream(files.chosen(indices)) for indices in assigned)
         return self._shards[learners][learner % learners]
 
@@ -134,6 +128,20 @@ def differences(recorded: Sequence[Mapping[str, Any]], corpus: Corpus) -> tuple[
         return [], []
     changed = sorted({str(row[0]) for row in before - now})
     return changed, sorted({row[0] for row in now - before} - set(changed))
+
+
+def assign_files(names: Sequence[str], sizes: Sequence[int], shards: int) -> list[list[int]]:
+    """Return the indices of the files in each shard.
+
+    Files are assigned by descending size (equal ones by the hash of the name), each to the smallest shard so far.
+    """
+    assigned: list[list[int]] = [[] for _ in range(shards)]
+    totals = [0] * shards
+    for index in sorted(range(len(names)), key=lambda i: (-sizes[i], *_by_hash(names[i]))):
+        least = totals.index(min(totals))
+        assigned[least].append(index)
+        totals[least] += sizes[index]
+    return assigned
 
 
 def _by_hash(name: str) -> tuple[int, str]:

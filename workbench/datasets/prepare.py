@@ -12,7 +12,7 @@ from workbench.config.capabilities import makes_batches
 from workbench.config.data_paths import missing_paths
 from workbench.config.hf.tokenizer import TOKENIZER_FILE, bos_id, eos_token, pinned_tokenizer, tokenizer_file
 from workbench.datasets.batches import check_text, tokenizes_in_step
-from workbench.datasets.corpus import Corpus, open_text
+from workbench.datasets.corpus import Corpus, assign_files, open_text
 from workbench.datasets.discovery import find_corpus, list_files
 from workbench.datasets.images import RECORD
 from workbench.datasets.leaks import leak_note
@@ -80,6 +80,30 @@ def epoch_tokens(config: RunConfig, manifest: Iterable[Mapping[str, Any]]) -> in
     if config.data.source == "path" and config.data.files == "pictures":
         return len(rows) * config.model.seq_len
     return sum(int(row.get("tokens", row["bytes"])) for row in rows)
+
+
+def count_shard_sequences(config: RunConfig, manifest: Iterable[Mapping[str, Any]]) -> list[int] | None:
+    """Return the sequences or images in each shard of the training set, from a run's data manifest; None if unknown.
+
+    There is one shard, or with ``data.shards = file`` one for each data stream.
+    """
+    rows = [row for row in manifest if row["split"] == "train"]
+    shards = [rows]
+    if config.data.shards == "file":
+        names = [row["path"] for row in rows]
+        sizes = [int(row.get("tokens", row["bytes"])) for row in rows]
+        assigned = assign_files(names, sizes, config.learners * config.data.streams)
+        shards = [[rows[index] for index in indices] for indices in assigned]
+
+    has_images = config.data.source == "digits" or config.data.files == "pictures"
+    counts = []
+    for shard_rows in shards:
+        tokens = epoch_tokens(config, shard_rows)
+        if tokens is None:
+            return None
+        predicted_tokens = tokens if has_images else tokens - 1  # nothing predicts the first token of a text
+        counts.append(predicted_tokens // config.model.seq_len)
+    return counts
 
 
 def source_files(config: DataConfig) -> dict[str, Path]:

@@ -16,9 +16,9 @@ from __future__ import annotations
 
 import math
 import struct
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 import xxhash
@@ -72,6 +72,19 @@ def data_seed(config: RunConfig, fresh_data: FreshData | None, learner: int, n: 
     return fresh_data.seed if fresh_data is not None and n >= fresh_data.first_step(learner) else config.seed
 
 
+class ReadSpans(NamedTuple):
+    """Ranges of positions in the permutations of epochs, none beyond the end of its epoch; int64 (span,) each."""
+
+    epochs: np.ndarray
+    starts: np.ndarray
+    lengths: np.ndarray
+
+    @classmethod
+    def join(cls, parts: Iterable[ReadSpans]) -> ReadSpans:
+        empty = cls(*np.zeros((3, 0), np.int64))
+        return cls(*(np.concatenate(columns) for columns in zip(empty, *parts, strict=True)))
+
+
 class EpochSampler:
     """Indices of sequences for each data stream, of which a learner has ``data.streams``."""
 
@@ -84,35 +97,54 @@ class EpochSampler:
         self._rows = split_evenly(inner.batch_size, config.data.streams)  # of a micro-batch, by stream
         self._own_files = config.data.shards == "file"
         self._seed = config.seed
+        # Shares of a global batch rotate, so only steps that lie whole turns apart have the same rows.
+        self._turn_steps = self._learners // math.gcd(self._micro_batches, self._learners)
 
     def indices(self, stream: int, n: int, rows: int, size: int) -> np.ndarray:
         """Return the sequences, int64 (rows,), that a stream reads at step ``n`` (from 1) out of ``size``."""
         plan = self._plan(n)
         cohort, slot = divmod(stream, len(plan))
-        planned = plan[slot]
-        if self._own_files:
-            learner, own_stream = divmod(slot, len(self._rows))
-            read = dealt(self._micro_batches, self._learners, learner, n - 1) * self._rows[own_stream]
-            shard = slot
-            first = max(read, n - 1)
-        else:
-            shard = 0
-            first = (n - 1) * sum(plan) + sum(plan[:slot])
+        shard = self.shard_of(stream)
+        first = int(self._first_position(slot, n, plan))
         indices = []
         for row in range(rows):
-            excess, within = divmod(row, planned)
+            excess, within = divmod(row, plan[slot])
             epoch, position = divmod(first + within, size)
             position = (position + _cursor_start(cohort, excess, size)) % size
-            indices.append(permute(position, size, _epoch_key(self._seed, shard, epoch)))
+            indices.append(self.sequence_at(shard, size, epoch, position))
         return np.array(indices, np.int64)
+
+    def iterate_spans(self, stream: int, steps: np.ndarray, rows: np.ndarray, size: int) -> Iterator[ReadSpans]:
+        """Yield the positions whose sequences `indices` returns, for many steps at once and without permuting any.
+
+        ``steps`` (from 1) and their ``rows`` are int64 (step,).
+        """
+        phases = (steps - 1) % self._turn_steps
+        for phase in np.unique(phases).tolist():
+            plan = self._plan(phase + 1)
+            cohort, slot = divmod(stream, len(plan))
+            planned = plan[slot]
+            firsts = self._first_position(slot, steps[phases == phase], plan)
+            phase_rows = rows[phases == phase]
+            for excess in range(-(-int(phase_rows.max()) // planned)):
+                lengths = np.minimum(phase_rows - excess * planned, planned)
+                spans = _split_at_epochs(firsts[lengths > 0], lengths[lengths > 0], size)
+                yield _rotate_spans(spans, _cursor_start(cohort, excess, size), size)
+
+    def shard_of(self, stream: int) -> int:
+        """Return the number of the part of the training set that a stream reads; without file shards all read one."""
+        return stream % (self._learners * len(self._rows)) if self._own_files else 0
+
+    def sequence_at(self, shard: int, size: int, epoch: int, position: int) -> int:
+        """Return the sequence at a position in an epoch's permutation of a shard with ``size`` sequences."""
+        return permute(position, size, _epoch_key(self._seed, shard, epoch))
 
     def reshuffled_step(self, stream: int, n: int, size: int, first_step: int, seed: int) -> int:
         """Return the step whose sequences a stream reads in place of those of step ``n``, from ``first_step`` on.
 
         Its unread steps are permuted within each epoch. A new permutation of the sequences would repeat read ones.
         """
-        # Shares of a global batch rotate, so only steps that lie whole turns apart have the same rows.
-        turn_steps = self._learners // math.gcd(self._micro_batches, self._learners)
+        turn_steps = self._turn_steps
         plans = [self._plan(step + 1) for step in range(turn_steps)]
         turn_rows = sum(plan[stream % len(plan)] if self._own_files else sum(plan) for plan in plans)
         turn, within = divmod(n - 1, turn_steps)
@@ -124,10 +156,43 @@ class EpochSampler:
         key = sub_seed(seed, "reshuffle", stream, epoch, within)
         return (first_turn + permute(turn - first_turn, turns, key)) * turn_steps + within + 1
 
+    def _first_position(self, slot: int, n: Any, plan: list[int]) -> Any:
+        """Return where a slot's planned rows of step ``n`` begin, counted through all epochs.
+
+        ``n`` may be an array of steps that have this ``plan``.
+        """
+        if not self._own_files:
+            return (n - 1) * sum(plan) + sum(plan[:slot])
+        learner, own_stream = divmod(slot, len(self._rows))
+        read = dealt(self._micro_batches, self._learners, learner, n - 1) * self._rows[own_stream]
+        return np.maximum(read, n - 1)
+
     def _plan(self, n: int) -> list[int]:
         """Return the planned rows of each stream at step ``n``."""
         shares = [share_at(self._micro_batches, self._learners, place, n - 1) for place in range(self._learners)]
         return [max(1, share * stream_rows) for share in shares for stream_rows in self._rows]
+
+
+def _split_at_epochs(firsts: np.ndarray, lengths: np.ndarray, size: int) -> ReadSpans:
+    """Return ranges of positions that are counted through all epochs, (range,), as spans within epochs."""
+    first_epochs = firsts // size
+    span_counts = (firsts + lengths - 1) // size - first_epochs + 1
+    ranges = np.repeat(np.arange(len(firsts)), span_counts)  # the range of each span
+    places_in_range = np.arange(len(ranges)) - (np.cumsum(span_counts) - span_counts)[ranges]
+    epochs = first_epochs[ranges] + places_in_range
+    starts = np.maximum(firsts[ranges] - epochs * size, 0)
+    ends = np.minimum((firsts + lengths)[ranges] - epochs * size, size)
+    return ReadSpans(epochs=epochs, starts=starts, lengths=ends - starts)
+
+
+def _rotate_spans(spans: ReadSpans, shift: int, size: int) -> ReadSpans:
+    """Move spans forward within their epochs; what passes the end of one goes on at its beginning."""
+    starts = (spans.starts + shift) % size
+    overhangs = np.maximum(starts + spans.lengths - size, 0)
+    wraps = overhangs > 0
+    heads = ReadSpans(epochs=spans.epochs, starts=starts, lengths=spans.lengths - overhangs)
+    tails = ReadSpans(epochs=spans.epochs[wraps], starts=np.zeros_like(starts[wraps]), lengths=overhangs[wraps])
+    return ReadSpans.join([heads, tails])
 
 
 @lru_cache(maxsize=256)

@@ -16,13 +16,14 @@ from workbench.config.arguments import join_changes
 from workbench.config.completion import offer_keywords_of
 from workbench.config.keys import flatten, resolve_options
 from workbench.config.keywords import LiveKeywords, collect_live_settings
+from workbench.config.length import RunLength
 from workbench.config.load import asked, from_toml
 from workbench.engine import control
 from workbench.engine.control_messages import ControlAnswer, ControlRequest
 from workbench.engine.fault_actions import FaultActions, ProcessTarget, number_of
 from workbench.engine.part_warnings import variable_warnings
 from workbench.engine.processes import child
-from workbench.engine.run_files import CONTROL_FILE, save
+from workbench.engine.run_files import CONTROL_FILE, read_config, save
 from workbench.errors import NO_SYNCER, ConfigError
 from workbench.protocol.settings import live_value
 from workbench.supervisor.machine import LOST
@@ -84,6 +85,7 @@ class Run(FaultActions):
         self._printed_model_note = ""
         self._printed_refusals: set[str] = set()
         self._has_warned_of_script = False
+        self._has_checked_epochs = False
         self._block = ExitStack()
 
     # looking
@@ -322,6 +324,7 @@ class Run(FaultActions):
             time.sleep(POLL_EVERY_S)
         self._reap()
         self._warn_of_script()
+        self._warn_of_unread_data()
         self._warn_of_refusals(variable_warnings(self.path))
         log_notes(logger, [read_checkpoint_failure(self.path)], logging.WARNING)
         code, line = self.outcome()
@@ -341,6 +344,14 @@ class Run(FaultActions):
             self._has_warned_of_script = True
             for line in final_warnings(self.path, self.tape) + other_script_warnings(self.tape):
                 logger.warning("%s", line)
+
+    def _warn_of_unread_data(self) -> None:
+        """Log, once, if a run with a budget of epochs or tokens has left much of its training set unread."""
+        if self._has_checked_epochs or self.outcome()[0] != 0:
+            return
+        self._has_checked_epochs = True
+        if RunLength.of(read_config(self.path)).tokens:  # the others need not open their tape
+            log_notes(logger, display.unread_data_notes(self.tape), logging.WARNING)
 
     def _progress(self) -> tuple[int, str, str]:
         """Return merges done (-1 while the supervisor does not answer), a function's error, and the model's note."""

@@ -14,6 +14,7 @@ from workbench.utils import formatting
 from workbench.views import tape_text
 
 if TYPE_CHECKING:
+    from workbench.analysis.epochs import UnreadData
     from workbench.analysis.metrics.faults import FaultOutcome, UninjectedFault
     from workbench.analysis.metrics.incident_rows import (
         ChangedSettings,
@@ -139,9 +140,20 @@ def lost_work_of(incidents: UnexpectedIncidents) -> list[tuple[str, HealthNote]]
     return notes
 
 
+def describe_unread_data(shares: UnreadData | None) -> Iterator[tuple[str, str]]:
+    """Yield a labelled line on a training set that was read unevenly; nothing for None."""
+    if shares is None:
+        return
+    unread = formatting.percent(shares["unread_share"])
+    repeated = formatting.percent(shares["repeated_share"])
+    cause = "learners that join, leave or lag do not take over each other's part of an epoch"
+    yield "unread data", f"{unread} of the training set was never read, and {repeated} more than once: {cause}"
+
+
 def sentences(incidents: RunIncidents, rest: str = "") -> Iterator[tuple[str, str]]:
     """Yield the syncer's incidents, by kind; ``rest`` says where those are that are not shown."""
     yield from _some([(label, note.line) for label, note in lost_work_of(incidents)], rest)
+    yield from describe_unread_data(incidents.get("unread_data"))
     if incidents["stalled"]:
         who = ", ".join(f"{tape_text.label(row['learner'])} {times(row['reports'])}" for row in incidents["stalled"])
         yield "stalled", f"{who}: no step reported in time, so rounds stopped waiting"

@@ -66,6 +66,8 @@ QUANTITIES = {
     "accuracy": Quantity("accuracy", spec=".1f", unit="%"),
     "validation_metrics": Quantity("validation metrics", "Metrics of a custom loss or script at the last evaluation."),
     "epochs": Quantity("epochs", spec=",.3f"),
+    "unread_share": Quantity("never read", "Share of the training set that no step has read.", spec=".1%"),
+    "repeated_share": Quantity("read more than once", "Share of the training set that was repeated.", spec=".1%"),
     "merges": Quantity("merges", "Completed merges, and the length of the run."),
     "merged_share": Quantity(
         "merged share",
@@ -229,7 +231,16 @@ def _training(report: OverviewReport) -> Iterator[SummaryRow]:
     if metrics := validation["metrics"]:
         yield SummaryRow("validation_metrics", tape_text.format_metrics(metrics))
     if epochs := report.get("epochs"):
-        yield SummaryRow("epochs", f"{epochs:,.0f}" if epochs >= 100 else f"{epochs:.3g}")
+        value = f"{epochs:,.0f}" if epochs >= 100 else f"{epochs:.3g}"
+        yield SummaryRow("epochs", value, details=_describe_coverage(report))
+
+
+def _describe_coverage(report: OverviewReport) -> tuple[str, ...]:
+    unread_share = report.get("unread_share")
+    if unread_share is None:
+        return ()
+    repeated = percent(report["repeated_share"])
+    return (f"{percent(unread_share)} of the training set never read, {repeated} more than once",)
 
 
 def _merges(run: RunFacts) -> SummaryRow:

@@ -184,6 +184,7 @@ def train_under(
 def report_incidents(run: TrainedRun) -> None:
     """Log the unexpected incidents of a finished run, such as lost work or a fault that was never injected."""
     log_notes(logger, display.incident_notes(run.tape))
+    log_notes(logger, display.unread_data_notes(run.tape), logging.WARNING)
 
 
 @call_scope()
