@@ -65,6 +65,7 @@ INTRODUCED = {
     22: {"counts_kept_steps", "tells_time", "tells_row_learner"},
     23: {"measures_budgets"},
     24: {"donates_before_due_fold"},
+    25: {"ignores_unset_target_loss"},
 }
 """Flags by the revision that sets them. Journals store these numbers, so a row never changes."""
 

@@ -181,6 +181,27 @@ def by_learner(theta, delta, ctx):
     wb.log(who=ctx.learner)
     return theta - delta / (3 + ctx.learner)
 """
+NEGATIVE_LOSS = """
+import jax.numpy as jnp
+import numpy as np
+
+
+def gaussian():
+    def init(key):
+        return {"w": jnp.zeros(4), "log_sigma": jnp.zeros(1)}
+
+    def negative_log_likelihood(params, batch):
+        z = (batch["x"] @ params["w"] - batch["y"]) / jnp.exp(params["log_sigma"])
+        return jnp.mean(0.5 * z**2 + params["log_sigma"] + 0.919)
+
+    return init, negative_log_likelihood
+
+
+def noisy_line(seed, learner, n):
+    rng = np.random.default_rng([seed, learner + 1, n])
+    x = rng.standard_normal((16, 4), np.float32)
+    return {"x": x, "y": (0.3 * x.sum(-1) + 0.1 * rng.standard_normal(16)).astype(np.float32)}
+"""
 RESUMED = (
     "token_budget",
     "custom_model",
@@ -304,6 +325,18 @@ def train_waiting_donor(small):
     wb.train_virtual(config.set(period=4, fragments=2, overlap=3), "waiting_donor", faults=[kill])
 
 
+def train_negative_loss(small):
+    """Train a likelihood with a budget of tokens; before revision 25 its first loss below 0 ends the run."""
+    import workbench as wb
+    from workbench.config import load
+
+    parts = custom_parts(NEGATIVE_LOSS, cell=5)
+    settings = {key: value for key, value in small.items() if not key.startswith("model.")}
+    settings |= {"learners": 2, "quorum": 1, "eval_every": 4, "inner.rate": 0.05, "inner.warmup": 5}
+    config = load(**settings, model=parts["gaussian"], data=parts["noisy_line"])
+    wb.train_virtual(config.ending_at(tokens=6400), "negative_loss")
+
+
 def train_custom_model(small, out, model, numerics):
     """Train a custom model in which ``model.numerics`` 4 and 5 differ.
 
@@ -333,6 +366,7 @@ SCENARIOS = {
     "token_budget": train_token_budget,
     "measured_budget": train_measured_budget,
     "waiting_donor": train_waiting_donor,
+    "negative_loss": train_negative_loss,
     "numerics_4": partial(train_custom_model, out="numerics_4", model="fixed_norm", numerics=4),
     "bare_state": partial(train_custom_model, out="bare_state", model="bare_state", numerics=4),
     "numerics_5": partial(train_custom_model, out="numerics_5", model="ready_norm", numerics=5),

@@ -84,6 +84,13 @@ def test_revision_18_would_decide_otherwise_in_the_run_with_long_rounds(commit, 
     assert not rerun_machines("long_rounds").equal
 
 
+@pytest.mark.parametrize("commit", ["d947dbfd"])
+def test_revision_25_would_not_end_the_run_with_a_negative_loss(commit, monkeypatch):
+    assert wb.open_tape("negative_loss").wb.summary()["ended_by"] == "loss"
+    monkeypatch.setattr(flags_of(24), "ignores_unset_target_loss", True)
+    assert not rerun_machines("negative_loss").equal
+
+
 @pytest.fixture
 def muon_as_recorded(commit, run, among_its_runs, monkeypatch):
     """Unroll the Newton-Schulz loop as optax did before 0.2.9, for the runs of that time; it decides the last bits."""

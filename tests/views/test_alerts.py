@@ -37,6 +37,13 @@ def test_alerts_name_what_lasts_and_nothing_else() -> None:
     assert not alerts.on_status(status(100.0, 4, {}, val_loss=2.0))
 
 
+@pytest.mark.parametrize(("later_loss", "kinds"), [(-2.5, []), (-1.9, []), (-1.0, ["diverging"]), (2.0, ["diverging"])])
+def test_a_negative_loss_that_rises_is_an_alert(later_loss: float, kinds: list[str]) -> None:
+    alerts = AlertTracker()
+    assert not alerts.on_status(status(5.0, 1, {}, val_loss=-2.0))
+    assert [alert.kind for alert in alerts.on_status(status(6.0, 2, {}, val_loss=later_loss))] == kinds
+
+
 def test_a_mirror_that_is_far_behind_is_an_alert_and_one_failed_request_is_not() -> None:
     raised = [
         [alert.kind for alert in AlertTracker().on_status(status(5.0, 1, {}, mirror={"lag_s": lag_s, "error": error}))]

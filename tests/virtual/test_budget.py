@@ -50,6 +50,10 @@ def test_a_run_ends_when_its_seconds_are_over(faults: tuple[Fault, ...]) -> None
     assert over.reason == "seconds" and 7.5 <= (over.time_ns - began.time_ns) / SECOND < 8.0
 
 
+def test_a_time_below_a_nanosecond_is_still_a_limit() -> None:
+    assert ended(CONFIG.ending_at(seconds=1e-10)).finished == "seconds"
+
+
 def test_the_first_limit_counts() -> None:
     assert ended(CONFIG.set({"until.tokens": 10**9, "until.seconds": 1e6}, rounds=10)).finished == "rounds"
     assert ended(CONFIG.ending_at(tokens=1e9, seconds=2)).finished == "seconds"

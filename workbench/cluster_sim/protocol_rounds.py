@@ -25,6 +25,7 @@ from workbench.analysis.tables import tables_of_records
 from workbench.cluster_sim.hardware import Cluster, cluster_of
 from workbench.cluster_sim.runs import DAY_S, FEWER_OUTAGES, ClusterRun, is_diloco, learner_cluster, simulate_outages
 from workbench.config import RunConfig, VirtualConfig, to_toml
+from workbench.config.length import NO_LIMIT
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault, FaultPlan
 from workbench.faults.plan import facts_of, numbered
@@ -99,7 +100,7 @@ def config_of(cluster: Cluster, rules: RoundRules, seed: int) -> RunConfig:
     slow = sum(learner < cluster.slow_learners * cluster.learners for learner in range(cluster.learners))
     return RunConfig(
         learners=cluster.learners,
-        rounds=10**9,
+        rounds=NO_LIMIT,
         sync_interval=cluster.sync_interval,
         fragments=cluster.fragments,
         overlap=cluster.overlap,

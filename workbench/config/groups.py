@@ -293,7 +293,7 @@ class DataConfig(DataConfigNames):
 @noting_given_clip
 @dataclass(frozen=True)
 class InnerConfig(ClippingOrigin, InnerConfigNames):
-    """Inner optimiser of a learner; its schedule follows the global step."""
+    """Inner optimiser of a learner; its schedule follows the global step, or a budget of tokens."""
 
     __repr__ = repr_with_documented_names
 
@@ -442,7 +442,12 @@ class UntilConfig:
         0.0, "end this long after the start of training [s]; 0: no limit", 0, 1e9, in_baseline=False
     )
     loss: float = setting(
-        0.0, "end at this validation loss [nats]; 0: no limit", 0, 1e3, acts_with=EVALUATED, in_baseline=False
+        0.0,
+        "end at this validation loss, which may be negative [nats]; 0: no limit",
+        -1e3,
+        1e3,
+        acts_with=EVALUATED,
+        in_baseline=False,
     )
     epochs: float = setting(0.0, "passes over the training set; a run stores them as until.tokens; 0: no limit", 0, 1e6)
 

@@ -45,7 +45,8 @@ EVAL_PARAMS = 21
 EQUAL_PARTS = 22
 MEASURED_BUDGETS = 23
 WAITING_DONORS = 24
-NEWEST = WAITING_DONORS
+NEGATIVE_LOSSES = 25
+NEWEST = NEGATIVE_LOSSES
 """Revision of new runs."""
 
 
@@ -190,6 +191,9 @@ class RuleFlags:
 
         self.donates_before_due_fold: Final = revision >= WAITING_DONORS
         """A peer that waits for a round sends its state even if it holds UPDATEs whose fold is not due yet."""
+
+        self.ignores_unset_target_loss: Final = revision >= NEGATIVE_LOSSES
+        """A validation loss of 0 or less does not end a run that has a budget of tokens and no ``until.loss``."""
 
 
 def check_rules(revision: object, where: str) -> None:

@@ -246,12 +246,15 @@ def fixed_settings_of(config: RunConfig) -> FixedSettings:
     times = ("heartbeat", "heartbeat_limit", "start_limit", "state_limit", "checkpoint_every")
     values: dict[str, Any] = {name: getattr(config, name) for name in (*same, *same_parts)}
     values |= {f"{name}_ns": int(getattr(config, f"{name}_s") * SECOND) for name in times}
+    until_ns = 0
+    if config.until.seconds:
+        until_ns = max(int(config.until.seconds * SECOND), 1)  # rounded to 0 it would be no limit
     return FixedSettings(
         **values,
         offsets=offsets(config.fragments, config.sync_interval, config.first_round),
         checkpoint_every_merges=config.checkpoint_every,
         until_tokens=config.until.tokens,
-        until_ns=int(config.until.seconds * SECOND),
+        until_ns=until_ns,
         until_loss=config.until.loss,
         seed=config.seed,
         pace=config.pace,

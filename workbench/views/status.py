@@ -374,8 +374,8 @@ DEAD_S = 10.0
 """Time without a learner's process that raises an alert [s]."""
 STALLED_S = 15.0
 """Time without a merge that raises an alert [s]."""
-WORSE = 1.2
-"""Validation loss over the lowest one from which a run diverges."""
+LOSS_RISE_MAX = 0.2
+"""Rise of the validation loss, as a share of the lowest one's size, above which a run diverges."""
 FREE_LEAST = 2 << 30
 """Free space on the run's disk below which it is an alert [bytes]."""
 UNANSWERED_S = 60.0
@@ -462,7 +462,7 @@ class AlertTracker:
         if loss is None:
             return []
         self._lowest = min(self._lowest, loss if math.isfinite(loss) else math.inf)
-        if math.isfinite(loss) and loss <= WORSE * abs(self._lowest):
+        if math.isfinite(loss) and loss - self._lowest <= LOSS_RISE_MAX * abs(self._lowest):
             return []
         return [Alert("diverging", -1, f"the validation loss is {loss:.3f}, up from {self._lowest:.3f}")]
 

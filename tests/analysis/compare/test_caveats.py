@@ -103,7 +103,15 @@ def test_a_run_is_too_short_by_its_warmup_or_its_merges(settings: Any, steps: in
 
 @pytest.mark.parametrize(
     ("tokens", "losses", "is_short"),
-    [([0, 70, 100], [6, 4, 3], True), ([0, 70, 100], [6, 3.1, 3], False), ([0, 100], [6, 2], False), ([], [], False)],
+    [
+        ([0, 70, 100], [6, 4, 3], True),
+        ([0, 70, 100], [6, 3.1, 3], False),
+        ([0, 100], [6, 2], False),
+        ([], [], False),
+        ([0, 7, 10, 70, 100], [6, 4, 3, -2, -2.01], False),
+        ([0, 70, 100], [1, -2, -3], True),
+        ([0, 75, 100], [1, 0, 0], False),
+    ],
 )
 def test_a_run_is_too_short_if_its_loss_is_seen_to_fall_steeply_at_the_end(
     tokens: Any, losses: Any, is_short: bool

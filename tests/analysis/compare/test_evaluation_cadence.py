@@ -1,5 +1,8 @@
 """Sides that are equal only in distribution, and are evaluated at different intervals."""
 
+import re
+from types import SimpleNamespace
+
 import numpy as np
 import pytest
 import xarray as xr
@@ -8,6 +11,7 @@ from tests.analysis.cubics import cubic_loss
 from workbench.analysis.compare.finding_table import Wording
 from workbench.analysis.compare.findings import report_ranking
 from workbench.analysis.compare.judge import Criterion, Judge
+from workbench.analysis.compare.reading_errors import EVALUATIONS_ADVISED, advise_evaluations
 from workbench.analysis.compare.sides import Side, SideRun
 from workbench.analysis.interpolation import first_reach, loss_at
 from workbench.analysis.run_sets.records import RunRecord
@@ -100,3 +104,10 @@ def test_the_cubic_is_scipys_and_a_missing_loss_spoils_only_its_neighbourhood():
         np.testing.assert_allclose(loss_at(points, places, losses), expected)
         broken = loss_at(np.r_[points, 250], np.r_[places, 200, 300], np.r_[losses, np.inf, 1])
         np.testing.assert_allclose(broken, np.r_[expected, np.nan])
+
+
+@pytest.mark.parametrize(("eval_every", "advised"), [(0, 1000 // EVALUATIONS_ADVISED), (8, 4)])
+def test_the_advised_interval_does_not_take_never_for_the_shortest_one(eval_every, advised):
+    run = SimpleNamespace(settings={"eval_every": eval_every}, record=SimpleNamespace(figures={"merges": 1000}))
+    advice = advise_evaluations([SimpleNamespace(counted=[run])])
+    assert int(re.search(r"eval_every=(\d+)", advice)[1]) == advised

@@ -125,6 +125,14 @@ def test_another_follows_at_once_where_the_loss_falls_fast() -> None:
     assert fleet.to_syncer == [{"evaluate_soon": True}], "from 5.3 to 4.0"
 
 
+def test_a_negative_loss_does_not_count_as_falling_fast_unless_it_does() -> None:
+    fleet = Fleet()
+    evaluations = build_coordinator(fleet)
+    for merges, loss in ((0, -2.0), (10, -2.0), (20, -1.9), (30, -3.0), (33, -3.1)):
+        evaluations.on_message({**evaluated(merges), "loss": loss})
+    assert fleet.to_syncer == [{"evaluate_soon": True}], "from -1.9 to -3.0"
+
+
 def test_requests_follow_a_running_learner_and_each_is_recorded_once() -> None:
     fleet = Fleet()
     inboxes = [[], []]

@@ -14,7 +14,6 @@ from typing import Any, NamedTuple
 
 from workbench.analysis.compare.caveats import has_caveat
 from workbench.analysis.compare.point import (
-    BUDGETS,
     LENGTHS,
     TOKENS,
     are_ends_comparable,
@@ -31,6 +30,7 @@ from workbench.analysis.run_sets.received import SAME_RATE, SPARE_STEPS, Receive
 from workbench.analysis.run_sets.sweep_files import FINISHED
 from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY
 from workbench.config.keys import COMMAND
+from workbench.config.length import BUDGET_KEYS
 from workbench.config.placeholders import BATCH_SCALE, STEPS, UNFITTED_SCHEDULE_CLAUSES
 from workbench.reporting.caveat import Caveat
 from workbench.utils.formatting import listed
@@ -225,8 +225,8 @@ def _differ_in_tokens_by_accident(first: _FinishedArm, second: _FinishedArm) -> 
     for key in ("until.seconds", "until.loss"):  # under these, the token count is a result
         if first.settings.get(key) and second.settings.get(key):
             return False
-    first_budgets = [first.settings.get(key) or 0 for key in BUDGETS]
-    second_budgets = [second.settings.get(key) or 0 for key in BUDGETS]
+    first_budgets = [first.settings.get(key) or 0 for key in BUDGET_KEYS]
+    second_budgets = [second.settings.get(key) or 0 for key in BUDGET_KEYS]
     have_different_budgets = any(first_budgets) and any(second_budgets) and first_budgets != second_budgets
     return not have_different_budgets
 

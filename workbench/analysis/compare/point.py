@@ -28,10 +28,10 @@ from workbench.analysis.compare.settings import WITHIN, list_changed_keys
 from workbench.analysis.compare.sides import Side, SideRun
 from workbench.analysis.interpolation import loss_at
 from workbench.analysis.run_sets.sweep_files import FINISHED
+from workbench.config.length import BUDGET_KEYS
 
 TOKENS = "tokens_processed"
-BUDGETS = ("until.tokens", "until.seconds", "until.epochs")
-LENGTHS = {"rounds", "until.loss", *BUDGETS}
+LENGTHS = {"rounds", "until.loss", *BUDGET_KEYS}
 """Settings that end a run."""
 
 RunsBySide = Sequence[Sequence[SideRun]]
@@ -143,7 +143,7 @@ def are_of_one_parent(sides: RunsBySide) -> bool:
 
 def _has_spent_budget(run: SideRun) -> bool:
     """Return whether a finished run has a budget, and did not run out of ``rounds`` before its end."""
-    has_budget = any(run.settings.get(key) for key in BUDGETS)
+    has_budget = any(run.settings.get(key) for key in BUDGET_KEYS)
     merges = run.record.figures.get("merges") or 0
     return has_budget and merges != run.settings.get("rounds")
 

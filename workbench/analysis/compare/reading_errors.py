@@ -135,7 +135,9 @@ def advise_evaluations(sides: Sequence[Side]) -> str:
     shortest_runs = [run for run in runs if _count_merges(run) == fewest_merges]
     if all(run.settings.get("eval_every") == 1 for run in shortest_runs):
         return "train for more rounds, or set a shorter sync_interval"
-    advised_interval = min(fewest_merges // EVALUATIONS_ADVISED, max(constant_intervals) // 2)
+    advised_interval = fewest_merges // EVALUATIONS_ADVISED
+    if longest_interval := max(constant_intervals):  # 0 means never
+        advised_interval = min(advised_interval, longest_interval // 2)
     return f"set eval_every={max(1, advised_interval)}, or add evaluations with workbench evaluate"
 
 

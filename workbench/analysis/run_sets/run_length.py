@@ -39,12 +39,15 @@ def still_falling(tokens: Array, loss: Array) -> str:
     >>> still_falling(np.array([0, 75, 100]), np.array([5.0, 4.0, 3.0]))
     'the loss fell by 25 % in the last quarter of the tokens'
     """
-    known = np.isfinite(tokens) & np.isfinite(loss) & (loss > 0)
+    known = np.isfinite(tokens) & np.isfinite(loss)
     tokens = tokens[known]
     loss = loss[known]
     if not len(tokens) or not ((tokens >= tokens[-1] / 2) & (tokens <= 0.75 * tokens[-1])).any():
         return ""
-    fall = 1 - loss[-1] / loss_at(0.75 * tokens[-1:], tokens, loss).item()
+    earlier_loss = loss_at(0.75 * tokens[-1:], tokens, loss).item()
+    if earlier_loss == 0:  # a fall from there is no share of anything
+        return ""
+    fall = (earlier_loss - loss[-1]) / abs(earlier_loss)
     if fall <= LAST_QUARTER_FALL_MAX:
         return ""
     return f"the loss fell by {100 * fall:.0f} % in the last quarter of the tokens"

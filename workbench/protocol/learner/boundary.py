@@ -105,7 +105,7 @@ def _record_step(core: LearnerCore, event: StepEnded) -> None:
     core.record(
         Kind.STEP_ENDED,
         step=state.n,
-        global_step=state.g - 1,  # the one at which the step began, which chose its learning rate
+        global_step=state.g - 1,  # the one at which the step began
         steps=1,
         tokens=event.tokens,
         value=event.loss,

@@ -73,14 +73,26 @@ def wake_at(state: SyncerState) -> int | None:
 
 def count_progress(state: SyncerState, records: Iterable[Record]) -> None:
     """Count the tokens of new steps, and note when the target loss is reached, if the run has such a budget."""
-    fixed = state.fixed
-    if not fixed.until_tokens and not fixed.until_loss:
+    counts_tokens = bool(state.fixed.until_tokens)
+    target_loss = _find_target_loss(state)
+    if not counts_tokens and target_loss is None:
         return
     for record in records:
-        if record.kind == Kind.STEP_ENDED and fixed.until_tokens:
+        if record.kind == Kind.STEP_ENDED and counts_tokens:
             state.tokens_made += record.tokens
-        elif record.kind == Kind.EVALUATED and record.process == EVALUATOR and record.value <= fixed.until_loss:
+        is_evaluation = record.kind == Kind.EVALUATED and record.process == EVALUATOR
+        if is_evaluation and target_loss is not None and record.value <= target_loss:
             state.loss_reached = True
+
+
+def _find_target_loss(state: SyncerState) -> float | None:
+    """Return the validation loss at or below which the run ends; None if no loss ends it."""
+    fixed = state.fixed
+    if fixed.until_loss:
+        return fixed.until_loss
+    if fixed.until_tokens and not state.flags.ignores_unset_target_loss:
+        return 0.0  # old rules took the stored "no limit" for a target
+    return None
 
 
 FIRST_PARTS = 5
@@ -113,5 +125,7 @@ def is_evaluation_due(rounds_done: int, evaluated_round: int, every: int) -> boo
 
 
 def falls_fast(before: float | None, loss: float) -> bool:
-    """Return whether a loss has fallen by more than `FALL` since the previous evaluation."""
-    return before is not None and math.isfinite(before) and loss < (1 - FALL) * before
+    """Return whether a loss has fallen by more than the share `FALL` of its size since the previous evaluation."""
+    if before is None or not math.isfinite(before):
+        return False
+    return before - loss > FALL * abs(before)
