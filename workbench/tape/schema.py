@@ -183,7 +183,7 @@ STEPS = GroupSpec(
         _small("learner", "learner id"),
         _small("incarnation", "incarnation of the learner, which changes when it restarts or rejoins"),
         _int("n", "local step, counted across incarnations; also the index of the batch"),
-        _int("g", "global step at which the learning rate schedule was evaluated"),
+        _int("g", "global step at which the step began; the schedule was read at g + detail.schedule_offset"),
         _int("batch", "sequences in a micro-batch"),
         _int("accumulation", "micro-batches in the step"),
         _int("tokens", "tokens trained on"),
