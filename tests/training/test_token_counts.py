@@ -12,7 +12,7 @@ import workbench as wb
 from tests.virtual.worlds import SECOND, of_kind, world_of
 from workbench.config import ConfigError, load
 from workbench.config.length.conversions import step_tokens
-from workbench.config.length.smallest_budget import check_token_budget, check_virtual_time_budget
+from workbench.config.length.smallest_budget import check_token_budget
 from workbench.faults.plan import facts_of, numbered, plan_of
 from workbench.protocol.records import Kind
 from workbench.run_plan import plan_run
@@ -223,25 +223,19 @@ def test_learners_in_lock_step_merge_after_one_step(settings):
     assert count_merges(plan_run(config.set(advice), "real").config) >= 1
 
 
-@pytest.mark.parametrize("method", ["diloco", "decoupled", "fedbuff"])
-@pytest.mark.parametrize(
-    "virtual", [{}, {"step_model": "fixed"}, {"delay_s": 0.3}, {"slow": (3, 3, 3, 3)}, {"jitter": 0.5}]
-)
-def test_the_advised_time_gives_a_merge(method, virtual):
-    config = load(method=method, learners=4, virtual=virtual).ending_at(seconds=0.01)
-    assert count_merges(config) == 0
-    config = config.set(advice_of(check_virtual_time_budget, config))
-    check_virtual_time_budget(config)
-    assert count_merges(config) >= 1
-
-
-@pytest.mark.parametrize("bandwidth", [0.0, 1e6])
+@pytest.mark.parametrize("links", [{}, {"virtual.bandwidth": 1e6, "virtual.far_s": (0.5, 0.5)}])
 @pytest.mark.parametrize("budget", [{"tokens": 1}, {"seconds": 0.01}])
-def test_a_run_on_padded_data_merges_with_the_advised_budget(budget, bandwidth, tmp_path):
-    config = custom(wide_line, **{"virtual.bandwidth": bandwidth}).ending_at(**budget)
+def test_a_run_on_padded_data_merges_with_the_advised_budget(budget, links, tmp_path):
+    config = custom(wide_line, **links).ending_at(**budget)
     advice = advice_of(wb.train_virtual, config, out=tmp_path / "run")
     assert not (tmp_path / "run").exists()
     assert wb.train_virtual(config.set(advice), out=tmp_path / "run").tape.wb.summary()["merges"] >= 1
+
+
+def test_the_tokens_that_are_advised_in_place_of_epochs_give_a_merge(tmp_path):
+    config = custom(data={"x": X})
+    advice = advice_of(wb.train_virtual, config.ending_at(epochs=0.01), out=tmp_path / "run")
+    assert wb.train_virtual(config.set(advice), out=tmp_path / "run").merges >= 1
 
 
 def test_stored_code_is_not_executed_without_trust():

@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from workbench.config import PRESETS, RunConfig, load
-from workbench.config.aliases import seconds_of
 from workbench.config.data_paths import join_paths, missing_paths
 from workbench.config.keys import CHOICES
 from workbench.config.load import key_of, parse_sets
 from workbench.config.methods import METHODS, parse_until
+from workbench.config.typed_numbers import seconds_of
 from workbench.errors import ConfigError
 from workbench.utils.paths import scheme_of, url_refusal
 

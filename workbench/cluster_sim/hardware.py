@@ -10,12 +10,14 @@ import dataclasses
 import inspect
 import math
 import re
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from workbench.cluster_sim.repairs import ExponentialRepair, FixedRepair, RepairDistribution, parse_repair
 from workbench.config.aliases import nearest
 from workbench.errors import ConfigError
+from workbench.utils.decimals import scale_decimal
 
 YEAR_S = 365.25 * 86400.0
 PAPER = "arXiv 2604.21428"
@@ -202,13 +204,13 @@ def number_in(name: str, text: str) -> float:
     """
     part = text.strip()
     part = part.replace(",", "") if GROUPED.fullmatch(part) else part
-    scale = SIZES.get(part[-1:], 1.0)
-    try:
-        value = float(part[:-1] if scale > 1 else part) * scale
-        rounded = round(value)  # fails for inf and nan
-    except (ValueError, OverflowError) as error:
-        raise ConfigError(f"{name} = {part[:80]!r} is not a number; allowed: as in 1200000 or 1.2M") from error
-    return rounded if abs(value - rounded) <= 1e-9 * abs(value) else value
+    factor = SIZES.get(part[-1:], 1.0)
+    digits = part[:-1] if factor > 1 else part
+    with suppress(ValueError):
+        number = scale_decimal(digits, factor)
+        if math.isfinite(number):
+            return number
+    raise ConfigError(f"{name} = {part[:80]!r} is not a number; allowed: as in 1200000 or 1.2M")
 
 
 def _checked(spec: dataclasses.Field[Any], value: Any) -> float:

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, Protocol
 
 import numpy as np
 
-from workbench.config.aliases import seconds_of
+from workbench.config.typed_numbers import seconds_of
 from workbench.errors import ConfigError
 
 Array = np.ndarray[Any, np.dtype[Any]]

@@ -1,4 +1,4 @@
-"""Settings as typed by users: other spellings of keys and values, numbers with units, several settings in one text."""
+"""Settings as users type them: other spellings of keys and choices, and several settings in one text."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import dataclasses
 import difflib
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from typing import Any
 
 from workbench.config.data_paths import missing_paths
@@ -15,17 +14,17 @@ from workbench.config.schema import RunConfig
 from workbench.errors import ConfigError
 
 
-def _declarations() -> Iterator[tuple[str, Setting]]:
-    """Yield each stored key with its declaration."""
-    for field in dataclasses.fields(RunConfig):
+def _iter_declarations(group: Any, prefix: str = "") -> Iterator[tuple[str, Setting]]:
+    """Yield the stored key and the declaration of each setting in a dataclass, and in its nested groups."""
+    for field in dataclasses.fields(group):
+        key = prefix + field.name
         if "setting" in field.metadata:
-            yield field.name, field.metadata["setting"]
+            yield key, field.metadata["setting"]
         elif "shared" in field.metadata:
-            for member in dataclasses.fields(field.default_factory):  # type: ignore[arg-type]
-                yield f"{field.name}.{member.name}", member.metadata["setting"]
+            yield from _iter_declarations(field.default_factory, f"{key}.")
 
 
-_DECLARATIONS = dict(_declarations())
+_DECLARATIONS = dict(_iter_declarations(RunConfig))
 
 SLOT_KEYS = frozenset(key for key, setting in _DECLARATIONS.items() if setting.slot and "." not in key)
 """Settings that choose a part, which has options of its own."""
@@ -37,12 +36,18 @@ ALIASES: Mapping[str, tuple[str, ...]] = {
 }
 """Names of settings in the paper and in other trainers. Each also works with its key's group, as in ``inner.lr``."""
 
-_KEY_OF_ALIAS = {
-    spelling: key
-    for key, aliases in ALIASES.items()
-    for alias in aliases
-    for spelling in (alias, f"{key.rpartition('.')[0]}_{alias}".lstrip("_"))
-}
+
+def _iter_alias_spellings() -> Iterator[tuple[str, str]]:
+    """Yield each alias with its stored key: alone, and after its group, as in ``inner_lr``."""
+    for key, aliases in ALIASES.items():
+        group, _, _ = key.rpartition(".")
+        for alias in aliases:
+            yield alias, key
+            if group:
+                yield f"{group}_{alias}", key
+
+
+_KEY_OF_ALIAS = dict(_iter_alias_spellings())
 
 WORD_ALIASES: Mapping[str, str] = {"images": "pictures", "packet_loss": "loss"}
 """Other names of choices and of fault kinds."""
@@ -56,13 +61,13 @@ SEVERAL_MEANINGS: Mapping[str, str] = {
 
 _SEPARATOR = re.compile(r"\s*[,;\s]\s*(?=(?P<name>[A-Za-z_][\w.-]*)\s*=)(?![^()]*\))")
 """Separator of two settings; not within the parentheses around a part's options."""
+_QUOTED = re.compile(r"""\A(['"])(.*)\1\Z""", re.DOTALL)
 _QUOTED_OR_COMMENTED = re.compile(r"""'[^']*'|"[^"]*"|[^=]*\s#.*""")
+_PART_IN_FILE = re.compile(r"(?<=\.py):\w+(\(.*\))?$")
+"""The text after the file in ``FILE.py:NAME(OPTIONS)``."""
 _MESH = re.compile(r"((data|model)=\d+[,\s]*)+")
 _FREE_TEXT = ("data.validation", "data.text_field", "data.eos_token")
 """Settings whose value may be any text, and names no file that could be looked for."""
-
-_FACTORS = {"": 1, "k": 1_000, "K": 1_000, "M": 1_000_000}
-_THOUSANDS = re.compile(r"[+-]?\d{1,3}(,\d{3})+")
 
 
 def documented_key(key: str) -> str:
@@ -73,10 +78,11 @@ def documented_key(key: str) -> str:
     """
     if key.startswith("outer_rate."):  # an option of its schedule
         return key.replace("outer_rate", documented_key("outer_rate"), 1)
-    if key not in _DECLARATIONS or not _DECLARATIONS[key].name:
+    setting = _DECLARATIONS.get(key)
+    if setting is None or not setting.name:
         return key
     group, dot, _ = key.rpartition(".")
-    return group + dot + _DECLARATIONS[key].name
+    return group + dot + setting.name
 
 
 def documented_keys(keys: Iterable[str]) -> str:
@@ -101,19 +107,26 @@ def known_key(name: str, keys: Collection[str]) -> str:
     """
     if name in keys:
         return name
-    plain = name.lower().replace("-", "_")
-    if plain in SEVERAL_MEANINGS:
-        raise ConfigError(f"{name} may mean {SEVERAL_MEANINGS[plain]}; type one of them", code="unknown_key", key=name)
+    normalized = _normalize(name)
+    if meanings := SEVERAL_MEANINGS.get(normalized):
+        raise ConfigError(f"{name} may mean {meanings}; type one of them", code="unknown_key", key=name)
+
     slot, _, option = name.rpartition(".")
     if slot in SLOT_KEYS:
         return name
     if slot in _SLOT_OF_NAME:
         return f"{_SLOT_OF_NAME[slot]}.{option}"
-    flat = plain.replace(".", "_")
-    for spelling in (plain, flat, plain.replace("_", ".", 1), _KEY_OF_ALIAS.get(flat, "")):
+
+    without_dots = normalized.replace(".", "_")
+    with_group = normalized.replace("_", ".", 1)
+    for spelling in (normalized, without_dots, with_group, _KEY_OF_ALIAS.get(without_dots, name)):
         if spelling in keys:
             return spelling
     return name
+
+
+def _normalize(word: str) -> str:
+    return word.lower().replace("-", "_")
 
 
 def with_known_keys(values: Mapping[str, Any], keys: Collection[str]) -> dict[str, Any]:
@@ -140,27 +153,32 @@ def each_setting(texts: Iterable[str], keys: Collection[str]) -> Iterator[str]:
     """
     for text in texts:
         rest = text.strip()
-        while separator := _end_of_setting(rest, keys):
+        while separator := _find_end_of_setting(rest, keys):
             yield rest[: separator.start()]
             rest = rest[separator.end() :]
         yield rest
 
 
-def _end_of_setting(text: str, keys: Collection[str]) -> re.Match[str] | None:
+def _find_end_of_setting(text: str, keys: Collection[str]) -> re.Match[str] | None:
     """Return the separator after the first setting of a text; None if the text is one setting."""
-    candidates: list[re.Match[str] | None] = []
+    # The setting ends before the next known key at the latest, or else with the text.
+    possible_ends: list[re.Match[str] | None] = []
     for separator in _SEPARATOR.finditer(text):
-        candidates.append(separator)
+        possible_ends.append(separator)
         key = known_key(separator["name"], keys)
-        if key in keys or key.rpartition(".")[0] in keys:
+        slot, _, _ = key.rpartition(".")
+        if key in keys or slot in keys:
             break
     else:
-        candidates.append(None)
-    for end in reversed(candidates[1:]):
-        name, _, value = text[: end.start() if end else None].partition("=")
+        possible_ends.append(None)
+
+    first_end, *later_ends = possible_ends
+    for end in reversed(later_ends):  # the longest value that makes sense
+        setting = text[: end.start()] if end else text
+        name, _, value = setting.partition("=")
         if _is_one_value(known_key(name.strip(), keys), value.strip(), keys):
             return end
-    return candidates[0]
+    return first_end
 
 
 def _is_one_value(key: str, value: str, keys: Collection[str]) -> bool:
@@ -171,8 +189,7 @@ def _is_one_value(key: str, value: str, keys: Collection[str]) -> bool:
         return bool(_MESH.fullmatch(value))
     if key in _FREE_TEXT:
         return not any(nearest(separator["name"], keys) for separator in _SEPARATOR.finditer(value))
-    file = re.sub(r"(?<=\.py):\w+(\(.*\))?$", "", value)
-    return not missing_paths(file)
+    return not missing_paths(_PART_IN_FILE.sub("", value))
 
 
 def word_of(text: str, choices: Sequence[str]) -> str:
@@ -180,103 +197,25 @@ def word_of(text: str, choices: Sequence[str]) -> str:
     text = unquoted(text)
     if text in choices:
         return text
-    plain = re.sub(r"\s+#.*", "", text).strip().lower().replace("-", "_")
-    if WORD_ALIASES.get(plain) in choices and plain not in choices:
-        return WORD_ALIASES[plain]
-    return next((choice for choice in choices if choice.lower().replace("-", "_") == plain), text)
+    word = _normalize(strip_comment(text))
+    for spelling in (word, WORD_ALIASES.get(word)):
+        for choice in choices:
+            if _normalize(choice) == spelling:
+                return choice
+    return text
 
 
 def nearest(word: str, words: Iterable[str]) -> str:
     """Return a hint at the word that resembles a wrong one, for its error; empty if none does."""
-    near = difflib.get_close_matches(word, list(words), 1)
-    return f"; nearest: {near[0]}" if near else ""
+    matches = difflib.get_close_matches(word, list(words), n=1)
+    return f"; nearest: {matches[0]}" if matches else ""
 
 
 def unquoted(text: str) -> str:
     """Return a text without the pair of quotes around it, if any."""
-    return text[1:-1] if len(text) >= 2 and text[0] == text[-1] and text[0] in "\"'" else text
+    return _QUOTED.sub(r"\2", text)
 
 
-def unquoted_numbers(value: Any) -> Any:
-    """Return a value with each text that spells a number as that number, also inside lists and tables.
-
-    >>> unquoted_numbers({"seeds": ["2", "1k"], "margin": "0.01", "budget": "time"})
-    {'seeds': [2, 1000], 'margin': 0.01, 'budget': 'time'}
-    """
-    if isinstance(value, Mapping):
-        return {key: unquoted_numbers(item) for key, item in value.items()}
-    if type(value) in (list, tuple):
-        return type(value)(map(unquoted_numbers, value))
-    if isinstance(value, str) and value.count(",") == 1 and _THOUSANDS.fullmatch(value.strip()):
-        return value  # "1,500" may mean 1.5 or 1500
-    if isinstance(value, str) and re.search(r"\d", value):  # "nan" is a kind of fault
-        for kind in (int, float):
-            with suppress(ValueError, OverflowError):
-                return number_of("", value, kind)
-    return value
-
-
-def number_of(key: str, text: str, kind: type) -> float | int:
-    """Return the number (``int`` or ``float``) in a text for a setting; a duration accepts units of time.
-
-    It raises `ValueError` for other texts, and `ConfigError` for one that may mean two numbers.
-
-    >>> number_of("rounds", "1k", int), number_of("rounds", "1e3", int), number_of("grace_s", "200ms", float)
-    (1000, 1000, 0.2)
-    """
-    text = re.sub(r"\s+#.*", "", unquoted(text)).strip()
-    if kind is int:
-        try:
-            return int(text)
-        except ValueError:
-            digits = text.replace(",", "") if _THOUSANDS.fullmatch(text) else text
-            match = re.fullmatch(r"(.*?)\s*([kKM]?)", digits)
-            number = float(match[1]) * _FACTORS[match[2]] if match else float(text)
-            if not number.is_integer():
-                raise
-            return int(number)
-    if _THOUSANDS.fullmatch(text):
-        point = text.replace(",", ".", 1)
-        whole = text.replace(",", "")
-        line = f"{documented_key(key)} = {text!r} may mean {float(point):g} or {whole}; type it without a comma"
-        raise ConfigError(line, code="wrong_type", key=key)
-    if re.fullmatch(r"[1-9]\d{0,2},\d{3}\s*ms", text):
-        line = f"{documented_key(key)} = {text!r} has a comma, which may separate decimals or thousands; leave it out"
-        raise ConfigError(line, code="wrong_type", key=key)
-    text = re.sub(r"^([+-]?\d+),(\d+)", r"\1.\2", text)
-    try:
-        return float(text)
-    except ValueError:
-        if not is_in_seconds(key):
-            raise
-        return seconds_of(text)
-
-
-def is_in_seconds(key: str) -> bool:
-    return key.endswith(("_s", ".seconds"))
-
-
-SECONDS = {
-    "ns": 1e-9,
-    **dict.fromkeys(("us", "µs"), 1e-6),
-    "ms": 1e-3,
-    **dict.fromkeys(("s", "sec", "secs", "second", "seconds"), 1.0),
-    **dict.fromkeys(("m", "min", "mins", "minute", "minutes"), 60.0),
-    **dict.fromkeys(("h", "hour", "hours"), 3600.0),
-    **dict.fromkeys(("d", "day", "days"), 86400.0),
-}
-"""Seconds in a unit of time."""
-
-
-def seconds_of(text: str) -> float:
-    """Return the seconds in a length of time such as ``40``, ``40s``, ``200 ms`` or ``1h``; else raise `ValueError`.
-
-    >>> seconds_of("200ms"), seconds_of("1.5 h"), seconds_of("40")
-    (0.2, 5400.0, 40.0)
-    """
-    match = re.fullmatch(r"\s*([+-]?[\d.]+(?:[eE][+-]?\d+)?)\s*([a-zµ]*)\s*", text)
-    if match and match[2] in ("", *SECONDS):
-        return float(match[1]) * (SECONDS[match[2]] if match[2] else 1.0)
-    if re.fullmatch(r"\s*\d+,\d+\s*[a-zµ]*\s*", text):
-        raise ValueError(f"{text!r} has a comma; type a decimal point, as in {text.strip().replace(',', '.')}")
-    raise ValueError(f"{text!r} is not a length of time; type seconds, or a unit: 200ms, 40s, 5m, 1h")
+def strip_comment(text: str) -> str:
+    """Return a value without the spaces around it, and without a ``# comment`` after it."""
+    return re.sub(r"\s+#.*", "", text).strip()

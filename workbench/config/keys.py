@@ -22,12 +22,9 @@ from workbench.config.aliases import (
     SLOT_KEYS,
     documented_key,
     documented_keys,
-    is_in_seconds,
     known_key,
     nearest,
-    number_of,
     unquoted,
-    unquoted_numbers,
     word_of,
 )
 from workbench.config.custom_code.bare_models import refuse_bare_model
@@ -36,6 +33,7 @@ from workbench.config.declaration import Setting, declared
 from workbench.config.grace_window import GRACE, GRACE_S, is_grace_duration
 from workbench.config.length import NO_LIMIT, is_limit
 from workbench.config.schema import RunConfig
+from workbench.config.typed_numbers import is_in_seconds, number_of, unquoted_numbers
 from workbench.errors import ConfigError
 
 METHOD = "method"

@@ -272,7 +272,7 @@ class WhatIfKeywords(TypedDict, total=False):
     until_seconds: Duration
     """end this long after the start of training [s]; 0: no limit"""
     until_loss: SupportsFloat
-    """end at this validation loss [nats]; 0: no limit"""
+    """end at this validation loss, which may be negative [nats]; 0: no limit"""
     until_epochs: SupportsFloat
     """passes over the training set; a run stores them as until.tokens; 0: no limit"""
     virtual_syncer_bandwidth: SupportsFloat
@@ -732,7 +732,7 @@ class RunKeywords(TypedDict, total=False):
     until_seconds: Duration
     """end this long after the start of training [s]; 0: no limit"""
     until_loss: SupportsFloat
-    """end at this validation loss [nats]; 0: no limit"""
+    """end at this validation loss, which may be negative [nats]; 0: no limit"""
     until_epochs: SupportsFloat
     """passes over the training set; a run stores them as until.tokens; 0: no limit"""
     virtual_step_s: Duration

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from workbench.config import examples
-from workbench.config.aliases import documented_key, nearest, unquoted_numbers, word_of
+from workbench.config.aliases import documented_key, nearest, word_of
 from workbench.config.calling import ARGUMENTS, CTX, OPTION_TYPES, can_call, is_state_or_context
 from workbench.config.custom_code.array_files import ARRAYS as ARRAYS
 from workbench.config.custom_code.array_files import array_folders as array_folders
@@ -47,6 +47,7 @@ from workbench.config.custom_code.sources import store as store
 from workbench.config.custom_code.sources import stored as stored
 from workbench.config.custom_code.sources import trust as trust
 from workbench.config.custom_code.sources import trusted as trusted
+from workbench.config.typed_numbers import unquoted_numbers
 from workbench.errors import ConfigError
 
 PACKAGE = "workbench.algorithms"

@@ -11,6 +11,9 @@ from workbench.config.groups import InnerConfig, ModelConfig
 from workbench.config.hf.pretrained import facts_of
 from workbench.config.schema import RunConfig
 
+PARAM_BYTES = 4
+"""Size of a parameter, and of each number in an opt_state: float32."""
+
 
 class ModelSizes(NamedTuple):
     """Sizes of a model and of its training; None for what is not known.
@@ -36,21 +39,22 @@ class ModelSizes(NamedTuple):
 
 def sizes_of(config: RunConfig) -> ModelSizes:
     """Return the sizes of a built-in model with all its tensors trained; any other model has no parameters here."""
-    return ModelSizes(parameters_of(config.model) if is_built_in_model(config) else 0)
+    return ModelSizes(params=parameters_of(config.model) if is_built_in_model(config) else 0)
 
 
 def recorded_sizes(header: Mapping[Any, Any]) -> ModelSizes:
     """Return the sizes of any recorded model, from the header of its run."""
     params = sum(math.prod(tensor["shape"]) for tensor in header.get("manifest", {}).values())
     frozen_shapes = (header.get("frozen") or {}).get("shapes", {})
-    return ModelSizes(params, sum(map(math.prod, frozen_shapes.values())))
+    return ModelSizes(params, frozen=sum(map(math.prod, frozen_shapes.values())))
 
 
 def opt_state_bytes(inner: InnerConfig, params: int) -> int:
     """Estimate the size of a learner's opt_state; an optimiser that is not built in counts as Adam."""
     if inner.payload == "gradient":
         return 0
-    return 4 * params * ((0 if inner.optimizer == "sgd" else 2) + inner.gradient_delay)
+    moments = 0 if inner.optimizer == "sgd" else 2
+    return PARAM_BYTES * params * (moments + inner.gradient_delay)
 
 
 def activation_bytes(config: RunConfig) -> int:
@@ -58,12 +62,22 @@ def activation_bytes(config: RunConfig) -> int:
     if not is_built_in_model(config):
         return 0
     model = config.model
-    mlp = model.mlp * (model.moe_top_k * model.capacity if model.kind == "moe" else 1)
-    products = 4 * model.width + 4 * model.heads * model.head_size + 3 * mlp
-    layer = products + 2 * model.heads * model.seq_len
-    kept = {"full": model.width, "keep_attention": products - 3 * mlp, "keep_matmuls": products}
-    floats = model.layers * (kept[model.remat_policy] if model.remat else layer) + layer + model.vocab / 2
-    return round((2 if model.dtype == "bf16" else 4) * config.inner.batch_size * model.seq_len * floats)
+    float_bytes = 2 if model.dtype == "bf16" else 4
+    return round(float_bytes * config.inner.batch_size * model.seq_len * _count_token_activations(model))
+
+
+def _count_token_activations(model: ModelConfig) -> float:
+    """Return the floats for each token that the backward pass holds at its peak."""
+    attention = 4 * (model.width + model.heads * model.head_size)
+    mlp = 3.0 * model.mlp
+    if model.kind == "moe":
+        mlp *= model.moe_top_k * model.capacity
+    layer = attention + mlp + 2 * model.heads * model.seq_len  # with the attention scores and their softmax
+
+    kept = layer
+    if model.remat:
+        kept = {"full": model.width, "keep_attention": attention, "keep_matmuls": attention + mlp}[model.remat_policy]
+    return model.layers * kept + layer + model.vocab / 2
 
 
 def slots_needed(anchor: str, anchors_kept: int) -> int:
@@ -74,14 +88,27 @@ def slots_needed(anchor: str, anchors_kept: int) -> int:
 def parameters_of(model: ModelConfig) -> int:
     """Return the parameter count of a built-in model, without loading JAX."""
     if model.kind == "gpt2":
-        facts = facts_of(model.origin or model.pretrained)
-        width = facts["n_embd"]
-        return (facts["vocab_size"] + facts["n_positions"] + 2) * width + facts["n_layer"] * (12 * width + 13) * width
-    attention = 2 * model.width * (model.heads + model.kv_heads) * model.head_size
+        return _count_gpt2_params(facts_of(model.origin or model.pretrained))
+
+    width = model.width
+    attention = 2 * width * (model.heads + model.kv_heads) * model.head_size
     if model.qkv_bias:
         attention += (model.heads + 2 * model.kv_heads) * model.head_size
     if model.qk_norm:
         attention += 2 * model.head_size
-    experts, routers = (model.experts, model.experts * model.width) if model.kind == "moe" else (1, 0)
-    layer = attention + experts * 3 * model.width * model.mlp + routers + 2 * model.width
-    return model.layers * layer + (1 if model.tie_embeddings else 2) * model.vocab * model.width + model.width
+
+    mlp = 3 * width * model.mlp
+    if model.kind == "moe":
+        mlp = model.experts * (mlp + width)  # each expert has a column of the router
+
+    embeddings = model.vocab * width
+    if not model.tie_embeddings:
+        embeddings *= 2
+    # Each layer has two norms, and one follows the last layer.
+    return model.layers * (attention + mlp + 2 * width) + embeddings + width
+
+
+def _count_gpt2_params(hf_config: Mapping[str, int]) -> int:
+    width = hf_config["n_embd"]
+    embeddings_and_last_norm = (hf_config["vocab_size"] + hf_config["n_positions"] + 2) * width
+    return embeddings_and_last_norm + hf_config["n_layer"] * (12 * width + 13) * width

@@ -12,9 +12,10 @@ from typing import Any, NamedTuple
 from workbench.algorithms import rng
 from workbench.algorithms.rng import sub_seed
 from workbench.config import RunConfig
-from workbench.config.aliases import seconds_of, word_of
+from workbench.config.aliases import word_of
 from workbench.config.capabilities import steps_in_process
 from workbench.config.keys import quote_value
+from workbench.config.typed_numbers import seconds_of
 from workbench.errors import ConfigError
 from workbench.faults.counts import check_fault_counts
 from workbench.faults.default_durations import describe_default_durations

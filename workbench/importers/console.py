@@ -6,6 +6,7 @@ import re
 from typing import Any
 
 from workbench.importers.numbers import UNIT_WORDS_S, keep_if_ambiguous, parse_cell, parse_number
+from workbench.utils.decimals import scale_decimal
 
 _GROUPED = r"\d{1,3}(?:,\d{3})+(?!\d|,\d)"
 _DECIMAL_COMMA = r"\d+,\d+(?![\d.]|,\d)"
@@ -87,7 +88,7 @@ def _read_pair(name: str, text: str, unit: str) -> dict[str, Any]:
     if isinstance(number, str):
         number = parse_number(number)[","]
     if unit in _SIZES:
-        return {name: round(number * _SIZES[unit], 6)}
+        return {name: float(scale_decimal(str(number), _SIZES[unit]))}
     if unit.lower() == "ms":
         return {name: number, f"{name} (ms)": number}
     if unit.lower() == "s":

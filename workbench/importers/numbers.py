@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from workbench.config.aliases import SECONDS
+from workbench.config.typed_numbers import SECONDS
 from workbench.importers.cells import CellError, CellNote, is_missing
 
 Array = np.ndarray[Any, Any]

@@ -13,8 +13,9 @@ from workbench.analysis.run_sets.figures import RUN_RECORD, TEXTS, VARIABLES
 from workbench.analysis.run_sets.labels import are_numbers
 from workbench.analysis.run_sets.points import PARAMETER_COUNT, TRIAL
 from workbench.analysis.run_sets.sweep_files import ALONG, ARM, CHAOS
-from workbench.config.aliases import known_key, unquoted_numbers
+from workbench.config.aliases import known_key
 from workbench.config.load import TYPED, from_a_file
+from workbench.config.typed_numbers import unquoted_numbers
 from workbench.errors import ConfigError
 from workbench.sweeps.arms import PAPER, SweepArm, read_arm
 from workbench.sweeps.conditions import CONDITIONS, TOKENS_PER_PARAMETER

@@ -6,11 +6,12 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from workbench.config import RunConfig
-from workbench.config.aliases import unquoted_numbers, with_known_keys
+from workbench.config.aliases import with_known_keys
 from workbench.config.capabilities import steps_in_process
 from workbench.config.keys import SETTINGS, convert, expand_grace, options_of, slot_of
 from workbench.config.load import TYPED, asked, from_a_file
 from workbench.config.placeholders import BATCH_ADVICE, BATCH_SCALE, takes_batch
+from workbench.config.typed_numbers import unquoted_numbers
 from workbench.errors import ConfigError
 from workbench.sweeps.conditions import CONDITIONS
 from workbench.utils.files import dotted

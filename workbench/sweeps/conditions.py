@@ -13,9 +13,8 @@ from workbench.config import RunConfig
 from workbench.config.capabilities import is_built_in_model, sets_lr_schedule
 from workbench.config.length import NO_LIMIT
 from workbench.config.length.conversions import estimate_steps
-from workbench.config.length.smallest_budget import PARAM_BYTES
 from workbench.config.placeholders import STEPS, takes_steps
-from workbench.config.sizes import parameters_of
+from workbench.config.sizes import PARAM_BYTES, parameters_of
 from workbench.errors import ConfigError
 from workbench.faults.counts import check_fault_counts
 from workbench.faults.kinds import NO_FAULTS, FaultPlan

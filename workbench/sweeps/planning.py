@@ -13,12 +13,13 @@ from workbench.analysis.run_sets.sweep_files import (
     ARM,
 )
 from workbench.config import RunConfig, flatten
-from workbench.config.aliases import unquoted_numbers, with_known_keys
+from workbench.config.aliases import with_known_keys
 from workbench.config.arguments import ConfigLike, resolve_config
 from workbench.config.custom_code.named_files import announce_code
 from workbench.config.keys import METHOD, options_of, resolve_options, slot_of
 from workbench.config.load import SCRIPT, TYPED
 from workbench.config.script_trust import trust_command
+from workbench.config.typed_numbers import unquoted_numbers
 from workbench.errors import ConfigError
 from workbench.sweeps.along import MODEL_SIZE, AlongSpec, read_points
 from workbench.sweeps.arms import ArmsSpec, chosen_arms, split_conditions

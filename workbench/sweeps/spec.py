@@ -9,9 +9,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from workbench.analysis.run_sets.sweep_files import ALONG
-from workbench.config.aliases import documented_key, known_key, unquoted_numbers
+from workbench.config.aliases import documented_key, known_key
 from workbench.config.custom_code.named_files import named_code
 from workbench.config.load import TYPED, from_a_file
+from workbench.config.typed_numbers import unquoted_numbers
 from workbench.errors import ConfigError
 from workbench.sweeps.along import SweepPoints, read_points
 from workbench.sweeps.arms import PAPER, SweepArm, arms_of, split_conditions

@@ -13,7 +13,7 @@ from workbench.algorithms.fragments import Fragmentation
 from workbench.algorithms.topology import layer_names
 from workbench.config import RunConfig
 from workbench.config.attention import CUDNN
-from workbench.config.length.smallest_budget import check_token_budget, estimate_first_transfer_s
+from workbench.config.length.smallest_budget import check_token_budget
 from workbench.config.registry import read_part
 from workbench.config.requirements import is_built_in
 from workbench.datasets.batches import largest_id
@@ -63,8 +63,8 @@ def checked_weights(
         if custom_parts(config):
             first_batch = program.batch(0, 1)
             _check_step(program, first_batch)
-        if config.until.tokens:
-            _check_budget(program, is_virtual=in_one_process)
+        if config.until.tokens and not in_one_process:  # in virtual time the network counts too
+            check_token_budget(config, count_largest_first_step(program))
         check_memory(program, learners, in_one_process)
         weights = initial_weights(config)
         if config.model.custom or config.model.pretrained or config.data.custom:  # others are finite at any size
@@ -84,12 +84,6 @@ def check_mixed_layers(config: RunConfig, fragmentation: Fragmentation) -> None:
         allowed = " ".join(sorted(present, key=lambda name: (len(name), name)))
         line = f"topology.layers has {unknown[0]!r:.60}, which the model lacks; allowed, separated by spaces: {allowed}"
         raise ConfigError(line, code="conflict", key="topology")
-
-
-def _check_budget(program: TrainingProgram, is_virtual: bool) -> None:
-    config = program.config
-    transfer_s = estimate_first_transfer_s(config, sum(program.fragmentation.sizes)) if is_virtual else 0.0
-    check_token_budget(config, count_largest_first_step(program), transfer_s)
 
 
 def _check_step(program: TrainingProgram, batch: Any) -> None:

@@ -28,7 +28,6 @@ from workbench.config.continuation import continuation_warnings
 from workbench.config.custom_code.loading import discard_instances
 from workbench.config.footprint import Work
 from workbench.config.keywords import RunKeywords, collect_run_settings
-from workbench.config.length.smallest_budget import check_virtual_time_budget, estimate_first_transfer_s
 from workbench.datasets import corpus_of
 from workbench.datasets.prepare import data_warnings, resolve
 from workbench.faults.counts import check_fault_counts
@@ -46,6 +45,7 @@ from workbench.tape.checkpoints.warm_start import resolve_pretrained
 from workbench.tape.outages import read_simulated
 from workbench.tape.run_folder import RunFolder
 from workbench.training.attention import kernel_note
+from workbench.training.batch_tokens import count_largest_first_step
 from workbench.training.checkpoints.frozen_file import save_frozen
 from workbench.training.default_fragments import FragmentFitter, fit_fragments
 from workbench.training.devices.environment import fingerprint
@@ -54,7 +54,7 @@ from workbench.training.devices.room import Demand, check_room, refuse_oversized
 from workbench.training.devices.scheduler import PLACED, claim_memory
 from workbench.training.devices.workload import Workload
 from workbench.training.optimizer_warnings import optimizer_warnings
-from workbench.training.program import run_header
+from workbench.training.program import TrainingProgram, run_header
 from workbench.training.programs import new_program, program_sizes, script_warnings
 from workbench.training.script.placeholder_trials import check_placeholders
 from workbench.training.token_counts import resolve_epochs
@@ -63,6 +63,7 @@ from workbench.utils.call_scope import call_scope
 from workbench.utils.logs import log_notes
 from workbench.utils.progress import resolve_progress
 from workbench.virtual.event_loop import run_world
+from workbench.virtual.first_merge import check_virtual_time_budget, check_virtual_token_budget
 from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.results import TrainedRun, TrainingProgress
 from workbench.virtual.tape_writer import TapeWriter
@@ -247,7 +248,9 @@ def prepare_program(config: RunConfig, fits_fragments: bool = False, has_trial: 
     program, _initial_params = new_program(config, corpus, config.learners, in_one_process=True, has_trial=has_trial)
     param_count = sum(program.fragmentation.sizes)
     check_buffer_fits(config.max_staleness, config.learners, param_count)
-    check_virtual_time_budget(config, estimate_first_transfer_s(config, param_count))
+    check_virtual_time_budget(config, param_count)
+    if config.until.tokens and isinstance(program, TrainingProgram):  # a script's tokens are not known yet
+        check_virtual_token_budget(config, count_largest_first_step(program), param_count)
 
     if steps_in_process(config):
         log_notes(logger, [kernel_note(config.model)])

@@ -12,7 +12,7 @@ import numpy as np
 from workbench.cluster_sim.failure_logs.outages import Array
 from workbench.cluster_sim.failure_logs.table import FailureTable, find_columns
 from workbench.cluster_sim.failure_logs.vocabulary import normalize_word
-from workbench.config.aliases import SECONDS
+from workbench.config.typed_numbers import SECONDS
 from workbench.errors import ConfigError
 from workbench.importers.dates import EXAMPLE, DateReader, has_day, two_spellings
 from workbench.importers.numbers import UNIT_WORDS_S, NumberColumn, find_rounded_time, parse_duration, parse_number

@@ -8,62 +8,51 @@ from contextlib import suppress
 from numbers import Real
 from typing import Any
 
-from workbench.config.aliases import number_of
 from workbench.config.capabilities import sets_lr_schedule
-from workbench.config.length.conversions import horizon_of, step_tokens
+from workbench.config.length.conversions import estimate_steps, step_tokens
 from workbench.config.length.limits import BUDGET_KEYS, NO_LIMIT, RunLength
 from workbench.config.schema import RunConfig
+from workbench.config.typed_numbers import number_of
 from workbench.errors import ConfigError
 
-ENDS = ("tokens", "seconds", "loss", "epochs")
-"""Quantities that a budget may limit."""
+ENDS = {"tokens": int, "seconds": float, "loss": float, "epochs": float}
+"""Quantities that a budget may limit, with the types of their settings."""
+ADVISED_STEPS_MIN = 100
+"""Fewest joint steps in a budget of tokens that is advised in place of another length."""
 
 
 def parse_until(texts: Iterable[str]) -> dict[str, float]:
-    """Return the budgets in texts such as ``tokens=1e6``; each has a name of `ENDS` and a number above 0."""
+    """Return the budgets in texts such as ``tokens=1e6``, by their names in `ENDS`.
+
+    >>> parse_until(["tokens=4.1M", "seconds=5min", "loss=-0.5"])
+    {'tokens': 4100000, 'seconds': 300.0, 'loss': -0.5}
+    """
     budgets = {}
     for text in texts:
         name, _, number = text.partition("=")
-        value = _read_budget(name, number) if name in ENDS else math.nan
-        if not 0 < value < math.inf:
+        limit = _read_limit(name, number)
+        size = abs(limit) if name == "loss" else limit
+        if not 0 < size < math.inf:
             raise ConfigError(
-                f"--until {text!r} is not a budget; allowed: epochs=1, tokens=1e6, seconds=60 or loss=2.0, above 0"
+                f"--until {text!r} is not a budget; allowed: epochs=1, tokens=1e6, seconds=60 or loss=2.0, above 0. "
+                "A loss may be negative, but 0 stands for no limit, so type loss=1e-9 for it"
             )
-        budgets[name] = value
+        budgets[name] = limit
     return budgets
 
 
-def _read_budget(name: str, text: str) -> float:
+def _read_limit(name: str, text: str) -> float:
     """Return the number in a text, as ``--set until.NAME`` reads it; NaN if it is none. Tokens may be fractional."""
-    with suppress(ValueError):
-        return float(text)
+    if name not in ENDS:
+        return math.nan
     try:
-        return number_of(f"until.{name}", text, int if name == "tokens" else float)
+        return number_of(f"until.{name}", text, ENDS[name])
     except ConfigError:  # also a ValueError, but it says more
         raise
-    except (ValueError, OverflowError):
-        return math.nan
-
-
-def check_length(config: RunConfig) -> None:
-    """Refuse a new run whose merges would end it at an unknown point of its learning rate schedule."""
-    if config.inner.schedule_by == "tokens" and not (config.until.tokens or config.until.epochs):
-        tokens = horizon_of(config) * step_tokens(config)
-        raise ConfigError(
-            f"inner.schedule_by = tokens needs a run that ends by tokens (try --until tokens={tokens})",
-            code="conflict",
-            key="inner.schedule_by",
-        )
-    length = RunLength.of(config)
-    has_open_schedule = sets_lr_schedule(config) and not config.inner.decay_steps and not length.has_budget
-    if config.pace == "any_step" and length.rounds and has_open_schedule:
-        tokens = horizon_of(config) * step_tokens(config)
-        raise ConfigError(
-            f"with pace = any_step, rounds = {config.rounds} can be over after any number of steps, long before the "
-            f"learning rate schedule; end the run by tokens (try --until tokens={tokens})",
-            code="conflict",
-            key="pace",
-        )
+    except ValueError:
+        with suppress(ValueError):
+            return float(text)
+    return math.nan
 
 
 def changes_for(config: RunConfig, budget: dict[str, float]) -> dict[str, Any]:
@@ -75,3 +64,29 @@ def changes_for(config: RunConfig, budget: dict[str, float]) -> dict[str, Any]:
     if changes.keys() & BUDGET_KEYS:
         changes["rounds"] = NO_LIMIT
     return changes
+
+
+def check_length(config: RunConfig) -> None:
+    """Refuse a new run whose merges would end it at an unknown point of its learning rate schedule."""
+    length = RunLength.of(config)
+    if config.inner.schedule_by == "tokens" and not (length.tokens or length.epochs):
+        raise ConfigError(
+            f"inner.schedule_by = tokens needs a run that ends by tokens (try --until tokens={_advise_tokens(config)})",
+            code="conflict",
+            key="inner.schedule_by",
+        )
+
+    schedule_follows_rounds = sets_lr_schedule(config) and not config.inner.decay_steps and not length.has_budget
+    if config.pace == "any_step" and length.rounds and schedule_follows_rounds:
+        raise ConfigError(
+            f"with pace = any_step, rounds = {length.rounds} can be over after any number of steps, long before the "
+            f"learning rate schedule; end the run by tokens (try --until tokens={_advise_tokens(config)})",
+            code="conflict",
+            key="pace",
+        )
+
+
+def _advise_tokens(config: RunConfig) -> int:
+    """Return a budget of tokens that lasts as long as a run's schedule or its present limits."""
+    steps = config.inner.decay_steps or estimate_steps(config, step_tokens=None) or 0
+    return max(math.ceil(steps), ADVISED_STEPS_MIN) * step_tokens(config)

@@ -13,11 +13,12 @@ from workbench.config.schema import RunConfig
 
 def joint_sequences(config: RunConfig) -> int:
     """Return the sequences or examples in one step of all learners together."""
-    return config.global_batch or config.learners * config.inner.batch_size * config.inner.gradient_accumulation_steps
+    learner_sequences = config.inner.batch_size * config.inner.gradient_accumulation_steps
+    return config.global_batch or config.learners * learner_sequences
 
 
 def step_tokens(config: RunConfig) -> int:
-    """Return the tokens of one step of all learners together, if each sequence has ``model.context``.
+    """Return the tokens of one step of all learners together, if each sequence has ``model.seq_len`` tokens.
 
     That holds for built-in models with built-in data. `workbench.training.token_counts` counts them for any run.
     """
@@ -43,9 +44,15 @@ def estimate_steps(config: RunConfig, step_tokens: float | None) -> float | None
 def merges_per_fragment(pace: str, learners: int, quorum: int) -> float:
     """Return how often a fragment is merged while a learner makes H steps.
 
-    With ``any_step`` that depends on the grace window; the result is that of a window which gathers all learners.
+    Parameters
+    ----------
+    pace, learners, quorum
+        The settings of these names. With the pace ``any_step`` the rate depends on the grace window; the result is
+        that of a window which gathers all learners.
     """
-    return learners / quorum if pace == "arrivals" else 1.0
+    if pace == "arrivals":
+        return learners / quorum
+    return 1.0
 
 
 def merges_per_sync_interval(values: Mapping[str, Any]) -> float:
@@ -58,20 +65,29 @@ def planned_merges(config: RunConfig) -> int:
 
     Stored runs with a budget derive a learner's ``ctx.elapsed`` from it, and replay only with these very values.
     """
-    return config.rounds if config.pace == "any_step" else nominal_merges(config)
+    if config.pace == "any_step":
+        return config.rounds
+    return nominal_merges(config)
 
 
 def nominal_merges(config: RunConfig) -> int:
     """Return the merges of a run at the rate of `merges_per_fragment`, from which its steps and its time follow."""
     if not plans_tokens(config):
         return config.rounds
-    steps = config.inner.decay_steps if config.rounds == NO_LIMIT else 0
-    if steps == NO_LIMIT:  # the schedule of a run without an end
-        steps = 0
+
     if config.until.tokens:
-        steps = math.ceil(config.until.tokens / step_tokens(config))
+        steps = _count_nominal_budget_steps(config)
+    elif config.rounds == NO_LIMIT and 0 < config.inner.decay_steps < NO_LIMIT:
+        steps = config.inner.decay_steps
+    else:
+        return config.rounds
     merges = math.ceil(steps * merges_per_sync_interval(vars(config)) / config.sync_interval)
-    return min(config.rounds, merges) if steps else config.rounds
+    return min(config.rounds, merges)
+
+
+def _count_nominal_budget_steps(config: RunConfig) -> int:
+    """Return the joint steps of `step_tokens` each that use up ``until.tokens``."""
+    return math.ceil(config.until.tokens / step_tokens(config))
 
 
 def nominal_seconds(config: RunConfig) -> float:
@@ -79,14 +95,14 @@ def nominal_seconds(config: RunConfig) -> float:
 
     Stored runs redraw their random faults for this time, so it must stay as it is, although it ignores custom data.
     """
-    expected = nominal_merges(config) * config.sync_interval / config.fragments * config.virtual.step_s
-    return min(expected, config.until.seconds) if config.until.seconds else expected
+    planned_s = nominal_merges(config) * config.sync_interval / config.fragments * config.virtual.step_s
+    return min(planned_s, config.until.seconds or math.inf)
 
 
 def horizon_of(config: RunConfig) -> int:
     """Return the global steps over which the learning rate falls, unless a budget drives the schedule.
 
-    That is ``inner.horizon``, or if it is 0 the `steps_of_rounds`.
+    That is ``inner.decay_steps``, or if it is 0 the `steps_of_rounds`.
     """
     return config.inner.decay_steps or steps_of_rounds(config)
 
@@ -98,4 +114,4 @@ def steps_of_rounds(config: RunConfig) -> int:
 
 def has_guessed_horizon(config: RunConfig) -> bool:
     """Return whether a stored run with custom data has a horizon that was derived from the nominal `step_tokens`."""
-    return bool(config.data.custom) and horizon_of(config) == math.ceil(config.until.tokens / step_tokens(config))
+    return bool(config.data.custom) and horizon_of(config) == _count_nominal_budget_steps(config)

@@ -34,13 +34,17 @@ class RunProgress(NamedTuple):
         """Part of the total that is done, 0 to 1; None without a total."""
         if self.total is None:
             return None
-        return min(self.done / self.total, 1.0) if self.total else 1.0
+        if self.done >= self.total:
+            return 1.0
+        return self.done / self.total
 
     def expect_merges(self, merges: int) -> int:
         """Return the merges that the run will have in the end if it goes on as so far; `NO_LIMIT` without a total."""
         if self.share is None or self.total is None:
             return NO_LIMIT
-        return int(self.total) if self.unit == "merges" else extrapolate_merges(merges, self.share)
+        if self.unit == "merges":
+            return int(self.total)
+        return extrapolate_merges(merges, self.share)
 
 
 class RunLength(NamedTuple):
@@ -48,6 +52,7 @@ class RunLength(NamedTuple):
 
     Examples
     --------
+    >>> from workbench.config import RunConfig
     >>> length = RunLength.of(RunConfig().set(until_tokens=8000))
     >>> length.rounds, length.tokens, length.share(Spent(rounds=30, tokens=2000))
     (None, 8000, 0.25)
@@ -61,6 +66,7 @@ class RunLength(NamedTuple):
 
     @classmethod
     def of(cls, config: RunConfig) -> RunLength:
+        """Return the limits of a configuration, which stores `NO_LIMIT` or 0 for one that it lacks."""
         until = config.until
         return cls(
             rounds=config.rounds if is_limit(config.rounds) else None,
@@ -116,7 +122,9 @@ def extrapolate_merges(merges: int, share: float) -> int:
     """Return the merges of a whole budget, given those of its spent ``share``; at least one more until it is spent."""
     if share >= 1:
         return merges
-    return max(merges + 1, round(merges / share) if share else 0)
+    if not share:
+        return merges + 1
+    return max(merges + 1, round(merges / share))
 
 
 def is_limit(rounds: int) -> bool:

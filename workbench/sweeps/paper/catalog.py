@@ -7,12 +7,13 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from workbench.config.aliases import documented_key, known_key, unquoted_numbers, with_known_keys
+from workbench.config.aliases import documented_key, known_key, with_known_keys
 from workbench.config.data_paths import join_paths
 from workbench.config.keys import COMMAND, SETTINGS, convert
 from workbench.config.load import NAMED_BY, SCRIPT, TYPED, key_of
 from workbench.config.placeholders import AS_TEXT, BATCH_SCALE, STEPS, placeholder_keys
 from workbench.config.script_limits import RATE
+from workbench.config.typed_numbers import unquoted_numbers
 from workbench.errors import ConfigError
 from workbench.sweeps.conditions import LENGTH_KEYS, TIME, TOKENS_PER_PARAMETER
 from workbench.sweeps.paper.corpus import corpus_folder
