@@ -11,17 +11,17 @@ KILL = [{"kind": "kill", "learner": 0, "at_s": 4.0, "down_s": 2.0}]
 
 
 @pytest.mark.parametrize(
-    ("clock", "faults", "given_keys", "period"),
+    ("clock", "faults", "settings", "keeps_sync_interval", "period"),
     [
-        ("real", [], (), 10),
-        ("real", [], None, 1),
-        ("real", [], ("period",), 1),
-        ("real", KILL, (), 1),
-        ("virtual", [], (), 1),
+        ("real", [], {}, False, 10),
+        ("real", [], {}, True, 1),
+        ("real", [], {"sync_interval": 1}, False, 1),
+        ("real", KILL, {}, False, 1),
+        ("virtual", [], {}, False, 1),
     ],
 )
-def test_only_real_data_parallel_without_faults_syncs_rarely(clock, faults, given_keys, period):
-    plan = plan_run(load(method="data_parallel"), clock, faults, given_keys=given_keys)
+def test_only_real_data_parallel_without_faults_syncs_rarely(clock, faults, settings, keeps_sync_interval, period):
+    plan = plan_run(load(method="data_parallel", **settings), clock, faults, keeps_sync_interval=keeps_sync_interval)
     assert plan.config.period == period
     assert len(plan.notes) == (period > 1)
     assert [fault.kind for fault in plan.faults.faults] == [table["kind"] for table in faults]

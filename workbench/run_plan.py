@@ -3,23 +3,20 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from workbench.config import RunConfig, load, to_toml
-from workbench.config.aliases import with_known_keys
+from workbench.config import RunConfig, to_toml
 from workbench.config.arguments import ConfigLike, resolve_config
-from workbench.config.capabilities import opens_corpus, steps_in_process
+from workbench.config.capabilities import opens_corpus
+from workbench.config.idle_settings import idle_in
 from workbench.config.length.budgets import check_length
 from workbench.config.length.conversions import step_tokens
 from workbench.config.length.smallest_budget import check_token_budget
-from workbench.config.load import TYPED, asked
-from workbench.config.methods import is_whole
-from workbench.config.script_limits import refuse_ignored
 from workbench.config.script_trust import admit_command
 from workbench.config.sync_interval import with_rare_hand_overs
-from workbench.config.validate import check_split, idle_in
+from workbench.config.validate import check_split
 from workbench.datasets import corpus_of
 from workbench.datasets.prepare import store_data_files
 from workbench.faults.counts import check_fault_counts, needs_counted_tokens
@@ -102,16 +99,11 @@ def build_run_config(
     ConfigError
         A setting is invalid or would be ignored by the script, or the script's command is not trusted.
     """
-    if config is not None:
-        config = resolve_config(config).set(asked(settings))
-    elif cluster is not None:
+    if config is None and cluster is not None:
         config = config_under(cluster, clock, **settings)
     else:
-        config = load(**settings)
+        config = resolve_config(config, settings)
 
-    # A whole stored config names every setting, so only a user's selection is checked for ones that a script ignores.
-    if not steps_in_process(config) and not is_whole(settings):
-        refuse_ignored(with_known_keys(settings, TYPED))
     admit_command(config.script, trust)
     check_split(config.data)  # before a corpus is searched for the split
     return config
@@ -142,7 +134,7 @@ def plan_run(
     cluster: SimulatedCluster | None = None,
     keep_batch: bool = False,
     like: RunConfig | None = None,
-    given_keys: Collection[str] | None = None,
+    keeps_sync_interval: bool = False,
 ) -> RunPlan:
     """Decide the faults and the sync interval of a new run; nothing is written or started.
 
@@ -160,9 +152,9 @@ def plan_run(
         Whether a learner that has lost slices makes longer steps, instead of smaller batches.
     like : RunConfig, optional
         The run of which ``config`` is a baseline: the outages are stretched as for that run.
-    given_keys : collection of str, optional
-        Keys that the user set. With them, a real data-parallel run without faults may sync less often than every
-        step (`workbench.config.sync_interval`). Without them ``config`` stays as it is.
+    keeps_sync_interval : bool
+        Whether to leave the sync interval as it is. Otherwise a real data-parallel run without faults may sync less
+        often than every step (`workbench.config.sync_interval`).
 
     Returns
     -------
@@ -192,9 +184,8 @@ def plan_run(
     _check_faults(fault_plan, config)
 
     # With a longer interval a killed learner would lose more steps, and a fault at merge N would come at another step.
-    may_sync_less_often = clock == REAL and not fault_plan.faults
-    if may_sync_less_often and given_keys is not None:
-        config, sync_note = with_rare_hand_overs(config, given_keys)
+    if clock == REAL and not fault_plan.faults and not keeps_sync_interval:
+        config, sync_note = with_rare_hand_overs(config)
         notes.append(sync_note)
 
     return RunPlan(

@@ -32,8 +32,8 @@ import workbench as wb
 from tests.benchmarks.footprint_meter import FootprintMeter, Usage
 from tests.benchmarks.rows import Row, print_rows
 from workbench.config.footprint import Work, estimate_footprint
-from workbench.config.load import parse_sets
 from workbench.config.sizes import sizes_of
+from workbench.config.typed_settings import parse_sets
 
 SMOLLM2 = "hf:HuggingFaceTB/SmolLM2-135M"
 WIDTHS = ("256", "448", "768")

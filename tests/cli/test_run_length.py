@@ -14,7 +14,7 @@ from workbench.cli.main import main
 from workbench.config import ConfigError, from_toml, load, to_toml
 from workbench.config.length import NO_LIMIT, RunLength, RunProgress, Spent
 from workbench.config.length.budgets import parse_until
-from workbench.config.load import settings_toml
+from workbench.config.toml_text import settings_toml
 from workbench.views.cards import tape_card
 
 STAND_IN = re.compile(r"1,?000,?000,?000|1e\+09|999,?999,?9")

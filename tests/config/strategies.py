@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 from workbench.config.combinations import check_combinations
 from workbench.config.declaration import Setting
 from workbench.config.keys import CHOICES, SETTINGS, convert
-from workbench.config.load import build
 from workbench.config.registry import least_quorum
 from workbench.config.schema import RunConfig
+from workbench.config.toml_text import restore_config
 from workbench.errors import ConfigError
 
 PARTS = ("topology", "trigger", "work", "merge", "correct", "codec", "update_codec", "weights", "outer")
@@ -103,4 +103,4 @@ def configs(draw: st.DrawFn) -> RunConfig:
             check_combinations(flat | {slot: convert(slot, flat[slot]) for slot in PARTS}, flat["learners"])
         except ConfigError:
             flat[key] = SETTINGS[key].default
-    return build(flat)
+    return restore_config(flat)

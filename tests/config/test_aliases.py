@@ -12,7 +12,9 @@ import workbench as wb
 from workbench.cli.control import settings_of
 from workbench.config.aliases import ALIASES, SEVERAL_MEANINGS, documented_key
 from workbench.config.keys import SETTINGS, options_of, value_of
-from workbench.config.load import asked, load, origins
+from workbench.config.load import load
+from workbench.config.sources import ConfigSources
+from workbench.config.typed_settings import read_settings
 from workbench.faults.scenario import fault_of, parse_chaos
 from workbench.replay.what_if.changes import changes_of
 from workbench.sweeps.planning import plan_sweep
@@ -33,7 +35,7 @@ def test_every_alias_names_a_setting_and_hides_none() -> None:
     for key, aliases in ALIASES.items():
         for alias in aliases:
             name = documented_key(key) if alias in SEVERAL_MEANINGS else alias
-            assert name not in SETTINGS and key in asked({name: SETTINGS[key].default})
+            assert name not in SETTINGS and key in read_settings({name: SETTINGS[key].default})
 
 
 @pytest.mark.parametrize("group", ["model", "data"])
@@ -86,7 +88,7 @@ def test_options_in_parentheses_are_one_value() -> None:
 def test_a_later_source_overrides_any_name_but_one_source_gives_only_one() -> None:
     config = load(sets=["lr=0.1", "outer.rate=0.1"], outer_lr=0.2, inner={"rate": 0.3})
     assert (config.outer_rate, config.inner.rate) == (0.2, 0.3)
-    assert origins(sets=["outer.rate=0.1"]) == {"outer_rate": "command line"}
+    assert ConfigSources(sets=["outer.rate=0.1"]).list_origins() == {"outer_rate": "command line"}
     for call in (lambda: load(lr=0.1, learning_rate=0.2), lambda: plan_sweep({"lr": [0.1], "inner.rate": [0.2]})):
         with pytest.raises(wb.ConfigError) as caught:
             call()

@@ -7,7 +7,7 @@ import pytest
 import workbench as wb
 from workbench.config import ModelConfig, diff, from_toml, to_toml
 from workbench.config.attention import DeviceFacts, choose_kernel
-from workbench.config.load import starting_point
+from workbench.config.differences import starting_point
 from workbench.engine.remote.handshake import claims_of
 
 CPU = DeviceFacts("cpu")

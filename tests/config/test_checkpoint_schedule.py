@@ -6,7 +6,7 @@ from tests.tapes import DEMO
 from workbench.analysis.compare.settings import choose_naming_settings, find_differing_settings
 from workbench.config import diff, flatten, from_toml, load, preset, to_toml
 from workbench.config.checkpoint_schedule import autosave_interval_s
-from workbench.config.load import starting_point
+from workbench.config.differences import starting_point
 from workbench.faults.scenario import load_faults
 from workbench.sweeps.planning import plan_sweep
 

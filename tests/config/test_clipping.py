@@ -9,7 +9,8 @@ import pytest
 
 from workbench.config import InnerConfig, RunConfig, from_toml, load, to_toml
 from workbench.config.continuation import restoring_flags
-from workbench.config.load import diff, parse_sets, starting_point
+from workbench.config.differences import diff, starting_point
+from workbench.config.typed_settings import parse_sets
 from workbench.dashboard.new import experiment
 from workbench.sweeps.plan_warnings import UNEQUAL_CLIPPING
 from workbench.sweeps.planning import plan_sweep

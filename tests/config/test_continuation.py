@@ -9,7 +9,7 @@ import pytest
 from workbench.cli import options
 from workbench.config import load, to_toml
 from workbench.config.continuation import continuation_warnings, restoring_flags
-from workbench.config.load import diff
+from workbench.config.differences import diff
 from workbench.config.methods import METHODS
 from workbench.sweeps.planning import plan_sweep
 

@@ -24,7 +24,7 @@ TRIES = """
 import sys
 from workbench.cli.main import main
 from workbench.config import ConfigError, RunConfig, from_toml, to_toml
-from workbench.config.validate import idle_in
+from workbench.config.idle_settings import idle_in
 from workbench.protocol.settings import LIVE_KEYS, fixed_settings_of, settings_book_of
 from workbench.replay.what_if.changes import changes_of
 

@@ -10,8 +10,8 @@ from hypothesis import given
 from tests.config.strategies import configs
 from workbench.config import PRESETS, RunConfig, flatten, preset
 from workbench.config.aliases import documented_key
+from workbench.config.idle_settings import idle_in, idle_notes
 from workbench.config.keys import SETTINGS
-from workbench.config.validate import idle_in, idle_notes
 from workbench.protocol.settings import fixed_settings_of, settings_book_of, values_in_force
 
 

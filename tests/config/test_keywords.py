@@ -15,7 +15,7 @@ from docs.make.reference.keywords import MODULE, make_module
 from workbench.config.aliases import known_key
 from workbench.config.keys import GROUPS, live_keys
 from workbench.config.keywords import LiveKeywords, RunKeywords
-from workbench.config.load import TYPED
+from workbench.config.typed_settings import TYPED
 
 RIGHT_CALLS = """\
 from datetime import timedelta

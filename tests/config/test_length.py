@@ -3,8 +3,8 @@
 import pytest
 
 from workbench.config import RunConfig, UntilConfig, from_toml, load, preset, to_toml
+from workbench.config.idle_settings import idle_in
 from workbench.config.length import RunLength, Spent
-from workbench.config.validate import idle_in
 
 LAB = preset("lab-4")
 

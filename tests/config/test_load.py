@@ -9,7 +9,8 @@ from hypothesis import given, settings
 from tests.config.strategies import configs
 from workbench.config import PRESETS, ConfigError, ModelConfig, RunConfig, diff, flatten, from_toml, load, to_toml
 from workbench.config.keys import SETTINGS
-from workbench.config.load import preset, presets, replace
+from workbench.config.load import preset, presets
+from workbench.config.toml_text import restore_config
 
 
 @given(configs())
@@ -24,7 +25,7 @@ def test_toml_round_trip_gives_the_same_configuration_and_text(config: RunConfig
 @settings(max_examples=20, deadline=None)
 def test_diff_holds_exactly_what_turns_one_into_the_other(a: RunConfig, b: RunConfig) -> None:
     changed = diff(a, b)
-    assert replace(a, {key: new for key, (_, new) in changed.items()}) == b
+    assert restore_config(flatten(a) | {key: new for key, (_, new) in changed.items()}) == b
     assert all(old != new for old, new in changed.values())
     assert diff(a, a) == {}
 

@@ -11,8 +11,9 @@ import pytest
 from tests.messages import assert_mentions
 from workbench.cli.main import main
 from workbench.config import RunConfig, diff, flatten, from_toml, load, preset, to_toml
-from workbench.config.load import settings_toml, typed_keys
 from workbench.config.methods import method_of
+from workbench.config.sync_interval import with_rare_hand_overs
+from workbench.config.toml_text import settings_toml
 from workbench.sweeps.planning import plan_sweep
 
 RELEASED = Path(__file__).parents[1] / "released"
@@ -85,8 +86,8 @@ def test_the_method_of_a_stored_config_follows_the_learners(method, file):
 def test_the_counts_of_a_stored_config_do_not_fix_the_period_of_data_parallel(file):
     file.write_text(to_toml(BASE))
     assert not load(toml=file, method="data_parallel").chosen_method.fixed_period
-    assert "rounds" not in typed_keys(file, ["method=data_parallel"])
-    assert "rounds" in typed_keys(file, ["seed=1"])
+    assert with_rare_hand_overs(load(toml=file, method="data_parallel"))[0].sync_interval > 1
+    assert load(toml=file, method="data_parallel", rounds=240).chosen_method.fixed_period
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from workbench.config import ConfigError, RunConfig, diff, from_toml, load, preset, to_toml
-from workbench.config.load import given_keys, origins
 from workbench.config.methods import METHODS
+from workbench.config.sources import ConfigSources
 
 
 def test_a_method_comes_from_python_a_file_or_the_command_line(tmp_path: Path) -> None:
@@ -24,8 +24,7 @@ def test_a_method_comes_from_python_a_file_or_the_command_line(tmp_path: Path) -
 def test_explicit_settings_override_the_method() -> None:
     config = load(sets=["method=diloco,merge=rda", "rounds=7"])
     assert (config.merge, config.rounds, config.lead) == ("rda", 7, 0)
-    assert {"merge", "quorum", "lead"} <= given_keys(sets=["method=diloco"])
-    assert origins(sets=["method=diloco", "merge=rda"])["quorum"] == "method diloco"
+    assert ConfigSources(sets=["method=diloco", "merge=rda"]).list_origins()["quorum"] == "method diloco"
 
 
 def test_a_change_of_learners_keeps_the_method() -> None:

@@ -7,7 +7,8 @@ import pytest
 from workbench.cli.control import settings_of
 from workbench.cli.main import main
 from workbench.config import ConfigError
-from workbench.config.load import load, parse_sets
+from workbench.config.load import load
+from workbench.config.typed_settings import parse_sets
 from workbench.dashboard.components.fields import assignments
 from workbench.sweeps.planning import plan_sweep
 

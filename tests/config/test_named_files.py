@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from workbench.config import ConfigError, load
-from workbench.config.load import given_keys
+from workbench.config.given_keys import given_keys
 from workbench.sweeps.planning import plan_sweep
 
 
@@ -37,5 +37,5 @@ def test_code_is_named_before_it_is_executed(read, text, file, caplog):
 def test_a_file_is_announced_once_and_typed_code_never(file, caplog):
     file.write_text('merge = "rule.py:mine"')
     assert load(toml=file).merge == load(sets=["merge=rule.py:mine"]).merge
-    assert given_keys(file) == {"merge"}
+    assert given_keys(load(toml=file)) == {"merge"}
     assert len(caplog.records) == 1

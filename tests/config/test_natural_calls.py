@@ -10,7 +10,7 @@ import xarray as xr
 import workbench as wb
 from workbench.config import load, to_toml
 from workbench.config.arguments import resolve_config
-from workbench.config.load import asked, parse_sets
+from workbench.config.typed_settings import parse_sets, read_settings
 from workbench.faults.scenario import faults_from, plan_of
 from workbench.sweeps.planning import plan_sweep
 
@@ -26,7 +26,7 @@ def test_a_duration_as_grace_is_stored_as_a_fixed_window(duration):
     assert to_toml(LAB.set(grace=duration)) == to_toml(LAB.set(WINDOW))
     assert wb.preset("lab-4", grace_window=duration) == LAB.set(WINDOW)
     assert wb.RunConfig(grace=duration) == load(grace=duration) == wb.RunConfig(**WINDOW)
-    assert asked({"grace": duration}) == WINDOW
+    assert read_settings({"grace": duration}) == WINDOW
 
 
 def test_a_duration_as_grace_works_in_a_shell_a_file_and_a_sweep(tmp_path):

@@ -20,8 +20,8 @@ from workbench.config import (
     registry,
     to_toml,
 )
-from workbench.config.load import settings_toml
 from workbench.config.methods import METHODS, _catalog
+from workbench.config.toml_text import settings_toml
 from workbench.engine.launch import launch
 from workbench.sweeps.planning import plan_sweep
 from workbench.sweeps.training import order_of

@@ -7,6 +7,7 @@ import pytest
 from tests.virtual.worlds import SECOND, of_kind, world_of
 from workbench.cli.main import main
 from workbench.config import ConfigError, RunConfig, flatten
+from workbench.config.given_keys import with_adapting
 from workbench.config.length import NO_LIMIT
 from workbench.config.methods import horizon_of, method_of, step_tokens
 from workbench.config.sync_interval import with_rare_hand_overs
@@ -40,7 +41,7 @@ def last_steps(config):
     ],
 )
 def test_steps_schedule_and_method_stay_the_same(config, period):
-    rare, note = with_rare_hand_overs(config, ())
+    rare, note = with_rare_hand_overs(with_adapting(config, ["period"]))
     assert note
     assert rare.period == period
     if config.until.tokens:
@@ -56,23 +57,23 @@ def test_steps_schedule_and_method_stay_the_same(config, period):
 
 
 @pytest.mark.parametrize(
-    ("config", "given"),
+    "config",
     [
-        (JOINT, {"rounds"}),
-        (JOINT, {"period"}),
-        (JOINT, {"eval_every"}),
-        (JOINT.ending_at(tokens=90 * TOKENS).set(rounds=33), ()),
-        (JOINT.set(codec="int8"), ()),
-        (JOINT.set(outer_rate=0.5), ()),
-        (RunConfig().set(method="elastic_data_parallel"), ()),
+        JOINT.set(rounds=200),
+        JOINT.set(period=1),
+        JOINT.set(eval_every=50),
+        with_adapting(JOINT.ending_at(tokens=90 * TOKENS).set(rounds=33), ["period"]),
+        JOINT.set(codec="int8"),
+        JOINT.set(outer_rate=0.5),
+        RunConfig().set(method="elastic_data_parallel"),
     ],
 )
-def test_a_run_that_counts_on_each_merge_keeps_them(config, given):
-    assert with_rare_hand_overs(config, given) == (config, "")
+def test_a_run_that_counts_on_each_merge_keeps_them(config):
+    assert with_rare_hand_overs(config) == (config, "")
 
 
 def test_a_change_of_the_method_keeps_the_steps():
-    rare, _ = with_rare_hand_overs(JOINT.set(rounds=43), ())
+    rare, _ = with_rare_hand_overs(RunConfig(rounds=43).set(method="data_parallel"))
     elastic = rare.set(method="elastic_data_parallel")
     assert (elastic.rounds, elastic.period, elastic.first_round, elastic.learners) == (43, 1, 0, 4)
 

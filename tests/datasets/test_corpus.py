@@ -16,7 +16,7 @@ import xxhash
 
 from tests.messages import assert_mentions
 from workbench.config import ConfigError, DataConfig, RunConfig
-from workbench.config.load import from_toml, to_toml
+from workbench.config.toml_text import from_toml, to_toml
 from workbench.datasets import Corpus, open_text
 from workbench.datasets.stdlib import LEFT_OUT
 from workbench.datasets.streams import MAPPED_MAX, FileSet, TextFile, TokenStream

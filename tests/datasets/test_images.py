@@ -7,9 +7,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from workbench.config import ConfigError, DataConfig, RunConfig
-from workbench.config.load import asked, build
-from workbench.config.validate import idle_in
+from workbench.config import ConfigError, DataConfig, RunConfig, load
+from workbench.config.idle_settings import idle_in
 from workbench.datasets import batch, check_text, heldout, open_text
 from workbench.datasets.images import Images
 
@@ -46,7 +45,7 @@ def test_a_glob_for_the_validation_set_is_said_to_have_no_effect(folder: Path) -
 
 
 def test_a_folder_gives_each_image_with_its_class(folder: Path) -> None:
-    config = build(asked({"model": "vit", "data.source": "path", "data.path": str(folder), "data.holdout_every": 5}))
+    config = load(**{"model": "vit", "data.source": "path", "data.path": str(folder), "data.holdout_every": 5})
     assert (config.model.classes, config.model.context, config.data.files) == (3, 64, "pictures")
     images = opened(config)
     check_text(images, config)
@@ -62,7 +61,7 @@ def test_a_folder_gives_each_image_with_its_class(folder: Path) -> None:
 
 
 def test_damaged_and_stray_files_are_skipped_by_name(folder: Path) -> None:
-    warnings = opened(build(asked({"model": "vit", "data.source": "path", "data.path": str(folder)}))).warnings
+    warnings = opened(load(**{"model": "vit", "data.source": "path", "data.path": str(folder)})).warnings
     for name, cause in (("red/cut.png", "damaged"), ("green/notes.txt", "not an image"), ("loose.png", "class")):
         (warning,) = [warning for warning in warnings if warning.startswith(name)]
         assert cause in warning
@@ -82,7 +81,7 @@ def test_a_folder_with_one_class_is_refused_by_name(folder: Path) -> None:
 
 
 def test_digits_are_held_out_at_the_end() -> None:
-    digits = opened(build(asked({"model": "vit"})))
+    digits = opened(load(model="vit"))
     assert (digits.train.choices(16), digits.heldout.choices(16)) == (1438, 359)
     rows = digits.train.windows(np.arange(10), 0)
     assert rows.shape == (10, 8 * 8 * 3 + 2) and rows[:, -2].tolist() == list(range(10))
@@ -90,13 +89,13 @@ def test_digits_are_held_out_at_the_end() -> None:
 
 def test_images_and_text_go_to_their_own_models() -> None:
     with pytest.raises(ConfigError, match="--model vit") as refused:
-        build(asked({"data": "digits"}))
+        load(data="digits")
     assert (refused.value.code, refused.value.key) == ("conflict", "model.kind")
     with pytest.raises(ConfigError, match=r"'vit'.*text") as refused:
-        build(asked({"model": "vit", "data": "stdlib"}))
+        load(model="vit", data="stdlib")
     assert (refused.value.code, refused.value.key) == ("conflict", "model.kind")
     with pytest.raises(ConfigError, match=r"--set model.seq_len=4\)") as refused:
-        build(asked({"model": "vit"})).set({"model.patch": 4})
+        load(model="vit").set({"model.patch": 4})
     assert (refused.value.code, refused.value.key) == ("conflict", "model.context")
 
 
@@ -112,7 +111,7 @@ def test_train_and_val_are_splits_not_classes(layout: str, tmp_path: Path) -> No
     for split, count in (("train", 4), ("val", 2), ("test", 1)):
         save(tmp_path, *(layout.format(split=split, label=label) for label in ("a", "b", "c", "light")), count=count)
     for path in (tmp_path, tmp_path / "*"):
-        config = build(asked({"model": "vit", "data": path}))
+        config = load(model="vit", data=path)
         images = opened(config)
         assert images.classes == ("a", "b", "c", "light") and config.model.classes == 4
         assert len(images.train.files) == 16 and all("train" in name for name in images.train.files.names)
@@ -123,7 +122,7 @@ def test_train_and_val_are_splits_not_classes(layout: str, tmp_path: Path) -> No
 
 def test_a_class_may_be_called_train(tmp_path: Path) -> None:
     save(tmp_path, "bus", "train")
-    assert opened(build(asked({"model": "vit", "data": tmp_path}))).classes == ("bus", "train")
+    assert opened(load(model="vit", data=tmp_path)).classes == ("bus", "train")
 
 
 @pytest.mark.parametrize(
@@ -132,7 +131,7 @@ def test_a_class_may_be_called_train(tmp_path: Path) -> None:
 def test_splits_without_matching_classes_are_refused(folders: tuple[str, ...], named: str, tmp_path: Path) -> None:
     save(tmp_path, *folders)
     with pytest.raises(ConfigError, match=named):
-        opened(build(asked({"model": "vit", "data": tmp_path})))
+        opened(load(model="vit", data=tmp_path))
 
 
 @pytest.mark.parametrize(
@@ -158,7 +157,7 @@ def test_every_mode_gives_what_a_viewer_shows(
         (tmp_path / label).mkdir()
         options = {"transparency": 0} if mode == "P" else {}
         Image.new(mode, (9, 9), colour).save(tmp_path / label / f"0.{suffix}", **options)
-    images = opened(build(asked({"model": "vit", "data": tmp_path})))
+    images = opened(load(model="vit", data=tmp_path))
     for stream in (images.train, images.heldout):
         (row,) = stream.windows(np.arange(1), 0)
         np.testing.assert_allclose(row[:-2].astype(int), shown[row[-2]], atol=1)
@@ -166,4 +165,4 @@ def test_every_mode_gives_what_a_viewer_shows(
 
 def test_a_stored_run_keeps_the_classes_that_it_had(tmp_path: Path) -> None:
     save(tmp_path, "train/a", "train/b", "val/a", "val/b")
-    assert opened(build(asked({"model": "vit", "data": tmp_path, "data.format": "raw"}))).classes == ("train", "val")
+    assert opened(load(**{"model": "vit", "data": tmp_path, "data.format": "raw"})).classes == ("train", "val")

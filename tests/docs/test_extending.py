@@ -13,7 +13,7 @@ import workbench as wb
 from tests.docs.blocks import ROOT, blocks
 from tests.replay.runs import live, replayed
 from workbench.algorithms.custom_parts import outer_step
-from workbench.config.load import asked, build
+from workbench.config import load
 from workbench.config.registry import read_part
 from workbench.protocol.records import Kind
 from workbench.tape.reader import open_tape
@@ -40,7 +40,7 @@ def test_the_examples_train_and_replay(names: dict[str, Any]) -> None:
     own = {"merge": names["trimmed"], "model": names["net"], "data": names["waves"], "merge.trim": 0.34}
     own |= {"outer": names["adam"], "weights": names["recent"], "codec": names["signs"], "correct": names["decayed"]}
     own |= {"fold": names["sparta"]}
-    run = live(build(asked({**small, **own})))
+    run = live(load(**{**small, **own}))
     merged = [record.reason for record in run.records if record.kind == Kind.MERGED]
     assert len(merged) == 20 and all(reason.startswith("trimmed(trim=0.34)@") for reason in merged)
     sent = [record for record in run.records if record.kind == Kind.FRAGMENT_CAPTURED]
@@ -52,9 +52,7 @@ def test_the_topology_the_trigger_and_the_work_policy_train_and_replay(names: di
     small = {"learners": 3, "rounds": 20, "period": 4, "fragments": 1, "eval_every": 0, "lead": 0}
     own = {"model": names["net"], "data": names["waves"], "merge": "mean", "weights": "uniform"}
     own |= {"topology": names["lazy_ring"], "trigger": names["largest_change"], "work": names["growing"]}
-    run = live(
-        build(asked({**small, **own, "grace": "all", "eligibility": "step", "work.every": 3, "trigger.limit": 0.02}))
-    )
+    run = live(load(**{**small, **own, "grace": "all", "eligibility": "step", "work.every": 3, "trigger.limit": 0.02}))
     assert 3 < sum(record.kind == Kind.MERGED for record in run.records) < 20
     assert {1, 2} <= {record.detail["accumulation"] for record in run.records if record.kind == Kind.STEP_ENDED}
     assert replayed(run).verify().final_digest == run.digest
@@ -63,7 +61,7 @@ def test_the_topology_the_trigger_and_the_work_policy_train_and_replay(names: di
 def test_the_sync_interval_grows(names: dict[str, Any]) -> None:
     small = {"learners": 3, "rounds": 10, "period": 4, "fragments": 1, "eval_every": 0}
     own = {"model": names["net"], "data": names["waves"], "trigger": names["growing_interval"]}
-    run = live(build(asked({**small, **own})))
+    run = live(load(**{**small, **own}))
     assert [record.round for record in run.records if record.kind == Kind.MERGED] == [4, 12, 24, 40]
 
 
@@ -73,7 +71,7 @@ def test_a_custom_fold_counts_the_steps_that_it_keeps(names: dict[str, Any]) -> 
 
     def counted_steps(fold: Any) -> int:
         small = {"learners": 3, "rounds": 6, "period": 4, "fragments": 1, "eval_every": 0}
-        run = live(build(asked({**small, "model": names["net"], "data": names["waves"], "fold": fold})))
+        run = live(load(**{**small, "model": names["net"], "data": names["waves"], "fold": fold}))
         return sum(record.steps for record in run.records if record.kind == Kind.FRAGMENT_CAPTURED)
 
     assert counted_steps(keeping) == counted_steps("delay_corrected")
@@ -104,7 +102,7 @@ def test_the_optimizer_remembers(names: dict[str, Any]) -> None:
 
 
 def test_primal_averaging_is_judged_at_its_average(names: dict[str, Any]) -> None:
-    part = read_part(build(asked({"outer": names["primal_averaging"]})).outer)
+    part = read_part(load(outer=names["primal_averaging"]).outer)
     theta = np.zeros(3, np.float32)
     memory = b""
     delta = np.ones(3, np.float32)

@@ -15,7 +15,7 @@ import pytest
 import workbench as wb
 from tests.engine.real_runs import GUARD_S, NOTICES_SILENCE, of_kind, records_of, tiny
 from tests.training.test_custom_models import DECODER, config_of, learner_of
-from workbench.config.load import asked
+from workbench.config.typed_settings import read_settings
 from workbench.engine.learner.driver import LearnerDriver
 from workbench.protocol import events
 from workbench.protocol.actions import CopyState, Leave, StartStep
@@ -57,7 +57,7 @@ def assert_none_lost_and_all_merged(folder, first_merge=0):
 def test_steps_and_a_compilation_longer_than_the_heartbeat_limit(tmp_path):
     # Round 1 is merged after step 2, folded after step 3, and reported after step 4. With H = 3 its fragment would be
     # due again at that very step, and the syncer would not wait for the learner that reports second.
-    config = tiny(2, 5, period=4, fragments=4, grace="all", **NOTICES_SILENCE).set(asked({"model": sleeper}))
+    config = tiny(2, 5, period=4, fragments=4, grace="all", **NOTICES_SILENCE).set(read_settings({"model": sleeper}))
     config = config.set(pull_limit_min_s=config.heartbeat_limit_s)  # shorter than the step and the compilation
     with wb.launch(config, tmp_path / "run") as run:
         run.wait(rounds=1)

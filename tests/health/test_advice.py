@@ -27,7 +27,7 @@ from workbench.analysis.metrics import participation
 from workbench.analysis.metrics.lost_work import long_rounds, lost_work
 from workbench.analysis.reports import overview
 from workbench.config.length.conversions import horizon_of, step_tokens
-from workbench.config.load import parse_sets
+from workbench.config.typed_settings import parse_sets
 from workbench.health.bandwidth import BYTES_PER_PARAM
 from workbench.health.changes import changes_text
 from workbench.health.forecast import narrow_link_notes

@@ -10,8 +10,7 @@ import numpy as np
 import pytest
 
 from tests.models.reference_modules import build as build_model
-from workbench.config import ConfigError, ModelConfig, RunConfig
-from workbench.config.load import asked, build
+from workbench.config import ConfigError, ModelConfig, RunConfig, load
 from workbench.models.building import initial_values, measured_loss
 
 SOON = {"xla_backend_optimization_level": 0}
@@ -71,7 +70,7 @@ def test_the_balance_loss_is_in_the_gradient_alone() -> None:
 
 
 def test_a_word_chooses_the_model_and_sizes_are_checked() -> None:
-    assert build(asked({"model": "moe", "model.experts": 3})).model == ModelConfig(kind="moe", experts=3)
+    assert load(**{"model": "moe", "model.experts": 3}).model == ModelConfig(kind="moe", experts=3)
     with pytest.raises(ConfigError, match=r"model.experts = 1") as refused:
         RunConfig(model=ModelConfig(kind="moe", experts=1))
     assert (refused.value.code, refused.value.key) == ("conflict", "model.chosen")

@@ -11,9 +11,8 @@ import numpy as np
 import pytest
 
 from tests.models import tiny_gpt2
-from workbench.config import ConfigError, ModelConfig
+from workbench.config import ConfigError, ModelConfig, load
 from workbench.config.derived import file_of
-from workbench.config.load import asked, build
 from workbench.config.sizes import parameters_of
 from workbench.datasets.batches import tokenizer, tokens_of
 from workbench.models.building import initial_values, manifest, measured_loss
@@ -34,7 +33,7 @@ def loss_of(model: ModelConfig, text: str) -> float:
 
 def test_a_made_up_checkpoint_has_the_loss_that_transformers_finds(folder: Path) -> None:
     """The number is from transformers 5.27.1 with PyTorch 2.13.0."""
-    model = build(asked({"model": str(folder)})).model
+    model = load(model=str(folder)).model
     assert loss_of(model, "The lighthouse keeper lit it.") == pytest.approx(5.931508, abs=1e-5)
     assert parameters_of(model) == sum(int(np.prod(tensor.shape)) for tensor in manifest(model))
     assert {tensor.layer for tensor in manifest(model)} == {-1, 0, 1}
@@ -44,7 +43,7 @@ def test_a_made_up_checkpoint_has_the_loss_that_transformers_finds(folder: Path)
 def test_distilgpt2_has_the_loss_that_transformers_finds() -> None:
     """The number is from transformers 5.27.1 with PyTorch 2.13.0, on the same sentence."""
     try:
-        model = build(asked({"model": "hf:distilbert/distilgpt2"})).model
+        model = load(model="hf:distilbert/distilgpt2").model
         file_of(model.pretrained, "model.safetensors")
     except ConfigError as error:
         pytest.skip(f"the hub is out of reach: {error}")
@@ -53,7 +52,7 @@ def test_distilgpt2_has_the_loss_that_transformers_finds() -> None:
 
 
 def test_windows_of_text_become_as_many_tokens_as_the_context_needs(folder: Path) -> None:
-    model = build(asked({"model": str(folder), "model.context": 5})).model
+    model = load(**{"model": str(folder), "model.context": 5}).model
     texts = ["nd then it rained", "ab " + " " * 14, "\u00e4" * 8 + "x"]
     windows = np.stack([np.frombuffer(text.encode().ljust(17)[:17], np.uint8) for text in texts])
     tokens = tokens_of(windows[None], model)
@@ -68,10 +67,10 @@ def test_a_foreign_or_damaged_checkpoint_is_refused_by_name(folder: Path, tmp_pa
     facts = json.loads((other / "config.json").read_text())
     (other / "config.json").write_text(json.dumps({**facts, "model_type": "bert"}))
     with pytest.raises(ConfigError, match="bert"):
-        build(asked({"model": str(other)}))
+        load(model=str(other))
     cut = Path(shutil.copytree(folder, tmp_path / "cut"))
     (cut / "model.safetensors").write_bytes((folder / "model.safetensors").read_bytes()[:5000])
     with pytest.raises(ConfigError, match=r"model\.safetensors .*as safetensors"):
-        initial_values(build(asked({"model": str(cut)})).model, 0)
+        initial_values(load(model=str(cut)).model, 0)
     with pytest.raises(ConfigError, match=r"holds no config\.json"):
-        build(asked({"model": str(tmp_path)}))
+        load(model=str(tmp_path))

@@ -18,7 +18,7 @@ from workbench._compat.released_traffic import traffic_of
 from workbench.algorithms.digest import digest
 from workbench.analysis.tables import tables_of
 from workbench.config import VirtualConfig, flatten, from_toml, to_toml
-from workbench.config.validate import idle_notes
+from workbench.config.idle_settings import idle_notes
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
 from workbench.replay.machines import rerun_machines

@@ -11,9 +11,9 @@ import pytest
 
 import workbench as wb
 from workbench.config import ScriptConfig, from_toml, load, to_toml
+from workbench.config.idle_settings import idle_in
 from workbench.config.placeholders import BATCH_SCALE, STEPS, expanded_command
 from workbench.config.sync_interval import with_rare_hand_overs
-from workbench.config.validate import idle_in
 from workbench.engine.remote.handshake import claims_of, first_difference
 from workbench.replay.what_if.changes import changes_of
 from workbench.sweeps.conditions import under_conditions
@@ -68,7 +68,7 @@ def test_data_parallel_has_the_batch_of_all_learners():
     assert not idle_in(joint, "real")
     assert joint.set(learners=3).script.batch_scale == 3
     assert joint.set(method="decoupled") == config
-    assert with_rare_hand_overs(joint, ())[0].period > 1
+    assert with_rare_hand_overs(joint)[0].period > 1
     assert refused_key(changes_of, config, {"method": "data_parallel"}) == "method"
 
 

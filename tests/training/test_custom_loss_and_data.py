@@ -11,8 +11,7 @@ import numpy as np
 import pytest
 
 from tests.replay.runs import live, replayed
-from workbench.config import ConfigError, InnerConfig, RunConfig
-from workbench.config.load import asked, build
+from workbench.config import ConfigError, InnerConfig, RunConfig, load
 from workbench.faults.kinds import Fault
 from workbench.models.building import initial_values, manifest
 from workbench.protocol.records import Kind
@@ -55,7 +54,7 @@ def loss(params: Any, batch: Any) -> Any:
 def config_of(**settings: Any) -> RunConfig:
     small: dict[str, Any] = {"learners": 2, "rounds": 60, "period": 3, "fragments": 3, "eval_every": 20}
     small |= {"eval_batches": 4, "inner": InnerConfig(rate=0.05, warmup=1, schedule="constant")}
-    return build(asked({**small, **settings}))
+    return load(**{**small, **settings})
 
 
 def test_a_custom_model_learns_and_replays_bit_for_bit(corpus_path: Path) -> None:

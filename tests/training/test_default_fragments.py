@@ -11,9 +11,9 @@ import workbench as wb
 from workbench.cli.main import main, parser_of
 from workbench.cli.multihost import run_learner
 from workbench.config import from_toml, load, to_toml
-from workbench.config.adapted_defaults import has_chosen_length
 from workbench.config.checkpoint_schedule import has_preset_checkpoints
 from workbench.config.fewer_fragments import may_need_fewer_fragments
+from workbench.config.given_keys import given_keys
 from workbench.config.length.conversions import steps_of_rounds
 from workbench.engine.remote import standalone_learner
 from workbench.models.building import manifest
@@ -53,7 +53,7 @@ def test_defaults_that_count_merges_keep_their_steps():
 
     stored = from_toml(to_toml(after))
     assert fit_fragments(stored) == after
-    assert has_preset_checkpoints(stored) and not has_chosen_length(stored)
+    assert has_preset_checkpoints(stored) and "rounds" not in given_keys(stored)
     assert stored.set(method="diloco").rounds == before.set(method="diloco").rounds
 
 

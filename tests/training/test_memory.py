@@ -12,7 +12,7 @@ from tests.training.devices.test_process_setup import host  # noqa: F401
 from tests.training.test_custom_models import DECODER, config_of
 from workbench.config import ConfigError, to_toml
 from workbench.config.footprint import LEARNER_BYTES, Work, estimate_footprint
-from workbench.config.load import parse_sets
+from workbench.config.typed_settings import parse_sets
 from workbench.datasets import open_text
 from workbench.engine.learner import process
 from workbench.engine.processes import prepare

@@ -11,7 +11,6 @@ import pytest
 from tests.models import tiny_gpt2
 from tests.replay.runs import Live, config_of, live, replayed, tape_of
 from workbench.config import RunConfig
-from workbench.config.load import asked
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
 
@@ -23,11 +22,11 @@ def changes_of(kind: str, folder: Path) -> dict[str, Any]:
     if kind == "moe":
         return {"model.kind": "moe", "model.experts": 4, "model.capacity": 1.0}
     if kind == "vit":
-        return {**asked({"model": "vit", "data.path": ""}), "inner.batch": 64, "model.width": 32}
+        return {"model": "vit", "data.path": "", "inner.batch": 64, "model.width": 32}
     text = folder / "alphabet.txt"  # a tokenizer needs UTF-8
     text.write_text("abcdefghijklmnopqrstuvwxyz " * 700)
     model = tiny_gpt2.make(folder / "published")
-    return asked({"model": str(model), "data.path": str(text), "inner.rate": 1e-2, "eval_batches": 2})
+    return {"model": str(model), "data.path": str(text), "inner.rate": 1e-2, "eval_batches": 2}
 
 
 def run_of(kind: str, corpus_path: Path, folder: Path) -> Live:

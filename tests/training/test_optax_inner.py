@@ -11,7 +11,7 @@ import workbench as wb
 from tests.training.custom_models import points
 from tests.training.test_custom_models import config_of, learner_of, linear
 from workbench.config import ConfigError, InnerConfig, from_toml, load, to_toml
-from workbench.config.validate import idle_in
+from workbench.config.idle_settings import idle_in
 from workbench.training.schedules import learning_rate_factor
 
 COSINE = optax.warmup_cosine_decay_schedule(0.01, 0.1, 2, 6)

@@ -12,7 +12,7 @@ from tests.config.test_stored_as_passed import rule_of
 from workbench.cli.main import main
 from workbench.config import from_toml, load, to_toml
 from workbench.config.custom_code import array_files, sources
-from workbench.config.validate import idle_in
+from workbench.config.idle_settings import idle_in
 from workbench.datasets import corpus_of, identify_validation_set
 from workbench.training.custom_data import CustomLoader
 from workbench.training.program import TrainingProgram

@@ -14,7 +14,7 @@ from tests.tapes import DEMO
 from tests.views.runs import faulty, nothing, one_of_each
 from workbench.analysis.tables import Tables, tables_of_records
 from workbench.analysis.training_metrics import X_AXES, curve_of
-from workbench.config.load import to_toml
+from workbench.config.toml_text import to_toml
 from workbench.dashboard.components import curve_grid
 from workbench.views.palette import LIGHT
 from workbench.views.seed_groups import seed_groups

@@ -10,7 +10,9 @@ import pytest
 
 from tests.virtual.worlds import SECOND, contributors, finished, of_kind, world_of
 from workbench.config import DataConfig, ModelConfig, RunConfig
-from workbench.config.load import diff, flatten, load
+from workbench.config.differences import diff
+from workbench.config.keys import flatten
+from workbench.config.load import load
 from workbench.config.methods import METHODS, method_of
 from workbench.datasets import open_text
 from workbench.faults.kinds import Fault

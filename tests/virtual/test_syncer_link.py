@@ -8,7 +8,8 @@ import pytest
 from tests.health.worlds import MB, PATIENT, even_config, fault_at, phased_world
 from tests.virtual.worlds import SECOND, finished, of_kind
 from workbench.config import RunConfig, to_toml
-from workbench.config.validate import SYNCER_BANDWIDTH, idle_in
+from workbench.config.idle_settings import idle_in
+from workbench.config.validate import SYNCER_BANDWIDTH
 from workbench.protocol.records import Kind
 from workbench.virtual.fuzz import fuzzer
 from workbench.virtual.fuzz.random_schedules import draw

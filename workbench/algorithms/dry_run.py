@@ -19,10 +19,10 @@ from workbench.algorithms.outer_schedule import fragment_schedule_note, schedule
 from workbench.algorithms.topology import TopologyContext, plan_exchange
 from workbench.algorithms.trigger import DriftContext, decision_of, lost_variable, reads_drift, summary_of
 from workbench.config.combinations import allows_deadlines, batch_unit
+from workbench.config.idle_settings import idle_notes
 from workbench.config.keys import SETTINGS, live_keys, options_of
 from workbench.config.outer_schedule import is_schedule
 from workbench.config.registry import read_part, sources_in
-from workbench.config.validate import idle_notes
 from workbench.errors import ConfigError
 
 logger = logging.getLogger(__name__)

@@ -32,8 +32,8 @@ from workbench.analysis.tables import (
     variable,
 )
 from workbench.config import RunConfig, diff
+from workbench.config.differences import starting_point
 from workbench.config.length import RunLength, RunProgress, Spent
-from workbench.config.load import starting_point
 from workbench.errors import ConfigError
 from workbench.protocol.records import Kind
 from workbench.protocol.syncer.budget import REACHED

@@ -213,7 +213,7 @@ def target_of(words: list[str], action: str) -> int | str:
 
 def settings_of(words: list[str]) -> dict[str, Any]:
     from workbench.config.aliases import each_setting, known_key
-    from workbench.config.load import TYPED, parse_sets
+    from workbench.config.typed_settings import TYPED, parse_sets
     from workbench.protocol.settings import require_live
 
     example = "give KEY=VALUE, for example grace_gamma=0.5"

@@ -14,7 +14,7 @@ from workbench.accelerator_cost.step_estimate import GIB, MEASURED_SHARE, TARGET
 from workbench.cli.doctor_host import DeviceHost, diagnose_host
 from workbench.cli.doctor_report import Diagnostic
 from workbench.config import RunConfig
-from workbench.config.validate import idle_in
+from workbench.config.idle_settings import idle_in
 from workbench.errors import ConfigError
 from workbench.host.accelerators import CUDA, has_plugin, plugin_install_command, plugin_trouble
 from workbench.host.cores import size_of

@@ -10,7 +10,9 @@ from typing import TYPE_CHECKING, Any
 
 from workbench.cli import options
 from workbench.config import RunConfig, to_toml
-from workbench.config.load import given_keys
+from workbench.config.changes import change_config
+from workbench.config.given_keys import given_keys
+from workbench.config.methods import method_keys
 from workbench.config.script_trust import admit_command
 from workbench.errors import ConfigError
 from workbench.utils.paths import scheme_of
@@ -104,11 +106,11 @@ def with_codec(config: RunConfig, arguments: argparse.Namespace) -> tuple[RunCon
     """Return the configuration with the codec for its network, and a note if it was not set."""
     from workbench.engine.remote.auth import host_and_port, is_loopback
 
-    if "codec" in given_keys(arguments.config, options.sets_of(arguments)):
+    if "codec" in given_keys(config) | method_keys(config.method) or options.sources_of(arguments).is_stored:
         return config, f"codec = {config.codec}, as asked for"
     if is_loopback(host_and_port(arguments.listen)[0]):
         return config, f"codec = {config.codec}: {arguments.listen} is reached from this machine only"
-    return config.set(codec="bf16"), (
+    return change_config(config, derived={"codec": "bf16"}), (
         "codec = bf16: across machines a contribution travels as its difference to the base version, in 2 bytes a "
         "parameter; --set codec=f32 sends it whole"
     )

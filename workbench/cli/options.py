@@ -10,12 +10,13 @@ from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from workbench.config import PRESETS, RunConfig, load
+from workbench.config import PRESETS, RunConfig
 from workbench.config.data_paths import join_paths, missing_paths
 from workbench.config.keys import CHOICES
-from workbench.config.load import key_of, parse_sets
 from workbench.config.methods import METHODS, parse_until
+from workbench.config.sources import ConfigSources
 from workbench.config.typed_numbers import seconds_of
+from workbench.config.typed_settings import find_group_key, parse_sets
 from workbench.errors import ConfigError
 from workbench.utils.paths import scheme_of, url_refusal
 
@@ -155,15 +156,23 @@ def add_config(parser: Parser) -> None:
     parser.set_defaults(command=[])
 
 
-def config_of(arguments: argparse.Namespace) -> RunConfig:
-    """Return the configuration from the flags of `add_config`."""
+def sources_of(arguments: argparse.Namespace) -> ConfigSources:
+    """Return the sources of a configuration from the flags of `add_config`."""
     sets = sets_of(arguments)
-    config = load(arguments.preset, arguments.config, sets, **script_of(arguments, sets))
-    if config.until.epochs:
-        from workbench.training.token_counts import resolve_epochs
+    return ConfigSources(arguments.preset, arguments.config, sets, script_of(arguments, sets))
 
-        return resolve_epochs(config)
-    return config
+
+def config_of(arguments: argparse.Namespace) -> RunConfig:
+    """Return the configuration from the flags of `add_config`, with its epochs as tokens."""
+    return with_counted_epochs(sources_of(arguments).build())
+
+
+def with_counted_epochs(config: RunConfig) -> RunConfig:
+    if not config.until.epochs:
+        return config
+    from workbench.training.token_counts import resolve_epochs
+
+    return resolve_epochs(config)
 
 
 def script_of(arguments: argparse.Namespace, sets: Iterable[str] = ()) -> dict[str, Any]:
@@ -180,7 +189,7 @@ def sets_of(arguments: argparse.Namespace) -> list[str]:
     for name, limit in parse_until(arguments.until).items():
         sets.append(f"until.{name}={math.ceil(limit) if name == 'tokens' else limit}")
     if arguments.data is not None:
-        key = key_of("data", arguments.data)
+        key = find_group_key("data", arguments.data)
         value = arguments.data
         sets += ["data.source=path", f"{key}={join_paths(value)}"] if key == "data.path" else [f"{key}={value}"]
     return sets

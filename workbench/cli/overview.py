@@ -10,7 +10,7 @@ from rich.text import Text
 
 from workbench.cli.output import REST, aligned, pairs, some, sparkline, table
 from workbench.cli.tables import fates, verdict
-from workbench.config.validate import idle_beside
+from workbench.config.idle_settings import idle_beside
 from workbench.protocol.divergence import FAILED
 from workbench.utils.formatting import compact, count, median_p95_max, percent, plural, seconds
 from workbench.views import tape_text

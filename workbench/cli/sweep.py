@@ -15,7 +15,7 @@ from workbench.config.aliases import documented_key, each_setting, known_key
 from workbench.config.capabilities import steps_in_process
 from workbench.config.custom_code.sources import sources_in
 from workbench.config.keys import METHOD, parse
-from workbench.config.load import NAMED_BY, SCRIPT, TYPED
+from workbench.config.typed_settings import NAMED_BY, SCRIPT, TYPED
 from workbench.errors import ConfigError
 from workbench.reporting.finding import Finding, without_repeats
 from workbench.utils.files import typed

@@ -13,16 +13,17 @@ from workbench.cli import options, output
 from workbench.config import RunConfig, flatten, presets, registry
 from workbench.config.aliases import documented_key
 from workbench.config.capabilities import opens_corpus, steps_in_process
+from workbench.config.given_keys import SYNC_INTERVAL, with_adapting
 from workbench.config.keys import SETTINGS, all_as_typed, allowed
 from workbench.config.length import BUDGET_KEYS, RunLength
-from workbench.config.load import given_keys, origins, parse_sets, typed_keys
 from workbench.config.script_trust import admit_command
+from workbench.config.typed_settings import parse_sets
 from workbench.datasets.discovery import check_exists
 from workbench.errors import ConfigError
 from workbench.protocol.divergence import FAILED
 from workbench.protocol.settings import require_live
 from workbench.run_plan import plan_run, resolve_script_length
-from workbench.tape.outages import SimulatedCluster, as_long, read_simulated, settings_under
+from workbench.tape.outages import SimulatedCluster, build_under, read_simulated
 from workbench.utils.files import typed, write_toml
 from workbench.utils.formatting import plural
 from workbench.utils.progress import ProgressCallback, reporting
@@ -115,10 +116,7 @@ def run_train(arguments: argparse.Namespace) -> int:
     config = fit_fragments(config)
     config = resolve_script_length(config, on_this_host=not arguments.on)  # random faults are spread over that length
     faults = options.faults_of(arguments, config)
-    given = typed_keys(arguments.config, options.sets_of(arguments))
-    plan = plan_run(
-        config, arguments.clock, faults, cluster=under, keep_batch=arguments.keep_batch, like=like, given_keys=given
-    )
+    plan = plan_run(config, arguments.clock, faults, cluster=under, keep_batch=arguments.keep_batch, like=like)
     config = plan.config
     notes = (
         *faults.notes,
@@ -150,10 +148,7 @@ def run_train(arguments: argparse.Namespace) -> int:
 
 def _tell_keys(arguments: argparse.Namespace, config: RunConfig) -> int:
     """Print each key with its value, its allowed values and the origin of a changed value, as TOML or JSON."""
-    sets = [f"preset={arguments.preset}"] if arguments.preset else []
-    sources = origins(arguments.config, [*sets, *options.sets_of(arguments)])
-    if arguments.command:
-        sources |= dict.fromkeys(("script.command", "script.cwd"), "command line")
+    sources = options.sources_of(arguments).list_origins()
     budget_sources = [sources[key] for key in BUDGET_KEYS if key in sources]
     length = RunLength.of(config)
     if budget_sources and length.has_budget and length.rounds is None:
@@ -204,7 +199,10 @@ def _config_of(
         if arguments.trust and arguments.config is not None and holds_run(arguments.config.parent):
             registry.trust(registry.stored(arguments.config.parent))  # its config.toml names them only by digest
         arguments.clock = arguments.clock or ("real" if under is None else "virtual")
-        return options.config_of(arguments) if under is None else _config_under(arguments, under), None, ""
+        if under is None:
+            return options.config_of(arguments), None, ""
+        config = build_under(under, options.sources_of(arguments), arguments.clock)
+        return options.with_counted_epochs(config), None, ""
     from workbench.analysis.compare.baseline import baseline
     from workbench.analysis.tables import config_of
     from workbench.replay.environment import admit_parts
@@ -217,7 +215,8 @@ def _config_of(
         )
     tape = open_tape(arguments.baseline)
     arguments.clock = arguments.clock or str(tape.attrs.get("clock") or "real")
-    config = baseline(tape).set(parse_sets(arguments.sets))
+    # As with --method data_parallel, real processes may merge less often than after each step.
+    config = with_adapting(baseline(tape), [SYNC_INTERVAL]).set(parse_sets(arguments.sets))
     if arguments.trust:  # without it, --set may still replace the stored parts
         admit_parts(tape, True)
     return config, config_of(tape), str(tape.attrs.get("faults", {}).get("under", ""))
@@ -229,14 +228,6 @@ def _other_outages(run_outages: str, faults: FaultPlan) -> str:
     if not (of_run and of_baseline) or of_run == of_baseline:
         return ""
     return f"the baseline does not get the outages of its run: cluster and factor are {of_baseline}, not {of_run}"
-
-
-def _config_under(arguments: argparse.Namespace, under: SimulatedCluster) -> RunConfig:
-    """Return the configuration with the learners and the length of a cluster, unless others were asked for."""
-    given = given_keys(arguments.config, options.sets_of(arguments))
-    arguments.sets = [*settings_under(under, arguments.clock, given), *arguments.sets]
-    config = options.config_of(arguments)
-    return config if "rounds" in given else as_long(under, config)  # a stored config.toml gives them too
 
 
 def _alone(config: RunConfig) -> list[str]:

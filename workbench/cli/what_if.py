@@ -16,7 +16,7 @@ from workbench.cli import options, output
 from workbench.config import from_toml
 from workbench.config.aliases import documented_key
 from workbench.config.keys import as_typed
-from workbench.config.load import parse_sets
+from workbench.config.typed_settings import parse_sets
 from workbench.errors import ConfigError
 from workbench.utils.files import typed
 from workbench.utils.formatting import plural

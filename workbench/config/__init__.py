@@ -1,5 +1,6 @@
 """Configuration tree, its validation, its sources and the presets."""
 
+from workbench.config.differences import diff
 from workbench.config.groups import (
     DataConfig,
     InnerConfig,
@@ -10,9 +11,10 @@ from workbench.config.groups import (
     VirtualConfig,
 )
 from workbench.config.keys import flatten
-from workbench.config.load import diff, from_toml, load, preset, presets, to_toml
+from workbench.config.load import load, preset, presets
 from workbench.config.presets import PRESETS
 from workbench.config.schema import RunConfig
+from workbench.config.toml_text import from_toml, to_toml
 from workbench.errors import ConfigError
 
 __all__ = [

@@ -7,35 +7,48 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, TypeAlias, TypeGuard
 
+from workbench.config.changes import NO_CHANGES, change_config
 from workbench.config.keys import quote_value
 from workbench.config.keywords import PresetName
-from workbench.config.load import load, preset
+from workbench.config.load import load
 from workbench.config.schema import RunConfig
+from workbench.config.typed_settings import read_settings
 from workbench.errors import ConfigError
 
 ConfigLike: TypeAlias = RunConfig | PresetName | str | os.PathLike[str] | Mapping[str, Any]
 """A configuration, the name of a preset, a TOML file of settings, or settings by key."""
 
 
-def resolve_config(config: ConfigLike) -> RunConfig:
-    """Return the configuration that an argument ``config`` stands for.
+def resolve_config(config: ConfigLike | None, settings: Mapping[str, Any] = NO_CHANGES) -> RunConfig:
+    """Return the configuration that an argument ``config`` stands for, with the ``settings`` typed beside it.
 
-    >>> resolve_config("lab-4").rounds, resolve_config({"preset": "lab-4", "rounds": 8}).rounds
+    A file and its settings combine as ``--config`` and ``--set`` do.
+
+    >>> resolve_config("lab-4").rounds, resolve_config({"preset": "lab-4"}, {"rounds": 8}).rounds
     (160, 8)
     """
+    if config is None:
+        return load(**settings)
+    if isinstance(config, str | os.PathLike) and Path(config).suffix.lower() == ".toml":
+        return load(toml=Path(config), **settings)
+    return change_config(_resolve_base(config), read_settings(settings))
+
+
+def _resolve_base(config: ConfigLike) -> RunConfig:
     if isinstance(config, RunConfig):
         return config
     if _is_settings(config):
         return load(**config)
-    if not isinstance(config, str | os.PathLike):
-        raise _wrong_config(config)
-
-    path = Path(config)
-    if path.suffix.lower() == ".toml":
-        return load(toml=path)
-    if isinstance(config, str) and len(path.parts) == 1:
-        return preset(config)
-    raise _wrong_config(os.fspath(config))
+    if isinstance(config, str) and len(Path(config).parts) == 1:
+        return load(config)
+    if isinstance(config, os.PathLike):
+        config = os.fspath(config)
+    raise ConfigError(
+        f"config = {quote_value(config)} is no configuration; allowed: a RunConfig, the name of a preset, a dict of "
+        "settings, or a TOML file such as a run's config.toml",
+        code="wrong_type",
+        key="config",
+    )
 
 
 def join_changes(changes: object, keywords: Mapping[str, Any]) -> dict[str, Any]:
@@ -55,12 +68,3 @@ def join_changes(changes: object, keywords: Mapping[str, Any]) -> dict[str, Any]
 def _is_settings(value: Any) -> TypeGuard[Mapping[str, Any]]:
     """Return whether ``**value`` gives settings, as a dict does, and also a row of a DataFrame."""
     return hasattr(value, "keys") and all(isinstance(key, str) for key in value.keys())  # noqa: SIM118
-
-
-def _wrong_config(config: object) -> ConfigError:
-    return ConfigError(
-        f"config = {quote_value(config)} is no configuration; allowed: a RunConfig, the name of a preset, a dict of "
-        "settings, or a TOML file such as a run's config.toml",
-        code="wrong_type",
-        key="config",
-    )

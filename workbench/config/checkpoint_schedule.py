@@ -5,10 +5,9 @@ No user asked for these. So they replace no timed checkpoint, and runs that are 
 
 from __future__ import annotations
 
-from workbench.config.keys import flatten
+from workbench.config.given_keys import given_keys
 from workbench.config.length import is_limit
 from workbench.config.length.conversions import horizon_of
-from workbench.config.methods import current_method, user_count
 from workbench.config.presets import PRESETS
 from workbench.config.schema import RunConfig
 
@@ -25,10 +24,8 @@ def preset_interval(config: RunConfig) -> int:
 
 
 def has_preset_checkpoints(config: RunConfig) -> bool:
-    """Return whether ``checkpoint_every`` is the preset's, which a method may have converted to its own merges."""
-    values = flatten(config)
-    count = user_count(CHECKPOINT_EVERY, values, current_method(values, config.chosen_method))
-    return 0 < preset_interval(config) == count.merges
+    """Return whether a run counts merges between checkpoints only because its preset does."""
+    return bool(config.checkpoint_every) and CHECKPOINT_EVERY not in given_keys(config)
 
 
 def late_checkpoints(config: RunConfig) -> tuple[int, ...]:
@@ -50,5 +47,6 @@ def autosave_interval_s(config: RunConfig) -> float:
 
     With a larger model or a longer sync interval, the merges that a small preset counts can take hours.
     """
-    is_replaced = config.checkpoint_every_s or (config.checkpoint_every and not preset_interval(config))
-    return 0.0 if is_replaced else config.machine.autosave_s
+    if config.checkpoint_every_s or (config.checkpoint_every and not preset_interval(config)):
+        return 0.0
+    return config.machine.autosave_s

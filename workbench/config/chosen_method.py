@@ -27,4 +27,4 @@ class ChosenMethod:
     # By method, its settings that the user had overridden when switching away from it.
     overrides: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     counts: Mapping[str, MergeCount] = field(default_factory=dict)  # rounds and intervals, as the user gave them
-    fixed_period: bool = False  # data_parallel: the user fixed the sync interval, so a launch must not lengthen it
+    fixed_period: bool = False  # data_parallel: the stored form of the sync interval among the keys that the user gave

@@ -7,13 +7,16 @@ from contextlib import suppress
 from typing import Any
 
 from workbench.config.aliases import documented_key
-from workbench.config.clipping import MAX_GRAD_NORM, has_chosen_clipping
+from workbench.config.chosen_method import DEFAULT_METHOD
+from workbench.config.clipping import MAX_GRAD_NORM
 from workbench.config.custom_code.sources import list_custom_names
+from workbench.config.differences import diff
+from workbench.config.given_keys import given_keys
 from workbench.config.hf.pretrained import INHERITED, parent_settings
-from workbench.config.keys import METHOD, SETTINGS
-from workbench.config.load import diff, from_toml, method_keys, replace, starting_point
-from workbench.config.methods import METHODS
+from workbench.config.keys import SETTINGS
+from workbench.config.methods import METHODS, method_keys
 from workbench.config.schema import RunConfig
+from workbench.config.toml_text import from_toml
 from workbench.errors import ConfigError
 from workbench.utils.files import value_text, write_toml
 
@@ -29,8 +32,7 @@ _RECIPE = (_DATA | _INNER | _OF_METHODS | {"learners", "global_batch", "model.fr
 def continuation_warnings(config: RunConfig) -> list[str]:
     """Return how a run departs unasked from the run that trained its initial weights, or repeats its batches."""
     name = config.model.pretrained
-    settings = parent_settings(name) if name and not config.model.from_scratch else None
-    if settings is None:
+    if not name or config.model.from_scratch or (settings := parent_settings(name)) is None:
         return []
     try:
         parent = from_toml(write_toml(settings))
@@ -52,21 +54,20 @@ def continuation_warnings(config: RunConfig) -> list[str]:
 
 def restoring_flags(config: RunConfig, parent: RunConfig) -> list[str]:
     """Return the arguments of ``workbench train`` that give a run the values of its parent where it chose none."""
-    defaults = starting_point(config)
-    chosen = {*diff(defaults, config), *INHERITED}
+    chosen = {*given_keys(config), *INHERITED}
     if chosen & _CORPUS & diff(config, parent).keys():  # the parent's options describe another corpus
         chosen |= _DATA
     flags = []
-    if config.method not in (parent.method, defaults.method):
+    if config.method not in (parent.method, DEFAULT_METHOD):
         chosen |= _OF_METHODS
     elif config.method != parent.method and parent.data.streams == 1:  # data_parallel would multiply the batch again
         with suppress(ConfigError):  # the method's settings are then listed one by one
-            config = replace(config, {METHOD: parent.method})
+            config = config.set(method=parent.method)
             flags += ["--method", parent.method]
     missing = {key: value for key, (_, value) in diff(config, parent).items()}
     if "inner.optimizer" in missing:  # another optimiser brings its own default
         missing.pop(MAX_GRAD_NORM, None)
-        if has_chosen_clipping(parent.inner) and not has_chosen_clipping(config.inner):
+        if MAX_GRAD_NORM in given_keys(parent):
             missing[MAX_GRAD_NORM] = parent.inner.clip
     for key, value in missing.items():
         if key in _RECIPE and key not in chosen:
@@ -75,7 +76,10 @@ def restoring_flags(config: RunConfig, parent: RunConfig) -> list[str]:
 
 
 def _as_typed(value: Any) -> str:
+    if value is None:
+        return "none"
     if not isinstance(value, str):
-        return "none" if value is None else value_text(value)
-    names = list_custom_names(value)
-    return f"FILE.py:{names[0]}" if names else value
+        return value_text(value)
+    if names := list_custom_names(value):
+        return f"FILE.py:{names[0]}"
+    return value

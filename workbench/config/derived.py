@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+from contextlib import suppress
 from typing import Any
 
-from workbench.config.aliases import word_of
 from workbench.config.data_paths import join_paths
+from workbench.config.defaults import preset_defaults
 from workbench.config.groups import BUILT_IN_OPTIMIZERS, CUSTOM_NUMERICS, InnerConfig, ModelConfig
 from workbench.config.hf.hub import HUB as HUB
 from workbench.config.hf.hub import NO_PACKAGES as NO_PACKAGES
 from workbench.config.hf.hub import file_of as file_of
-from workbench.config.hf.pretrained import checkpoint_settings, parent_settings, with_pretrained
+from workbench.config.hf.pretrained import FINE_TUNING, checkpoint_settings, parent_settings, with_pretrained
 from workbench.config.hf.pretrained import facts_of as facts_of
 from workbench.config.hf.tokenizer import NO_EOS, published_bos, with_tokenizer
+from workbench.config.keys import COMMAND
 from workbench.config.length import NO_LIMIT
 from workbench.config.splits import count_classes
+from workbench.errors import ConfigError
 
 DIGITS_SIDE = 8
 """Side of the images of ``data.source = digits`` [pixels]."""
@@ -23,6 +26,12 @@ SCALED = 32
 """Side to which the images of a folder are scaled [pixels]."""
 PATCH = 4
 """Side of a patch [pixels]."""
+DIGITS_DEFAULTS: dict[str, Any] = {
+    "data.source": "digits",
+    "data.holdout_every": 5,
+    "eval_batches": 45,
+    "model.context": 16,
+}
 
 SCRIPT_CHECKPOINTS = "script.checkpoints"
 SCRIPT_DEFAULTS = {"start_limit_s": 600.0, "inner.rate": 1.0, "rounds": NO_LIMIT, SCRIPT_CHECKPOINTS: 4}
@@ -43,7 +52,73 @@ def loss_unit(model: Any, data: Any, script: Any = None) -> str:
         return "nats"
     if data.tokenized:
         return "nats per token"
-    return LOSS_UNITS["decoder" if model.custom else model.kind]
+    if model.custom:
+        return LOSS_UNITS["decoder"]
+    return LOSS_UNITS[model.kind]
+
+
+def trainer_defaults(values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the defaults that a script or a kind of model brings, as far as they are known without reading a file."""
+    if values[COMMAND]:
+        return dict(SCRIPT_DEFAULTS)
+    if values["data.source"] == "digits":
+        return dict(DIGITS_DEFAULTS)
+    if values["model.pretrained"].startswith(HUB) and not values["model.from_scratch"]:
+        return dict(FINE_TUNING)
+    return {}
+
+
+def complete_changes(
+    changes: Mapping[str, Any], current: Mapping[str, Any], given_keys: Collection[str]
+) -> dict[str, Any]:
+    """Return some changes with the settings that follow from them, as if all settings were given in one command.
+
+    Parameters
+    ----------
+    changes : mapping
+        New values, by dotted key.
+    current : mapping
+        All settings before the changes.
+    given_keys : collection of str
+        Those of them that the user gave. They stay, unless they belong to a model or tokenizer that is being replaced.
+    """
+    completed = dict(changes)
+    if changes.get("data.path") and "data.source" not in changes:
+        completed |= {"data.source": "path", "data.path": join_paths(changes["data.path"])}
+    if not _implies_settings(completed, current):
+        return completed | _imply_numerics(completed, current)
+
+    stale_keys = _list_stale_keys(completed, current)
+    kept = {key: current[key] for key in given_keys if key not in stale_keys}
+    defaults = preset_defaults(current["preset"])
+    settings = {key: defaults[key] for key in stale_keys} | add_implied_settings(kept | completed)
+    completed = {key: value for key, value in settings.items() if key in completed or value != current.get(key)}
+    return completed | _imply_numerics(completed, current)
+
+
+def _implies_settings(changes: Mapping[str, Any], current: Mapping[str, Any]) -> bool:
+    """Return whether some changes bring a first script, corpus or vision model, or other `SOURCES`."""
+    values = {**current, **changes}
+    has_first_script = values[COMMAND] and not current[COMMAND]
+    has_first_corpus = values["data.source"] == "path" != current["data.source"]
+    has_first_vision_model = values["model.kind"] == "vit" != current["model.kind"]
+    has_other_source = any(values[key] != current[key] for key in SOURCES)
+    return has_first_script or has_first_corpus or has_first_vision_model or has_other_source
+
+
+def _list_stale_keys(changes: Mapping[str, Any], current: Mapping[str, Any]) -> set[str]:
+    """Return the keys whose values follow from the current tokenizer or checkpoint, and must be derived again."""
+    values = {**current, **changes}
+    keys: set[str] = set()
+    if current["data.tokenizer"] not in ("", values["data.tokenizer"]):
+        keys |= {"data.bos_token", "data.eos_token", "model.vocab"}
+    if current["model.pretrained"] not in ("", values["model.pretrained"]):
+        keys |= {"data.bos_token", "data.eos_token"}
+    if current["model.pretrained"]:
+        with suppress(ConfigError):  # a checkpoint that has moved must remain replaceable
+            inherited = checkpoint_settings(current["model.pretrained"])
+            keys |= {key for key, value in inherited.items() if current.get(key) == value}
+    return keys
 
 
 def add_implied_settings(given: Mapping[str, Any]) -> dict[str, Any]:
@@ -55,32 +130,32 @@ def add_implied_settings(given: Mapping[str, Any]) -> dict[str, Any]:
     >>> add_implied_settings({"model.kind": "vit"})
     {'data.source': 'digits', 'data.holdout_every': 5, 'eval_batches': 45, 'model.context': 16, 'model.kind': 'vit'}
     """
-    if given.get("script.command"):
+    settings = dict(given)
+    if given.get(COMMAND):
         if "snapshot_every" in given:  # also in a stored configuration, which leaves a 0 out
-            given = {SCRIPT_CHECKPOINTS: 0, **given}
-        return {**SCRIPT_DEFAULTS, **given}
-    if given.get("data.path") and "data.source" not in given:
-        given = {**given, "data.source": "path", "data.path": join_paths(given["data.path"])}
+            settings.setdefault(SCRIPT_CHECKPOINTS, 0)
+        return SCRIPT_DEFAULTS | settings
+
     if given.get("model.pretrained"):
-        given = _with_bos(with_tokenizer(with_pretrained(given)), given)
-        if given.get("model.kind") == "gpt2" and not given.get("data.eos_token"):
-            given = {**given, "data.eos_token": NO_EOS}  # earlier releases accepted a tokenizer without one
-    if _has_custom_step(given):
-        # It comes last, so that a refusal names the key that the user gave.
-        given = {**given, "model.numerics": given.get("model.numerics", CUSTOM_NUMERICS)}
-    if given.get("model.kind") != "vit" or given.get("data.own"):
-        return with_tokenizer(given)
-    more: dict[str, Any] = {"data.source": "digits", "data.holdout_every": 5, "eval_batches": 45}
+        settings = _with_bos(with_tokenizer(with_pretrained(given)), given)
+        if settings.get("model.kind") == "gpt2" and not settings.get("data.eos_token"):
+            settings["data.eos_token"] = NO_EOS  # earlier releases accepted a tokenizer without one
+    if _has_custom_step(settings):
+        settings.setdefault("model.numerics", CUSTOM_NUMERICS)
+    if settings.get("model.kind") == "vit" and not settings.get("data.own"):
+        return _with_pictures(settings)
+    return with_tokenizer(settings)
+
+
+def _with_pictures(given: dict[str, Any]) -> dict[str, Any]:
+    """Add the data of a vision transformer, and as many patches as fill a picture."""
+    defaults = DIGITS_DEFAULTS
     if path := given.get("data.path"):
-        more = {
-            "data.files": "pictures",
-            "data.pixels": SCALED,
-            "model.patch": PATCH,
-            "model.classes": count_classes(path),
-        }
-    values = {**more, **given}
-    patches = values.get("data.pixels", DIGITS_SIDE) // max(1, values.get("model.patch", 2))
-    return {**more, "model.context": patches**2, **given}
+        classes = count_classes(path)
+        defaults = {"data.files": "pictures", "data.pixels": SCALED, "model.patch": PATCH, "model.classes": classes}
+    settings = defaults | given
+    patches = settings.get("data.pixels", DIGITS_SIDE) // max(1, settings.get("model.patch", ModelConfig.patch))
+    return defaults | {"model.context": patches**2} | given
 
 
 def _with_bos(settings: dict[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
@@ -95,50 +170,19 @@ def _with_bos(settings: dict[str, Any], given: Mapping[str, Any]) -> dict[str, A
     return settings | {"data.bos_token": parent.get("data.bos_token", "")}
 
 
-def implied_changes(
-    changes: Mapping[str, Any], current: Mapping[str, Any], defaults: Mapping[str, Any]
-) -> dict[str, Any]:
-    """Complete changes to the ``current`` settings, as if all were given in one command.
-
-    Values that differ from the preset's ``defaults`` count as given, unless they follow from what is being replaced.
-    """
-    chosen = {key: value for key, value in current.items() if value != defaults[key]}
-    stale: set[str] = set()
-    if current["data.tokenizer"] and changes.get("data.tokenizer") not in (None, current["data.tokenizer"]):
-        stale |= {"data.bos_token", "data.eos_token", "model.vocab"}
-    if current["model.pretrained"]:
-        inherited = checkpoint_settings(current["model.pretrained"])
-        stale |= {key for key, value in inherited.items() if current.get(key) == value}
-        if changes.get("model.pretrained") not in (None, current["model.pretrained"]):
-            stale |= {"data.bos_token", "data.eos_token"}
-    given = {key: value for key, value in chosen.items() if key not in stale} | dict(changes)
-    settings = {key: defaults[key] for key in stale} | add_implied_settings(given)
-    return {key: value for key, value in settings.items() if key in changes or value != current.get(key)}
-
-
-def implied_numerics(changes: Mapping[str, Any], current: Mapping[str, Any]) -> dict[str, int]:
+def _imply_numerics(changes: Mapping[str, Any], current: Mapping[str, Any]) -> dict[str, Any]:
     """Return the ``model.numerics`` that another model or inner optimiser brings."""
     values = {**current, **changes}
     has_new_model = values["model.own"] != current["model.own"] and not values["model.pretrained"]
     has_new_optimizer = values["inner.optimizer"] != current["inner.optimizer"]
-    if current["model.numerics"] == 1 or not (has_new_model or has_new_optimizer):
+    if "model.numerics" in changes or current["model.numerics"] == 1 or not (has_new_model or has_new_optimizer):
         return {}
-    return {"model.numerics": CUSTOM_NUMERICS if _has_custom_step(values) else ModelConfig.numerics}
+    if _has_custom_step(values):
+        return {"model.numerics": CUSTOM_NUMERICS}
+    return {"model.numerics": ModelConfig.numerics}
 
 
 def _has_custom_step(values: Mapping[str, Any]) -> bool:
     """Return whether some settings name a custom model, or an inner optimiser that is not built in."""
     optimizer = values.get("inner.optimizer", InnerConfig.optimizer)
-    is_built_in = isinstance(optimizer, str) and word_of(optimizer.strip(), BUILT_IN_OPTIMIZERS) in BUILT_IN_OPTIMIZERS
-    return bool(values.get("model.own")) or not is_built_in
-
-
-def needs_completing(changes: Mapping[str, Any], current: Mapping[str, Any]) -> bool:
-    """Return whether other settings may follow from these changes; a corpus that only moves implies none."""
-    first_corpus = bool(changes.get("data.path")) and current["data.source"] != "path" and "data.source" not in changes
-    # A caller who counts the patches has spelled the model out, as earlier releases required, and keeps that result.
-    vision = changes.get("model.kind") == "vit" != current["model.kind"] and "model.context" not in changes
-    first_script = bool(changes.get("script.command")) and not current["script.command"]
-    return (
-        first_corpus or vision or first_script or any(changes.get(key, current[key]) != current[key] for key in SOURCES)
-    )
+    return bool(values.get("model.own")) or optimizer not in BUILT_IN_OPTIMIZERS

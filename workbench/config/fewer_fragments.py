@@ -5,7 +5,8 @@ from __future__ import annotations
 import dataclasses
 
 from workbench.config.aliases import documented_key
-from workbench.config.chosen_keys import chosen_keys
+from workbench.config.changes import ConfigDraft
+from workbench.config.given_keys import given_keys
 from workbench.config.keys import flatten
 from workbench.config.length import is_limit
 from workbench.config.length.conversions import steps_of_rounds
@@ -18,15 +19,15 @@ LAYER_TENSORS_MIN = 9
 
 def may_need_fewer_fragments(config: RunConfig) -> bool:
     """Return whether ``fragments`` is a default that the model might not fill; only the built model can tell."""
-    if config.fragments == 1 or config.script.command or "fragments" in chosen_keys(config):
+    if config.fragments == 1 or config.script.command or "fragments" in given_keys(config):
         return False
-    if config.pace == "any_step" and "period" in chosen_keys(config):  # that pace needs as many fragments
+    if config.pace == "any_step" and "period" in given_keys(config):  # that pace needs as many fragments
         return False
 
     model = config.model
     if model.custom or model.frozen or config.fragmentation in ("layer", "strided"):
         return True
-    outside_tensors = 2 if model.tie_embeddings else 3  # embedding, final norm and head
+    outside_tensors = 3 - model.tie_embeddings  # embedding, final norm and head
     return model.layers * LAYER_TENSORS_MIN + outside_tensors < config.fragments
 
 
@@ -37,21 +38,21 @@ def with_fewer_fragments(config: RunConfig, fragments: int) -> RunConfig:
     as for another method. Those that the user chose remain.
     """
     before = flatten(config)
-    chosen = chosen_keys(config)
+    given = given_keys(config)
     changes = {"fragments": fragments}
     if config.pace == "any_step":
         changes["period"] = fragments
-        if "overlap" not in chosen:
+        if "overlap" not in given:
             changes["overlap"] = min(config.overlap, fragments - 1)
 
     method = current_method(before, config.chosen_method)
-    converted_keys = [key for key in COUNTED_KEYS if key not in chosen and before[key] and is_limit(before[key])]
+    converted_keys = [key for key in COUNTED_KEYS if key not in given and before[key] and is_limit(before[key])]
     counts = {key: user_count(key, before, method) for key in converted_keys}
     changes |= {key: convert_merges(key, count, before | changes) for key, count in counts.items()}
 
     # With the counts, the stored run still tells that these values are its preset's.
     method = dataclasses.replace(method, counts={**method.counts, **counts})
-    return dataclasses.replace(config, chosen_method=method, **changes)  # type: ignore[arg-type]
+    return ConfigDraft(before | changes, method, given | {"fragments"}).build()  # no later call fits them again
 
 
 def describe_fewer_fragments(before: RunConfig, after: RunConfig) -> str:
@@ -63,6 +64,6 @@ def describe_fewer_fragments(before: RunConfig, after: RunConfig) -> str:
         return note
 
     note += f"; rounds = {after.rounds} take {steps_of_rounds(after):,} steps"
-    if "rounds" in chosen_keys(before):  # a switch of the method converts them before any model is built
+    if "rounds" in given_keys(before):  # a switch of the method converts them before any model is built
         note += f"; set fragments={after.fragments} if a switch of the method should keep those steps"
     return note

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
-from workbench.config.clipping import BUILT_IN_MAX_GRAD_NORM, ClippingOrigin, noting_given_clip
+from workbench.config.clipping import BUILT_IN_MAX_GRAD_NORM, default_max_grad_norm
 from workbench.config.clipping import BUILT_IN_OPTIMIZERS as BUILT_IN_OPTIMIZERS
+from workbench.config.constructors import GivenKeysRecord, recording_arguments
 from workbench.config.declaration import LEARNER, Earlier, repr_with_documented_names, setting, with_documented_names
 from workbench.config.keywords import DataConfigNames, InnerConfigNames, ModelConfigNames, VirtualConfigNames
 
@@ -290,9 +291,9 @@ class DataConfig(DataConfigNames):
 
 
 @with_documented_names
-@noting_given_clip
+@recording_arguments
 @dataclass(frozen=True)
-class InnerConfig(ClippingOrigin, InnerConfigNames):
+class InnerConfig(GivenKeysRecord, InnerConfigNames):
     """Inner optimiser of a learner; its schedule follows the global step, or a budget of tokens."""
 
     __repr__ = repr_with_documented_names
@@ -429,6 +430,12 @@ class InnerConfig(ClippingOrigin, InnerConfigNames):
     def has_stages(self) -> bool:
         """Whether a learner is a pipeline of stages with delays of their own."""
         return self.delay_per == "stage" and self.gradient_delay > 0 and self.payload == "params"
+
+    def with_default_clipping(self, optimizer: str) -> InnerConfig:
+        """Return these settings with the default norm of ``optimizer``, if they were constructed without a norm."""
+        if self._given_keys is None or "clip" in self._given_keys:
+            return self
+        return replace(self, clip=default_max_grad_norm(optimizer))
 
 
 @dataclass(frozen=True)

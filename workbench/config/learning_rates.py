@@ -6,9 +6,9 @@ from collections.abc import Collection, Iterable
 from typing import Any
 
 from workbench.config.capabilities import can_scale_batch
+from workbench.config.idle_settings import idle_beside
 from workbench.config.keys import SETTINGS, flatten, options_of
 from workbench.config.schema import RunConfig
-from workbench.config.validate import idle_beside
 
 OUTER_LEARNING_RATES = ("outer_rate", "outer.rate", "outer.learning_rate", "outer.lr", "outer_rate.peak")
 """The setting of the built-in outer optimisers, and the usual names of the option of any other one or a schedule."""

@@ -8,21 +8,19 @@ declarations.
 
 from __future__ import annotations
 
-import functools
 import os
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import InitVar, dataclass, field
 from typing import Any, Unpack
 
 from workbench import display
 from workbench.config.chosen_method import ChosenMethod
-from workbench.config.clipping import complete_clipping
 from workbench.config.completion import offer_keywords_of
+from workbench.config.constructors import GivenKeysRecord, record_given_keys, recording_arguments
 from workbench.config.declaration import (
     LEARNER,
     MERGE,
     POLICY,
-    ConfigT,
     Earlier,
     setting,
     shared,
@@ -39,7 +37,7 @@ from workbench.config.groups import (
     VirtualConfig,
 )
 from workbench.config.keywords import RunConfigNames, RunKeywords, collect_run_settings
-from workbench.config.length import NO_LIMIT
+from workbench.config.length import NO_LIMIT, RunLength
 from workbench.config.presets import warn_of_unused_preset
 from workbench.errors import ConfigError as ConfigError  # released under this path
 
@@ -50,54 +48,10 @@ ADAPTIVE = ("grace", "adaptive")
 """Setting with which those of the adaptive grace have an effect (`Setting.acts_with`)."""
 
 
-def _budget_replaces_default_rounds(cls: type[ConfigT]) -> type[ConfigT]:
-    """Let ``RunConfig(until=...)`` mean what ``set`` means. Only the call shows whether ``rounds`` was given."""
-    init = cls.__init__
-
-    @functools.wraps(init)
-    def init_with_length(self: ConfigT, /, *args: Any, **values: Any) -> None:
-        until = values.get("until")
-        has_budget = isinstance(until, UntilConfig) and (until.tokens or until.seconds or until.epochs)
-        has_positional_rounds = len(args) > 2
-        if has_budget and not has_positional_rounds:
-            values.setdefault("rounds", NO_LIMIT)
-        init(self, *args, **values)
-
-    cls.__init__ = init_with_length  # type: ignore[method-assign, assignment]
-    return cls
-
-
-def _noting_unused_preset(cls: type[ConfigT]) -> type[ConfigT]:
-    """Let ``RunConfig("lab-4")`` warn. A copy or a loaded configuration does not, and passes its ``chosen_method``."""
-    init = cls.__init__
-
-    @functools.wraps(init)
-    def init_with_warning(self: ConfigT, /, *args: Any, **values: Any) -> None:
-        init(self, *args, **values)
-        if "chosen_method" not in values:
-            warn_of_unused_preset(vars(self)["preset"])
-
-    cls.__init__ = init_with_warning  # type: ignore[method-assign, assignment]
-    return cls
-
-
-class _ValueOrigins:
-    """Record of the values that the user chose, and of those that a configuration has from its preset.
-
-    ``_preset_rounds`` are the ``rounds`` from the preset, which a budget replaces; 0 if the user gave them.
-    ``_chosen_keys`` is of `workbench.config.chosen_keys`. They are slots, because callers pass ``vars(config)`` and
-    ``asdict(config)`` on as settings. A configuration that was stored, copied or constructed lacks them, and then only
-    its values can tell.
-    """
-
-    __slots__ = ("_chosen_keys", "_preset_rounds")
-
-
-@_noting_unused_preset
-@_budget_replaces_default_rounds
 @with_documented_names
+@recording_arguments
 @dataclass(frozen=True)
-class RunConfig(_ValueOrigins, RunConfigNames):
+class RunConfig(GivenKeysRecord, RunConfigNames):
     """Everything that defines a run; ``workbench train --keys`` lists the settings with their allowed values."""
 
     preset: str = setting("", "preset that the run began from", per_machine=True, in_baseline=False)
@@ -421,6 +375,8 @@ class RunConfig(_ValueOrigins, RunConfigNames):
         in_baseline=False,
         unclaimed="pull",
     )
+    # `dataclasses.replace` reads this from the original and passes it on, so the copy continues its record.
+    _original: InitVar[object] = property(lambda self: self)  # noqa: RUF009
 
     def __repr__(self) -> str:
         from workbench.config.summary import summarize_config
@@ -430,7 +386,7 @@ class RunConfig(_ValueOrigins, RunConfigNames):
     def _repr_html_(self) -> str:
         return display.html(self)
 
-    def __post_init__(self) -> None:
+    def __post_init__(self, original: object) -> None:
         from workbench.config.keys import GROUPS, SETTINGS, convert, expand_grace
         from workbench.config.validate import check
 
@@ -444,16 +400,27 @@ class RunConfig(_ValueOrigins, RunConfigNames):
             of, _, name = key.rpartition(".")
             owner = getattr(self, of) if of else self
             object.__setattr__(owner, name, convert(key, getattr(owner, name)))
-        complete_clipping(self.inner)
         if self.script.command:  # a replay or a resume may start in any folder
             object.__setattr__(self.script, "cwd", os.path.abspath(self.script.cwd))
+        self._complete_record(original)
+        object.__setattr__(self, "inner", self.inner.with_default_clipping(self.inner.optimizer))
         check(self)
 
-    def __getstate__(self) -> dict[str, Any]:
-        return dict(vars(self))
+    def _complete_record(self, original: object) -> None:
+        """Record the keys that the user gave to the constructor, or changed with `dataclasses.replace`."""
+        from workbench.config.differences import diff
+        from workbench.config.given_keys import list_arguments
+
+        if isinstance(original, RunConfig) and original._given_keys is not None:
+            record_given_keys(self, original._given_keys.union(diff(original, self)))
+        elif self._given_keys is not None:
+            warn_of_unused_preset(self.preset)
+            record_given_keys(self, list_arguments(self))
+            if "rounds" not in self._given_keys and RunLength.of(self).has_budget:
+                object.__setattr__(self, "rounds", NO_LIMIT)
 
     def __setstate__(self, state: dict[str, Any]) -> None:
-        vars(self).update({"chosen_method": None, "script": ScriptConfig(), **state})  # earlier releases had neither
+        super().__setstate__({"chosen_method": None, "script": ScriptConfig(), **state})  # earlier releases had neither
 
     @property
     def method(self) -> str:
@@ -487,9 +454,9 @@ class RunConfig(_ValueOrigins, RunConfigNames):
         64
         """
         from workbench.config.arguments import join_changes
-        from workbench.config.load import updated
+        from workbench.config.changes import change_config
 
-        return updated(self, join_changes(changes, collect_run_settings(**values)))
+        return change_config(self, join_changes(changes, collect_run_settings(**values)))
 
     def ending_at(self, *, tokens: float = 0, seconds: float = 0, loss: float = 0, epochs: float = 0) -> RunConfig:
         """Return a copy that ends at the first of some budgets, in place of its ``rounds``.

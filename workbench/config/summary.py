@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from workbench.config.aliases import documented_key
+from workbench.config.differences import diff, find_preset
 from workbench.config.keys import METHOD, as_typed, flatten
-from workbench.config.load import diff, find_preset
 from workbench.config.schema import RunConfig
 from workbench.utils.keys.redactor import KeyRedactor
 

@@ -141,13 +141,13 @@ class Site:
         Raises ConfigError: there is no folder for it, or the cluster hardly trains.
         """
         from workbench.cluster_sim.protocol_rounds import simulate_tape
-        from workbench.config.load import parse_set
+        from workbench.config.changes import change_config
         from workbench.tape.outages import read_simulated, settings_under
 
         with reserved_folder(None, f"cluster-{cluster.learners}", self._new_runs()) as folder:
             tape = simulate_tape(cluster, folder, method=method, rounds=UNDER_MERGES)
-        taken = dict(map(parse_set, settings_under(read_simulated(tape), "real")))
-        return self.launch(self.tiny.set(taken).ending_at(seconds=UNDER_S), f"under-{tape.name}", under=tape)
+        config = change_config(self.tiny, derived=settings_under(read_simulated(tape), "real"))
+        return self.launch(config.ending_at(seconds=UNDER_S), f"under-{tape.name}", under=tape)
 
     def sweep(self, toml: str, name: str = "", extends: bool = False) -> Path:
         """Start a sweep and return its folder, which holds its file. A sweep with the same file continues, and with

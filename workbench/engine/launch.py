@@ -9,11 +9,11 @@ from typing import Unpack
 
 from workbench.config import DataConfig, RunConfig
 from workbench.config.arguments import ConfigLike
+from workbench.config.changes import change_config
 from workbench.config.completion import offer_keywords_of
 from workbench.config.continuation import continuation_warnings
 from workbench.config.footprint import Work
 from workbench.config.keywords import RunKeywords, collect_run_settings
-from workbench.config.sync_interval import allows_rare_hand_overs
 from workbench.datasets.prepare import data_warnings, prepare_data
 from workbench.engine import control
 from workbench.engine.mirror.supervision import LEASE_S, check_apart, new_mirror, store_mirror
@@ -129,8 +129,9 @@ def launch(
     config = resolve_epochs(config)
     config = resolve_script_length(config, on_this_host=has_local_learners)
 
-    given_keys = _choose_given_keys(config, listening)
-    plan = plan_run(config, REAL, faults, cluster=cluster, keep_batch=keep_batch, given_keys=given_keys)
+    # Standalone learners compare their config with the syncer's, so it must stay as it was typed.
+    is_compared = listening is not None
+    plan = plan_run(config, REAL, faults, cluster=cluster, keep_batch=keep_batch, keeps_sync_interval=is_compared)
     _check_ray_arguments(on, elastic)
     check_cores(plan.config)
     if on:
@@ -166,15 +167,6 @@ def _check_room_and_folder(config: RunConfig, out: str | Path | None, has_local_
         check_free(Path(out))
 
 
-def _choose_given_keys(config: RunConfig, listening: Listening | None) -> tuple[str, ...] | None:
-    """Return ``given_keys`` for `plan_run`: empty if it may lengthen a data-parallel run's sync interval, else None."""
-    if not allows_rare_hand_overs(config):
-        return None
-    if listening is not None:
-        return None  # standalone learners compare their config with the syncer's, so it must stay as it was typed
-    return ()
-
-
 def _check_ray_arguments(on: str, elastic: bool) -> None:
     if on not in ("", "ray"):
         raise ConfigError(f"on = {on!r} is unknown; allowed: on='ray', or leave it out to train locally")
@@ -193,10 +185,10 @@ def _fit_to_ray_nodes(plan: RunPlan) -> tuple[RunPlan, str]:
     threads = plan.config.machine.threads
     if not threads:
         threads = 1
-    config = plan.config.set({"machine.threads": threads})
+    config = change_config(plan.config, derived={"machine.threads": threads})
 
     host, accelerator, waiting_note = check_nodes(config)
-    config = config.set({"machine.accelerator": accelerator})
+    config = change_config(config, derived={"machine.accelerator": accelerator})
     return plan._replace(config=config, notes=(*plan.notes, waiting_note)), host
 
 

@@ -17,7 +17,8 @@ from workbench.config.completion import offer_keywords_of
 from workbench.config.keys import flatten, resolve_options
 from workbench.config.keywords import LiveKeywords, collect_live_settings
 from workbench.config.length import RunLength
-from workbench.config.load import asked, from_toml
+from workbench.config.toml_text import from_toml
+from workbench.config.typed_settings import read_settings
 from workbench.engine import control
 from workbench.engine.control_messages import ControlAnswer, ControlRequest
 from workbench.engine.fault_actions import FaultActions, ProcessTarget, number_of
@@ -171,7 +172,7 @@ class Run(FaultActions):
             A key that cannot change live, or an impossible value.
         """
         changes = join_changes(changes, collect_live_settings(**values))
-        given = resolve_options(asked(changes), self._part)
+        given = resolve_options(read_settings(changes), self._part)
         wanted = {key: live_value(key, value) for key, value in given.items()}
         # Before the request: it only names a custom part, and the syncer loads the source from the run's folder.
         registry.store(self.path, map(str, wanted.values()))

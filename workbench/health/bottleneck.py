@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from workbench.config.validate import syncer_bandwidth_in_force
+from workbench.config.idle_settings import syncer_bandwidth_in_force
 from workbench.health.links import MeasuredLink, Passage
 from workbench.protocol.settings import SECOND
 

@@ -14,9 +14,9 @@ from typing import NamedTuple
 from workbench.algorithms.codecs import bytes_per_param
 from workbench.config import RunConfig, flatten
 from workbench.config.capabilities import is_built_in_model, makes_batches
+from workbench.config.idle_settings import syncer_bandwidth_in_force
 from workbench.config.length import RunLength
 from workbench.config.length.conversions import merges_per_sync_interval, step_tokens
-from workbench.config.validate import syncer_bandwidth_in_force
 from workbench.faults.kinds import Fault
 from workbench.health.bandwidth import (
     ADVISED_CODECS,

@@ -14,8 +14,8 @@ from workbench.analysis.run_sets.labels import are_numbers
 from workbench.analysis.run_sets.points import PARAMETER_COUNT, TRIAL
 from workbench.analysis.run_sets.sweep_files import ALONG, ARM, CHAOS
 from workbench.config.aliases import known_key
-from workbench.config.load import TYPED, from_a_file
 from workbench.config.typed_numbers import unquoted_numbers
+from workbench.config.typed_settings import TYPED, without_trust
 from workbench.errors import ConfigError
 from workbench.sweeps.arms import PAPER, SweepArm, read_arm
 from workbench.sweeps.conditions import CONDITIONS, TOKENS_PER_PARAMETER
@@ -68,7 +68,7 @@ def read_points(along: Any) -> SweepPoints:
     if isinstance(points, Mapping) and _are_tables(list(points.values())):
         return _read_labelled_points(name, points)
 
-    name, values = _take_only_axis(from_a_file(dotted(along)))  # TOML reads model.width as a table in a table
+    name, values = _take_only_axis(without_trust(dotted(along)))  # TOML reads model.width as a table in a table
     if hasattr(values, "__array__"):
         values = np.asarray(values).tolist()
     if isinstance(values, str) or not isinstance(values, Sequence) or not values:

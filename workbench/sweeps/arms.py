@@ -9,9 +9,9 @@ from workbench.config import RunConfig
 from workbench.config.aliases import with_known_keys
 from workbench.config.capabilities import steps_in_process
 from workbench.config.keys import SETTINGS, convert, expand_grace, options_of, slot_of
-from workbench.config.load import TYPED, asked, from_a_file
 from workbench.config.placeholders import BATCH_ADVICE, BATCH_SCALE, takes_batch
 from workbench.config.typed_numbers import unquoted_numbers
+from workbench.config.typed_settings import TYPED, read_settings, without_trust
 from workbench.errors import ConfigError
 from workbench.sweeps.conditions import CONDITIONS
 from workbench.utils.files import dotted
@@ -55,7 +55,7 @@ def read_arm(table: Mapping[str, Any]) -> SweepArm:
     settings, conditions = split_conditions(table)
     paper = str(settings.pop(PAPER, ""))
     by_key = expand_grace(with_known_keys(dotted(settings), TYPED))
-    return SweepArm(from_a_file(by_key), conditions, paper)
+    return SweepArm(without_trust(by_key), conditions, paper)
 
 
 def chosen_arms(defined: Mapping[str, SweepArm], asked: ArmsSpec) -> dict[str, SweepArm]:
@@ -77,7 +77,7 @@ def options_of_arms_parts(fixed: Mapping[str, Any], arms: Mapping[str, SweepArm]
     for key, value in fixed.items():
         slot = "" if key in SETTINGS else slot_of(key)
         if slot and all(arm.settings.get(slot) for arm in arms.values()):
-            parts = (asked({slot: arm.settings[slot]})[slot] for arm in arms.values())
+            parts = (read_settings({slot: arm.settings[slot]})[slot] for arm in arms.values())
             if any(key in options_of(slot, part) for part in parts):
                 options[key] = value
     return options

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from workbench.cluster_sim.hardware import Cluster, cluster_of
 from workbench.config import RunConfig
 from workbench.config.capabilities import is_built_in_model, sets_lr_schedule
+from workbench.config.changes import change_config
 from workbench.config.length import NO_LIMIT
 from workbench.config.length.conversions import estimate_steps
 from workbench.config.placeholders import STEPS, takes_steps
@@ -134,7 +135,7 @@ def with_length(
     Raises ConfigError: the run cannot have these conditions.
     """
     if conditions.transfer_steps and "virtual.bandwidth" not in given:
-        config = config.set({"virtual.bandwidth": _bandwidth(config, conditions.transfer_steps)})
+        config = change_config(config, derived={"virtual.bandwidth": _bandwidth(config, conditions.transfer_steps)})
     tokens = None
     if conditions.tokens_per_parameter:
         tokens = _count_tokens_for_model(conditions, given, parameter_count)
@@ -155,7 +156,7 @@ def with_length(
         changes["until.tokens"] = tokens  # whole steps would give arms with other batches other budgets
     if sets_lr_schedule(config) and DECAY_STEPS not in given:
         changes[DECAY_STEPS] = 0  # a base config may have one for its own length; this schedule follows the budget
-    return config.set(changes), conditions
+    return change_config(config, derived=changes), conditions
 
 
 def _count_tokens_for_model(conditions: Conditions, given: Collection[str], parameter_count: int | None) -> int:
@@ -242,7 +243,7 @@ def under_conditions(config: RunConfig, conditions: Conditions) -> tuple[RunConf
     check_for_script(faults.faults, config)
     if steps == conditions.total_steps or _counts_joint_steps(config):
         return config, faults
-    return config.set(_schedule(steps, conditions.fitted)), faults
+    return change_config(config, derived=_schedule(steps, conditions.fitted)), faults
 
 
 def _counts_joint_steps(config: RunConfig) -> bool:

@@ -9,12 +9,13 @@ from itertools import chain
 from workbench.analysis.compare.settings import WITHIN
 from workbench.config import RunConfig
 from workbench.config.capabilities import plans_tokens
-from workbench.config.clipping import has_chosen_clipping
+from workbench.config.clipping import MAX_GRAD_NORM
 from workbench.config.continuation import continuation_warnings
+from workbench.config.given_keys import given_keys
+from workbench.config.idle_settings import idle_in_all
 from workbench.config.learning_rates import has_unknown_outer_learning_rate
 from workbench.config.length.conversions import merges_per_sync_interval
 from workbench.config.placeholders import UNFITTED_SCHEDULE, takes_batch, takes_steps
-from workbench.config.validate import idle_in_all
 from workbench.datasets.prepare import data_warnings
 from workbench.faults.default_durations import describe_default_durations
 from workbench.sweeps.conditions import ignores_transfer_steps
@@ -67,7 +68,7 @@ def list_setting_warnings(cells: Sequence[SweepCell], axes: list[SweepAxis], tun
         token_warning = _describe_unequal_tokens(compared_cells)
         if token_warning is not None and token_warning not in warnings:
             warnings.append(token_warning)
-    if len({config.inner.clip for config in configs if not has_chosen_clipping(config.inner)}) > 1:
+    if len({config.inner.clip for config in configs if MAX_GRAD_NORM not in given_keys(config)}) > 1:
         warnings.append(UNEQUAL_CLIPPING)
     if fragment_counts := _fragments_along_sync_interval(cells, axes):
         warnings.append(FRAGMENTS_FOLLOW_SYNC_INTERVAL.format(min(fragment_counts)))

@@ -12,14 +12,15 @@ from workbench.analysis.run_sets.sweep_files import (
     ALONG,
     ARM,
 )
-from workbench.config import RunConfig, flatten
+from workbench.config import RunConfig, flatten, to_toml
 from workbench.config.aliases import with_known_keys
 from workbench.config.arguments import ConfigLike, resolve_config
-from workbench.config.custom_code.named_files import announce_code
+from workbench.config.custom_code.named_files import announce_code, names_code
 from workbench.config.keys import METHOD, options_of, resolve_options, slot_of
-from workbench.config.load import SCRIPT, TYPED
+from workbench.config.methods import is_whole
 from workbench.config.script_trust import trust_command
 from workbench.config.typed_numbers import unquoted_numbers
+from workbench.config.typed_settings import SCRIPT, TYPED
 from workbench.errors import ConfigError
 from workbench.sweeps.along import MODEL_SIZE, AlongSpec, read_points
 from workbench.sweeps.arms import ArmsSpec, chosen_arms, split_conditions
@@ -42,6 +43,7 @@ from workbench.sweeps.tuning import (
     searches_of,
     used_keys,
 )
+from workbench.utils.files import read_toml
 from workbench.utils.limits import SEEDS_MAX, check_total
 
 SEEDS = 5
@@ -86,8 +88,6 @@ def plan_sweep(
             'wb.sweep({"merge": ["rda", "mean"]}, config=config), a TOML file, or the name of a study',
             code="wrong_type",
         )
-    if config is not None:
-        config = resolve_config(config)
     study = ""
     if is_study(settings):
         study = str(settings)
@@ -144,9 +144,21 @@ def _load_spec(source: Mapping[str, Any] | str | Path, fixed: Mapping[str, Any])
         spec = read_sweep(source)
         announce_code(Path(source).absolute(), spec.code)
     return spec._replace(
-        fixed=spec.fixed | with_known_keys(settings, TYPED),
+        fixed=_override_fixed(spec.fixed, with_known_keys(settings, TYPED)),
         conditions={**spec.conditions, **conditions},
     )
+
+
+def _override_fixed(fixed: dict[str, Any], settings: dict[str, Any]) -> dict[str, Any]:
+    """Return the settings of a sweep's file with those of the caller, which change a stored config as usual."""
+    if not settings or not is_whole(fixed):
+        return fixed | settings
+
+    # An option may belong to a swept part, and the sweep's stored file must still name the files of custom parts.
+    changes = {key: value for key, value in settings.items() if not slot_of(key)}
+    as_typed = {key: value for key, value in (fixed | settings).items() if slot_of(key) or names_code(value)}
+    stored = read_toml(to_toml(resolve_config(fixed, changes)))
+    return stored | as_typed
 
 
 def _override_options(spec: SweepSpec, arms: ArmsSpec, **options: Any) -> SweepSpec:
@@ -168,7 +180,7 @@ def _override_options(spec: SweepSpec, arms: ArmsSpec, **options: Any) -> SweepS
     return spec
 
 
-def _build_base_and_axes(spec: SweepSpec, config: RunConfig | None) -> tuple[RunConfig, list[SweepAxis]]:
+def _build_base_and_axes(spec: SweepSpec, config: ConfigLike | None) -> tuple[RunConfig, list[SweepAxis]]:
     """Return the config that all runs start from, and the axes: any arms, each swept setting, and any ``along``."""
     values_by_key = with_known_keys(spec.settings, TYPED)
     given_axes = [axis_of(key, values) for key, values in values_by_key.items()]

@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 from workbench.analysis.run_sets.sweep_files import ALONG
 from workbench.config.aliases import documented_key, known_key
 from workbench.config.custom_code.named_files import named_code
-from workbench.config.load import TYPED, from_a_file
 from workbench.config.typed_numbers import unquoted_numbers
+from workbench.config.typed_settings import TYPED, without_trust
 from workbench.errors import ConfigError
 from workbench.sweeps.along import SweepPoints, read_points
 from workbench.sweeps.arms import PAPER, SweepArm, arms_of, split_conditions
@@ -76,8 +76,8 @@ def spec_of(path: str | Path) -> SweepSpec:
     first_line = text.partition("\n")[0]
     settings, conditions = split_conditions(tree)
     return SweepSpec(
-        from_a_file(dotted(varied)),
-        from_a_file({known_key(key, TYPED): value for key, value in dotted(settings).items()}),
+        without_trust(dotted(varied)),
+        without_trust({known_key(key, TYPED): value for key, value in dotted(settings).items()}),
         conditions=conditions,
         arms=arms,
         question=first_line.removeprefix(QUESTION).strip() if first_line.startswith(QUESTION) else "",

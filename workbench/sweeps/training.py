@@ -37,21 +37,24 @@ from workbench.analysis.run_sets.sweep_files import (
     set_aside,
     write_versioned,
 )
-from workbench.config import RunConfig, flatten, from_toml, load, registry
+from workbench.config import RunConfig, flatten, from_toml, registry
 from workbench.config.aliases import documented_key, known_key
+from workbench.config.arguments import ConfigLike, resolve_config
 from workbench.config.capabilities import opens_corpus, plans_tokens, steps_in_process
+from workbench.config.changes import change_config
 from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY, has_preset_checkpoints
-from workbench.config.chosen_keys import with_adapting
 from workbench.config.chosen_method import DEFAULT_METHOD
 from workbench.config.derived import SCRIPT_CHECKPOINTS
+from workbench.config.given_keys import with_adapting
 from workbench.config.grace_window import GRACE, GRACE_S, is_grace_duration
 from workbench.config.keys import GROUPS, METHOD, SETTINGS, options_of, slot_of
 from workbench.config.length import RunLength
 from workbench.config.length.budgets import check_length
-from workbench.config.load import TYPED, asked, settings_toml
 from workbench.config.methods import COUNTED_KEYS, METHODS, is_whole, method_of
 from workbench.config.script_trust import command_digest
 from workbench.config.sizes import ModelSizes
+from workbench.config.toml_text import settings_toml
+from workbench.config.typed_settings import TYPED, read_settings
 from workbench.errors import ConfigError
 from workbench.faults.kinds import NO_FAULTS, FaultPlan
 from workbench.faults.plan import virtual_chaos
@@ -156,7 +159,7 @@ def axis_of(key: str, values: Any) -> SweepAxis:
     if not values:
         raise ConfigError(f"{name} is an empty list; allowed: one value or more", key=key)
     plain = [value.item() if isinstance(value, np.generic) else value for value in values]
-    typed = [{key: str(value)} if key == CHAOS else asked({key: value}) for value in plain]
+    typed = [{key: str(value)} if key == CHAOS else read_settings({key: value}) for value in plain]
     key = next(iter(typed[0])) if key in GROUPS else key  # a function in place of a group
     converted = tuple(setting[key] for setting in typed)
     if key == GRACE:  # as "fixed", all durations would be the same
@@ -174,7 +177,7 @@ def _keep_unit(typed: Any, converted: Any) -> Any:
 
 
 def base_of(
-    config: RunConfig | None,
+    config: ConfigLike | None,
     fixed: Mapping[str, Any],
     axes: Sequence[SweepAxis] = (),
     arms: Mapping[str, SweepArm] = {},
@@ -182,11 +185,11 @@ def base_of(
     """Return the configuration that all runs share; options of a part that varies are left to `cells_of`."""
     options = _options_of_swept_parts(fixed, axes) | options_of_arms_parts(fixed, arms)
     shared = {key: value for key, value in fixed.items() if key not in options}
-    base = load(**shared) if config is None else config.set(asked(shared))
-    if base.script.checkpoints and SCRIPT_CHECKPOINTS not in asked(shared):
-        base = base.set({SCRIPT_CHECKPOINTS: 0})
-    if has_preset_checkpoints(base) and CHECKPOINT_EVERY not in asked(shared):
-        return base.set({CHECKPOINT_EVERY: 0})  # they would take many times the space of the tapes
+    base = resolve_config(config, shared)
+    if base.script.checkpoints and SCRIPT_CHECKPOINTS not in read_settings(shared):
+        base = change_config(base, derived={SCRIPT_CHECKPOINTS: 0})
+    if has_preset_checkpoints(base) and CHECKPOINT_EVERY not in read_settings(shared):
+        return change_config(base, derived={CHECKPOINT_EVERY: 0})  # they would take many times the space of the tapes
     return base
 
 
@@ -232,7 +235,7 @@ def cells_of(
     _refuse_overlaps(arms, axes)
     along = find_along(axes)
     conditions_of(conditions)  # an error of all runs names none of them
-    asked_for = asked(fixed)
+    asked_for = read_settings(fixed)
     options = _options_of_swept_parts(fixed, axes) | options_of_arms_parts(fixed, arms)
     given = {key: value for key, value in flatten(base).items() if key in asked_for}
     # data_parallel is applied again, so that a swept batch is that of each learner, as on the command line
@@ -246,13 +249,11 @@ def cells_of(
             arm = SweepArm({**arm.settings, **point.settings}, {**arm.conditions, **point.conditions})
         own = conditions_of({**conditions, **arm.conditions})
         changes = arm_changes({**arm.settings, **chosen}, base, own.keep_global_batch)
-        chosen = asked({key: value for key, value in changes.items() if key not in chosen}) | chosen
+        chosen = read_settings({key: value for key, value in changes.items() if key not in chosen}) | chosen
         usual = _tuned_keys(chosen[METHOD], base, asked_for) if METHOD in chosen else []
         for key, value in options.items():
             if (part := chosen[slot_of(key)]) and key in options_of(slot_of(key), part):
                 chosen.setdefault(key, value)
-        if chosen.get("data.path"):
-            chosen.setdefault("data.source", "path")
         config = base.set({**joint, **{key: given[key] for key in usual if key in given}, **chosen})
         config = counter.resolve_epochs(config)
         if config.learners * config.data.streams == 1:  # one process stands for the chips of all the sweep's learners

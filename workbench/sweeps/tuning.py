@@ -13,7 +13,7 @@ from workbench.analysis.run_sets.labels import are_numbers
 from workbench.config.aliases import documented_key
 from workbench.config.capabilities import can_scale_batch
 from workbench.config.learning_rates import LEARNING_RATES, effective_values, learning_rates
-from workbench.config.load import from_a_file
+from workbench.config.typed_settings import without_trust
 from workbench.errors import ConfigError
 from workbench.sweeps.local_search import LocalSearch
 from workbench.sweeps.search_space import Trial, TrialLoss, TuningResult, clipped, is_momentum, trial_at
@@ -204,7 +204,7 @@ def typed_keys(tune: TuneSpec) -> list[str]:
 
 def _asked_grids(tune: Any) -> dict[str, tuple[Any, ...]]:
     if isinstance(tune, Mapping):
-        axes = [axis_of(key, values) for key, values in from_a_file(dotted(tune)).items()]  # trusts no command
+        axes = [axis_of(key, values) for key, values in without_trust(dotted(tune)).items()]  # trusts no command
         return {axis.key: axis.values for axis in axes}
     keys = [tune] if isinstance(tune, str) else tune
     if not isinstance(keys, Sequence) or not all(isinstance(key, str) for key in keys):

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from workbench.config import RunConfig
-from workbench.config.adapted_defaults import has_chosen_length
 from workbench.config.capabilities import makes_batches
-from workbench.config.chosen_keys import with_adapting
-from workbench.config.load import flatten, load, method_keys
+from workbench.config.changes import change_config
+from workbench.config.given_keys import given_keys
+from workbench.config.keys import flatten
+from workbench.config.length import RunLength
+from workbench.config.sources import ConfigSources
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault, FaultPlan
 from workbench.faults.plan import REAL, plan_of
@@ -74,22 +75,18 @@ def read_simulated(run: str | Path) -> SimulatedCluster:
     return SimulatedCluster(str(run), str(attrs["run_id"]), config, int(about["steps"]), faults, alone)
 
 
-def settings_under(simulated: SimulatedCluster, clock: str, given: Collection[str] = ()) -> list[str]:
-    """Return the settings that a training takes from a cluster, as ``KEY=VALUE`` texts, without the ``given`` keys.
+def settings_under(simulated: SimulatedCluster, clock: str) -> dict[str, Any]:
+    """Return the settings that a training takes from a cluster, by dotted key.
 
     These are the learners and how rounds close; in virtual time also the durations, so that the same learners meet in
     the same merges.
     """
     values = flatten(simulated.config)
-    keys = [*_ROUNDS, *(() if clock == REAL else (*_TIMES, *(key for key in values if key.startswith("virtual."))))]
-    return [f"{key}={_typed(values[key])}" for key in keys if key not in (*given, "virtual.trace")]
-
-
-def _typed(value: Any) -> str:
-    """Return a value as it is typed behind ``--set KEY=``."""
-    if value is None:
-        return "none"
-    return str(list(value)) if isinstance(value, tuple) else str(value)
+    keys = list(_ROUNDS)
+    if clock != REAL:
+        keys += _TIMES
+        keys += [key for key in values if key.startswith("virtual.") and key != "virtual.trace"]
+    return {key: values[key] for key in keys}
 
 
 def outages(
@@ -145,13 +142,20 @@ def stretched(fault: Fault, factor: float, keep_batch: bool) -> Fault:
 
 def config_under(simulated: SimulatedCluster, clock: str = "virtual", **settings: Any) -> RunConfig:
     """Return a configuration with the learners and the length of a cluster, unless ``settings`` give them."""
-    taken = settings_under(simulated, clock, method_keys(settings.get("method", "")))
-    return as_long(simulated, load(sets=taken, **settings))
+    return build_under(simulated, ConfigSources(overrides=settings), clock)
+
+
+def build_under(simulated: SimulatedCluster, sources: ConfigSources, clock: str) -> RunConfig:
+    """Return the configuration of some sources, with the cluster's learners and length where they give none."""
+    config = sources.build(defaults=settings_under(simulated, clock))
+    if sources.is_stored:
+        return config
+    return as_long(simulated, config)
 
 
 def as_long(simulated: SimulatedCluster, config: RunConfig) -> RunConfig:
     """Return a configuration whose learners make as many steps as those of the cluster, unless it has a length."""
-    if has_chosen_length(config):
+    if RunLength.of(config).has_budget or "rounds" in given_keys(config):
         return config
-    config = config.set(rounds=max(1, round(simulated.steps * config.fragments / config.sync_interval)))
-    return with_adapting(config, ["rounds"])  # they stand for steps, whatever the fragments will be
+    rounds = max(1, round(simulated.steps * config.fragments / config.sync_interval))
+    return change_config(config, derived={"rounds": rounds})  # they stand for steps, whatever the fragments will be

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TypeVar
 
 from workbench.config import RunConfig, from_toml, registry
-from workbench.config.load import settings_toml
+from workbench.config.toml_text import settings_toml
 from workbench.host.worker_pool import WorkerPool
 from workbench.training.devices.environment import PLATFORMS, device_used, holds_accelerator
 

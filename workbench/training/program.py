@@ -25,7 +25,7 @@ from workbench.algorithms.rng import sub_seed
 from workbench.config import InnerConfig, RunConfig, to_toml
 from workbench.config.examples import count_examples, names_split
 from workbench.config.length.conversions import has_guessed_horizon, horizon_of, step_tokens
-from workbench.config.load import settings_toml
+from workbench.config.toml_text import settings_toml
 from workbench.datasets import Corpus, DataLoader, identify_validation_set
 from workbench.datasets.sampling import FreshData, data_seed
 from workbench.host.compile_cache import jax_settings, keep_compiled, made_private, trim_cache

@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from workbench.config import RunConfig
 from workbench.config.capabilities import is_built_in_model, makes_batches, plans_tokens
+from workbench.config.changes import change_config
 from workbench.config.examples import names_examples
 from workbench.config.length.conversions import joint_sequences
 from workbench.datasets.corpus import open_text
@@ -71,7 +72,7 @@ class TokenCounter:
             config = resolve(config, open_text(config.data))
         tokens = round(config.until.epochs * self._count_epoch(config), 3)  # a mean times its count is not exact
         tokens = min(tokens, config.until.tokens or math.inf)
-        return config.set({"until.epochs": 0.0, "until.tokens": max(1, math.ceil(tokens))})
+        return change_config(config, derived={"until.epochs": 0.0, "until.tokens": max(1, math.ceil(tokens))})
 
     def _count_epoch(self, config: RunConfig) -> float:
         if has_data_function(config):

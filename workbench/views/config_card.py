@@ -6,10 +6,10 @@ from collections.abc import Iterator, Mapping
 
 from workbench.config import RunConfig
 from workbench.config.aliases import documented_key
+from workbench.config.differences import find_preset
+from workbench.config.idle_settings import idle_in
 from workbench.config.keys import GROUPS, METHOD, SETTINGS
-from workbench.config.load import find_preset
 from workbench.config.summary import format_values, list_changed_keys
-from workbench.config.validate import idle_in
 from workbench.utils.formatting import plural
 from workbench.views import markup
 

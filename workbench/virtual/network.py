@@ -11,8 +11,8 @@ from typing import Any
 
 from workbench.algorithms import rng
 from workbench.config import RunConfig, VirtualConfig, flatten
+from workbench.config.idle_settings import SYNCER_COSTS
 from workbench.config.methods import is_joint
-from workbench.config.validate import SYNCER_COSTS
 from workbench.errors import ConfigError
 from workbench.faults.active import TO_SYNCER, ActiveFaults
 from workbench.faults.background_lane import BackgroundLane

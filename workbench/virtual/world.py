@@ -14,7 +14,7 @@ import msgspec
 
 from workbench.algorithms.rng import sub_seed
 from workbench.config import RunConfig, flatten
-from workbench.config.validate import syncer_bandwidth_in_force
+from workbench.config.idle_settings import syncer_bandwidth_in_force
 from workbench.faults.active import ActiveFaults, Corruptions
 from workbench.faults.kinds import NO_FAULTS, TO_LEARNER, TO_SYNCER, FaultPlan
 from workbench.protocol import actions as act

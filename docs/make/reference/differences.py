@@ -13,10 +13,11 @@ from workbench.config import RunConfig, capabilities, flatten, load
 from workbench.config.aliases import documented_key
 from workbench.config.combinations import needs_simulation
 from workbench.config.emulation import emulated
+from workbench.config.idle_settings import idle_beside
 from workbench.config.keys import GROUPS, SETTINGS
 from workbench.config.methods import METHODS
 from workbench.config.script_limits import takes_script
-from workbench.config.validate import idle_beside, source_of_staleness
+from workbench.config.validate import source_of_staleness
 
 CUSTOM = f"custom@{'0' * 16}"
 """A custom function as a stored run names it. Nothing executes it here."""

@@ -11,9 +11,9 @@ from docs.make.reference.markdown import DOCS
 from workbench.config import PRESETS, RunConfig
 from workbench.config.aliases import ALIASES, SEVERAL_MEANINGS, documented_key, known_key
 from workbench.config.keys import CHOICES, GROUPS, METHOD, SETTINGS, live_keys
-from workbench.config.load import TYPED
 from workbench.config.methods import METHODS
 from workbench.config.typed_numbers import is_in_seconds
+from workbench.config.typed_settings import TYPED
 from workbench.replay.what_if.changes import ARITHMETIC_KEYS, SCHEDULE_KEYS, TWIN_KEYS
 
 MODULE = DOCS.parent / "workbench" / "config" / "keywords.py"

@@ -17,8 +17,8 @@ from workbench.analysis.compare.cautions import list_cautions
 from workbench.analysis.tables import config_of as recorded
 from workbench.cli.main import main
 from workbench.config import RunConfig
-from workbench.config.load import flatten
-from workbench.config.validate import idle_in
+from workbench.config.idle_settings import idle_in
+from workbench.config.keys import flatten
 from workbench.datasets import open_text
 from workbench.training.initial_weights import all_tensors, initial_weights
 from workbench.training.optimizer_context import OptimizerInputs

@@ -13,8 +13,8 @@ from workbench.accelerator_cost.step_estimate import TARGETS
 from workbench.cli.doctor_host import DeviceHost, diagnose_host, diagnose_placement
 from workbench.config import ConfigError, load, preset
 from workbench.config.footprint import Work
+from workbench.config.idle_settings import idle_in
 from workbench.config.sizes import ModelSizes
-from workbench.config.validate import idle_in
 from workbench.host import accelerators, claims
 from workbench.host.claims import Claim, Holder, Tenant
 from workbench.training.devices import room, scheduler

@@ -13,8 +13,8 @@ from workbench.algorithms.outer import OUTER_OPTIMIZERS
 from workbench.cli import doctor
 from workbench.config import to_toml
 from workbench.config.footprint import WITH_MOMENTUM, Work, checkpoint_bytes, estimate_footprint, least_footprint
-from workbench.config.load import parse_sets
 from workbench.config.sizes import ModelSizes, recorded_sizes, sizes_of
+from workbench.config.typed_settings import parse_sets
 from workbench.engine.remote.standalone_learner import JoinSettings, StandaloneLearner
 from workbench.host.file_systems import FileSystem
 from workbench.sweeps.training import SweepCell, order_of, result_of, train

@@ -12,10 +12,11 @@ from workbench.analysis.run_summary import summary
 from workbench.analysis.tables import RunLike, config_of, opened, tables_of
 from workbench.config import RunConfig
 from workbench.config.capabilities import can_scale_batch
+from workbench.config.changes import change_config
 from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY, has_preset_checkpoints
 from workbench.config.derived import SCRIPT_CHECKPOINTS
-from workbench.config.keys import SETTINGS
-from workbench.config.load import flatten
+from workbench.config.given_keys import SYNC_INTERVAL
+from workbench.config.keys import SETTINGS, flatten
 from workbench.config.methods import METHODS, joint_settings, merges_per_fragment
 from workbench.config.placeholders import BATCH_ADVICE
 from workbench.errors import ConfigError
@@ -68,7 +69,7 @@ def baseline(run: RunLike) -> RunConfig:
     if has_preset_checkpoints(config):  # the user did not ask for them, and a baseline has no preset
         changes[CHECKPOINT_EVERY] = 0
     changes[SCRIPT_CHECKPOINTS] = 0
-    return config.set(changes)
+    return change_config(config, {SYNC_INTERVAL: 1}, derived=changes)
 
 
 def _match_length(tape: xr.DataTree) -> Settings:

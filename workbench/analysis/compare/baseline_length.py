@@ -10,10 +10,10 @@ import numpy as np
 from workbench.analysis.compare.setting_history import Settings
 from workbench.analysis.tables import Array, Tables
 from workbench.config.capabilities import makes_batches, plans_tokens, sets_lr_schedule
+from workbench.config.idle_settings import idle_beside
 from workbench.config.keys import flatten
 from workbench.config.length import NO_LIMIT, RunLength
 from workbench.config.length.conversions import has_guessed_horizon, horizon_of, joint_sequences
-from workbench.config.validate import idle_beside
 
 LAST_STEPS = 4
 """Steps of each learner, on average, among which the furthest place in the schedule is looked for."""

@@ -10,7 +10,7 @@ from workbench.analysis.compare.held_equal import HeldQuantity
 from workbench.analysis.compare.setting_history import Settings, list_values
 from workbench.analysis.run_summary import facts
 from workbench.config.emulation import emulated
-from workbench.config.validate import idle_beside
+from workbench.config.idle_settings import idle_beside
 from workbench.protocol.divergence import FAILED
 
 NOT_DATA_PARALLEL = (

@@ -17,8 +17,7 @@ from workbench.config import RunConfig
 from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY
 from workbench.config.combinations import FIXED
 from workbench.config.derived import SCRIPT_CHECKPOINTS
-from workbench.config.keys import COMMAND
-from workbench.config.load import flatten
+from workbench.config.keys import COMMAND, flatten
 from workbench.config.methods import METHODS, method_of
 from workbench.config.placeholders import PLACEHOLDERS, placeholder_keys
 from workbench.config.script_limits import RATE, why_ignored

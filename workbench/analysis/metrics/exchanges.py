@@ -12,8 +12,8 @@ from workbench.analysis.tables import Array, Tables, TableSource, dataset, or_no
 from workbench.config import flatten
 from workbench.config.combinations import ALWAYS, FIXED, STAR, has_rows
 from workbench.config.emulation import emulated
+from workbench.config.idle_settings import idle_beside
 from workbench.config.keys import SETTINGS
-from workbench.config.validate import idle_beside
 from workbench.protocol.records import DECLINED, Kind
 from workbench.protocol.traffic import Traffic
 from workbench.tape.causality.rollbacks import is_undone

@@ -46,8 +46,8 @@ from workbench.analysis.run_sets.sweep_files import (
 )
 from workbench.analysis.tables import on_one_validation_set, opened
 from workbench.config.aliases import documented_key
+from workbench.config.idle_settings import idle_notes
 from workbench.config.learning_rates import untuned_of
-from workbench.config.validate import idle_notes
 from workbench.errors import ConfigError
 from workbench.tape import TapeError, run_files
 from workbench.tape.labelled import RowDataset, with_row_selection

@@ -7,7 +7,7 @@ import numpy as np
 from workbench.analysis.interpolation import loss_at
 from workbench.analysis.tables import Array
 from workbench.config import RunConfig, flatten
-from workbench.config.validate import idle_beside
+from workbench.config.idle_settings import idle_beside
 
 WARMUP_SHARE_MAX = 0.5
 """Largest share of the steps that the warmup may take."""

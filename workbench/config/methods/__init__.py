@@ -10,18 +10,18 @@ from workbench.config.length import NO_LIMIT
 from workbench.config.length.budgets import ENDS, changes_for, parse_until
 from workbench.config.length.conversions import horizon_of, merges_per_fragment, planned_merges, step_tokens
 from workbench.config.methods._base import COORDINATION, Fidelity, Method, SameAs
-from workbench.config.methods._catalog import METHODS, SYNONYMS, method_name, resolved
+from workbench.config.methods._catalog import METHODS, SYNONYMS, method_keys, method_name, resolved
 from workbench.config.methods._infer import method_of
 from workbench.config.methods._layers import SettingLayers, changed_by_method, described_settings, is_whole, layers_of
 from workbench.config.methods._stored import chosen_method_toml, is_stored_key, split_chosen_method
 from workbench.config.methods._switch import (
     COUNTED_KEYS,
     apply_changes,
-    changed,
     convert_merges,
+    convert_preset_rounds,
     current_method,
-    note_given,
     user_count,
+    without_method,
 )
 from workbench.config.methods.data_parallel import is_joint, joint_settings
 from workbench.config.presets import LARGE_MODEL_TIMEOUTS, PRESETS
@@ -39,10 +39,10 @@ __all__ = [
     "SameAs",
     "SettingLayers",
     "apply_changes",
-    "changed",
     "changed_by_method",
     "chosen_method_toml",
     "convert_merges",
+    "convert_preset_rounds",
     "current_method",
     "described_settings",
     "is_joint",
@@ -51,12 +51,13 @@ __all__ = [
     "joint_settings",
     "layers_of",
     "merges_per_fragment",
+    "method_keys",
     "method_name",
     "method_of",
-    "note_given",
     "resolved",
     "split_chosen_method",
     "user_count",
+    "without_method",
 ]
 __all__ += [  # of `budgets` and `presets`, released under this path
     "ENDS",

@@ -42,6 +42,13 @@ def method_name(value: Any) -> str:
     return plain
 
 
+def method_keys(name: str | None) -> set[str]:
+    """Return the keys that a method sets, except the number of learners; none without a name."""
+    if not name:
+        return set()
+    return METHODS[name].values.keys() - {"learners"}
+
+
 def resolved(row: Mapping[str, Any], values: Mapping[str, Any]) -> dict[str, Any]:
     """Return the settings of a method, with the values of other keys in place of references to them."""
     settings = {key: values[value] if isinstance(value, SameAs) else value for key, value in row.items()}

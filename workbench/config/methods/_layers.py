@@ -10,7 +10,7 @@ from workbench.config.keys import METHOD, SETTINGS, with_options
 from workbench.config.methods._catalog import METHODS, resolved
 from workbench.config.methods._infer import same_part
 from workbench.config.methods._stored import is_stored_key, split_chosen_method
-from workbench.config.methods._switch import apply_changes, current_method, note_given
+from workbench.config.methods._switch import current_method
 
 _WRITTEN_BY_EVERY_RELEASE = frozenset(
     {"quorum", "grace", "merge", "outer", "lead", "fold", "anchors_kept", "guard_norm", "heartbeat_s", "inner.eps"}
@@ -41,8 +41,9 @@ def layers_of(base: Mapping[str, Any], file: Mapping[str, Any], typed: Mapping[s
         typed = {}
     if is_whole(file):
         described = {key: value for key, value in file.items() if key != METHOD}
-        is_switch = METHOD in file and file[METHOD] != described_settings(base, described)[1].name
-        return SettingLayers(described, {METHOD: file[METHOD], **typed} if is_switch else dict(typed))
+        if METHOD in file and file[METHOD] != described_settings(base, described)[1].name:
+            return SettingLayers(described, {METHOD: file[METHOD], **typed})
+        return SettingLayers(described, dict(typed))
     if METHOD in typed and _is_of_another_method(base, file, typed):
         return SettingLayers(dict(file), dict(typed))
     return SettingLayers({}, {**file, **typed})
@@ -59,20 +60,10 @@ def _is_of_another_method(base: Mapping[str, Any], file: Mapping[str, Any], type
 
 
 def described_settings(base: Mapping[str, Any], described: Mapping[str, Any]) -> tuple[dict[str, Any], ChosenMethod]:
-    """Return all settings and the method of ``described`` over ``base``.
-
-    They are not checked against each other: a short file may be possible only with the changes that follow.
-    """
-    given, stored = split_chosen_method(described)
-    if METHOD in given:
-        values, stored = apply_changes(base, ChosenMethod(), given)
-    else:
-        values = {**base, **given}
-    if stored is None and not is_whole(described):
-        stored = ChosenMethod()
-    values = with_options(values, base.__getitem__)
-    chosen = current_method(values, stored)
-    return values, note_given(chosen, given) or chosen
+    """Return all settings and the method of a stored configuration; ``base`` has those that it lacks."""
+    settings, stored = split_chosen_method(described)
+    values = with_options({**base, **settings}, base.__getitem__)
+    return values, current_method(values, stored)
 
 
 def changed_by_method(before: Mapping[str, Any], after: Mapping[str, Any], changes: Mapping[str, Any]) -> list[str]:

@@ -1,13 +1,12 @@
 """Change of a configuration's method that loses none of the user's values.
 
 A method is a layer over the user's values. `ChosenMethod` stores what that layer covers. A switch takes the old layer
-off (`_without_method`) and puts the new one on (`_with_method`). What the user changed under a method is found by
+off (`_take_method_off`) and puts the new one on (`_put_method_on`). What the user changed under a method is found by
 comparing with what the method gives, so an edited ``config.toml`` or `dataclasses.replace` counts too.
 """
 
 from __future__ import annotations
 
-import dataclasses
 import math
 from collections.abc import Mapping
 from typing import Any
@@ -17,12 +16,11 @@ from workbench.config.keys import METHOD, SETTINGS
 from workbench.config.length import NO_LIMIT
 from workbench.config.length.conversions import merges_per_sync_interval
 from workbench.config.methods._base import SameAs
-from workbench.config.methods._catalog import METHODS, resolved
+from workbench.config.methods._catalog import METHODS, method_keys, resolved
 from workbench.config.methods._infer import infer_method, same_part, spells_out_method
 from workbench.config.methods.data_parallel import (
     DATA_PARALLEL,
     JOINT_KEYS,
-    counts_on_each_merge,
     is_joint,
     joint_settings,
     separate_settings,
@@ -36,10 +34,14 @@ def current_method(values: Mapping[str, Any], stored: ChosenMethod | None) -> Ch
     """Return the method of settings, by dotted key: the stored one, unless it is missing or cannot be theirs."""
     if stored is None:
         return infer_method(values)
-    is_contradicted = values["learners"] > 1 if stored.name == DATA_PARALLEL else is_joint(values)
+    is_contradicted = is_joint(values)
+    if stored.name == DATA_PARALLEL:
+        is_contradicted = values["learners"] > 1
     # No method was ever named, but all settings of one were given, as in the commands that the form writes.
     is_spelled_out = stored == ChosenMethod() and spells_out_method(values)
-    return infer_method(values) if is_contradicted or is_spelled_out else stored
+    if is_contradicted or is_spelled_out:
+        return infer_method(values)
+    return stored
 
 
 def apply_changes(
@@ -62,44 +64,33 @@ def apply_changes(
     given = {key: value for key, value in changes.items() if key != METHOD}
     old = current_method(before, stored)
     if not changes.get(METHOD) and not _must_apply_again(old.name, before, given):
-        return {**before, **given}, note_given(stored, given)
+        return {**before, **given}, stored
 
     name = changes.get(METHOD) or old.name
-    user_values, old_overrides = _without_method(before, old)
+    user_values, old_overrides = _take_method_off(before, old)
     overrides = {**old.overrides, old.name: old_overrides}
     if METHOD in changes and name == old.name:
         del overrides[name]  # naming the current method asks for its plain settings
 
     # The user's value of a setting that the method defines is an override. It is told apart at the next switch.
-    defined = METHODS[name].values.keys() - {"learners"}
+    defined = method_keys(name)
     user_values |= {key: value for key, value in given.items() if key not in defined}
-    after = _with_method(name, user_values, {**overrides.get(name, {}), **given})
+    after = _put_method_on(name, user_values, {**overrides.get(name, {}), **given})
     replaced = {key: value for key, value in user_values.items() if value != after[key]}
 
     counts = {key: user_count(key, before, old) for key in COUNTED_KEYS if key not in given}
     counts = {key: count for key, count in counts.items() if 0 < before[key] < NO_LIMIT}
     after |= {key: convert_merges(key, count, after) for key, count in counts.items()}
 
-    chosen = ChosenMethod(
-        name,
-        replaced,
-        overrides={method: values for method, values in overrides.items() if values},
-        counts=counts,
-        fixed_period=old.fixed_period and METHOD not in changes,
-    )
-    return after, note_given(chosen, given)
+    overrides = {method: values for method, values in overrides.items() if values}
+    return after, ChosenMethod(name=name, replaced=replaced, overrides=overrides, counts=counts)
 
 
-def changed(before: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings of `apply_changes`, for bare values without a stored method."""
-    return apply_changes(before, None, changes)[0]
-
-
-def note_given(chosen: ChosenMethod | None, given: Mapping[str, Any]) -> ChosenMethod | None:
-    """Return the method to store after the user gave some values: they may fix the sync interval of data_parallel."""
-    if chosen is not None and chosen.name == DATA_PARALLEL and counts_on_each_merge(given):
-        return dataclasses.replace(chosen, fixed_period=True)
-    return chosen
+def without_method(values: Mapping[str, Any], chosen: ChosenMethod) -> dict[str, Any]:
+    """Return all settings as the user has them, before the method ``chosen`` replaced or converted some."""
+    user_values, overrides = _take_method_off(values, chosen)
+    counts = {key: user_count(key, values, chosen).merges for key in COUNTED_KEYS}
+    return user_values | overrides | counts
 
 
 def _must_apply_again(name: str, before: Mapping[str, Any], given: Mapping[str, Any]) -> bool:
@@ -110,7 +101,7 @@ def _must_apply_again(name: str, before: Mapping[str, Any], given: Mapping[str, 
     return any(other in given and before[key] == before[other] for key, other in references.items())
 
 
-def _with_method(name: str, user_values: Mapping[str, Any], overrides: Mapping[str, Any]) -> dict[str, Any]:
+def _put_method_on(name: str, user_values: Mapping[str, Any], overrides: Mapping[str, Any]) -> dict[str, Any]:
     """Return all settings: the user's, those of a method over them, and ``overrides`` on top."""
     values = {**user_values, "first_round": 0, **overrides}  # a first round belongs to the method that it was set for
     values["fragments"] = min(values["fragments"], values["period"])
@@ -121,10 +112,10 @@ def _with_method(name: str, user_values: Mapping[str, Any], overrides: Mapping[s
     return {**values, **overrides, **joint}
 
 
-def _without_method(values: Mapping[str, Any], chosen: ChosenMethod) -> tuple[dict[str, Any], dict[str, Any]]:
+def _take_method_off(values: Mapping[str, Any], chosen: ChosenMethod) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return all of the user's values, and the settings of the method that the user has overridden."""
     user_values = {**values, **chosen.replaced}
-    plain = _with_method(chosen.name, user_values, {})
+    plain = _put_method_on(chosen.name, user_values, {})
     edited = {key: value for key, value in values.items() if value != plain[key]}
     if chosen.name == DATA_PARALLEL and edited.keys() & JOINT_KEYS:
         user_values |= separate_settings(values)
@@ -157,10 +148,27 @@ def user_count(key: str, values: Mapping[str, Any], chosen: ChosenMethod) -> Mer
 
 
 def convert_merges(key: str, count: MergeCount, values: Mapping[str, Any]) -> int:
-    """Return the number of merges that takes as many of a learner's steps under ``values`` as ``count`` did."""
+    """Return the number of merges that takes as many of a learner's steps as before.
+
+    Parameters
+    ----------
+    key : str
+        One of `COUNTED_KEYS`. A length is rounded up, and an interval to the nearest number.
+    count : MergeCount
+        The merges before, with their pace.
+    values : mapping
+        The settings that give the new pace.
+    """
     factor = (
         count.sync_interval * merges_per_sync_interval(values) / (count.merges_per_sync_interval * values["period"])
     )
     if key == "rounds":
         return max(1, math.ceil(round(count.merges * factor, 6)))
     return max(1, round(count.merges * factor))
+
+
+def convert_preset_rounds(rounds: int, values: Mapping[str, Any], stored: ChosenMethod | None) -> int:
+    """Return the ``rounds`` of a preset in merges of the method that some settings have."""
+    user_values = without_method(values, current_method(values, stored))
+    count = MergeCount(rounds, merges_per_sync_interval(user_values), user_values["period"])
+    return convert_merges("rounds", count, values)

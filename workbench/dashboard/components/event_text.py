@@ -8,8 +8,8 @@ from typing import Any
 from workbench.analysis.presence import acted
 from workbench.config import PRESETS, RunConfig, diff
 from workbench.config.aliases import documented_key
+from workbench.config.differences import starting_point
 from workbench.config.keys import as_typed
-from workbench.config.load import starting_point
 from workbench.config.script_trust import value_as_text
 from workbench.protocol.details import Detail
 from workbench.protocol.merged_work import merged_learners

@@ -8,9 +8,9 @@ from typing import Any
 import param
 
 from workbench.config.aliases import ALIASES, documented_key, each_setting, known_key
+from workbench.config.idle_settings import idle_beside
 from workbench.config.keys import CHOICES, SETTINGS, expand_grace, parse, span
 from workbench.config.script_trust import value_as_text
-from workbench.config.validate import idle_beside
 from workbench.dashboard.components.widgets import Component
 from workbench.errors import ConfigError
 

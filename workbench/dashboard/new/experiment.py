@@ -10,7 +10,9 @@ from typing import Any, NamedTuple
 from workbench.config import PRESETS, RunConfig, diff
 from workbench.config.aliases import documented_key
 from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY, has_preset_checkpoints, preset_interval
-from workbench.config.clipping import MAX_GRAD_NORM, has_chosen_clipping
+from workbench.config.clipping import MAX_GRAD_NORM
+from workbench.config.differences import starting_point
+from workbench.config.given_keys import TOKENS, given_keys
 from workbench.config.keys import (
     CHOICES,
     COMMAND,
@@ -23,7 +25,6 @@ from workbench.config.keys import (
     split_values,
 )
 from workbench.config.length import BUDGET_KEYS, NO_LIMIT, RunLength
-from workbench.config.load import starting_point
 from workbench.config.methods import METHODS, method_of
 from workbench.config.placeholders import takes_batch
 from workbench.config.script_limits import takes_script, why_ignored
@@ -147,12 +148,15 @@ class Experiment(NamedTuple):
         if self.is_sweep and has_preset_checkpoints(self.config):
             changes.pop(CHECKPOINT_EVERY, None)  # converted by a method; a sweep would take it as asked for
         values = {key: value for key, (_, value) in changes.items() if key != "preset"}
-        if has_chosen_clipping(self.config.inner):  # also the default, which a swept optimiser would change
+        given = given_keys(self.config)
+        if MAX_GRAD_NORM in given:  # also the default, which a swept optimiser would change
             values[MAX_GRAD_NORM] = self.config.inner.clip
+        if "until.epochs" in self.varied and TOKENS not in given:
+            values.pop(TOKENS, None)  # they stand for the epochs of a stored run
         length = RunLength.of(self.config)
         if length.has_budget or self.varied.keys() & BUDGET_KEYS:
             values.pop("rounds", None)  # a budget replaces them, unless they are given beside it
-            if length.rounds:
+            if length.rounds and (length.has_budget or "rounds" in given):
                 values["rounds"] = length.rounds
         return all_as_typed(values)
 
@@ -282,8 +286,8 @@ def read(texts: FieldTexts, base: RunConfig) -> tuple[Experiment | None, dict[st
         values |= typed(assignments(texts.get(OPTIONS, "")))[0]
     except ConfigError as error:
         problems[OPTIONS] = str(error)
-    if "data.path" in values:
-        values["data.source"] = "path" if values["data.path"] else "stdlib"
+    if values.get("data.path") == "":
+        values["data.source"] = "stdlib"
     seeds = texts.get("seeds", "1")
     varied = _varied(texts, problems)
     if not seeds.isdecimal() or len(seeds) > 9 or not 1 <= int(seeds) <= FORM_SEEDS_MAX:
@@ -292,9 +296,6 @@ def read(texts: FieldTexts, base: RunConfig) -> tuple[Experiment | None, dict[st
         problems["seeds"] = f"{runs:,} runs; allowed: up to {RUNS_MAX:,}"
     if problems:
         return None, problems
-    has_budget = any(values.get(key) or key in varied for key in BUDGET_KEYS)
-    if has_budget and not RunLength.of(base).has_budget:
-        values.setdefault("rounds", NO_LIMIT)  # the form began with them, perhaps from a question: nobody typed them
     try:
         experiment = Experiment(base.set(values), varied, int(seeds))
     except ConfigError as error:

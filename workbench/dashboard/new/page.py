@@ -252,7 +252,7 @@ class _NewExperimentView:
                 self.upload.status = f"{name}: {(at + len(data)) / size:.0%}"
                 return
             base = self.experiment.config if self.experiment is not None else self.base
-            config = base.set({"data.source": "path", "data.path": str(path)})
+            config = base.set({"data.path": str(path)})
             corpus = open_text(config.data)
             check_text(corpus, config)
         except (ConfigError, OSError, ValueError) as error:

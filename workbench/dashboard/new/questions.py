@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from workbench.config import RunConfig, preset
-from workbench.config.length import NO_LIMIT
+from workbench.config.given_keys import with_adapting
+from workbench.config.length import NO_LIMIT, RunLength
 
 PRESET = "lab-4"
 UNTIL_STOPPED: dict[str, Any] = {"rounds": NO_LIMIT, "inner.schedule": "constant", "machine.checkpoint_budget_gb": 0.5}
@@ -40,7 +41,10 @@ class Question(NamedTuple):
     def apply_to(self, name: str) -> RunConfig:
         """Return a preset with what makes the question; any but `PRESET` keeps its length and learning rates."""
         settings = {key: value for key, value in self.settings.items() if name == PRESET or key not in FITTED_KEYS}
-        return preset(name).set(settings, learners=preset(PRESET).learners)
+        config = preset(name).set(settings, learners=preset(PRESET).learners)
+        if RunLength.of(config).has_budget:
+            return config
+        return with_adapting(config, ["rounds"])  # nobody typed them, so a budget replaces them
 
     @property
     def is_sweep(self) -> bool:

@@ -12,8 +12,8 @@ from workbench.analysis.tables import tables_of
 from workbench.config import PRESETS, diff, flatten
 from workbench.config.aliases import documented_key
 from workbench.config.capabilities import steps_in_process
+from workbench.config.differences import starting_point
 from workbench.config.keys import all_as_typed, as_typed
-from workbench.config.load import starting_point
 from workbench.config.script_limits import why_ignored
 from workbench.dashboard.components import style
 from workbench.dashboard.components.curve_grid import CurveGrid

@@ -30,7 +30,7 @@ from workbench.config import RunConfig, from_toml
 from workbench.config.aliases import documented_key, known_key
 from workbench.config.keys import all_as_typed, flatten, parse, quote_value
 from workbench.config.length import RunLength, Spent
-from workbench.config.load import TYPED
+from workbench.config.typed_settings import TYPED
 from workbench.dashboard.folders import BoundedCache, changed_s
 from workbench.dashboard.live.run_state import was_lost
 from workbench.errors import ConfigError, NewerRelease

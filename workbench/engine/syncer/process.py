@@ -24,8 +24,8 @@ from workbench.algorithms.time_limit import limit_calls
 from workbench.config import RunConfig, registry
 from workbench.config.capabilities import steps_in_process
 from workbench.config.checkpoint_schedule import autosave_interval_s
+from workbench.config.idle_settings import idle_notes
 from workbench.config.script_limits import check_changes
-from workbench.config.validate import idle_notes
 from workbench.engine.mirror.supervision import is_mirrored
 from workbench.engine.part_warnings import note_changed_variables
 from workbench.engine.processes.arguments import ProcessArguments

@@ -16,7 +16,7 @@ from workbench.config.completion import offer_keywords_of
 from workbench.config.footprint import Work
 from workbench.config.keywords import WhatIfKeywords, collect_what_if_settings
 from workbench.config.length import RunLength
-from workbench.config.load import asked
+from workbench.config.typed_settings import read_settings
 from workbench.errors import ConfigError
 from workbench.faults.counts import check_fault_counts
 from workbench.faults.kinds import Fault
@@ -188,4 +188,4 @@ def question_of(
     config = from_toml(tape.attrs["config"])
     faults = tuple(faults_from(added, config))
     check_fault_counts(faults, config)
-    return WhatIfQuestion(asked(values), from_round, names, times_s, faults)
+    return WhatIfQuestion(read_settings(values), from_round, names, times_s, faults)

@@ -14,7 +14,8 @@ import xarray as xr
 
 from workbench.algorithms.fragments import FragmentLayout
 from workbench.config import RunConfig, flatten, from_toml
-from workbench.config.validate import SYNCER_BANDWIDTH, syncer_bandwidth_in_force
+from workbench.config.idle_settings import syncer_bandwidth_in_force
+from workbench.config.validate import SYNCER_BANDWIDTH
 from workbench.errors import ConfigError
 from workbench.faults.incident_name import END, IncidentName
 from workbench.protocol import events as ev

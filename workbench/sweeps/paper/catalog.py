@@ -10,10 +10,10 @@ from typing import Any
 from workbench.config.aliases import documented_key, known_key, with_known_keys
 from workbench.config.data_paths import join_paths
 from workbench.config.keys import COMMAND, SETTINGS, convert
-from workbench.config.load import NAMED_BY, SCRIPT, TYPED, key_of
 from workbench.config.placeholders import AS_TEXT, BATCH_SCALE, STEPS, placeholder_keys
 from workbench.config.script_limits import RATE
 from workbench.config.typed_numbers import unquoted_numbers
+from workbench.config.typed_settings import NAMED_BY, SCRIPT, TYPED, find_group_key
 from workbench.errors import ConfigError
 from workbench.sweeps.conditions import LENGTH_KEYS, TIME, TOKENS_PER_PARAMETER
 from workbench.sweeps.paper.corpus import corpus_folder
@@ -101,7 +101,7 @@ def _by_key(settings: Mapping[str, Any]) -> dict[str, Any]:
     given = with_known_keys(dotted(settings), TYPED)
     for group in NAMED_BY.keys() & given.keys():
         value = given.pop(group)
-        given[key_of(group, value)] = str(value) if isinstance(value, Path) else value
+        given[find_group_key(group, value)] = str(value) if isinstance(value, Path) else value
     if given.get("data.path"):
         given["data.path"] = join_paths(given["data.path"])
     if SCRIPT in given:

@@ -20,9 +20,9 @@ from workbench.algorithms.fragment_slots import EVAL, FragmentSlots, RuleMemory,
 from workbench.config import RunConfig, from_toml, registry, to_toml
 from workbench.config.combinations import WHOLE, has_rows
 from workbench.config.keys import resolve_options
-from workbench.config.load import asked
 from workbench.config.script_limits import check_changes
 from workbench.config.script_trust import admit_command
+from workbench.config.typed_settings import read_settings
 from workbench.datasets.corpus import differences
 from workbench.errors import ConfigError
 from workbench.faults.kinds import NO_FAULTS
@@ -198,7 +198,7 @@ def replacements(run: ResumableRun, cut: CheckpointCut | None, settings: Mapping
 
     state = run.history.recovered(cut).state
     in_force = values_in_force(run.config, state.book)
-    given = resolve_options(asked(settings), lambda slot: str(in_force[slot]))
+    given = resolve_options(read_settings(settings), lambda slot: str(in_force[slot]))
     values = {key: live_value(key, value) for key, value in given.items()}
     check_changes(run.header, values)
     refuse_inherited_state(state.book.merge.outer, values, state.rules)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from workbench.config import RunConfig
 from workbench.config.hf.pretrained import is_run, parent_settings, published_origin
-from workbench.config.load import build
+from workbench.config.toml_text import restore_config
 from workbench.datasets import open_text
 from workbench.errors import ConfigError
 from workbench.tape.checkpoints.weights import stored_weights, write_safetensors
@@ -47,7 +47,7 @@ def _needs_token_shards(config: RunConfig) -> bool:
     if config.data.tokenizer or config.data.custom or config.model.kind == "gpt2":
         return False
     parent = parent_settings(config.model.pretrained)
-    return parent is None or build(parent).data.tokenized
+    return parent is None or restore_config(parent).data.tokenized
 
 
 def _with_frozen_parent(config: RunConfig) -> RunConfig:

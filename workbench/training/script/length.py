@@ -17,6 +17,7 @@ import math
 from workbench.algorithms.fragments import offsets
 from workbench.config import RunConfig, load
 from workbench.config.capabilities import sets_length
+from workbench.config.changes import change_config
 from workbench.config.chosen_method import ChosenMethod
 from workbench.config.length import NO_LIMIT, is_limit
 from workbench.config.length.conversions import horizon_of, merges_per_sync_interval
@@ -45,7 +46,7 @@ def with_steps(config: RunConfig) -> RunConfig:
             code="conflict",
             key=STEPS,
         )
-    return config.set({STEPS: horizon_of(planned)})
+    return change_config(config, derived={STEPS: horizon_of(planned)})
 
 
 def rounds_for(config: RunConfig, steps: int) -> int:
@@ -80,11 +81,11 @@ def ending_after(config: RunConfig, steps: int) -> RunConfig:
         if config.chosen_method is not None and config.chosen_method.name != ChosenMethod().name:
             # The rounds that take as many steps as the default run.
             rounds = math.ceil(horizon_of(load()) * merges_per_sync_interval(vars(config)) / config.sync_interval)
-        return config.set(rounds=rounds)
+        return change_config(config, derived={"rounds": rounds})
     if (config.fragments, config.pace, config.first_round) == (1, "steps", 0) and steps % config.sync_interval:
         # A short first interval puts a round on the last step.
-        config = config.set(first_round=steps % config.sync_interval)
-    return config.set(rounds=min(rounds_for(config, steps), NO_LIMIT - 1))
+        config = change_config(config, derived={"first_round": steps % config.sync_interval})
+    return change_config(config, derived={"rounds": min(rounds_for(config, steps), NO_LIMIT - 1)})
 
 
 def _is_fitted(config: RunConfig, steps: int) -> bool:

@@ -1,0 +1,51 @@
+"""The record of the keys that the user gave, as the constructor of a configuration class begins it.
+
+`workbench.config.given_keys` reads the record, and `workbench.config.changes` continues it.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+from typing import Any
+
+from workbench.config.declaration import ConfigT
+
+
+class GivenKeysRecord:
+    """Base of a configuration class that knows which of its keys the user gave.
+
+    The record is a slot, because callers pass ``vars(config)`` and ``asdict(config)`` on as settings.
+    It is None if a call or a file spelled out every key. Then only the values can tell.
+    """
+
+    __slots__ = ("_given_keys",)
+    _given_keys: frozenset[str] | None
+
+    def __getstate__(self) -> dict[str, Any]:
+        return {**vars(self), "_given_keys": self._given_keys}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        state.pop("_is_clip_given", None)  # in the pickles of earlier releases
+        record_given_keys(self, state.pop("_given_keys", None))
+        vars(self).update(state)
+
+
+def record_given_keys(config: GivenKeysRecord, keys: frozenset[str] | None) -> None:
+    """Write the record of a configuration that is being built."""
+    object.__setattr__(config, "_given_keys", keys)
+
+
+def recording_arguments(cls: type[ConfigT]) -> type[ConfigT]:
+    """Let the constructor of a dataclass record its arguments, since only the call shows which of them were given."""
+    init = cls.__init__
+    names = [spec.name for spec in dataclasses.fields(cls)]  # type: ignore[arg-type]
+
+    @functools.wraps(init)
+    def init_with_record(self: Any, /, *args: Any, **values: Any) -> None:
+        arguments = frozenset({*names[: len(args)], *values})
+        record_given_keys(self, None if arguments.issuperset(names) else arguments)
+        init(self, *args, **values)
+
+    cls.__init__ = init_with_record  # type: ignore[method-assign, assignment]
+    return cls

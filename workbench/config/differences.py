@@ -1,0 +1,43 @@
+"""How a configuration differs from another one, and from the preset that it began from."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from workbench.config.attention import XLA, depends_on_device
+from workbench.config.changes import ConfigDraft, build_config
+from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY
+from workbench.config.chosen_method import ChosenMethod
+from workbench.config.clipping import MAX_GRAD_NORM, default_max_grad_norm
+from workbench.config.defaults import preset_defaults
+from workbench.config.derived import SCRIPT_CHECKPOINTS, SCRIPT_DEFAULTS
+from workbench.config.keys import flatten
+from workbench.config.schema import RunConfig
+
+
+def diff(a: RunConfig, b: RunConfig) -> dict[str, tuple[Any, Any]]:
+    """Return the keys whose values differ, with the value in ``a`` and the value in ``b``."""
+    values = flatten(b)
+    return {key: (value, values[key]) for key, value in flatten(a).items() if value != values[key]}
+
+
+def find_preset(config: RunConfig) -> RunConfig:
+    """Return the preset that a configuration began from; the defaults if it names none that exists."""
+    return ConfigDraft.of_preset(config.preset).build()
+
+
+def starting_point(config: RunConfig) -> RunConfig:
+    """Return the configuration against which a run's choices show: its preset, or the defaults for its trainer."""
+    values = preset_defaults(config.preset)
+    values[MAX_GRAD_NORM] = default_max_grad_norm(config.inner.optimizer)
+    if config.script.command:
+        values |= SCRIPT_DEFAULTS
+
+    # Earlier releases had these defaults, and sweeps save no checkpoints either.
+    if config.model.attention == XLA and not depends_on_device(config.model):
+        values["model.attention"] = XLA
+    if not config.checkpoint_every:
+        values[CHECKPOINT_EVERY] = 0
+    if not config.script.checkpoints:
+        values[SCRIPT_CHECKPOINTS] = 0
+    return build_config(values, ChosenMethod())

@@ -1,0 +1,60 @@
+"""Which settings the user gave. A default adapts to other settings, and a given value never does."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from workbench.config.chosen_method import ChosenMethod
+from workbench.config.constructors import record_given_keys
+from workbench.config.defaults import following_defaults, preset_defaults
+from workbench.config.derived import trainer_defaults
+from workbench.config.keys import SETTINGS, flatten
+from workbench.config.methods import current_method, without_method
+from workbench.config.methods.data_parallel import DATA_PARALLEL
+from workbench.config.schema import RunConfig
+
+SYNC_INTERVAL = "period"
+TOKENS = "until.tokens"
+
+
+def given_keys(config: RunConfig) -> frozenset[str]:
+    """Return the stored keys to which the user gave a value, even if that is the default.
+
+    >>> sorted(given_keys(RunConfig().set(fragments=12, method="diloco"))), sorted(given_keys(RunConfig(rounds=7)))
+    (['fragments'], ['rounds'])
+    """
+    if config._given_keys is None:
+        return infer_given_keys(flatten(config), config.chosen_method)
+    return config._given_keys
+
+
+def infer_given_keys(values: Mapping[str, Any], stored_method: ChosenMethod | None) -> frozenset[str]:
+    """Return the `given_keys` of stored settings, where only a value other than the default tells a choice."""
+    method = current_method(values, stored_method)
+    user_values = without_method(values, method)
+    defaults = preset_defaults(values["preset"]) | trainer_defaults(values) | following_defaults(values)
+
+    keys = {key for key in SETTINGS if user_values[key] != defaults[key]}
+    keys.discard(TOKENS)  # a run stores its epochs as tokens
+    if method.name == DATA_PARALLEL:
+        keys.discard(SYNC_INTERVAL)
+    if method.fixed_period:
+        keys.add(SYNC_INTERVAL)
+    return frozenset(keys)
+
+
+def list_arguments(config: RunConfig) -> frozenset[str]:
+    """Return the `given_keys` of a configuration that is being constructed, with those of its groups."""
+    arguments = {*given_keys(config), *(f"inner.{name}" for name in config.inner._given_keys or ())}
+    return frozenset(
+        key for key, value in flatten(config).items() if key in arguments or value != SETTINGS[key].default
+    )
+
+
+def with_adapting(config: RunConfig, keys: Iterable[str]) -> RunConfig:
+    """Return an equal configuration in which some keys count as defaults."""
+    equal = copy.copy(config)
+    record_given_keys(equal, given_keys(config).difference(keys))
+    return equal

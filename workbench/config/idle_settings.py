@@ -1,0 +1,100 @@
+"""Notes on settings that the user gave, and that have no effect beside the others."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from workbench.config.aliases import documented_key, documented_keys
+from workbench.config.declaration import holds
+from workbench.config.differences import diff, starting_point
+from workbench.config.examples import SPLIT_KEY, names_split
+from workbench.config.given_keys import given_keys
+from workbench.config.inner_optimizers import has_own_learning_rate
+from workbench.config.keys import SETTINGS, flatten
+from workbench.config.methods import is_joint
+from workbench.config.registry import read_part
+from workbench.config.schema import RunConfig
+from workbench.config.script_limits import why_ignored
+from workbench.config.validate import SYNCER_BANDWIDTH
+
+SCHEDULE_KEYS = ("inner.rate", "inner.schedule", "inner.warmup", "inner.final_fraction", "inner.decay_fraction")
+OUTER_KEYS = ("outer", "outer_rate", "outer_momentum")
+SYNCER_COSTS = (
+    "virtual.delay_s",
+    "virtual.delay_jitter",
+    "virtual.loss",
+    "virtual.bandwidth",
+    "virtual.merge_s",
+    SYNCER_BANDWIDTH,
+)
+"""Settings that count as 0 for ``data_parallel``: one process has neither a link nor a merge."""
+
+
+def idle_beside(key: str, values: Mapping[str, Any], clock: str) -> str:
+    """Return the value or option that keeps a setting from having an effect; empty if it has one."""
+    setting = SETTINGS[key]
+    places_copies = key == "machine.devices" and values.get("script.command")  # they are processes on both clocks
+    if setting.clock not in ("", clock) and not places_copies:
+        return f"--clock {clock}"
+    if values.get("script.command") and why_ignored(key) and not (key == "data.streams" and is_joint(values)):
+        return "a training script"
+    if key in SCHEDULE_KEYS and has_own_learning_rate(values["inner.optimizer"]):
+        return "an inner.optimizer that has its own learning rate"
+    if key in OUTER_KEYS and values.get("inner.payload") == "gradient":
+        return "inner.payload = gradient"
+    if key in SYNCER_COSTS and is_joint(values):
+        return "method = data_parallel"
+    if key == "inner.rate" and read_part(values["inner.schedule"]).digest:
+        return "a custom inner.lr_schedule"
+    if key == "data.holdout_every" and names_split(values.get(SPLIT_KEY, "")):
+        return "a validation split"
+    if key == SPLIT_KEY and not names_split(values[key]):  # a glob
+        if values["data.files"] == "pictures":
+            return "a folder of images"
+        if values["data.source"] != "path":
+            return f"data.source = {values['data.source']}"
+    if holds(setting.acts_with, values):
+        return ""
+    other = setting.acts_with[0]
+    value = values.get(other, "none")  # the compared settings of a built-in run lack the keys of a script
+    name = documented_key(other)
+    return f"{name} = {value:g}" if isinstance(value, float) else f"{name} = {value}"
+
+
+def syncer_bandwidth_in_force(values: Mapping[str, Any], clock: str = "virtual") -> float:
+    """Return the limit that the settings put on the syncer's link [B/s]; 0 if there is none, or it has no effect."""
+    return 0.0 if idle_beside(SYNCER_BANDWIDTH, values, clock) else float(values[SYNCER_BANDWIDTH])
+
+
+def idle_notes(values: Mapping[str, Any], keys: Iterable[str], clock: str) -> list[str]:
+    """Return one line for each reason why some of the keys have no effect.
+
+    ``values`` are all current ones, ``keys`` those that were set explicitly, and the clock is ``real`` or ``virtual``.
+
+    >>> idle_notes(flatten(RunConfig()), ["grace_s"], "real")
+    ['grace_s has no effect with grace = adaptive; for a fixed window, give the duration as grace']
+    """
+    idle: dict[str, list[str]] = {}
+    for key in sorted(set(keys)):
+        if key in ("update_codec.feedback", "update_codec.decay"):
+            idle.setdefault("the syncer's error feedback, which is always on", []).append(key)
+        elif key in SETTINGS and (beside := idle_beside(key, values, clock)):
+            advice = "; for a fixed window, give the duration as grace" if key == "grace_s" else ""
+            idle.setdefault(beside + advice, []).append(key)
+    return [
+        f"{documented_keys(idle_keys)} {'has' if len(idle_keys) == 1 else 'have'} no effect with {why}"
+        for why, idle_keys in idle.items()
+    ]
+
+
+def idle_in(config: RunConfig, clock: str) -> list[str]:
+    """Return notes on the keys to which the user gave another value than the preset has."""
+    keys = given_keys(config).intersection(diff(starting_point(config), config))
+    return idle_notes(flatten(config), keys, clock)
+
+
+def idle_in_all(configs: Iterable[RunConfig], clock: str) -> list[str]:
+    """Return the notes of `idle_in` that hold for all of some configurations."""
+    first, *others = (idle_in(config, clock) for config in configs)
+    return [note for note in first if all(note in notes for notes in others)]
