@@ -100,8 +100,7 @@ class ConfigDraft(NamedTuple):
         if is_whole(changes):
             return self._replace_by_stored(changes)
         if changes.get(COMMAND, self.values[COMMAND]):
-            # A run with a script refuses any value but the default itself. Only going back to that has a use.
-            refuse_ignored(key for key, value in changes.items() if value == self.values.get(key))
+            refuse_ignored(key for key in changes if not self._resets(key, changes[key]))
 
         given = self.given_keys | _list_given_keys(changes)
         completed = complete_changes({**derived, **changes}, self.values, self.given_keys)
@@ -135,6 +134,10 @@ class ConfigDraft(NamedTuple):
         config = build_config(self.values, method)
         record_given_keys(config, self.given_keys)
         return config
+
+    def _resets(self, key: str, value: Any) -> bool:
+        """Return whether a change takes a setting back to its default, as a preset needs before it gets a script."""
+        return key in SETTINGS and value == SETTINGS[key].default != self.values[key]
 
     def _replace_by_stored(self, stored: Mapping[str, Any]) -> ConfigDraft:
         """Return the draft of a stored configuration, switched to any other method that is named beside its values."""

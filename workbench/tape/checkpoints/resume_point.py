@@ -18,8 +18,9 @@ from workbench.algorithms.digest import digest
 from workbench.algorithms.eval_memory import split_eval_params
 from workbench.algorithms.fragment_slots import EVAL, FragmentSlots, RuleMemory, read_eval_params, read_slots
 from workbench.config import RunConfig, from_toml, registry, to_toml
+from workbench.config.changes import ConfigDraft
 from workbench.config.combinations import WHOLE, has_rows
-from workbench.config.keys import resolve_options
+from workbench.config.keys import SETTINGS
 from workbench.config.script_limits import check_changes
 from workbench.config.script_trust import admit_command
 from workbench.config.typed_settings import read_settings
@@ -28,7 +29,7 @@ from workbench.errors import ConfigError
 from workbench.faults.kinds import NO_FAULTS
 from workbench.faults.plan import RemainingPlan, plan_clock, plan_of, rest_of, without
 from workbench.protocol.details import CheckpointCut, PassedOverCheckpoint
-from workbench.protocol.settings import live_value, refuse_inherited_state, values_in_force
+from workbench.protocol.settings import live_value, refuse_inherited_state
 from workbench.protocol.syncer.guards import expected_learners
 from workbench.tape.checkpoints.history import RunHistory, VersionDigests
 from workbench.tape.checkpoints.history_file import foreign_checkpoints, named_parts, read_history
@@ -197,14 +198,29 @@ def replacements(run: ResumableRun, cut: CheckpointCut | None, settings: Mapping
     from workbench.algorithms.part_loading import load_parts
 
     state = run.history.recovered(cut).state
-    in_force = values_in_force(run.config, state.book)
-    given = resolve_options(read_settings(settings), lambda slot: str(in_force[slot]))
-    values = {key: live_value(key, value) for key, value in given.items()}
+    learners = len(expected_learners(state))
+    live_values = {key: value for key, value in state.book.in_force().items() if key in SETTINGS}
+    started = ConfigDraft.of(run.config)
+    in_force = started._replace(values=started.values | live_values | {"learners": learners})
+
+    changes = read_settings(settings)
+    values = {key: live_value(key, value) for key, value in in_force.resolve_options(changes, changes).items()}
     check_changes(run.header, values)
     refuse_inherited_state(state.book.merge.outer, values, state.rules)
-    state.book.apply(values, state.fixed, len(expected_learners(state)))
+    state.book.apply(values, state.fixed, learners)
+    if _could_start(in_force):
+        in_force.change(values).build()  # the syncer would round a global batch that a new run refuses
     load_parts(values)
     return values
+
+
+def _could_start(draft: ConfigDraft) -> bool:
+    """Return whether a new run could have these settings; learners that joined or left may have ruled that out."""
+    try:
+        draft.build()
+    except ConfigError:
+        return False
+    return True
 
 
 def check_corpus(run: ResumableRun, corpus: Corpus) -> None:
