@@ -9,6 +9,8 @@ import pytest
 
 from tests.messages import assert_mentions
 from workbench.config import ConfigError, RunConfig, load, preset
+from workbench.config.given_keys import with_adapting
+from workbench.dashboard.new.questions import QUESTIONS
 from workbench.config.length import RunLength
 from workbench.config.methods import METHODS
 from workbench.dashboard.auth import new_access
@@ -25,7 +27,7 @@ from workbench.faults.scenario import load_faults
 from workbench.sweeps.planning import plan_sweep
 from workbench.sweeps.verdicts import verdicts
 
-BASE = preset("tiny-4").set(rounds=40)
+BASE = with_adapting(preset("tiny-4").set(rounds=40), ["rounds"])  # as a question has them
 TEXTS = form_of(BASE)[1]
 
 
@@ -49,6 +51,13 @@ def test_a_typed_budget_replaces_the_rounds_that_nobody_typed(typed_rounds: str,
     assert ("rounds" in experiment.overridden(TEXTS | texts)) == (typed_rounds == "40")
     assert form_of(experiment.config)[1]["rounds"] == str(rounds).lower()
     assert "5,000 tokens" in preview_html(experiment)
+
+
+@pytest.mark.parametrize("question", [name for name in QUESTIONS if RunLength.of(QUESTIONS[name].config).rounds])
+def test_a_typed_budget_replaces_the_rounds_of_a_question(question: str) -> None:
+    base = QUESTIONS[question].config
+    experiment, _ = read(form_of(base)[1] | {"until.tokens": "50000"}, base)
+    assert RunLength.of(experiment.config).rounds is None
 
 
 def test_a_swept_budget_replaces_the_rounds_too() -> None:

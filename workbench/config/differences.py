@@ -1,4 +1,4 @@
-"""How a configuration differs from another one, and from the preset that it began from."""
+"""Differences of a configuration from another one, and from the preset that it began from."""
 
 from __future__ import annotations
 
