@@ -10,7 +10,6 @@ import pytest
 from tests.messages import assert_mentions
 from workbench.config import ConfigError, RunConfig, load, preset
 from workbench.config.given_keys import with_adapting
-from workbench.dashboard.new.questions import QUESTIONS
 from workbench.config.length import RunLength
 from workbench.config.methods import METHODS
 from workbench.dashboard.auth import new_access
