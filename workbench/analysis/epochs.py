@@ -28,7 +28,7 @@ STEP_COLUMNS = ("learner", "n", "batch", "accumulation")
 
 
 class DataCoverage(NamedTuple):
-    """What a run's steps have read of its training set, without the steps that were rolled back.
+    """The coverage of a training set by a run's steps, without the steps that were rolled back.
 
     unread_share, repeated_share: of the sequences, those that were never read, and those read more than once
     size: sequences or examples in the training set

@@ -1,4 +1,4 @@
-"""How often the sequences of a training set were read, from spans of the epochs' permutations.
+"""Counts of the unread and repeated sequences of a training set, from spans of the epochs' permutations.
 
 The cost grows with the number of steps, and not with the size of the training set.
 """
