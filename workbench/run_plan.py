@@ -22,7 +22,7 @@ from workbench.datasets.prepare import store_data_files
 from workbench.faults.counts import check_fault_counts, needs_counted_tokens
 from workbench.faults.kinds import NO_FAULTS, FaultPlan
 from workbench.faults.plan import REAL
-from workbench.faults.scenario import FaultPlanLike, check_for_script, plan_of
+from workbench.faults.scenario import FaultPlanLike, check_injectable, plan_of
 from workbench.tape.outages import SimulatedCluster, config_under, outages
 from workbench.tape.run_folder import RunFolder, create_run_folder, folder_for, reserved_folder, stem_of
 from workbench.training.script.length import awaits_length, with_steps
@@ -197,12 +197,8 @@ def plan_run(
 
 
 def _check_faults(fault_plan: FaultPlan, config: RunConfig) -> None:
-    """Raise `ConfigError` for faults that this run cannot have, and warn of a ``shrink`` that would do nothing."""
+    """Raise `ConfigError` for faults that this run cannot have."""
     is_any_endless = any(fault.every_ns and not fault.times for fault in fault_plan.faults)
     is_length_counted = is_any_endless and needs_counted_tokens(config)
     check_fault_counts(fault_plan.faults, config, estimate_seconds(config) if is_length_counted else None)
-    check_for_script(fault_plan.faults, config)
-
-    has_custom_batches = bool(config.data.custom)
-    if has_custom_batches and any(fault.kind == "shrink" for fault in fault_plan.faults):
-        logger.warning("shrink has no effect, because your data function sets the batch size; use slow instead")
+    check_injectable(fault_plan.faults, config)

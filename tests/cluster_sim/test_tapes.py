@@ -20,7 +20,6 @@ from workbench.config import ConfigError
 from workbench.config.custom_code.loading import discard_instances
 from workbench.faults.kinds import Fault
 from workbench.replay.machines import rerun_machines
-from workbench.run_plan import plan_run
 from workbench.sweeps.cluster_outages import cluster_outages
 from workbench.tape import TapeError
 from workbench.tape.outages import config_under, outages, read_simulated
@@ -183,14 +182,6 @@ def test_lost_slices_cost_time_where_custom_batches_cannot_shrink(simulated: Pat
     built_in, custom = (cluster_outages(HARD, run, STEPS, False)[0].faults for run in (config, config.set(data=zeros)))
     assert {fault.kind for fault in built_in} == {"stall", "shrink"}
     assert {fault.kind for fault in custom} == {"stall", "slow"}
-
-
-def test_a_planned_shrink_of_custom_batches_gets_a_warning(caplog: pytest.LogCaptureFixture) -> None:
-    shrink = [{"kind": "shrink", "learner": 0, "at_s": 1}]
-    plan_run(wb.RunConfig(), "virtual", shrink)
-    assert caplog.records == []
-    plan_run(wb.RunConfig().set(data=zeros), "virtual", shrink)
-    assert [record.levelname for record in caplog.records] == ["WARNING"]
 
 
 def test_a_run_that_is_too_short_for_a_failure_has_no_outages() -> None:

@@ -19,7 +19,7 @@ from workbench.config import capabilities
 from workbench.config.learning_rates import learning_rates
 from workbench.config.methods import METHODS
 from workbench.faults.kinds import Fault
-from workbench.faults.scenario import check_for_script
+from workbench.faults.scenario import check_for_script, check_injectable
 from workbench.reporting.caveat import CODES
 from workbench.sweeps.conditions import Conditions, with_length
 from workbench.sweeps.duration import cpu_seconds
@@ -107,6 +107,7 @@ def test_a_capability_predicts_what_is_accepted(values, monkeypatch):
     assert (cpu_seconds(config, 1e9) is not None) == capabilities.knows_step_cost(config)
     on_opt_state = Fault("bitflip", 0, part="moments")
     assert is_accepted(check_for_script, [on_opt_state], config) == capabilities.steps_in_process(config)
+    assert is_accepted(check_injectable, [Fault("shrink", 0)], config) == capabilities.makes_batches(config)
     with counting_tokens() as counter:
         planned, _ = with_length(config, Conditions(total_steps=48), (), counter)
         sizes_links = is_accepted(with_length, config, Conditions(transfer_steps=2), (), counter)

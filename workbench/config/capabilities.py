@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from workbench.config.examples import names_examples
 from workbench.config.placeholders import takes_batch
 
 if TYPE_CHECKING:
@@ -51,13 +52,22 @@ def makes_batches(config: RunConfig) -> bool:
     """Return whether the run makes the batches, and can resize them at any step.
 
     Only examples in memory have epochs. A learner that lacks slices of a simulated cluster makes longer steps instead
-    of smaller batches. The fault ``shrink`` cannot act, so use ``slow``.
+    of smaller batches. The fault ``shrink`` is refused, and so is a live change of ``inner.batch_size``.
     """
     return not (config.data.custom or config.script.command)
 
 
+def follows_batch_size(config: RunConfig) -> bool:
+    """Return whether ``inner.batch_size`` decides the size of a batch.
+
+    A sweep over it is refused. With a data function, ``keep_global_batch`` can only accumulate whole batches, and
+    ``global_batch`` needs an ``inner.batch_size`` that states their size.
+    """
+    return makes_batches(config) or names_examples(config.data.custom)
+
+
 def can_scale_batch(config: RunConfig) -> bool:
-    """Return whether the global batch can be divided among another number of learners.
+    """Return whether one learner can take the batches of several.
 
     ``data_parallel`` and ``--baseline`` are refused. So is ``tune=True``, since the learning rate already suits the one
     batch size; name the keys to tune instead.

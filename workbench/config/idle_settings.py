@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from workbench.config.aliases import documented_key, documented_keys
+from workbench.config.custom_limits import find_ignoring_part
 from workbench.config.declaration import holds
 from workbench.config.differences import diff, starting_point
 from workbench.config.examples import SPLIT_KEY, names_split
@@ -39,6 +40,8 @@ def idle_beside(key: str, values: Mapping[str, Any], clock: str) -> str:
         return f"--clock {clock}"
     if values.get("script.command") and why_ignored(key) and not (key == "data.streams" and is_joint(values)):
         return "a training script"
+    if part := find_ignoring_part(key, values):
+        return part
     if key in SCHEDULE_KEYS and has_own_learning_rate(values["inner.optimizer"]):
         return "an inner.optimizer that has its own learning rate"
     if key in OUTER_KEYS and values.get("inner.payload") == "gradient":

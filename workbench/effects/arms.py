@@ -26,7 +26,7 @@ from workbench.replay.stored_checkpoints import UnusableCheckpoint
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.plan import BRANCH, Planner, WhatIfPlan
 from workbench.replay.what_if.restored_scripts import check_restored_copies
-from workbench.replay.what_if.routes import Fork, program_of, reach_fork
+from workbench.replay.what_if.routes import Fork, open_changed_program, reach_fork
 from workbench.replay.what_if.simulation import run_to_end
 from workbench.tape import open_tape
 from workbench.tape.run_folder import RunFolder
@@ -71,7 +71,7 @@ class ArmTrainer:
         if plan.parent is not fork.plan.parent or _identify_way_to_fork(plan) != _identify_way_to_fork(fork.plan):
             return False
 
-        program_of(plan.parent, plan.config).close()  # it refuses a corpus or frozen tensors that have changed
+        open_changed_program(plan).close()  # it refuses a corpus or frozen tensors that have changed
         self.job = job
         self._kept_fork = replace(fork, plan=plan)
         return True
@@ -230,7 +230,7 @@ class ArmTrainer:
     def _open_program(self, plan: WhatIfPlan, fresh_data: FreshData | None) -> Program:
         """Return the one program for a plan's settings, set to read ``fresh_data``, or for None the run's batches."""
         if plan.config not in self._programs:
-            self._programs[plan.config] = program_of(plan.parent, plan.config)
+            self._programs[plan.config] = open_changed_program(plan)
         program = self._programs[plan.config]
         program.fresh_data = fresh_data
         return program

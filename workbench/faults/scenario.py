@@ -13,7 +13,7 @@ from workbench.algorithms import rng
 from workbench.algorithms.rng import sub_seed
 from workbench.config import RunConfig
 from workbench.config.aliases import word_of
-from workbench.config.capabilities import steps_in_process
+from workbench.config.capabilities import makes_batches, steps_in_process
 from workbench.config.keys import quote_value
 from workbench.config.typed_numbers import seconds_of
 from workbench.errors import ConfigError
@@ -140,6 +140,14 @@ def check_for_script(faults: Iterable[Fault], config: RunConfig) -> None:
         if fault.kind == "shrink":
             line = "shrink cannot act on a training script, which chooses its own batch"
             raise ConfigError(f"{line}; allowed: slow", code="conflict", key="kind")
+
+
+def check_injectable(faults: Sequence[Fault], config: RunConfig) -> None:
+    """Refuse new faults that cannot act on the run's script or on its custom batches."""
+    check_for_script(faults, config)
+    if not makes_batches(config) and any(fault.kind == "shrink" for fault in faults):
+        line = "shrink cannot act on custom batches, which keep their size; allowed: slow"
+        raise ConfigError(line, code="conflict", key="kind")
 
 
 def scenario_of(tables: Sequence[Mapping[str, Any]]) -> str:

@@ -32,6 +32,8 @@ OF_COMPARISONS = {
     "incomparable": "The configurations were trained on different corpora.",
     "confounded": "The runs of a `verdict` differ in further settings, apart from learning rates and what a sweep, "
     "method or budget sets.",
+    "not_held_fixed": "Along the axis of a [trend](../analyse/sweeps.md#trends), the runs differ in a global batch "
+    "that their settings keep fixed, or only some reached their budget of tokens. No trend is fitted.",
     "schedule_stages": "The [learning rate schedule](../analyse/sweeps.md#a-fair-comparison) of some runs ended long "
     "before they did, or was cut off. Or finished runs were cut at one point, so their learning rates may have decayed "
     "unequally.",

@@ -25,6 +25,7 @@ INEQUALITIES = {
     "unequal_tokens": "unequal tokens",
     "schedule_stages": "unequal learning rate schedules",
     "unmerged_work": "unequal work left unmerged",
+    "not_held_fixed": "unequal training along the axis",
 }
 """Such caveats in a few words, by code."""
 

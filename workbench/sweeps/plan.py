@@ -23,11 +23,11 @@ from workbench.analysis.run_sets.sweep_files import (
 )
 from workbench.config.script_trust import require_trusted
 from workbench.errors import ConfigError
-from workbench.faults.scenario import plan_of
 from workbench.protocol.divergence import DIVERGED
 from workbench.sweeps.duration import workload_text
 from workbench.sweeps.outdated import OUTDATED_BY, outdated_by, stored_runs
 from workbench.sweeps.paper.corpus import DICTIONARY, corpus_folder, write_corpus
+from workbench.sweeps.plan_refusals import check_cells
 from workbench.sweeps.plan_warnings import list_corpus_warnings, list_setting_warnings
 from workbench.sweeps.point_results import add_point_results
 from workbench.sweeps.published import annotate_runs
@@ -163,6 +163,10 @@ class SweepPlan(NamedTuple):
             return results.assign_attrs({OUTDATED_BY: changed_names})
         return results
 
+    def check_cells(self) -> None:
+        """Raise `ConfigError` for invalid faults, or if runs would ignore what the sweep varies or keeps fixed."""
+        check_cells(self.cells, self.axes, self.spec.arms.values())
+
     def list_warnings(self) -> list[str]:
         """Return the warnings that are known before training. Corpora that are not cached are tokenized for this."""
         setting_warnings = list_setting_warnings(self.cells, self.axes, self.spec.tune)
@@ -175,14 +179,13 @@ class SweepPlan(NamedTuple):
             write_corpus(DICTIONARY, folder)
 
     def _check_runnable(self, on: str) -> None:
-        """Raise `ConfigError` for an unknown ``on``, an untrusted script or invalid faults, before workers start."""
+        """Raise `ConfigError` for an unknown ``on``, an untrusted script or impossible runs, before workers start."""
         if on not in ("", "ray"):
             raise ConfigError(f"on = {on!r:.60} is unknown; allowed: 'ray', or leave it out to train locally")
 
         for cell in self.cells:
             require_trusted(cell.config.script)
-            if cell.conditions.faults and cell.has_first_seed:
-                plan_of(cell.conditions.fault_tables, cell.config)  # called only for its checks
+        self.check_cells()
 
     def _log_remaining_work(self, out: Path, on: str) -> None:
         """Log the number of runs and tuning trials that are left to train, and their expected time."""

@@ -6,10 +6,11 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from workbench.analysis.compare.caveats import sort_caveats
 from workbench.analysis.compare.finding_table import Wording
 from workbench.analysis.compare.findings import CUT_SHORT
 from workbench.analysis.compare.judge import Judge
-from workbench.reporting.caveat import Caveat
+from workbench.reporting.caveat import Caveat, join_caveats
 from workbench.reporting.finding import Finding
 from workbench.reporting.result_table import ResultRow, ResultTable
 from workbench.sweeps.regimes import FAILED, Regime, gather_caveats, name_against_reference
@@ -28,6 +29,7 @@ class JudgedAxis(NamedTuple):
     judges, findings: those of each point, by its label
     varied: what else changes along the axis
     margin: that of parity
+    confounders: for each arm whose runs did not keep fixed what their settings did, its caveat
     """
 
     name: str
@@ -36,11 +38,16 @@ class JudgedAxis(NamedTuple):
     varied: Sequence[VariedSetting]
     wording: Wording
     margin: float
+    confounders: Mapping[Any, Caveat] = {}
 
     @property
     def first_judge(self) -> Judge:
         """A judge for what all points share: the criterion and the names of the arms."""
         return next(iter(self.judges.values()))
+
+    def is_confounded(self, between: tuple[Any, Any]) -> bool:
+        """Return whether the gap between two arms may change for another reason than the axis."""
+        return any(arm in self.confounders for arm in between)
 
     def name_arm(self, label: Any) -> str:
         """Return a value of the compared setting in words, after the name of the setting if it needs that."""
@@ -77,16 +84,36 @@ def word_trends(axis: JudgedAxis, pairs: Sequence[PairedGaps], trends: Sequence[
     table = _tabulate_points(axis, pairs)
     row_lines = [f"{axis.name} {row.name}: {row.outcome} {row.difference_text}".strip() + "." for row in table.rows]
     findings = axis.findings.values()
+    confounders = list(_join_confounders(axis))
+    caveats = [*confounders, *_check_axis_acts(axis, pairs), *_gather_point_caveats(axis)]
+    unfair = [caveat.code for caveat in confounders] + [code for finding in findings for code in finding.unfair]
     return Finding(
         claim=" ".join(claims),
         details=(*row_lines, *notes),
         basis=_state_basis(axis, pairs, has_trend=bool(trends)),
-        caveats=_gather_point_caveats(axis),
+        caveats=join_caveats(sort_caveats(*caveats)),
         proviso=next((finding.proviso for finding in findings if finding.proviso), ""),
         table=table,
         notes=tuple(notes),
-        unfair=tuple(dict.fromkeys(code for finding in findings for code in finding.unfair)),
+        unfair=tuple(dict.fromkeys(unfair)),
     )
+
+
+def _join_confounders(axis: JudgedAxis) -> Iterator[Caveat]:
+    """Yield one caveat for all confounded arms, which states once what they share."""
+    clauses = [clause for caveat in axis.confounders.values() for clause in caveat.clauses]
+    if clauses:
+        yield Caveat.from_clauses("not_held_fixed", *dict.fromkeys(clauses))
+
+
+def _check_axis_acts(axis: JudgedAxis, pairs: Sequence[PairedGaps]) -> Iterator[Caveat]:
+    """Yield a caveat if each compared arm has the same values at all points, seed by seed."""
+    arms = dict.fromkeys(arm for pair in pairs for arm in pair.between)
+    for arm in arms:
+        first, *others = ([run.value for run in judge.sides[arm].runs] for judge in axis.judges.values())
+        if not others or not all(map(math.isfinite, first)) or any(values != first for values in others):
+            return
+    yield Caveat("no_effect", f"{axis.name} had no effect: {axis.wording.figure} is the same at all points")
 
 
 def _gather_point_caveats(axis: JudgedAxis) -> tuple[Caveat, ...]:
@@ -112,6 +139,8 @@ def _state_trend(axis: JudgedAxis, trend: Trend) -> str:
     """Return the sentence on how the gap of one arm changes for each doubling, over the range of the fitted points."""
     arm, reference = map(axis.name_arm, trend.between)
     figure = axis.wording.figure
+    if axis.is_confounded(trend.between):
+        return f"The trend of {arm} against {reference} is inconclusive: it cannot be put down to {axis.name} alone."
     if math.isnan(trend.per_doubling):
         return f"The trend of {arm} against {reference} is inconclusive: under {POINTS_MIN} points have paired results."
 

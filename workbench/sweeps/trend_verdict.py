@@ -13,6 +13,8 @@ from workbench.analysis.compare.side_tables import count_failed_seeds
 from workbench.analysis.run_sets.labels import are_numbers
 from workbench.config.aliases import documented_key
 from workbench.errors import ConfigError
+from workbench.reporting.caveat import Caveat
+from workbench.sweeps.held_fixed import check_held_fixed
 from workbench.sweeps.judged_setting import JudgedSetting
 from workbench.sweeps.trend_finding import JudgedAxis, word_trends
 from workbench.sweeps.trends import PairedGaps, Trend, explain_no_trend, pair_gaps
@@ -63,10 +65,11 @@ def judge_along(
         wording=first_point.wording,
         margin=margin,
     )
+    axis = axis._replace(confounders=_find_confounders(axis, [reference, *arms]))
     arm_gaps = [pair_gaps(axis.judges, arm, reference) for arm in arms]
     trends: tuple[Trend, ...] = ()
     if explain_no_trend(list(points)) is None:
-        trends = tuple(gaps.fit(along) for gaps in arm_gaps)
+        trends = tuple(gaps.fit(along, axis.is_confounded(gaps.between)) for gaps in arm_gaps)
     finding = word_trends(axis, arm_gaps, trends)
 
     arm_failures = count_failed_seeds(runs.sel({key: arms[0]}), inputs.variable)
@@ -79,6 +82,17 @@ def judge_along(
         table=finding.table.texts,
         trends=trends,
     )
+
+
+def _find_confounders(axis: JudgedAxis, arms: Sequence[Any]) -> dict[Any, Caveat]:
+    """Return a caveat for each arm whose runs did not keep fixed along the axis what their settings did."""
+    confounders = {}
+    for arm in arms:
+        sides = {label: judge.sides[arm] for label, judge in axis.judges.items()}
+        caveat = check_held_fixed(sides, arm_name=axis.name_arm(arm), axis_name=axis.name)
+        if caveat is not None:
+            confounders[arm] = caveat
+    return confounders
 
 
 def _order_points(runs: xr.Dataset, along: str) -> xr.Dataset:

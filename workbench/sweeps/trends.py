@@ -57,7 +57,8 @@ class Trend:
     outcome : str
         ``grows`` or ``shrinks``, which refer to the size of the gap; ``changes sign``; or ``inconclusive``.
     per_doubling, low, high : float
-        The change of the gap for each doubling of the axis, and its interval; NaN if under three points are fitted.
+        The change of the gap for each doubling of the axis, and its interval; NaN if under three points are fitted,
+        or with the caveat ``not_held_fixed``.
     seeds : int
         Number of seeds that all fitted points have.
     is_curved : bool
@@ -107,11 +108,14 @@ class PairedGaps(NamedTuple):
         weights = np.full(len(self.gaps), 1 / len(self.gaps))
         return combine_gaps(weights, self.gaps, self.errors, self.level)
 
-    def fit(self, along: str) -> Trend:
-        """Return the trend, for an axis to which `explain_no_trend` has no objection."""
+    def fit(self, along: str, is_confounded: bool = False) -> Trend:
+        """Return the trend, for an axis to which `explain_no_trend` has no objection.
+
+        A confounded one is inconclusive and has only its points, since its slope would not be that of the axis.
+        """
         places = np.array([point.label for point in self.points if point.left_out is None], float)
         fit = TrendFit()
-        if len(places) >= POINTS_MIN:
+        if len(places) >= POINTS_MIN and not is_confounded:
             fit = fit_trend(places, self.gaps, self.errors, self.level)
         return Trend(
             between=self.between,

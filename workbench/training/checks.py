@@ -22,6 +22,7 @@ from workbench.models.refusals import model_name
 from workbench.training.attention import check_kernel
 from workbench.training.batch_tokens import count_largest_first_step
 from workbench.training.checkpoints.state_layout import DTYPES
+from workbench.training.custom_data import check_global_batch
 from workbench.training.custom_parts import custom_parts, naming_the_part
 from workbench.training.initial_weights import initial_weights
 from workbench.training.memory import check_memory
@@ -63,6 +64,7 @@ def checked_weights(
         if custom_parts(config):
             first_batch = program.batch(0, 1)
             _check_step(program, first_batch)
+        check_global_batch(config)
         if config.until.tokens and not in_one_process:  # in virtual time the network counts too
             check_token_budget(config, count_largest_first_step(program))
         check_memory(program, learners, in_one_process)

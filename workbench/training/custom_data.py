@@ -12,6 +12,7 @@ import numpy as np
 from workbench.algorithms.digest import digest
 from workbench.algorithms.logged.collector import separate_call
 from workbench.config import RunConfig
+from workbench.config.capabilities import follows_batch_size
 from workbench.config.examples import names_examples, names_split
 from workbench.config.registry import function_of, read_part
 from workbench.datasets.sampling import FreshData, data_seed
@@ -158,6 +159,24 @@ class CustomLoader:
                     code="conflict",
                     key="model.vocab",
                 )
+
+
+def check_global_batch(config: RunConfig) -> None:
+    """Refuse a ``global_batch`` that would be missed, since it counts a function's batch as ``inner.batch_size``."""
+    if not config.global_batch or follows_batch_size(config):
+        return
+    batch = CustomLoader(config).batch(0, 1, accumulation=1)
+    lengths = [len(leaf) for leaf in jax.tree.leaves(batch) if np.ndim(leaf)]
+    if not lengths or config.inner.batch_size in lengths:
+        return
+    stated_examples = config.inner.batch_size // config.data.streams
+    examples = lengths[0] // config.data.streams
+    raise ConfigError(
+        f"global_batch counts each batch as inner.batch_size = {stated_examples}, but the data function returns "
+        f"{examples} examples; train with inner.batch_size={examples}",
+        code="conflict",
+        key="global_batch",
+    )
 
 
 def _load_split(validation: str) -> Any:

@@ -9,7 +9,7 @@ from typing import Any
 
 from docs.make.reference.declarations import paragraphs
 from docs.make.reference.markdown import MADE, inline, listed, table
-from workbench.config import RunConfig, capabilities, flatten, load
+from workbench.config import RunConfig, capabilities, examples, flatten, load
 from workbench.config.aliases import documented_key
 from workbench.config.combinations import needs_simulation
 from workbench.config.emulation import emulated
@@ -23,7 +23,8 @@ CUSTOM = f"custom@{'0' * 16}"
 """A custom function as a stored run names it. Nothing executes it here."""
 TRAINERS: dict[str, dict[str, Any]] = {
     "custom model": {"model.own": CUSTOM},
-    "custom data": {"data.own": CUSTOM},
+    "examples in memory": {"data.own": CUSTOM.replace("custom", examples.NAME)},
+    "data function": {"data.own": CUSTOM},
     "script": {"script.command": ["python", "train.py"]},
     "script with `{batch:N}`": {"script.command": ["python", "train.py", "{batch:8}"]},
 }

@@ -101,10 +101,11 @@ class Experiment(NamedTuple):
         """Return the configuration of each combination. Raises ConfigError: one is impossible."""
         if not self.varied:
             return [self.config]
-        cells = plan_sweep(self.varied, seeds=1, **self._given).cells
-        for cell in cells:
+        plan = plan_sweep(self.varied, seeds=1, **self._given)
+        plan.check_cells()
+        for cell in plan.cells:
             check_chaos(cell.config, cell.chaos)
-        return [cell.config for cell in cells]
+        return [cell.config for cell in plan.cells]
 
     def ignored(self) -> dict[str, str]:
         """Return the shown, changed or swept settings that have no effect in any run, with the reasons."""

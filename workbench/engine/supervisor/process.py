@@ -32,7 +32,7 @@ from workbench.engine.supervisor.driver import SupervisorDriver
 from workbench.engine.transport.control_link import ProcessLink
 from workbench.errors import NO_SYNCER, STORAGE_FULL, ConfigError
 from workbench.faults.kinds import LASTING_KINDS, ROSTER_KINDS
-from workbench.faults.scenario import check_for_script, fault_of
+from workbench.faults.scenario import check_injectable, fault_of
 from workbench.protocol.records import label_of, process_of
 from workbench.protocol.syncer_status import TrainingStatus
 from workbench.supervisor import events as ev
@@ -301,7 +301,7 @@ class RequestHandler:
     def _fault(self, request: ControlRequest) -> ControlAnswer:
         try:
             fault = fault_of(request.get("fault"), "fault", len(self.driver.machine.learners), now=True)
-            check_for_script([fault], self.driver.setup.config)
+            check_injectable([fault], self.driver.setup.config)
         except ConfigError as error:
             raise RequestRefused(str(error)) from error
         target = self.driver.machine.learners[fault.learner] if fault.learner >= 0 else self.driver.machine.syncer

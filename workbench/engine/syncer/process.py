@@ -24,6 +24,7 @@ from workbench.algorithms.time_limit import limit_calls
 from workbench.config import RunConfig, registry
 from workbench.config.capabilities import steps_in_process
 from workbench.config.checkpoint_schedule import autosave_interval_s
+from workbench.config.custom_limits import check_batch_change
 from workbench.config.idle_settings import idle_notes
 from workbench.config.script_limits import check_changes
 from workbench.engine.mirror.supervision import is_mirrored
@@ -376,8 +377,9 @@ class SyncerProcess:
             give(ev.RecordsReceived(message["process"], msgspec.convert(message["records"], list[Record])))
             self.link.send({"known": message["process"], "seq": state.known_seq.get(message["process"], 0)})
         elif "settings" in message:
-            self.book.refused = self._obstacle_to(message["settings"])
-            if self.book.refused is None:
+            obstacle = self._obstacle_to(message["settings"])
+            self.book.refused = None if obstacle is None else str(obstacle)
+            if obstacle is None:
                 give(ev.SettingsRequested(message["settings"], message["who"]))
             notes = idle_notes(values_in_force(self.config, state.book), message["settings"], "real")
             notes += takeover_notes(state, message["settings"])
@@ -386,7 +388,7 @@ class SyncerProcess:
                 "round": state.next_t,
                 "why_not": self.book.refused,
             }
-            if self.book.refused is not None and (error := refusal_of(state, message["settings"])):
+            if self.book.refused is not None and (error := refusal_of(state, message["settings"]) or obstacle):
                 answer |= {"why_not": str(error), "code": error.code, "key": error.key}
             self.link.send({"answer": message["ticket"], **answer, "notes": notes})
         elif "release" in message:
@@ -419,12 +421,13 @@ class SyncerProcess:
         elif "close" in message:
             self.close_asked = True
 
-    def _obstacle_to(self, values: dict[str, Any]) -> str | None:
+    def _obstacle_to(self, values: dict[str, Any]) -> ConfigError | None:
         """Return why settings cannot be applied (a custom part or a script, too little memory, old rules)."""
         state = self.driver.machine.state
         try:
             if not steps_in_process(self.config):
                 check_changes(read_header(self.folder.journal), values)
+            check_batch_change(self.config, values)
             registry.trust(registry.stored(self.folder.path))
             load_parts(values)
             refuse_inherited_state(state.book.merge.outer, values, state.rules)
@@ -432,7 +435,7 @@ class SyncerProcess:
                 bound = live_value("max_staleness", values["max_staleness"])
                 check_buffer_fits(bound, len(expected_learners(state)), sum(self.sizes))
         except ConfigError as error:
-            return str(error)
+            return error
         return None
 
     def _make_room(self) -> str | None:

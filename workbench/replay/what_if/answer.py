@@ -25,7 +25,7 @@ from workbench.replay.what_if.result import (
     unlike,
     words_of,
 )
-from workbench.replay.what_if.routes import MergeCallback, program_of, reach_fork
+from workbench.replay.what_if.routes import MergeCallback, open_changed_program, program_of, reach_fork
 from workbench.replay.what_if.side_effects import side_effect_caveats, side_effects_of
 from workbench.replay.what_if.simulation import run_to_end
 from workbench.reporting.caveat import Caveat
@@ -41,7 +41,7 @@ RECOMPUTED_PARENT = "recomputed-parent"
 
 def answer(plan: WhatIfPlan, out: Path, seeds: int, complete_runs: list[Path], progress: MergeCallback) -> WhatIf:
     """Write the runs that answer a plan into ``out``; each is added to ``complete_runs`` when it is whole."""
-    with closing(program_of(plan.parent, plan.config)) as program:
+    with closing(open_changed_program(plan)) as program:
         children = _Children(plan, program, complete_runs, progress)
         children.write(out, seeds)
     if not plan.is_changed or not device_differences(plan.parent.tape):

@@ -37,7 +37,7 @@ from workbench.faults.kinds import (
     kind_and_target,
 )
 from workbench.faults.plan import planned_words
-from workbench.faults.scenario import check_for_script, fault_of
+from workbench.faults.scenario import check_injectable, fault_of
 from workbench.protocol.records import SYNCER, Kind, Record, same
 from workbench.protocol.rules import NEWEST
 from workbench.protocol.settings import SECOND
@@ -151,11 +151,11 @@ def changes_of(parent: RunConfig, wanted: Mapping[str, Any], rules: int = NEWEST
     return Changes(config, values, kind, any(key in START_KEYS for key in values), sent, shares)
 
 
-def check_script_changes(parent: ParentRun, changes: Changes, added: Sequence[Fault]) -> None:
-    """Refuse changes and faults that cannot act on the run's training script, if it has one."""
+def check_changes_act(parent: ParentRun, changes: Changes, added: Sequence[Fault]) -> None:
+    """Refuse changes and faults that cannot act on the run's training script or on its custom batches."""
     if script := parent.header.get("script"):
         check_abilities(changes.config, evaluates=script["evaluates"], reads_rate_scale=script["reads_rate_scale"])
-        check_for_script(added, changes.config)
+    check_injectable(added, changes.config)
 
 
 def check_live(values: Mapping[str, Any], from_round: int, last_round: int) -> None:

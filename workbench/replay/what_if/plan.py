@@ -39,8 +39,8 @@ from workbench.replay.what_if.changes import (
     ChildFaults,
     changes_of,
     check_alone,
+    check_changes_act,
     check_live,
-    check_script_changes,
 )
 from workbench.replay.what_if.learners import LoopEndMoved
 from workbench.replay.what_if.length import has_released_token_schedule
@@ -295,7 +295,7 @@ class Planner:
             changes = Changes(before.set(dict(question.values)), dict(question.values), SCHEDULE, from_start=True)
         else:
             changes = changes_of(before, question.values, parent.rules)
-        check_script_changes(parent, changes, question.added)
+        check_changes_act(parent, changes, question.added)
         faults = ChildFaults.of(parent, question.without, question.moved, question.added)
         if question.from_round is not None:
             # To take a key from a policy is a change, even at the value that the policy has just given it.

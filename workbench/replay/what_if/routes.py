@@ -25,6 +25,7 @@ from workbench.replay.what_if.simulation import from_start, patience_of
 from workbench.replay.what_if.twin import at_recorded_times
 from workbench.tape.run_files import folder_of
 from workbench.training.checkpoints.frozen_file import check_frozen
+from workbench.training.custom_data import check_global_batch
 from workbench.training.programs import open_program
 from workbench.training.trainer import Program
 from workbench.virtual.jax_backend import JaxBackend
@@ -41,6 +42,14 @@ def program_of(parent: ParentRun, config: RunConfig) -> Program:
     check_data(parent.tape, corpus)
     program = open_program(config, corpus, source=folder_of(parent.tape))
     check_frozen(program.frozen, parent.header)
+    return program
+
+
+def open_changed_program(plan: WhatIfPlan) -> Program:
+    """Return `program_of` a plan's settings; `ConfigError` if its data cannot have the global batch in question."""
+    program = program_of(plan.parent, plan.config)
+    if "global_batch" in plan.changes.values:  # a script has refused it already, so nothing is left open
+        check_global_batch(plan.config)
     return program
 
 

@@ -20,6 +20,7 @@ from workbench.algorithms.fragment_slots import EVAL, FragmentSlots, RuleMemory,
 from workbench.config import RunConfig, from_toml, registry, to_toml
 from workbench.config.changes import ConfigDraft
 from workbench.config.combinations import WHOLE, has_rows
+from workbench.config.custom_limits import check_batch_change
 from workbench.config.keys import SETTINGS
 from workbench.config.script_limits import check_changes
 from workbench.config.script_trust import admit_command
@@ -206,6 +207,7 @@ def replacements(run: ResumableRun, cut: CheckpointCut | None, settings: Mapping
     changes = read_settings(settings)
     values = {key: live_value(key, value) for key, value in in_force.resolve_options(changes, changes).items()}
     check_changes(run.header, values)
+    check_batch_change(run.config, values)
     refuse_inherited_state(state.book.merge.outer, values, state.rules)
     state.book.apply(values, state.fixed, learners)
     if _could_start(in_force):

@@ -1,0 +1,101 @@
+"""Refusals of sweeps that vary what a custom model or custom data cannot follow.
+
+They come before training, and not while planning, because a page plans a stored sweep again to read its results.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from workbench.config import RunConfig, flatten
+from workbench.config.aliases import documented_key
+from workbench.config.capabilities import follows_batch_size
+from workbench.config.custom_limits import BATCH, CUSTOM_MODEL, DATA_FUNCTION, EXAMPLES, find_ignoring_part
+from workbench.config.keys import SETTINGS, value_of
+from workbench.errors import ConfigError
+from workbench.faults.kinds import Fault
+from workbench.faults.scenario import check_injectable, parse_chaos_spec, plan_of
+from workbench.sweeps.arms import SweepArm
+from workbench.sweeps.training import SweepAxis, SweepCell
+
+_ADVICE = {
+    CUSTOM_MODEL: "give the model's function a keyword-only argument, and vary that as model.custom.NAME",
+    DATA_FUNCTION: "give the function a keyword-only argument, and vary that as data.custom.NAME",
+    EXAMPLES: "prepare the examples in each way, and vary data",
+}
+
+
+def check_cells(cells: Sequence[SweepCell], axes: Sequence[SweepAxis], arms: Iterable[SweepArm]) -> None:
+    """Raise `ConfigError` if runs would ignore what the sweep varies or keeps fixed, or one of their faults.
+
+    Parameters
+    ----------
+    cells : sequence of SweepCell
+        All runs of the sweep.
+    axes : sequence of SweepAxis
+        The swept settings, and any points.
+    arms : iterable of SweepArm
+        The arms that are trained.
+    """
+    combinations = [cell for cell in cells if cell.has_first_seed]
+    _check_global_batch([cell.config for cell in combinations if cell.conditions.keep_global_batch])
+    for key in _list_varied_keys(axes, arms):
+        _check_varied_key(key, [cell.config for cell in combinations])
+    for cell in combinations:
+        _check_faults(cell)
+
+
+def _check_global_batch(configs: Sequence[RunConfig]) -> None:
+    """Refuse runs that were given smaller batches to keep their global batch, if a data function makes them."""
+    unresizable = [config for config in configs if not follows_batch_size(config)]
+    if not _differs_within_part(BATCH, unresizable, part_key="data.own"):
+        return
+    learners = math.lcm(*(config.learners * config.data.streams for config in unresizable))
+    raise ConfigError(
+        "keep_global_batch needs smaller batches for more learners, and a data function decides their size; "
+        f"set learners={learners} for the whole sweep, so that fewer learners accumulate several batches, "
+        "or pass examples in memory as data",
+        code="conflict",
+        key="keep_global_batch",
+    )
+
+
+def _list_varied_keys(axes: Sequence[SweepAxis], arms: Iterable[SweepArm]) -> list[str]:
+    """Return the settings that an axis, a point or an arm gives, without the options of parts."""
+    tables = [*arms, *(point for axis in axes for point in axis.points)]
+    keys = [axis.key for axis in axes] + [key for table in tables for key in table.settings]
+    return [key for key in dict.fromkeys(keys) if key in SETTINGS]
+
+
+def _check_varied_key(key: str, configs: Sequence[RunConfig]) -> None:
+    """Refuse a setting that no run follows. If some do, the others are a baseline, and only get a warning."""
+    parts = [find_ignoring_part(key, flatten(config)) for config in configs]
+    part = parts[0]
+    if part is None or None in parts:
+        return
+    part_key = "model.own" if part == CUSTOM_MODEL else "data.own"
+    if _differs_within_part(key, configs, part_key):
+        line = f"{documented_key(key)} has no effect with {part}, so a sweep cannot vary it; {_ADVICE[part]}"
+        raise ConfigError(line, code="conflict", key=key)
+
+
+def _differs_within_part(key: str, configs: Sequence[RunConfig], part_key: str) -> bool:
+    """Return whether a setting has several values among runs with the same custom part, options included."""
+    values_by_part = defaultdict[str, set[Any]](set)
+    for config in configs:
+        value = value_of(config, key)
+        if key == BATCH:  # a data-parallel run has the batches of all its streams
+            value /= config.data.streams
+        values_by_part[value_of(config, part_key)].add(value)
+    return any(len(values) > 1 for values in values_by_part.values())
+
+
+def _check_faults(cell: SweepCell) -> None:
+    if cell.conditions.faults:
+        check_injectable(plan_of(cell.conditions.fault_tables, cell.config).faults, cell.config)
+    if cell.chaos:
+        _numbers, kinds = parse_chaos_spec(cell.chaos)
+        check_injectable([Fault(kind, 0) for kind in kinds], cell.config)
