@@ -54,7 +54,9 @@ ASSIGNED: Requirements = {"global_batch": ((0,), "both set the learners' batches
 
 def batch_unit(values: Mapping[str, Any]) -> int:
     """Return the number of which every batch is a multiple; 0 for custom data, which has its own size."""
-    return 0 if values["data.own"] else parse_mesh(values["inner.mesh"]).get(DATA, 1)
+    if values["data.own"]:
+        return 0
+    return parse_mesh(values["inner.mesh"]).get(DATA, 1)
 
 
 def check_combinations(values: Mapping[str, Any], learners: int) -> None:

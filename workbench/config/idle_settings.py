@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -33,7 +34,17 @@ SYNCER_COSTS = (
 
 
 def idle_beside(key: str, values: Mapping[str, Any], clock: str) -> str:
-    """Return the value or option that keeps a setting from having an effect; empty if it has one."""
+    """Return the value or option that keeps a setting from having an effect; empty if it has one.
+
+    Parameters
+    ----------
+    key : str
+        Stored key of the setting.
+    values : mapping
+        All current settings, by dotted key.
+    clock : str
+        ``real`` or ``virtual``.
+    """
     setting = SETTINGS[key]
     places_copies = key == "machine.devices" and values.get("script.command")  # they are processes on both clocks
     if setting.clock not in ("", clock) and not places_copies:
@@ -59,35 +70,46 @@ def idle_beside(key: str, values: Mapping[str, Any], clock: str) -> str:
             return f"data.source = {values['data.source']}"
     if holds(setting.acts_with, values):
         return ""
-    other = setting.acts_with[0]
-    value = values.get(other, "none")  # the compared settings of a built-in run lack the keys of a script
-    name = documented_key(other)
-    return f"{name} = {value:g}" if isinstance(value, float) else f"{name} = {value}"
+    other_key = setting.acts_with[0]
+    value = values.get(other_key, "none")  # the compared settings of a built-in run lack the keys of a script
+    if isinstance(value, float):
+        value = f"{value:g}"
+    return f"{documented_key(other_key)} = {value}"
 
 
 def syncer_bandwidth_in_force(values: Mapping[str, Any], clock: str = "virtual") -> float:
     """Return the limit that the settings put on the syncer's link [B/s]; 0 if there is none, or it has no effect."""
-    return 0.0 if idle_beside(SYNCER_BANDWIDTH, values, clock) else float(values[SYNCER_BANDWIDTH])
+    if idle_beside(SYNCER_BANDWIDTH, values, clock):
+        return 0.0
+    return float(values[SYNCER_BANDWIDTH])
 
 
 def idle_notes(values: Mapping[str, Any], keys: Iterable[str], clock: str) -> list[str]:
     """Return one line for each reason why some of the keys have no effect.
 
-    ``values`` are all current ones, ``keys`` those that were set explicitly, and the clock is ``real`` or ``virtual``.
+    Parameters
+    ----------
+    values, clock
+        As for `idle_beside`.
+    keys : iterable of str
+        The keys that the user gave.
 
+    Examples
+    --------
     >>> idle_notes(flatten(RunConfig()), ["grace_s"], "real")
     ['grace_s has no effect with grace = adaptive; for a fixed window, give the duration as grace']
     """
-    idle: dict[str, list[str]] = {}
+    keys_by_cause = defaultdict(list)
     for key in sorted(set(keys)):
         if key in ("update_codec.feedback", "update_codec.decay"):
-            idle.setdefault("the syncer's error feedback, which is always on", []).append(key)
-        elif key in SETTINGS and (beside := idle_beside(key, values, clock)):
-            advice = "; for a fixed window, give the duration as grace" if key == "grace_s" else ""
-            idle.setdefault(beside + advice, []).append(key)
+            keys_by_cause["the syncer's error feedback, which is always on"].append(key)
+        elif key in SETTINGS and (cause := idle_beside(key, values, clock)):
+            if key == "grace_s":
+                cause += "; for a fixed window, give the duration as grace"
+            keys_by_cause[cause].append(key)
     return [
-        f"{documented_keys(idle_keys)} {'has' if len(idle_keys) == 1 else 'have'} no effect with {why}"
-        for why, idle_keys in idle.items()
+        f"{documented_keys(idle_keys)} {'has' if len(idle_keys) == 1 else 'have'} no effect with {cause}"
+        for cause, idle_keys in keys_by_cause.items()
     ]
 
 

@@ -53,6 +53,11 @@ def refusal(values: Mapping[str, Any], slot: str, key: str, needed: str, why: st
     value = str(values[key]).partition("(")[0].lower()
     part = read_part(values[slot]).name
     line = f"{slot} = {part} cannot work with {documented_key(key)} = {value}: {why} (try {needed})"
+    return conflict(key, line)
+
+
+def conflict(key: str, line: str) -> ConfigError:
+    """Return the error for a setting whose value cannot work beside the others."""
     return ConfigError(line, code="conflict", key=key)
 
 

@@ -394,11 +394,14 @@ class RunConfig(GivenKeysRecord, RunConfigNames):
             if not isinstance(getattr(self, name), group_class):
                 line = f"{name} is no {group_class.__name__}; for any other value write RunConfig().set({name}=...)"
                 raise ConfigError(line, code="wrong_type", key=name)
-        window = {"grace_s": self.grace_s} if self.grace_s else {}
-        vars(self).update(expand_grace({"grace": self.grace, **window}))
+        window: dict[str, Any] = {"grace": self.grace}
+        if self.grace_s:
+            window["grace_s"] = self.grace_s
+        vars(self).update(expand_grace(window))
+
         for key in SETTINGS:  # whole numbers become floats, functions the texts that name them
-            of, _, name = key.rpartition(".")
-            owner = getattr(self, of) if of else self
+            group, _, name = key.rpartition(".")
+            owner = getattr(self, group, self)  # a key without a group is of this class
             object.__setattr__(owner, name, convert(key, getattr(owner, name)))
         if self.script.command:  # a replay or a resume may start in any folder
             object.__setattr__(self.script, "cwd", os.path.abspath(self.script.cwd))

@@ -14,7 +14,9 @@ from workbench.utils.keys.redactor import KeyRedactor
 def list_changed_keys(base: RunConfig, config: RunConfig) -> list[str]:
     """Return the stored keys in which ``config`` differs from ``base``, after ``method`` if that differs."""
     keys = list(diff(base, config))
-    return keys if config.method == base.method else [METHOD, *keys]
+    if config.method != base.method:
+        keys.insert(0, METHOD)
+    return keys
 
 
 def format_values(config: RunConfig) -> dict[str, str]:
@@ -40,4 +42,6 @@ def summarize_config(config: RunConfig) -> str:
     values = format_values(config)
     changes = ", ".join(f"{documented_key(key)}={values[key]}" for key in list_changed_keys(base, config))
     name = base.preset or "defaults"
-    return f"<RunConfig {name} with {changes}>" if changes else f"<RunConfig {name}>"
+    if not changes:
+        return f"<RunConfig {name}>"
+    return f"<RunConfig {name} with {changes}>"

@@ -34,7 +34,9 @@ SYNONYMS = {"synchronous_diloco": "diloco"}
 
 def method_name(value: Any) -> str:
     """Return the name of a method as it is in `METHODS`."""
-    plain = value.strip().strip("\"'").lower().replace("-", "_") if isinstance(value, str) else ""
+    plain = ""
+    if isinstance(value, str):
+        plain = value.strip().strip("\"'").lower().replace("-", "_")
     plain = SYNONYMS.get(plain, plain)
     if plain not in METHODS:
         line = f"method = {value!r:.60} is unknown{nearest(plain, METHODS)}; allowed: {', '.join(METHODS)}"
@@ -51,7 +53,8 @@ def method_keys(name: str | None) -> set[str]:
 
 def resolved(row: Mapping[str, Any], values: Mapping[str, Any]) -> dict[str, Any]:
     """Return the settings of a method, with the values of other keys in place of references to them."""
-    settings = {key: values[value] if isinstance(value, SameAs) else value for key, value in row.items()}
+    references = {key: values[other_key] for key, other_key in row.items() if isinstance(other_key, SameAs)}
+    settings = {**row, **references}
     if settings.get("fold") == "blend" and not values["overlap"]:
         settings["fold"] = "overwrite"  # without overlap there are no steps that a blend could keep
     return settings

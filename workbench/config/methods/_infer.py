@@ -68,12 +68,12 @@ def _matching_method(values: Mapping[str, Any], is_same: Callable[[Any, Any], bo
 
 
 def _defining(name: str, values: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """Return the settings by which a method is recognised: today's, and those of earlier releases if they differ."""
+    """Return the settings by which a method is recognised: today's, and those of earlier releases."""
     method = METHODS[name]
     row = resolved(method.values, values)
     if name == DATA_PARALLEL:
         del row["period"]  # one process trains the same with any
-    return [row, {**row, **method.earlier}] if method.earlier else [row]
+    return [row, {**row, **method.earlier}]
 
 
 def _same_arithmetic(first: Any, second: Any) -> bool:

@@ -31,10 +31,17 @@ def is_whole(values: Mapping[str, Any]) -> bool:
 
 
 def layers_of(base: Mapping[str, Any], file: Mapping[str, Any], typed: Mapping[str, Any]) -> SettingLayers:
-    """Sort the values of a file, and those ``typed`` after it, into layers over ``base``, which has all settings.
+    """Sort the values of a file, and those typed after it, into layers.
 
     A stored configuration spells out its own method, so its values must not override the next one. Nor must those of
     a short file that is of another method. The values of any other file count as typed.
+
+    Parameters
+    ----------
+    base : mapping
+        All settings of the preset, by dotted key.
+    file, typed : mapping
+        The values of the file, and those of the flags and keywords after it.
     """
     if is_whole(typed):
         file = {**file, **typed}

@@ -106,7 +106,9 @@ def _put_method_on(name: str, user_values: Mapping[str, Any], overrides: Mapping
     values = {**user_values, "first_round": 0, **overrides}  # a first round belongs to the method that it was set for
     values["fragments"] = min(values["fragments"], values["period"])
     values["overlap"] = min(values["overlap"], values["period"] - 1)
-    joint = joint_settings(values) if name == DATA_PARALLEL else {}
+    joint = {}
+    if name == DATA_PARALLEL:
+        joint = joint_settings(values)
     row = {key: value for key, value in METHODS[name].values.items() if key not in overrides}
     values |= resolved(row, {**values, "overlap": row.get("overlap", values["overlap"])})
     return {**values, **overrides, **joint}
