@@ -19,6 +19,7 @@ SINGLE_CAUSES = [
     FAR,
     {**FAR, "method": "diloco"},
     {"virtual.delay_s": 0.0, "virtual.step_model": "fixed"},
+    {"method": "collapipe", "virtual.jitter": 0.0},
     {"virtual.delay_s": 0.3, "virtual.delay_jitter": 1.0},
     {"virtual.bandwidth": 1e5, "virtual.step_model": "heavy", "virtual.jitter": 1.0},
     {"virtual.packet_loss": 0.2, "method": "local_sgd"},

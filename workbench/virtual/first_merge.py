@@ -10,6 +10,7 @@ import math
 from statistics import fmean
 
 from workbench.config import RunConfig, VirtualConfig
+from workbench.config.combinations import FIXED
 from workbench.config.length.smallest_budget import check_token_budget
 from workbench.config.sizes import PARAM_BYTES
 from workbench.errors import ConfigError
@@ -21,6 +22,8 @@ JITTER_DEVIATIONS = 3
 """Standard deviations by which a step or a message is allowed to differ from its mean duration."""
 RESERVE_SHARE = 0.1
 """Share that is added to an estimated time, for the headers of messages, and so that no step ends with the budget."""
+WORK_POLICY_STRETCH = 4.0
+"""Factor by which a work policy is allowed to lengthen a first step, as the bubbles of a pipeline do."""
 EXCHANGE_MESSAGES = 4
 """Messages that must all arrive for a merge: the params, the learner's progress, the pull and the contribution."""
 FAILURE_CHANCE = 1e-3
@@ -66,7 +69,10 @@ def check_virtual_time_budget(config: RunConfig, param_count: int) -> None:
     )
     smallest_s = round(_estimate_download_s(config, param_count) + first_work_s, 6)
     if config.until.seconds < smallest_s:
-        advised_s = round(smallest_s + _estimate_reserve_s(config, smallest_s, virtual.step_s), 7)
+        expected_s = smallest_s
+        if config.work != FIXED:
+            expected_s *= WORK_POLICY_STRETCH
+        advised_s = round(expected_s + _estimate_reserve_s(config, expected_s, virtual.step_s), 7)
         raise ConfigError(
             f"a budget of {config.until.seconds:g} s may end the run before a step that can be merged; with "
             f"virtual.step_s = {virtual.step_s:g} and these links give at least until.seconds={advised_s}",
