@@ -2,6 +2,7 @@
 
 Workers are new interpreters that run this module. Unlike with `concurrent.futures.ProcessPoolExecutor`, the caller's
 script needs no ``__main__`` guard, workers can differ in their environment, and one that dies fails only its own call.
+No worker outlives the process that started it, even if that is killed.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from workbench.host.cores import usable_cores
+from workbench.host.lifeline import exit_on_close, open_lifeline
 from workbench.utils.environ import remember_caller, worker_environment
 from workbench.utils.interpreter import python_command
 from workbench.utils.interrupts import first_interrupt, leave_interrupts_to_parent
@@ -42,6 +44,7 @@ class WorkerPool:
         self.pools: dict[Hashable, WorkerPool] = {}
         self.closed = False
         self._starting = threading.Lock()
+        self._lifelines = ExitStack()
 
     def run(self, function: Callable[..., Any], *arguments: Any) -> Any:
         """Call a function of a module in another process; return its result, or raise its exception."""
@@ -69,8 +72,10 @@ class WorkerPool:
         return result
 
     def _start(self) -> subprocess.Popen[bytes]:
+        lifeline = self._lifelines.enter_context(open_lifeline())
         process = subprocess.Popen(
-            python_command("workbench.host.worker_pool"),
+            python_command("workbench.host.worker_pool", str(lifeline)),
+            pass_fds=[lifeline],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             env=worker_environment(self.variables),
@@ -86,6 +91,7 @@ class WorkerPool:
         for process in self.all:
             process.kill()
             process.communicate()
+        self._lifelines.close()
 
 
 def serve() -> None:
@@ -211,4 +217,5 @@ def run_in_threads(
 
 
 if __name__ == "__main__":
+    exit_on_close(int(sys.argv.pop()))
     serve()
