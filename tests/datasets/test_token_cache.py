@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import errno
+import fcntl
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -134,3 +138,31 @@ def test_a_cache_that_cannot_be_written_is_named(tmp_path: Path, cache: Path) ->
     cache.parent.touch()
     with pytest.raises(ConfigError, match="XDG_CACHE_HOME"):
         opened(write(tmp_path, {"a.jsonl": JSONL}))
+
+
+@pytest.mark.parametrize("lock_error", [OSError(errno.ENOSYS, "no locks"), None], ids=["no locks", "locks of one host"])
+def test_two_writers_that_no_lock_separates_get_the_same_tokens(
+    lock_error: OSError | None, tmp_path: Path, tokenizer: Path, cache: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(fcntl, "flock", Mock(side_effect=lock_error))
+    path = write(tmp_path / "corpus", {"a.jsonl": JSONL})
+    plain_encode = TokenEncoder.encode
+    corpora = []
+    drafts = set()
+    writers = []
+
+    def encode_and_be_overtaken(encoder, documents):
+        yield from plain_encode(encoder, documents)
+        drafts.update(cache.glob("*.partial"))
+        writers.append(encoder)
+        if len(writers) > 1:
+            return
+        if lock_error is None:
+            monkeypatch.setattr(socket, "gethostname", lambda: "another.host")
+        corpora.append(opened(path, tokenizer=tokenizer))
+
+    monkeypatch.setattr(TokenEncoder, "encode", encode_and_be_overtaken)
+    corpora.append(opened(path, tokenizer=tokenizer))
+    assert [tokens_in(corpus.train, corpus.heldout) for corpus in corpora] == [encode(tokenizer, DOCUMENTS)] * 2
+    assert len(drafts) == 2
+    assert not list(cache.glob("*.partial"))

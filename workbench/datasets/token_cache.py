@@ -9,13 +9,16 @@ from __future__ import annotations
 
 import fcntl
 import json
+import socket
+import uuid
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
 import numpy as np
 
-from workbench.datasets.cache import cache_path, read_json, write_entry
+from workbench.datasets.cache import cache_path, read_json
 from workbench.datasets.documents import READERS, decompressed
 from workbench.datasets.encoding import ByteEncoder, IdEncoder, TokenEncoder
 from workbench.datasets.sources import SourceFile, as_bytes
@@ -96,21 +99,44 @@ def _write_all(entries: list[CacheEntry], encoder: Encoder, text_field: str) -> 
 
         for entry in entries:
             entry.path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            with entry.path.with_suffix(".lock").open("w") as lock:
-                fcntl.flock(lock, fcntl.LOCK_EX)  # learners and the runs of a sweep start together
+            with _reserve_draft(entry) as draft:
                 if not entry.read():
-                    _write(entry, encode, encoder.dtype)
+                    _write(entry, draft, encode, encoder.dtype)
         report(total_mb, total_mb, "MB")
 
 
-def _write(entry: CacheEntry, encode: Callable[[SourceFile], Iterator[bytes]], dtype: str) -> None:
-    draft = entry.path.with_suffix(".partial")  # a fixed name: the next attempt replaces what a killed one left
+@contextmanager
+def _reserve_draft(entry: CacheEntry) -> Iterator[Path]:
+    """Yield a path to which no other process writes. With file locks, wait for those that tokenize the same entry."""
+    with entry.path.with_suffix(".lock").open("w") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX)  # learners and the runs of a sweep start together
+        except OSError:  # a file system without locks
+            writer = uuid.uuid4().hex
+        else:
+            # The next attempt replaces what a killed one left. Some locks hold only within a host.
+            writer = socket.gethostname()
+        draft = entry.path.with_suffix(f".{writer}.partial")
+        try:
+            yield draft
+        finally:
+            draft.unlink(missing_ok=True)
+
+
+def _write(entry: CacheEntry, draft: Path, encode: Callable[[SourceFile], Iterator[bytes]], dtype: str) -> None:
+    """Write an entry, unless another process finishes it first. Then delete all of its drafts."""
     try:
         with draft.open("wb") as file:
             tokens = [sum(map(file.write, encode(source))) // np.dtype(dtype).itemsize for source in entry.sources]
             file.flush()
             sync_descriptor(file.fileno())
-        draft.replace(entry.path)
-    finally:
-        draft.unlink(missing_ok=True)
-    write_entry(entry.path.with_suffix(".json"), json.dumps({"dtype": dtype, "tokens": tokens}).encode())
+        if not entry.read():  # on NFS, the readers of a replaced file fail
+            draft.replace(entry.path)
+            draft.write_text(json.dumps({"dtype": dtype, "tokens": tokens}), encoding="utf-8")
+            draft.replace(entry.path.with_suffix(".json"))
+    except OSError:
+        if not entry.read():  # else the process that finished it has deleted this draft
+            raise
+    for leftover in entry.path.parent.glob(f"{entry.path.stem}.*partial"):
+        with suppress(OSError):
+            leftover.unlink()
