@@ -64,6 +64,21 @@ def test_the_weight_of_a_batch_is_the_count_that_divides_its_loss(reduce, mask_n
     assert jax.jit(count.weight_of)(batch, None) == weight
 
 
+def test_a_count_may_come_from_a_shard_map():
+    mesh = jax.sharding.Mesh(np.array(jax.devices()[:1]), ("data",))
+    count_tokens = jax.shard_map(
+        lambda keep: jax.lax.psum(keep.sum(), "data"), mesh=mesh, in_specs=jax.P("data"), out_specs=jax.P()
+    )
+
+    def loss(params, batch, key):
+        return (jnp.square(params * batch["x"]) * batch["keep"]).sum() / count_tokens(batch["keep"]), {}
+
+    batch = {"x": X, "keep": KEEP}
+    count = read_count(loss, np.float32(1), batch, None)
+    assert jax.jit(count.weight_of)(batch, None) == 6
+    assert 6 in jax.jit(count.numbers_of)(batch, None).values
+
+
 def sometimes_empty(seed, learner, n):
     batch = kinds.masked(seed, learner, n)
     return batch | {"loss_mask": batch["loss_mask"] * np.float32(n % 2)}

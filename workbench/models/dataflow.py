@@ -161,9 +161,18 @@ def evaluate(outputs: Any, inputs: Any, args: Any) -> Any:
             primitive = node.source.primitive
             call = (id(node.source), node.operands)
             if call not in results:
-                results[call] = primitive.bind(*operands, **node.source.params)
+                results[call] = _bind(node.source, operands)
             values[node] = results[call][node.position] if primitive.multiple_results else results[call]
     return jax.tree.map(values.__getitem__, outputs)
+
+
+def _bind(equation: Any, operands: Sequence[Any]) -> Any:
+    """Apply the primitive of an equation, as `jax.core.eval_jaxpr` does: ``shard_map`` takes its body as a function."""
+    params = equation.primitive.get_bind_params(equation.params)
+    functions = ()
+    if isinstance(params, tuple):  # JAX 0.9.0 has the functions apart from the params
+        functions, params = params
+    return equation.primitive.bind(*functions, *operands, **params)
 
 
 def fingerprints(outputs: Any) -> Any:
