@@ -49,19 +49,22 @@ def test_cores_threads_and_memory_stay_within_the_limits(layout, tmp_path, monke
 
 
 @pytest.mark.parametrize(
-    "files",
+    ("files", "total"),
     [
-        {"self": "0::/\n", "memory.max": "9000\n", "memory.high": "6000\n"},
-        {
-            "self": "4:memory:/\n",
-            "memory/memory.limit_in_bytes": "9000\n",
-            "memory/memory.stat": "hierarchical_memory_limit 6000\n",
-        },
+        ({"self": "0::/\n", "memory.max": "9000\n", "memory.high": "6000\n"}, 9000),
+        (
+            {
+                "self": "4:memory:/\n",
+                "memory/memory.limit_in_bytes": "9000\n",
+                "memory/memory.stat": "hierarchical_memory_limit 6000\n",
+            },
+            6000,
+        ),
     ],
 )
-def test_a_throttle_or_a_hidden_parent_lowers_only_the_free_memory(files, tmp_path, monkeypatch):
+def test_a_throttle_lowers_the_free_memory_and_a_hidden_parent_also_the_total(files, total, tmp_path, monkeypatch):
     monkeypatch.setattr(cgroups, "MEMBERSHIP", tmp_path / "self")
     monkeypatch.setattr(cgroups, "MOUNT", tmp_path)
     for name, text in files.items():
         write(tmp_path / name, text)
-    assert (total_memory(), free_memory()) == (9000, 6000)
+    assert (total_memory(), free_memory()) == (total, 6000)

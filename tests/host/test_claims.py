@@ -2,6 +2,7 @@
 
 import fcntl
 import os
+import socket
 import sys
 import tempfile
 from types import SimpleNamespace
@@ -89,3 +90,14 @@ def test_a_holder_has_taken_its_temporary_files_in_memory(system, counted, tmp_p
     with tempfile.TemporaryFile(dir=folder) as file:
         file.truncate(size)
         assert resident_bytes(os.getpid()) // size == counted
+
+
+@pytest.mark.parametrize(("system", "is_one_machine"), [("nfs4", False), ("lustre", False), ("ext4", True)])
+def test_a_claim_under_another_host_name_counts_only_on_a_local_disk(system, is_one_machine, tmp_path, monkeypatch):
+    monkeypatch.setattr(claims, "gettempdir", lambda: tmp_path)
+    monkeypatch.setattr(claims, "file_system_of", lambda path: FileSystem(system))
+    monkeypatch.setattr(socket, "gethostname", lambda: "node-a")
+    claim = claim_bytes(35)
+    assert holders() == [claim.holder]
+    monkeypatch.setattr(socket, "gethostname", lambda: "node-b")
+    assert holders() == ([claim.holder] if is_one_machine else [])

@@ -67,11 +67,11 @@ def memory_groups() -> Iterator[MemoryGroup]:
                 continue
             words = _words(folder / "memory.stat")
             stat = {entry: int(value) for entry, value in pairwise(words) if value.isdecimal()}
-            limit = _read_bytes(folder / limit_file, default=math.inf)
+            inherited = stat.get("hierarchical_memory_limit", math.inf)  # also from groups that a container hides
+            limit = min(_read_bytes(folder / limit_file, default=math.inf), inherited)
             # SLURM sets this one to the job's request, and the limit to AllowedRAMSpace per cent of it.
             throttled_from = _read_bytes(folder / "memory.high", default=math.inf)
-            inherited = stat.get("hierarchical_memory_limit", math.inf)  # also from groups that a container hides
-            ceiling = min(limit, throttled_from, inherited)
+            ceiling = min(limit, throttled_from)
             if ceiling < math.inf:
                 cache = sum(stat.get(entry, 0) for entry in cache_entries)
                 used = max(0, _read_bytes(folder / usage_file, default=0) - cache)

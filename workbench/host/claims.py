@@ -11,6 +11,7 @@ from __future__ import annotations
 import fcntl
 import math
 import os
+import socket
 import time
 import uuid
 import weakref
@@ -188,7 +189,12 @@ def _unnamed_files(pid: int, folder: Path) -> dict[int, int]:
 
 
 def _folder() -> Path:
-    folder = Path(gettempdir(), f"workbench.claims.{os.getuid()}")
+    temporary = Path(gettempdir())
+    name = f"workbench.claims.{os.getuid()}"
+    # Not on a local disk, where containers with different host names share one machine.
+    if file_system_of(temporary).is_remote:
+        name += f".{socket.gethostname()}"
+    folder = temporary / name
     folder.mkdir(mode=0o700, exist_ok=True)
     if folder.lstat().st_uid != os.getuid():
         raise PermissionError(f"{folder} belongs to another user")
