@@ -10,6 +10,7 @@ from tests.tapes import DEMO
 from workbench.cluster_sim.protocol_rounds import simulate_rounds
 from workbench.config import RunConfig
 from workbench.faults import plan as stored_plans
+from workbench.faults import scenario
 from workbench.faults.active import ActiveFault, ActiveFaults
 from workbench.faults.kinds import FACTOR, Fault, FaultPlan
 from workbench.faults.scenario import plan_of, scenario_of
@@ -89,6 +90,29 @@ def test_a_scenario_may_reach_a_limit_and_only_a_stored_one_may_pass_it(make_tab
     assert refusal.value.code == "out_of_range"
     stored = stored_plans.plan_of({"scenario": path.read_text()}, CONFIG, "virtual")
     assert sum(fault.times for fault in stored.faults) == limit + 1
+
+
+@pytest.mark.parametrize(("mentions", "unreached"), [(334, "fault_of"), (limits.SCENARIO_VALUES_MAX + 1, "parse_toml")])
+def test_the_faults_of_links_are_counted_before_they_are_built(mentions, unreached, tmp_path, monkeypatch):
+    path = tmp_path / "faults.toml"
+    link = "[[link]]\nlearners = [{}]\ndelay_s = 0.1\nbytes_per_s = 1e6\nshare = 0.1\n"
+    path.write_text(link.format("0," * 333))
+    assert len(plan_of(path, CONFIG).faults) == 999
+    path.write_text(link.format("0," * mentions))
+    monkeypatch.delattr(scenario, unreached)
+    with pytest.raises(wb.ConfigError) as refusal:
+        plan_of(path, CONFIG)
+    assert (refusal.value.code, refusal.value.key) == ("out_of_range", "faults")
+
+
+def test_the_faults_of_all_links_count_together(tmp_path, monkeypatch):
+    path = tmp_path / "faults.toml"
+    path.write_text("[[link]]\nlearners = [0, 1]\ndelay_s = 0.1\n" * 2)
+    monkeypatch.setattr(scenario, "PLANNED_FAULTS_MAX", 3)
+    monkeypatch.delattr(scenario, "fault_of")
+    with pytest.raises(wb.ConfigError) as refusal:
+        plan_of(path, CONFIG)
+    assert (refusal.value.code, refusal.value.key) == ("out_of_range", "faults")
 
 
 def test_a_fault_may_repeat_until_the_run_ends():

@@ -40,10 +40,11 @@ def check_fault_counts(faults: Sequence[Fault], config: RunConfig, run_s: float 
         if fault.kind in LASTING_KINDS or fault.kind in COUNTED_KINDS:
             by_learner[fault.learner].append(fault)
     for learner, own in by_learner.items():
-        what = f"faults would act on L{learner} at once"
-        check_total(
-            what, _count_concurrent(own, config, run_ns), CONCURRENT_FAULTS_MAX, "faults", "make them rarer or shorter"
-        )
+        check_concurrent_faults(learner, _count_concurrent(own, config, run_ns), "make them rarer or shorter")
+
+
+def check_concurrent_faults(learner: int, count: int, advice: str) -> None:
+    check_total(f"faults would act on L{learner} at once", count, CONCURRENT_FAULTS_MAX, "faults", advice)
 
 
 def check_added_learners(added: float, config: RunConfig, key: str) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import re
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -17,12 +18,19 @@ from workbench.config.capabilities import makes_batches, steps_in_process
 from workbench.config.keys import quote_value
 from workbench.config.typed_numbers import seconds_of
 from workbench.errors import ConfigError
-from workbench.faults.counts import check_fault_counts
+from workbench.faults.counts import check_concurrent_faults, check_fault_counts
 from workbench.faults.default_durations import describe_default_durations
 from workbench.faults.kinds import CONTRIBUTION, DOWN, FACTOR, FAULTS, FOR, PARTS, Fault, FaultParameter, FaultPlan
 from workbench.protocol.settings import SECOND
 from workbench.utils.files import HEAD_BYTES, READ_ERRORS, encoding_of, open_bytes, parse_toml, read_text, value_text
-from workbench.utils.limits import DRAWN_FAULTS_MAX, LISTED_FAULTS_MAX, PLANNED_FAULTS_MAX, check_total, take_values
+from workbench.utils.limits import (
+    DRAWN_FAULTS_MAX,
+    LISTED_FAULTS_MAX,
+    PLANNED_FAULTS_MAX,
+    SCENARIO_VALUES_MAX,
+    check_total,
+    take_values,
+)
 from workbench.utils.logs import log_notes
 
 logger = logging.getLogger(__name__)
@@ -40,6 +48,7 @@ LINK = {"delay": ("delay_s", "jitter_s"), "bandwidth": ("bytes_per_s",), "loss":
 _TOML = re.compile(r"\[\[?[\w. ]+\]\]?\s*(#|$)|[\w.\"']+\s*=|```")
 """Start of a line of TOML, or of a code fence around it."""
 _TABLE_HEADER = re.compile(r"^[ \t]*\[\[", re.MULTILINE)
+_COMMENT = re.compile(r"#.*")
 
 
 def keys_of(kind: str) -> tuple[str, ...]:
@@ -162,8 +171,9 @@ def load_faults(path: str | Path, config: RunConfig) -> FaultPlan:
     """
     _check_beginning(Path(path), f"fault scenario {str(path)!r}")
     text = read_text(path, "fault scenario")
-    # Parsing a huge file takes a minute, so its headers are counted first.
+    # Parsing a huge file takes a minute, so its headers and commas are counted first.
     check_total(f"tables in {path}", len(_TABLE_HEADER.findall(text)), LISTED_FAULTS_MAX, "faults")
+    check_total(f"values in {path}", _COMMENT.sub("", text).count(","), SCENARIO_VALUES_MAX, "faults")
     document = parse_toml(text, f"fault scenario {str(path)!r}")
     unknown = [key for key in document if key not in ("fault", "link")]
     if unknown:
@@ -176,16 +186,43 @@ def load_faults(path: str | Path, config: RunConfig) -> FaultPlan:
     if not isinstance(faults, list) or not isinstance(links, list) or not (faults or links):
         raise ConfigError(f"fault scenario {str(path)!r} holds no [[fault]] table, and no [[link]] table")
     check_total(f"tables in {path}", len(faults) + len(links), LISTED_FAULTS_MAX, "faults")
-    lasting = [
-        fault for i, table in enumerate(links, 1) for fault in _of_link(table, f"{path}, link {i}", config.learners)
-    ]
+    lasting = _build_link_faults(links, str(path), config.learners)
     timed = faults_of_tables(faults, str(path), config)
     check_fault_counts((*lasting, *timed), config)
     return FaultPlan((*lasting, *timed), scenario=text, warnings=describe_default_durations(faults))
 
 
-def _of_link(table: Any, where: str, learners: int) -> list[Fault]:
-    """Return the faults for the links in a ``[[link]]`` table, for the whole run."""
+class _Link(NamedTuple):
+    """A ``[[link]]`` table. Each of its ``learners`` gets a fault from each of the ``fault_tables``."""
+
+    where: str
+    learners: list[Any]
+    fault_tables: list[dict[str, Any]]
+
+
+def _build_link_faults(tables: list[Any], where: str, learners: int) -> list[Fault]:
+    """Return the faults of ``[[link]]`` tables, for the whole run. They are counted first, since building is slow."""
+    links = [_read_link(table, f"{where}, link {i}") for i, table in enumerate(tables, 1)]
+    total = sum(len(link.learners) * len(link.fault_tables) for link in links)
+    check_total(f"faults of the links in {where}", total, PLANNED_FAULTS_MAX, "faults")
+
+    count_by_learner = Counter[int]()
+    for link in links:
+        for learner in link.learners:
+            target = _learner({"learner": learner}, link.where, link.fault_tables[0]["kind"], learners)
+            count_by_learner[target] += len(link.fault_tables)
+    for learner, count in count_by_learner.items():
+        check_concurrent_faults(learner, count, "name it less often in [[link]] tables")
+
+    return [
+        fault_of(table | {"learner": learner}, link.where, learners, now=True)
+        for link in links
+        for learner in link.learners
+        for table in link.fault_tables
+    ]
+
+
+def _read_link(table: Any, where: str) -> _Link:
     keys = [key for own in LINK.values() for key in own]
     named = table.get("learners") if isinstance(table, dict) else None
     if not isinstance(named, list) or not named:
@@ -194,12 +231,12 @@ def _of_link(table: Any, where: str, learners: int) -> list[Fault]:
     if unknown or len(table) == 1:
         problem = f"unknown key {quote_value(unknown[0])}" if unknown else "it says nothing about the link"
         raise ConfigError(f"{where}: {problem}; allowed: learners, {', '.join(keys)}")
-    return [
-        fault_of({"kind": kind, "learner": learner, "for_s": 0, **mine}, where, learners, now=True)
-        for learner in named
+    fault_tables = [
+        {"kind": kind, "for_s": 0, **mine}
         for kind, own in LINK.items()
         if (mine := {key: table[key] for key in own if key in table})
     ]
+    return _Link(where=where, learners=named, fault_tables=fault_tables)
 
 
 def faults_of_tables(tables: list[Any], where: str, config: RunConfig) -> tuple[Fault, ...]:

@@ -22,6 +22,8 @@ SCHEDULES_MAX = 1_000_000
 """Seeds of the fuzzer."""
 LISTED_FAULTS_MAX = 10_000
 """Tables of a scenario."""
+SCENARIO_VALUES_MAX = 1_000_000
+"""Values in the lists and inline tables of a scenario: more than a plan within the other limits can have."""
 REPEATED_FAULTS_MAX = 100_000
 """Injections of all repeated faults of a run."""
 DRAWN_FAULTS_MAX = 100_000
