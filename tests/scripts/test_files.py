@@ -460,3 +460,10 @@ def test_a_copy_that_exits_finishes_all_trackers_even_if_one_fails(monkeypatch):
     writer.close.assert_called_once()
     wandb.finish.assert_called_once_with(exit_code=0)
     assert mlflow.end_run.call_count == 2
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
+@pytest.mark.parametrize(("version", "is_used"), [(0, False), (1, False), (2, True)])
+def test_a_landlock_that_denies_renames_between_folders_is_not_used(version, is_used, monkeypatch):
+    monkeypatch.setattr(write_guard, "_landlock_version", lambda: version)
+    assert write_guard.is_available.__wrapped__() is is_used

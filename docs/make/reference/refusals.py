@@ -46,7 +46,7 @@ If a copy of [your script](../train/own-loop.md) cannot go on, the `code` of the
     yield _rules(placeholder_trials, start=2)
     yield "\n### Writes of native code"
     yield _rules(protection, start=2)
-    yield "\nBefore Linux 5.13, or without Landlock, the kernel cannot deny the writes of a question or a sweep."
+    yield "\nBefore Linux 5.19, or without Landlock, the kernel cannot deny the writes of a question or a sweep."
     yield _rules(unguarded, start=1)
     yield f"""
 ## Warnings about a script

@@ -25,6 +25,8 @@ WRITE_FILE = 1 << 1
 REMOVE_AND_MAKE = sum(1 << bit for bit in range(4, 13))
 REFER = 1 << 13
 TRUNCATE = 1 << 14
+LANDLOCK_VERSION_MIN = 2
+"""That of Linux 5.19. Version 1 denies every rename between folders, by which Triton, for one, fills its cache."""
 
 
 @functools.cache
@@ -35,7 +37,7 @@ def is_available() -> bool:
         probe = _seatbelt_command(["/usr/bin/true"], ["/dev"])
         return os.path.exists(SANDBOX_EXEC) and subprocess.run(probe, capture_output=True).returncode == 0
     else:
-        return _landlock_version() > 0
+        return _landlock_version() >= LANDLOCK_VERSION_MIN
 
 
 def guarded(command: Sequence[str], writable: Sequence[str]) -> list[str]:
@@ -71,9 +73,8 @@ def _landlock_version() -> int:
 
 
 def _restrict(writable: Sequence[str]) -> None:
-    version = _landlock_version()
-    file_rights = WRITE_FILE | (TRUNCATE if version >= 3 else 0)
-    folder_rights = file_rights | REMOVE_AND_MAKE | (REFER if version >= 2 else 0)
+    file_rights = WRITE_FILE | (TRUNCATE if _landlock_version() >= 3 else 0)
+    folder_rights = file_rights | REMOVE_AND_MAKE | REFER
     attributes = struct.pack("=Q", folder_rights)
     ruleset = _system_call(CREATE_RULESET, attributes, len(attributes), 0)
     for path in filter(os.path.exists, writable):

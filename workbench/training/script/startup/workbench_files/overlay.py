@@ -120,7 +120,7 @@ class FileOverlay:
     def _own(self, place: str, access: str) -> None:
         """Replace a stand-in by as much of its original as an access needs."""
         if original := _original_of(place):
-            draft = f"{place}.{os.getpid()}.draft"  # Landlock before Linux 5.19 renames only within a folder
+            draft = f"{place}.{os.getpid()}.draft"
             if os.path.isdir(original):
                 _link_entries(original, draft)
                 os.unlink(place)
