@@ -76,6 +76,7 @@ def outcome(stand_in: Callable[..., None], monkeypatch: pytest.MonkeyPatch) -> C
             return machines
 
         stand_in("workbench.replay.exact", replay=replay)
+        monkeypatch.setattr("workbench.replay.environment.check_tape_is_known", lambda tape, where: None)
         stand_in("workbench.replay.machines", rerun_machines=rerun_machines)
         monkeypatch.setattr(
             "workbench.tape.open_tape", lambda run: xr.DataTree(xr.Dataset(attrs={"config": "a run's"}))

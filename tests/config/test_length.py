@@ -4,7 +4,7 @@ import pytest
 
 from workbench.config import RunConfig, UntilConfig, from_toml, load, preset, to_toml
 from workbench.config.idle_settings import idle_in
-from workbench.config.length import RunLength, Spent
+from workbench.config.length import NO_LIMIT, RunLength, Spent
 
 LAB = preset("lab-4")
 
@@ -58,6 +58,11 @@ def test_the_rounds_in_a_users_file_hold_and_those_of_a_stored_preset_do_not(tmp
 
 def test_the_rounds_of_the_preset_return_when_the_budget_is_taken_back():
     assert LAB.set(until_tokens=5000).set(until_tokens=0) == LAB
+
+
+def test_a_switch_of_the_method_makes_no_limit_of_rounds_that_are_none():
+    open_ended = LAB.set(rounds=NO_LIMIT - 1)  # as the run of a script with pace = any_step stores them
+    assert RunLength.of(open_ended.set(method="diloco")).rounds is None
 
 
 def test_a_target_loss_keeps_the_rounds():

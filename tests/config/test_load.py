@@ -96,7 +96,7 @@ def test_set_reads_the_type_of_its_key(text: str, key: str, value: object) -> No
         ("model=3", ["model.custom", "FILE.py:NAME"]),
         ("inner=3", ["group", "inner.learning_rate"]),
         ("learners=1.5", ["learners = '1.5'", "whole number", "1 to 4096"]),
-        ("grace_s=1,000", ["1 or 1000"]),
+        ("grace_s=1,000", ["1.000 or 1000"]),
         ("momentum=0.1", ["inner.beta1", "outer_momentum"]),
         ("lead=x", ["lead = 'x'", "or none"]),
         ("guard_nonfinite=1", ["true or false"]),

@@ -52,10 +52,12 @@ def test_floats_and_imported_logs_take_suffixes_exactly():
 
 
 @pytest.mark.parametrize(("unit", "unit_s"), [("ms", Fraction(1, 1000)), ("min", 60), ("h", 3600), ("d", 86400)])
-def test_a_duration_is_the_float_nearest_to_its_exact_value(unit, unit_s):
+def test_whole_seconds_are_exact_and_other_durations_keep_their_released_bits(unit, unit_s):
     for hundredths in range(1000):
         text = f"{hundredths // 100}.{hundredths % 100:02}{unit}"
-        assert seconds_of(text) == float(Fraction(hundredths, 100) * unit_s), text
+        exact = Fraction(hundredths, 100) * unit_s
+        as_released = hundredths / 100 * float(unit_s)
+        assert seconds_of(text) == (exact if exact.denominator == 1 else as_released), text
 
 
 @pytest.mark.parametrize(

@@ -49,9 +49,3 @@ def test_a_negative_target_ends_the_run_at_the_first_loss_below_it(config, tmp_p
     *earlier_losses, last_loss = run.tape["evals"]["loss"].values
     assert run.tape.wb.summary()["ended_by"] == "loss"
     assert last_loss <= -1.8 < min(earlier_losses) < 0
-
-
-def test_a_what_if_of_a_run_with_a_budget_reports_no_total(run):
-    totals = set()
-    wb.what_if(run.path, merge="mean", progress=lambda done, total: totals.add(total), trust=True)
-    assert totals == {None}

@@ -16,6 +16,7 @@ from workbench.cli import options, output
 from workbench.config import from_toml
 from workbench.config.aliases import documented_key
 from workbench.config.keys import as_typed
+from workbench.config.length import is_limit
 from workbench.config.typed_settings import parse_sets
 from workbench.errors import ConfigError
 from workbench.utils.files import typed
@@ -128,7 +129,7 @@ def run_what_if(arguments: argparse.Namespace) -> int:
             out=arguments.out,
             path=str(path),
             trust=arguments.trust,
-            progress=report,
+            progress=lambda done, total: report(done, total if is_limit(total) else None),
         )
     output.print_result(arguments.json, answer.to_json(), render_answer(answer, str(path), "script" in tape.attrs))
     return 1 if answer.unlike else 0

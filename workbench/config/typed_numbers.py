@@ -58,7 +58,8 @@ def number_of(key: str, text: str, kind: type) -> float | int:
         return _read_integer(text)
 
     if _THOUSANDS.fullmatch(text) or _AMBIGUOUS_COMMA_WITH_UNIT.fullmatch(text):
-        line = f"{documented_key(key)} = {text!r} may have decimals or thousands; type it without a comma"
+        readings = f"{text.replace(',', '.', 1)} or {text.replace(',', '')}"
+        line = f"{documented_key(key)} = {text!r} may mean {readings}; type it without a comma"
         raise ConfigError(line, code="wrong_type", key=key)
     text = re.sub(r"^([+-]?\d+),(\d+)", r"\1.\2", text)  # a decimal comma
     with suppress(ValueError):
@@ -114,7 +115,11 @@ def seconds_of(text: str) -> float:
     """
     duration = _DURATION.fullmatch(text)
     if duration and (unit_s := SECONDS.get(duration["unit"] or "s")):
-        return float(scale_decimal(duration["digits"], unit_s))
+        seconds = scale_decimal(duration["digits"], unit_s)
+        if isinstance(seconds, int):
+            return float(seconds)
+        # The last bit of this product is in the digests of stored sweeps, and in the times of their faults.
+        return float(duration["digits"]) * unit_s
     if _DURATION_WITH_COMMA.fullmatch(text):
         raise ValueError(f"{text!r} has a comma; type a decimal point, as in {text.strip().replace(',', '.')}")
     raise ValueError(f"{text!r} is not a length of time; type seconds, or a unit: 200ms, 40s, 5m, 1h")

@@ -13,7 +13,7 @@ from typing import Any
 
 from workbench.config.chosen_method import ChosenMethod, MergeCount
 from workbench.config.keys import METHOD, SETTINGS
-from workbench.config.length import NO_LIMIT
+from workbench.config.length import is_limit
 from workbench.config.length.conversions import merges_per_sync_interval
 from workbench.config.methods._base import SameAs
 from workbench.config.methods._catalog import METHODS, method_keys, resolved
@@ -79,7 +79,7 @@ def apply_changes(
     replaced = {key: value for key, value in user_values.items() if value != after[key]}
 
     counts = {key: user_count(key, before, old) for key in COUNTED_KEYS if key not in given}
-    counts = {key: count for key, count in counts.items() if 0 < before[key] < NO_LIMIT}
+    counts = {key: count for key, count in counts.items() if before[key] and is_limit(before[key])}
     after |= {key: convert_merges(key, count, after) for key, count in counts.items()}
 
     overrides = {method: values for method, values in overrides.items() if values}

@@ -6,7 +6,7 @@ import math
 from collections.abc import Mapping
 from typing import Any
 
-from workbench.config.length import NO_LIMIT
+from workbench.config.length import is_limit
 from workbench.config.methods._base import AVERAGE_PARAMS, BLOCKING, Fidelity, Method
 from workbench.config.placeholders import BATCH_SCALE
 from workbench.errors import ConfigError
@@ -68,7 +68,7 @@ def separate_settings(values: Mapping[str, Any]) -> dict[str, Any]:
 
 def counts_on_each_merge(given: Mapping[str, Any]) -> bool:
     """Return whether values that a user gave rule out rare merges (`workbench.config.sync_interval`)."""
-    return any(0 < given.get(key, 0) < NO_LIMIT for key in COUNTS)
+    return any(given.get(key) and is_limit(given[key]) for key in COUNTS)
 
 
 METHOD = Method(

@@ -15,7 +15,6 @@ from workbench.config.arguments import join_changes
 from workbench.config.completion import offer_keywords_of
 from workbench.config.footprint import Work
 from workbench.config.keywords import WhatIfKeywords, collect_what_if_settings
-from workbench.config.length import RunLength
 from workbench.config.typed_settings import read_settings
 from workbench.errors import ConfigError
 from workbench.faults.counts import check_fault_counts
@@ -36,8 +35,8 @@ from workbench.utils.progress import resolve_progress
 
 __all__ = ["WhatIf", "what_if"]
 
-Progress = Callable[[int, int | None], None]
-"""Function that takes the merges that are done, and the run's ``rounds``; None if these do not limit it."""
+Progress = Callable[[int, int], None]
+"""Function that takes the merges that are done, and the run's stored ``rounds``."""
 
 
 @offer_keywords_of(collect_what_if_settings)
@@ -101,7 +100,7 @@ def what_if(
     path : str, optional
         Folder of the parent, if ``run`` is an open tape.
     progress : callable, optional
-        Called repeatedly with (merges done, merges of the run). The latter is None if only a budget ends the run.
+        Called repeatedly with (merges done, the run's ``rounds``). Those are 10**9 if only a budget ends the run.
     trust : bool, function or list of functions
         Allows functions that are stored with the run to be executed; see `workbench.replay`.
 
@@ -147,14 +146,13 @@ def what_if(
     check_room_for(tape, Work.WHAT_IF)
 
     @lru_cache(maxsize=1)  # the same numbers are reported once
-    def report(merges: int, total: int | None) -> None:
+    def report(merges: int, total: int) -> None:
         if progress is not None:
             progress(merges, total)
 
     def attempt(plan: WhatIfPlan) -> WhatIf:
-        rounds = RunLength.of(plan.changes.config).rounds
         try:
-            return answer(plan, folder, seeds, complete_runs, lambda merges: report(merges, rounds))
+            return answer(plan, folder, seeds, complete_runs, lambda merges: report(merges, plan.changes.config.rounds))
         except (UnusableCheckpoint, MissingInputs):  # the next plan needs an empty folder
             complete_runs.clear()
             remove_begun(folder, (), existed)
