@@ -75,8 +75,8 @@ def suggest_commands() -> list[str]:
 
 def _spell_program(name: str, module: str | None = None) -> str:
     """Return a program's name if a shell finds this environment's by it, and else a call of this interpreter."""
-    found = shutil.which(name)
-    if found is not None and Path(found).parent == Path(sys.executable).parent:
+    program = shutil.which(name)
+    if program is not None and Path(program).parent == Path(sys.executable).parent:
         return name
     python = shlex.quote(sys.executable)
     return python if module is None else f"{python} -m {module}"
