@@ -12,6 +12,7 @@ import shutil
 import socket
 import subprocess
 import sysconfig
+from collections import defaultdict
 from contextlib import contextmanager
 from importlib.metadata import distributions
 from typing import NamedTuple
@@ -30,6 +31,7 @@ from tokenizers import Tokenizer, models, pre_tokenizers
 
 import workbench as wb
 from tests.dashboard.conftest import browser  # noqa: F401
+from tests.dashboard.every_plot import draw_figures, visit_pages, write_studies
 from tests.dashboard.tabs import Tab
 from tests.distribution import JAX_FAMILY, ROOT, bound, build_wheel, copy_source, git_url, requirements
 from tests.engine.real_runs import TINY, of_kind, records_of, until
@@ -199,30 +201,54 @@ def test_a_run_survives_a_kill_and_replays_bit_for_bit(installation, summary):
 
 
 @on("wheel-newest", "wheel-lowest")
-def test_the_printed_link_shows_the_run_and_the_form_for_a_new_one(installation, summary, browser):  # noqa: F811
+def test_the_printed_link_shows_the_run_and_every_plot_of_every_page(installation, summary, browser):  # noqa: F811
+    runs = installation.folder / "runs"
+    write_studies(runs)
     with installation.serve("workbench serve", "Ctrl-C") as link:
         tab = Tab(browser)
         tab.page.goto(link)
         tab.run_row("runs/first").wait_for()
         address = tab.page.url  # it controls only together with the cookie
-        tab.page.goto(f"{address}&page=new")
-        tab.page.get_by_role("button", name="start 16 runs").wait_for()
         tab.page.goto(f"{address}&page=replay&run=runs/first&event=100&show=everything")
         tab.at(100)
+        visit_pages(tab, address, runs)
         tab.close(urlsplit(link).port)
 
 
-@on("wheel-newest")
-def test_the_link_that_panel_serve_prints_shows_the_run(installation, summary, browser):  # noqa: F811
-    installation.workbench("examples .")
+@pytest.fixture(scope="module")
+def suggested(installation):
+    """The commands that ``workbench examples`` prints for its folder, by their program."""
+    lines = installation.run("workbench", "examples", ".").splitlines()
+    commands = defaultdict(list)
+    for line in lines[lines.index("next:") + 1 :]:
+        commands[line.split()[0]].append(line)
+    assert list(commands) == ["cd", "workbench", "panel", "jupyter"], "each program needs a test below"
+    return commands
+
+
+@on(*VARIANTS)
+def test_the_suggested_commands_of_the_workbench_succeed(installation, suggested):
+    for line in suggested["workbench"]:
+        installation.run(*shlex.split(line))
+
+
+@on("wheel-newest", "wheel-lowest")
+def test_the_suggested_panel_serve_prints_a_link_that_shows_the_run(installation, suggested, summary, browser):  # noqa: F811
+    (line,) = suggested["panel"]
     with socket.create_server(("127.0.0.1", 0)) as probe:  # with --port 0, the link could not name its port
         port = probe.getsockname()[1]
-    command = f"panel serve apps/dashboard.py --auth-module apps/auth.py --address 127.0.0.1 --port {port}"
-    with installation.serve(command, "running at") as link:
+    with installation.serve(f"{line} --port {port}", "running at") as link:
         tab = Tab(browser)
         tab.page.goto(link)
         tab.run_row("runs/first").wait_for()
         tab.close(port)
+
+
+@on("wheel-newest", "wheel-lowest")
+def test_the_suggested_jupyter_lab_draws_every_figure(installation, suggested, browser):  # noqa: F811
+    (line,) = suggested["jupyter"]
+    options = {"command": shlex.split(line), "environment": installation.environment, "cwd": installation.folder}
+    draw_figures(Tab(browser), installation.folder / "notebooks", **options)
 
 
 @on("wheel-newest", "wheel-lowest")

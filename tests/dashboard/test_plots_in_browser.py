@@ -1,0 +1,43 @@
+"""Every plot has an area and marks with the lock's libraries; the plain install does the same tour with the oldest."""
+
+import pytest
+
+from tests.dashboard.every_plot import draw_figures, visit_pages, write_studies
+from tests.dashboard.plots import measure_plots, wait_for_plots
+from tests.dashboard.serving import served
+from tests.dashboard.tabs import FIGURES, Tab, until_equal
+from tests.views.runs import faulty
+from workbench import views
+
+HIDE_DATA = f"""() => {{
+  const isBand = renderer => renderer.glyph.type === "VStrip";
+  for (const renderer of {FIGURES}[0].renderers) renderer.visible = isBand(renderer);
+}}"""
+
+
+@pytest.mark.timeout(900)
+def test_every_page_and_tab_draws_its_plots(browser, tmp_path):
+    runs = tmp_path / "runs"
+    write_studies(runs)
+    with served(runs) as pages:
+        tab = Tab(browser)
+        tab.page.goto(pages.url(pages.control))
+        visit_pages(tab, tab.page.url, runs)
+        tab.close(pages.port)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_every_figure_draws_in_a_notebook(browser, tmp_path):
+    draw_figures(Tab(browser), tmp_path)
+
+
+def test_axes_legends_and_bands_of_faults_are_no_marks(browser, tmp_path):
+    figure = views.step_times(faulty()).opts(legend_position="top_right")
+    with browser.new_context() as context:
+        page = context.new_page()
+        page.goto(views.save(figure, tmp_path / "figure.html").as_uri())
+        body = page.locator("body")
+        (drawn,) = wait_for_plots(body, 1, "the file")
+        page.evaluate(HIDE_DATA)
+        until_equal(lambda: measure_plots(body), [drawn._replace(marks=0)], "a figure without its data")
