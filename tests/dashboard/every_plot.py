@@ -7,7 +7,7 @@ import inspect
 import shutil
 from pathlib import Path
 from typing import NamedTuple
-from urllib.parse import urlencode
+from urllib.parse import urlencode, urlsplit
 
 import pytest
 
@@ -131,9 +131,9 @@ FIGURE_CELL = "figure = wb.views.{name}({source})\ndisplay(figure, HTML(svg_text
 """Shows a figure as Bokeh draws it, and as matplotlib does."""
 SOURCES = {
     "effect": "one_regime",
-    "loss_against_costs": "methods[methods.scenario == methods.scenario[0]]",
+    "loss_against_costs": "methods[(methods.scenario == methods.scenario[0]) & (methods.method == 'decoupled')]",
     "loss_gain": "gains",
-    "regime_map": "runs",
+    "regime_map": "runs.isel(stragglers=[2, 3], grace_window=[0, 2])",
     "tokens_saved": "one_regime",
     "trend": repr(str(TREND)),
 }
@@ -166,5 +166,7 @@ def draw_figures(tab, folder, **options):
         wait_for_plots(pane, 1 + REPLAY_TABS["curves"], "the curves in the pane of a tape")
         for cell, name in enumerate(names, start=2):
             wait_for_plots(notebook.run(cell), PANELS.get(name, 1) + 1, f"wb.views.{name}")
+            notebook.command("notebook:clear-cell-output")  # each figure on the page slows the next one
         tab.page.close()
-    assert tab.strangers(notebook.port) == []
+    # Panel 1.9 links to style sheets on its CDN for any HoloViews object; a figure draws without them.
+    assert [url for url in tab.strangers(notebook.port) if not urlsplit(url).path.endswith(".css")] == []
