@@ -15,11 +15,10 @@ import workbench as wb
 from tests.dashboard.jupyter_lab import opened_notebook
 from tests.dashboard.plots import wait_for_plots
 from tests.dashboard.tabs import until_equal
-from tests.engine.real_runs import of_kind, records_of, tiny, until
+from tests.engine.real_runs import tiny
 from tests.one_worker import use_one_worker
 from workbench.dashboard.folders import DEMO
 from workbench.dashboard.urls import PAGES
-from workbench.protocol.records import Kind
 
 TREND = Path(__file__).parents[1] / "released" / "formats" / "trend-1.nc"
 CONFIG = tiny(2, eval_every=3, **{"inner.warmup": 0})
@@ -75,7 +74,7 @@ def visit_pages(tab, address, folder):
     for visit in OTHER_VISITS:
         visit_page(tab, address, folder, visit)
     with wb.launch(CONFIG.set({"machine.min_step_s": 0.25}), folder / "live") as run:
-        until(lambda: len(of_kind(records_of(run.path), Kind.EVALUATED)) > 1, "the validation loss is a line")
+        run.wait(rounds=3 * CONFIG.eval_every)  # so that the validation loss is a line
         visit_page(tab, address, folder, LIVE_VISIT)
 
 
