@@ -11,6 +11,7 @@ from workbench.cli import options
 from workbench.config import ConfigError, RunConfig, flatten, from_toml, load, to_toml
 from workbench.config.aliases import with_known_keys
 from workbench.config.keys import SETTINGS, expand_grace, live_keys, slot_of
+from workbench.config.sources import ConfigSources
 from workbench.config.typed_settings import TYPED
 from workbench.dashboard.components.fields import text_of
 from workbench.dashboard.new import experiment
@@ -204,3 +205,36 @@ def test_a_short_file_and_a_method_combine_in_python_as_on_the_command_line(text
     file.write_text(text)
     change = {"method": "diloco", "eval_every": 8}
     assert by_keywords(file, change) == by_flags(file, change)
+
+
+@pytest.mark.parametrize("entry", [by_flags, by_keywords, by_set, by_form])
+def test_another_corpus_leaves_the_values_that_a_continuation_did_not_inherit(entry, tmp_path):
+    parent = tmp_path / "parent"
+    parent.mkdir()
+    (parent / "config.toml").write_text(to_toml(load("lab-4", lr=0.05, seq_len=16)))
+    corpus = tmp_path / "corpus.txt"
+    corpus.write_text("abc")
+    file = tmp_path / "config.toml"
+    file.write_text(to_toml(load("lab-4", model=parent, lr=0.01, seq_len=32)))  # the preset's own values
+
+    config = entry(file, {"data.path": str(corpus)})
+    assert (config.data.source, config.inner.learning_rate, config.model.seq_len) == ("path", 0.01, 32)
+
+
+def test_a_swept_corpus_is_labelled_by_its_full_path(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    plan = plan_sweep({"data.path": ["a.txt", "b.txt"]}, seeds=1)
+    assert plan.axes[0].labels == tuple(cell.config.data.path for cell in plan.cells)
+    assert plan.axes[0].labels[0] == str(tmp_path.resolve() / "a.txt")
+
+
+def test_the_origin_of_a_value_that_follows_a_flag_is_not_the_file(tmp_path):
+    file = tmp_path / "config.toml"
+    file.write_text(to_toml(load("lab-4")))
+    origins = ConfigSources(toml=file, sets=["optimizer=sm3"]).list_origins()
+    assert origins["model.numerics"] != origins["learners"] == str(file)
+    assert ConfigSources("lab-4").list_origins({"learners": 2})["learners"] == origins["inner.optimizer"]
+
+
+def test_naming_the_vision_model_again_counts_its_patches_again():
+    assert load(model="vit").set(model="vit", model_patch=4).model.seq_len == 4

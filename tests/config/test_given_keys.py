@@ -60,6 +60,16 @@ def test_the_values_of_a_stored_configuration_tell_the_same(method):
     assert given_keys(stored(config)) == {"seed", "eval_batches"}
 
 
+@pytest.mark.parametrize(
+    "build", [lambda inner: dataclasses.replace(load(), inner=inner), lambda inner: RunConfig(inner=inner)]
+)
+def test_a_norm_that_comes_with_a_group_outlasts_later_changes(build):
+    kept = build(dataclasses.replace(load().inner, optimizer="sm3"))
+    assert kept.inner.max_grad_norm == kept.set(seed=1).inner.max_grad_norm == 1
+    assert build(InnerConfig(max_grad_norm=1)).set(optimizer="sm3").inner.max_grad_norm == 1
+    assert build(InnerConfig(optimizer="sm3")).set(optimizer="adamw").inner.max_grad_norm == 1
+
+
 def test_a_configuration_leaves_the_groups_that_it_is_given_as_they_were():
     inner = InnerConfig(optimizer="lion")
     assert RunConfig(inner=inner).inner.max_grad_norm == RunConfig(inner=inner).inner.max_grad_norm == 0

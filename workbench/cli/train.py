@@ -23,7 +23,7 @@ from workbench.errors import ConfigError
 from workbench.protocol.divergence import FAILED
 from workbench.protocol.settings import require_live
 from workbench.run_plan import plan_run, resolve_script_length
-from workbench.tape.outages import SimulatedCluster, build_under, read_simulated
+from workbench.tape.outages import SimulatedCluster, build_under, read_simulated, settings_under
 from workbench.utils.files import typed, write_toml
 from workbench.utils.formatting import plural
 from workbench.utils.progress import ProgressCallback, reporting
@@ -109,7 +109,7 @@ def run_train(arguments: argparse.Namespace) -> int:
     under = _cluster_of(arguments)
     config, like, run_outages = _config_of(arguments, under)
     if arguments.keys:
-        return _tell_keys(arguments, config)
+        return _tell_keys(arguments, config, under)
     admit_command(config.script, arguments.trust)
     if arguments.out is not None:
         check_free(arguments.out)
@@ -146,9 +146,12 @@ def run_train(arguments: argparse.Namespace) -> int:
     return print_summary(out, code, more, arguments.json, arguments.strict) if more else code
 
 
-def _tell_keys(arguments: argparse.Namespace, config: RunConfig) -> int:
+def _tell_keys(arguments: argparse.Namespace, config: RunConfig, under: SimulatedCluster | None) -> int:
     """Print each key with its value, its allowed values and the origin of a changed value, as TOML or JSON."""
-    sources = options.sources_of(arguments).list_origins()
+    cluster_settings = {}
+    if under is not None and arguments.baseline is None:
+        cluster_settings = settings_under(under, arguments.clock)
+    sources = options.sources_of(arguments).list_origins(cluster_settings)
     budget_sources = [sources[key] for key in BUDGET_KEYS if key in sources]
     length = RunLength.of(config)
     if budget_sources and length.has_budget and length.rounds is None:

@@ -12,9 +12,10 @@ from workbench.config.groups import BUILT_IN_OPTIMIZERS, CUSTOM_NUMERICS, InnerC
 from workbench.config.hf.hub import HUB as HUB
 from workbench.config.hf.hub import NO_PACKAGES as NO_PACKAGES
 from workbench.config.hf.hub import file_of as file_of
+from workbench.config.hf.hub import pinned
 from workbench.config.hf.pretrained import FINE_TUNING, checkpoint_settings, parent_settings, with_pretrained
 from workbench.config.hf.pretrained import facts_of as facts_of
-from workbench.config.hf.tokenizer import NO_EOS, published_bos, with_tokenizer
+from workbench.config.hf.tokenizer import NO_EOS, pinned_tokenizer, published_bos, with_tokenizer
 from workbench.config.keys import COMMAND
 from workbench.config.length import NO_LIMIT
 from workbench.config.splits import count_classes
@@ -57,6 +58,14 @@ def loss_unit(model: Any, data: Any, script: Any = None) -> str:
     return LOSS_UNITS[model.kind]
 
 
+def pin_source(key: str, value: Any) -> Any:
+    """Return a value as a configuration holds it: a corpus, a checkpoint or a tokenizer by its full path or commit."""
+    pin = {"data.path": join_paths, "model.pretrained": pinned, "data.tokenizer": pinned_tokenizer}.get(key)
+    if pin is None or not value:
+        return value
+    return pin(value)
+
+
 def trainer_defaults(values: Mapping[str, Any]) -> dict[str, Any]:
     """Return the defaults that a script or a kind of model brings, as far as they are known without reading a file."""
     if values[COMMAND]:
@@ -88,37 +97,48 @@ def complete_changes(
     if not _implies_settings(completed, current):
         return completed | _imply_numerics(completed, current)
 
-    stale_keys = _list_stale_keys(completed, current)
-    kept = {key: current[key] for key in given_keys if key not in stale_keys}
     defaults = preset_defaults(current["preset"])
+    inherited = _read_inherited(current)
+    stale_keys = _list_stale_keys(completed, current) | {key for key in inherited if current[key] == inherited[key]}
+    # Where a checkpoint brings another value, even the preset's was a choice. A stored run does not record that.
+    kept_keys = {*given_keys, *(key for key in inherited if current[key] == defaults[key])}
+    kept = {key: current[key] for key in kept_keys - stale_keys}
     settings = {key: defaults[key] for key in stale_keys} | add_implied_settings(kept | completed)
     completed = {key: value for key, value in settings.items() if key in completed or value != current.get(key)}
     return completed | _imply_numerics(completed, current)
 
 
 def _implies_settings(changes: Mapping[str, Any], current: Mapping[str, Any]) -> bool:
-    """Return whether some changes bring a first script, corpus or vision model, or other `SOURCES`."""
+    """Return whether some changes bring a first script or corpus, a vision model, or other `SOURCES`."""
     values = {**current, **changes}
     has_first_script = values[COMMAND] and not current[COMMAND]
     has_first_corpus = values["data.source"] == "path" != current["data.source"]
-    has_first_vision_model = values["model.kind"] == "vit" != current["model.kind"]
+    names_vision_model = changes.get("model.kind") == "vit"
     has_other_source = any(values[key] != current[key] for key in SOURCES)
-    return has_first_script or has_first_corpus or has_first_vision_model or has_other_source
+    return has_first_script or has_first_corpus or names_vision_model or has_other_source
 
 
 def _list_stale_keys(changes: Mapping[str, Any], current: Mapping[str, Any]) -> set[str]:
-    """Return the keys whose values follow from the current tokenizer or checkpoint, and must be derived again."""
+    """Return the special tokens and the vocabulary of a tokenizer or checkpoint that is being replaced."""
     values = {**current, **changes}
     keys: set[str] = set()
     if current["data.tokenizer"] not in ("", values["data.tokenizer"]):
         keys |= {"data.bos_token", "data.eos_token", "model.vocab"}
     if current["model.pretrained"] not in ("", values["model.pretrained"]):
         keys |= {"data.bos_token", "data.eos_token"}
+    return keys
+
+
+def _read_inherited(current: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings that the current checkpoint brought; none without one."""
+    inherited = {}
     if current["model.pretrained"]:
         with suppress(ConfigError):  # a checkpoint that has moved must remain replaceable
             inherited = checkpoint_settings(current["model.pretrained"])
-            keys |= {key for key, value in inherited.items() if current.get(key) == value}
-    return keys
+    inherited_keys = inherited.keys() & current.keys()
+    if current["model.from_scratch"]:
+        inherited_keys -= FINE_TUNING.keys()
+    return {key: inherited[key] for key in inherited_keys}
 
 
 def add_implied_settings(given: Mapping[str, Any]) -> dict[str, Any]:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 from workbench.config.chosen_method import ChosenMethod
+from workbench.config.clipping import MAX_GRAD_NORM, default_max_grad_norm
 from workbench.config.constructors import record_given_keys
 from workbench.config.defaults import following_defaults, preset_defaults
 from workbench.config.derived import trainer_defaults
@@ -45,12 +46,21 @@ def infer_given_keys(values: Mapping[str, Any], stored_method: ChosenMethod | No
     return frozenset(keys)
 
 
-def list_arguments(config: RunConfig) -> frozenset[str]:
-    """Return the `given_keys` of a configuration that is being constructed, with those of its groups."""
-    arguments = {*given_keys(config), *(f"inner.{name}" for name in config.inner._given_keys or ())}
-    return frozenset(
-        key for key, value in flatten(config).items() if key in arguments or value != SETTINGS[key].default
-    )
+def list_arguments(config: RunConfig, named_keys: Collection[str], before: Mapping[str, Any]) -> frozenset[str]:
+    """Return the `given_keys` of a configuration that a constructor builds.
+
+    Parameters
+    ----------
+    config : RunConfig
+        The new configuration.
+    named_keys : collection of str
+        Keys that are known to be given. Of a group that is passed as an object, the values tell the others.
+    before : mapping
+        All values without any argument: the defaults, or those of the original of a copy.
+    """
+    values = flatten(config)
+    defaults = {**before, MAX_GRAD_NORM: default_max_grad_norm(config.inner.optimizer)}
+    return frozenset(key for key in SETTINGS if key in named_keys or values[key] != defaults[key])
 
 
 def with_adapting(config: RunConfig, keys: Iterable[str]) -> RunConfig:

@@ -405,20 +405,23 @@ class RunConfig(GivenKeysRecord, RunConfigNames):
             object.__setattr__(owner, name, convert(key, getattr(owner, name)))
         if self.script.command:  # a replay or a resume may start in any folder
             object.__setattr__(self.script, "cwd", os.path.abspath(self.script.cwd))
-        self._complete_record(original)
-        object.__setattr__(self, "inner", self.inner.with_default_clipping(self.inner.optimizer))
+        self._adapt_to_arguments(original)
         check(self)
 
-    def _complete_record(self, original: object) -> None:
-        """Record the keys that the user gave to the constructor, or changed with `dataclasses.replace`."""
-        from workbench.config.differences import diff
+    def _adapt_to_arguments(self, original: object) -> None:
+        """Record the keys given to the constructor or to `dataclasses.replace`, and adapt the other defaults."""
+        from workbench.config.defaults import preset_defaults
         from workbench.config.given_keys import list_arguments
+        from workbench.config.keys import flatten
+
+        inner_arguments = [f"inner.{name}" for name in self.inner._given_keys or ()]
+        object.__setattr__(self, "inner", self.inner.with_default_clipping(self.inner.optimizer))
 
         if isinstance(original, RunConfig) and original._given_keys is not None:
-            record_given_keys(self, original._given_keys.union(diff(original, self)))
+            record_given_keys(self, list_arguments(self, [*original._given_keys, *inner_arguments], flatten(original)))
         elif self._given_keys is not None:
             warn_of_unused_preset(self.preset)
-            record_given_keys(self, list_arguments(self))
+            record_given_keys(self, list_arguments(self, [*self._given_keys, *inner_arguments], preset_defaults("")))
             if "rounds" not in self._given_keys and RunLength.of(self).has_budget:
                 object.__setattr__(self, "rounds", NO_LIMIT)
 

@@ -68,23 +68,29 @@ class ConfigSources:
 
     def build(self, defaults: Mapping[str, Any] = NO_CHANGES) -> RunConfig:
         """Return the configuration; ``defaults`` are for the keys that neither a source nor the method sets."""
-        named_keys = {*self._file, *self._typed, *method_keys(self._named.get(METHOD))}
-        derived = {key: value for key, value in defaults.items() if key not in named_keys}
-        config = self._before.change(self._changes, derived).build()
+        config = self._before.change(self._changes, self._select_unnamed(defaults)).build()
         if self._toml is not None:
             log_notes(logger, self._list_notes(config))
         return config
 
-    def list_origins(self) -> dict[str, str]:
-        """Return the source of each value that is not a default, by key: ``preset NAME``, the file, and so on."""
-        method = self._named.get(METHOD)
+    def list_origins(self, defaults: Mapping[str, Any] = NO_CHANGES) -> dict[str, str]:
+        """Return the source of each value of `build` that is not a default, by key: ``preset NAME``, and so on."""
+        derived = self._select_unnamed(defaults)
+        config = self._before.change(self._changes, derived).build()
+        values = flatten(config)
+
         origins = dict.fromkeys(dotted(PRESETS.get(self._preset, {})), f"preset {self._preset}")
-        origins |= dict.fromkeys(method_keys(method), f"method {method}")
+        origins |= dict.fromkeys(method_keys(self._named.get(METHOD)), f"method {config.method}")
         origins |= dict.fromkeys(self._file, str(self._toml))
         if self._described:
-            config = self._before.change(self._changes).build()
+            following_keys = changed_by_method(self._before.values, values, self._changes)
+            origins |= dict.fromkeys(following_keys, "other settings")
             origins |= dict.fromkeys(self._list_switched_keys(), f"method {config.method}")
-        return origins | dict.fromkeys(self._typed, "command line")
+        return origins | dict.fromkeys([*derived, *self._typed], "command line")
+
+    def _select_unnamed(self, defaults: Mapping[str, Any]) -> dict[str, Any]:
+        named_keys = {*self._file, *self._typed, *method_keys(self._named.get(METHOD))}
+        return {key: value for key, value in defaults.items() if key not in named_keys}
 
     def _list_switched_keys(self) -> list[str]:
         """Return the keys that the method changes, although no later source names them."""

@@ -44,7 +44,7 @@ from workbench.config.capabilities import opens_corpus, plans_tokens, steps_in_p
 from workbench.config.changes import change_config
 from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY, has_preset_checkpoints
 from workbench.config.chosen_method import DEFAULT_METHOD
-from workbench.config.derived import SCRIPT_CHECKPOINTS
+from workbench.config.derived import SCRIPT_CHECKPOINTS, pin_source
 from workbench.config.given_keys import with_adapting
 from workbench.config.grace_window import GRACE, GRACE_S, is_grace_duration
 from workbench.config.keys import GROUPS, METHOD, SETTINGS, options_of, slot_of
@@ -161,7 +161,7 @@ def axis_of(key: str, values: Any) -> SweepAxis:
     plain = [value.item() if isinstance(value, np.generic) else value for value in values]
     typed = [{key: str(value)} if key == CHAOS else read_settings({key: value}) for value in plain]
     key = next(iter(typed[0])) if key in GROUPS else key  # a function in place of a group
-    converted = tuple(setting[key] for setting in typed)
+    converted = tuple(pin_source(key, setting[key]) for setting in typed)
     if key == GRACE:  # as "fixed", all durations would be the same
         converted = tuple(setting.get(GRACE_S, setting[key]) for setting in typed)
     if len({str(value) for value in converted}) != len(converted):

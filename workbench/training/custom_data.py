@@ -171,9 +171,12 @@ def check_global_batch(config: RunConfig) -> None:
         return
     stated_examples = config.inner.batch_size // config.data.streams
     examples = lengths[0] // config.data.streams
+    advice = f"inner.batch_size={examples}"
+    if config.data.streams > 1:  # a baseline or a stored configuration has the batch of all learners
+        advice += f" beside method=data_parallel, or else {lengths[0]}"
     raise ConfigError(
         f"global_batch counts each batch as inner.batch_size = {stated_examples}, but the data function returns "
-        f"{examples} examples; train with inner.batch_size={examples}",
+        f"{examples} examples; train with {advice}, and a global_batch that is a multiple of it",
         code="conflict",
         key="global_batch",
     )
