@@ -78,10 +78,10 @@ def test_a_configuration_leaves_the_groups_that_it_is_given_as_they_were():
 def test_the_pickle_of_an_earlier_release_has_a_record():
     config = load(rounds=7)
     inner = InnerConfig.__new__(InnerConfig)
-    inner.__setstate__({**vars(config.inner), "_is_clip_given": False})
+    inner.__setstate__({**vars(config.inner), "_is_clip_given": True})
     restored = RunConfig.__new__(RunConfig)
     restored.__setstate__({**vars(config), "inner": inner})
-    assert (restored, given_keys(restored), vars(inner)) == (config, {"rounds"}, vars(config.inner))
+    assert (restored, given_keys(restored), vars(inner)) == (config, {"rounds", "inner.clip"}, vars(config.inner))
 
 
 @pytest.mark.parametrize("method", METHODS)

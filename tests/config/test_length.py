@@ -65,6 +65,12 @@ def test_a_switch_of_the_method_makes_no_limit_of_rounds_that_are_none():
     assert RunLength.of(open_ended.set(method="diloco")).rounds is None
 
 
+def test_a_stored_budget_needs_no_line_for_rounds(tmp_path):
+    text = to_toml(LAB.ending_at(tokens=5000)).replace('\nrounds = "none"', "")
+    (tmp_path / "config.toml").write_text(text)
+    assert from_toml(text) == load(toml=tmp_path / "config.toml") == LAB.ending_at(tokens=5000)
+
+
 def test_a_target_loss_keeps_the_rounds():
     assert RunLength.of(LAB.ending_at(loss=2.0)) == RunLength.of(LAB.set(until_loss=2.0)) == RunLength(160, loss=2.0)
 

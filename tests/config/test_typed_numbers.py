@@ -76,3 +76,10 @@ def test_what_is_no_such_number_is_refused(setting):
     with pytest.raises(ConfigError) as refusal:
         load(sets=[setting])
     assert refusal.value.key == setting.partition("=")[0]
+
+
+@pytest.mark.parametrize("text", ["0,500", "1e-400"])
+def test_a_fraction_is_no_count_however_it_is_written(text):
+    with pytest.raises(ConfigError) as refusal:
+        load(sets=[f"until.tokens={text}"])
+    assert refusal.value.code == "wrong_type"

@@ -130,7 +130,8 @@ def test_a_global_batch_of_a_function_is_met_or_refused(tmp_path):
 
 
 def test_a_question_about_a_global_batch_that_would_be_missed_is_refused(tmp_path):
-    run = wb.train_virtual(out=tmp_path / "run", data=batches, rounds=4, **SMALL)
+    run = wb.train_virtual(out=tmp_path / "run", data=batches, rounds=4, checkpoint_every=2, **SMALL)
+    assert refusal(wb.resume, run.path, 1, global_batch=64) == ("conflict", "global_batch")
     assert refusal(wb.what_if, run.path, global_batch=64, out=tmp_path / "answer") == ("conflict", "global_batch")
     assert refusal(wb.effect, run.path, global_batch=64, pairs=2) == ("conflict", "global_batch")
 

@@ -23,22 +23,26 @@ SINGLE_CAUSES = [
     {"virtual.delay_s": 0.3, "virtual.delay_jitter": 1.0},
     {"virtual.bandwidth": 1e5, "virtual.step_model": "heavy", "virtual.jitter": 1.0},
     {"virtual.packet_loss": 0.2, "method": "local_sgd"},
+    {"learners": 2, "virtual.far_s": (1.5, 1.5)},
+    {"learners": 2, "virtual.far_s": (0.0, 3.0), "method": "diloco"},
+    {"virtual.bandwidth": 3e4},
+    {"virtual.bandwidth": 1e4, "fragments": 1},
 ]
 
 
 def draw_config(seed):
-    """Return a run of any method on a random network, whose round trips are shorter than the heartbeat limit."""
+    """Return a run of any method on a random network."""
     rng = random.Random(seed)
     learners = rng.choice([1, 2, 4, 7])
     choices = {
-        "virtual.far_s": [[rng.choice([0, 0.05, 0.5]) for _ in range(learners)], [0.5] * learners],
+        "virtual.far_s": [[rng.choice([0, 0.05, 0.5, 2]) for _ in range(learners)], [0.5] * learners],
         "virtual.slow": [[rng.choice([0.3, 1, 3, 10]) for _ in range(learners)]],
         "virtual.delay_s": [0, 0.02, 0.3],
         "virtual.delay_jitter": [0.3, 1],
         "virtual.step_s": [0.01, 1],
         "virtual.step_model": ["fixed", "heavy"],
         "virtual.jitter": [0, 0.5, 1],
-        "virtual.bandwidth": [1e5, 1e6, 1e7],
+        "virtual.bandwidth": [3e4, 1e5, 1e6, 1e7],
         "virtual.syncer_bandwidth": [1e6, 1e7],
         "virtual.merge_s": [0.3],
         "virtual.packet_loss": [0.02, 0.2],
@@ -67,6 +71,8 @@ def follow_advice(config):
         check_budget(config)
     name, number = re.search(r"until[. ](tokens|seconds)=([\d.]+)", str(refusal.value)).groups()
     advised = config.ending_at(**{name: float(number)})
+    if limit := re.search(r"heartbeat_limit_s=(\d+)", str(refusal.value)):
+        advised = advised.set(heartbeat_limit_s=limit[1])
     check_budget(advised)
     return advised
 

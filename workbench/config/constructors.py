@@ -26,8 +26,9 @@ class GivenKeysRecord:
         return {**vars(self), "_given_keys": self._given_keys}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
-        state.pop("_is_clip_given", None)  # in the pickles of earlier releases
         record_given_keys(self, state.pop("_given_keys", None))
+        if state.pop("_is_clip_given", None):  # in the pickles of earlier releases
+            record_given_keys(self, frozenset({"clip"}))
         vars(self).update(state)
 
 

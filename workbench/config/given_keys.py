@@ -26,9 +26,10 @@ def given_keys(config: RunConfig) -> frozenset[str]:
     >>> sorted(given_keys(RunConfig().set(fragments=12, method="diloco"))), sorted(given_keys(RunConfig(rounds=7)))
     (['fragments'], ['rounds'])
     """
-    if config._given_keys is None:
-        return infer_given_keys(flatten(config), config.chosen_method)
-    return config._given_keys
+    if config._given_keys is not None:
+        return config._given_keys
+    inner_keys = {f"inner.{name}" for name in config.inner._given_keys or ()}  # as earlier releases pickled them
+    return infer_given_keys(flatten(config), config.chosen_method) | inner_keys
 
 
 def infer_given_keys(values: Mapping[str, Any], stored_method: ChosenMethod | None) -> frozenset[str]:

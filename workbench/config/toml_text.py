@@ -8,9 +8,9 @@ from typing import Any
 from workbench.config.changes import ConfigDraft, build_config
 from workbench.config.defaults import preset_defaults
 from workbench.config.groups import ScriptConfig
-from workbench.config.keys import COMMAND, METHOD, SETTINGS, flatten, with_options
+from workbench.config.keys import COMMAND, METHOD, SETTINGS, flatten
 from workbench.config.length import NO_LIMIT
-from workbench.config.methods import chosen_method_toml, current_method, is_whole, split_chosen_method
+from workbench.config.methods import chosen_method_toml, complete_stored, current_method, is_whole
 from workbench.config.newer_settings import naming_newer_settings
 from workbench.config.placeholders import AS_TEXT, PLACEHOLDERS, placeholder_keys
 from workbench.config.schema import RunConfig
@@ -54,9 +54,7 @@ def from_toml(text: str) -> RunConfig:
 
 def restore_config(stored: Mapping[str, Any]) -> RunConfig:
     """Return the configuration with exactly the stored values, by dotted key, and the defaults for the rest."""
-    settings, method = split_chosen_method(stored)
-    values = preset_defaults("") | settings
-    return build_config(with_options(values, values.__getitem__), method)
+    return build_config(*complete_stored(preset_defaults(""), stored))
 
 
 def _add_earlier_values(stored: dict[str, Any]) -> dict[str, Any]:

@@ -70,7 +70,7 @@ def number_of(key: str, text: str, kind: type) -> float | int:
 
 
 def _read_integer(text: str) -> int:
-    if _THOUSANDS.fullmatch(text):
+    if _THOUSANDS.fullmatch(text) and not text.startswith("0"):  # 0,500 is a half
         text = text.replace(",", "")
     number = _read_with_suffix(text)
     if isinstance(number, int):

@@ -7,7 +7,7 @@ import math
 import msgspec
 
 from workbench.analysis.metrics.exclusions import describe_exclusion
-from workbench.analysis.run_sets.records import LOSS_GROWTH_MAX
+from workbench.analysis.run_sets.records import has_loss_exploded
 from workbench.effects.design import Design
 from workbench.effects.drafts import DraftWriter
 from workbench.effects.logged import ArmLog
@@ -96,8 +96,7 @@ class ArmObserver:
     def finish(self) -> str:
         """Evaluate the last params, and return the arm's outcome: ``finished``, ``diverged`` or ``stalled``.
 
-        An arm has also diverged if its last loss exceeds `LOSS_GROWTH_MAX` times the larger of the run's first loss and
-        the loss at the fork, provided that this is positive.
+        An arm has also diverged if `has_loss_exploded` from the larger of the run's first loss and that at the fork.
         """
         if self.points and self.points[-1].loss is None:
             self._evaluate_last_point()
@@ -112,8 +111,7 @@ class ArmObserver:
 
         fork_loss = self.points[0].loss or 0.0
         last_loss = self.points[-1].loss or 0.0
-        loss_max = LOSS_GROWTH_MAX * max(self._first_recorded_loss, fork_loss)
-        if 0 < loss_max < last_loss:
+        if has_loss_exploded(max(self._first_recorded_loss, fork_loss), last_loss):
             return DIVERGED
         return FINISHED
 
@@ -222,9 +220,9 @@ class ArmObserver:
 
 
 def _find_first_loss(parent: ParentRun) -> float:
-    """Return the run's first validation loss; 0 if it has none, which sets no bound on later losses."""
+    """Return the run's first validation loss; minus infinity if it has none, so that any other is larger."""
     losses = (record.value for record in parent.records if record.kind == Kind.EVALUATED)
-    return next(losses, 0.0)
+    return next(losses, -math.inf)
 
 
 def _find_last_rollback_ns(parent: ParentRun, last_merge: int) -> int:

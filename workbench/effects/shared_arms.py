@@ -12,7 +12,7 @@ from pathlib import Path
 import msgspec
 
 from workbench.algorithms.digest import digest
-from workbench.analysis.run_sets.records import LOSS_GROWTH_MAX
+from workbench.analysis.run_sets.records import has_loss_exploded
 from workbench.config.capabilities import checkpoints_all_state
 from workbench.effects.design import Design
 from workbench.effects.store import FINISHED, ArmCurve, ArmMetric, ArmSpec, read_unchanged_arms
@@ -112,7 +112,7 @@ def _shorten_arm(arm: ArmCurve, design: Design) -> ArmCurve | None:
             points.append(msgspec.structs.replace(point, loss=None))
     fork_loss = points[0].loss or 0.0
     last_loss = points[-1].loss or 0.0
-    if last_loss > LOSS_GROWTH_MAX * fork_loss:  # an arm that ended here might count as diverged
+    if has_loss_exploded(fork_loss, last_loss):  # an arm that ended here might count as diverged
         return None
 
     is_needed = [merges in needed_merges for merges in evaluated_merges]

@@ -21,7 +21,7 @@ def scale_decimal(digits: str, factor: float) -> int | float:
     if not math.isfinite(estimate):
         return estimate
     if estimate == 0:
-        return 0
+        return 0 if Decimal(digits) == 0 else estimate  # a number too small for a float is not whole
 
     product = _WITHOUT_ROUNDING.multiply(Decimal(digits), Decimal(str(factor)))
     if product == int(product):

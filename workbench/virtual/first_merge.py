@@ -52,7 +52,8 @@ def check_virtual_token_budget(config: RunConfig, step_tokens: float, param_coun
     reserve_steps = _estimate_reserve_s(config, download_s, step_s) * joint_steps_per_s
     # The spread of a sum of steps grows with the square root of their number.
     reserve_steps += _step_margin(config.virtual) * math.sqrt(download_steps + reserve_steps)
-    check_token_budget(config, step_tokens, download_steps, math.ceil(reserve_steps))
+    heartbeat_advice = _advise_heartbeat_limit(config, download_s)
+    check_token_budget(config, step_tokens, download_steps, math.ceil(reserve_steps), heartbeat_advice)
 
 
 def check_virtual_time_budget(config: RunConfig, param_count: int) -> None:
@@ -67,7 +68,8 @@ def check_virtual_time_budget(config: RunConfig, param_count: int) -> None:
         slowdown * steps_s + START_MESSAGES * delay_s
         for slowdown, delay_s in zip(_list_slowdowns(config), _list_delays_s(config), strict=True)
     )
-    smallest_s = round(_estimate_download_s(config, param_count) + first_work_s, 6)
+    download_s = _estimate_download_s(config, param_count)
+    smallest_s = round(download_s + first_work_s, 6)
     if config.until.seconds < smallest_s:
         expected_s = smallest_s
         if config.work != FIXED:
@@ -75,10 +77,19 @@ def check_virtual_time_budget(config: RunConfig, param_count: int) -> None:
         advised_s = round(expected_s + _estimate_reserve_s(config, expected_s, virtual.step_s), 7)
         raise ConfigError(
             f"a budget of {config.until.seconds:g} s may end the run before a step that can be merged; with "
-            f"virtual.step_s = {virtual.step_s:g} and these links give at least until.seconds={advised_s}",
+            f"virtual.step_s = {virtual.step_s:g} and these links give at least until.seconds={advised_s}"
+            f"{_advise_heartbeat_limit(config, download_s)}",
             code="out_of_range",
             key="until.seconds",
         )
+
+
+def _advise_heartbeat_limit(config: RunConfig, download_s: float) -> str:
+    """Return a clause if the links are so slow that timeouts would prevent a merge under any budget."""
+    exchange_s = download_s + 2 * max(_list_delays_s(config))
+    if exchange_s < config.heartbeat_limit_s:
+        return ""
+    return f", and heartbeat_limit_s={math.ceil(2 * exchange_s)}, since an exchange takes {exchange_s:.3g} s"
 
 
 def _list_slowdowns(config: RunConfig) -> list[float]:

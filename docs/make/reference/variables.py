@@ -85,6 +85,7 @@ def _outcomes() -> Iterator[str]:
     yield glossary("`outcome`", meanings)
     yield f"""
 A run also counts as diverged if its last validation loss is NaN, or over {records.LOSS_GROWTH_MAX:g} times the first.
+From a negative first loss, a rise by more than its size counts.
 All numbers are NaN with the outcomes {listed([*records.FAILURES, records.MISSING])}. Other runs have
 their numbers as far as they came. `workbench sweep` exits with code 1 if a run has stalled or crashed."""
 

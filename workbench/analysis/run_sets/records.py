@@ -112,6 +112,17 @@ def record_of(tape: xr.DataTree, tables: Tables | None = None) -> RunRecord:
     return record.failed(outcome, failure) if outcome in FAILURES else record
 
 
+def has_loss_exploded(first: float | None, last: float) -> bool:
+    """Return whether a loss has grown beyond `LOSS_GROWTH_MAX` times the first, or by as much from a negative one.
+
+    >>> has_loss_exploded(2.0, 4.1), has_loss_exploded(-0.7, 50.0), has_loss_exploded(-0.7, -0.5)
+    (True, True, False)
+    """
+    if not first:  # 0 gives no scale either
+        return False
+    return last - first > (LOSS_GROWTH_MAX - 1) * abs(first)
+
+
 def _ending(tape: xr.DataTree, tables: Tables, numbers: dict[str, Any]) -> tuple[str, str]:
     """Return the outcome of a run, and the reason unless it finished."""
     reason = tables.end_reason
@@ -123,7 +134,7 @@ def _ending(tape: xr.DataTree, tables: Tables, numbers: dict[str, Any]) -> tuple
         return reason, f"{reason} at merge {merges}"
     if steps := imported.get("nonfinite_since"):
         return DIVERGED, f"{DIVERGED}: the loss is NaN or infinite from step {min(steps.values()):,} on"
-    if last is not None and (not math.isfinite(last) or 0 < LOSS_GROWTH_MAX * (first or 0) < last):
+    if last is not None and (not math.isfinite(last) or has_loss_exploded(first, last)):
         return DIVERGED, f"{DIVERGED} by merge {merges}: the validation loss rose to {last:.3g}"
     if reason in REACHED or imported:
         return FINISHED, ""

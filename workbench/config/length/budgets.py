@@ -70,23 +70,21 @@ def check_length(config: RunConfig) -> None:
     """Refuse a new run whose merges would end it at an unknown point of its learning rate schedule."""
     length = RunLength.of(config)
     if config.inner.schedule_by == "tokens" and not (length.tokens or length.epochs):
-        raise ConfigError(
-            f"inner.schedule_by = tokens needs a run that ends by tokens (try --until tokens={_advise_tokens(config)})",
-            code="conflict",
-            key="inner.schedule_by",
-        )
+        line = f"inner.schedule_by = tokens needs a run that ends by tokens ({_advise_tokens(config)})"
+        raise ConfigError(line, code="conflict", key="inner.schedule_by")
 
     schedule_follows_rounds = sets_lr_schedule(config) and not config.inner.decay_steps and not length.has_budget
     if config.pace == "any_step" and length.rounds and schedule_follows_rounds:
         raise ConfigError(
             f"with pace = any_step, rounds = {length.rounds} can be over after any number of steps, long before the "
-            f"learning rate schedule; end the run by tokens (try --until tokens={_advise_tokens(config)})",
+            f"learning rate schedule; end the run by tokens ({_advise_tokens(config)})",
             code="conflict",
             key="pace",
         )
 
 
-def _advise_tokens(config: RunConfig) -> int:
-    """Return a budget of tokens that lasts as long as a run's schedule or its present limits."""
+def _advise_tokens(config: RunConfig) -> str:
+    """Return the flags for a budget of tokens that lasts as long as a run's schedule or its present limits."""
     steps = config.inner.decay_steps or estimate_steps(config, step_tokens=None) or 0
-    return max(math.ceil(steps), ADVISED_STEPS_MIN) * step_tokens(config)
+    tokens = max(math.ceil(steps), ADVISED_STEPS_MIN) * step_tokens(config)
+    return f"try --set rounds=none --until tokens={tokens}"  # rounds that the user gave would remain a limit

@@ -14,7 +14,7 @@ from workbench.errors import ConfigError
 
 
 def check_token_budget(
-    config: RunConfig, step_tokens: float, download_steps: float = 0.0, reserve_steps: int = 0
+    config: RunConfig, step_tokens: float, download_steps: float = 0.0, reserve_steps: int = 0, further_advice: str = ""
 ) -> None:
     """Raise `ConfigError` if ``until.tokens`` is too small for a merge.
 
@@ -28,6 +28,8 @@ def check_token_budget(
         The joint steps that fit into the download of the first params.
     reserve_steps
         The joint steps that the advised budget has beyond the smallest one.
+    further_advice
+        A clause on other settings that the advised budget needs.
     """
     # A step that is begun is finished. But a budget below one joint step would be exceeded many times over.
     smallest = math.ceil(step_tokens)
@@ -39,7 +41,8 @@ def check_token_budget(
         advised = smallest + math.ceil(reserve_steps * step_tokens)
         raise ConfigError(
             f"a budget of {config.until.tokens:,} tokens is too small for one merge, since a step of all learners "
-            f"has {step_tokens:,.0f}; in its place give at least until.tokens={advised}",
+            f"has {step_tokens:,.0f}; in place of it, or of its epochs, give at least until.tokens={advised}"
+            f"{further_advice}",
             code="out_of_range",
             key="until.tokens",
         )

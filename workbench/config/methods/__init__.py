@@ -12,7 +12,14 @@ from workbench.config.length.conversions import horizon_of, merges_per_fragment,
 from workbench.config.methods._base import COORDINATION, Fidelity, Method, SameAs
 from workbench.config.methods._catalog import METHODS, SYNONYMS, method_keys, method_name, resolved
 from workbench.config.methods._infer import method_of
-from workbench.config.methods._layers import SettingLayers, changed_by_method, described_settings, is_whole, layers_of
+from workbench.config.methods._layers import (
+    SettingLayers,
+    changed_by_method,
+    complete_stored,
+    described_settings,
+    is_whole,
+    layers_of,
+)
 from workbench.config.methods._stored import chosen_method_toml, is_stored_key, split_chosen_method
 from workbench.config.methods._switch import (
     COUNTED_KEYS,
@@ -41,6 +48,7 @@ __all__ = [
     "apply_changes",
     "changed_by_method",
     "chosen_method_toml",
+    "complete_stored",
     "convert_merges",
     "convert_preset_rounds",
     "current_method",

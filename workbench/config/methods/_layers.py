@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from workbench.config.chosen_method import ChosenMethod
 from workbench.config.keys import METHOD, SETTINGS, with_options
+from workbench.config.length import BUDGET_KEYS, NO_LIMIT
 from workbench.config.methods._catalog import METHODS, resolved
 from workbench.config.methods._infer import same_part
 from workbench.config.methods._stored import is_stored_key, split_chosen_method
@@ -68,9 +69,16 @@ def _is_of_another_method(base: Mapping[str, Any], file: Mapping[str, Any], type
 
 def described_settings(base: Mapping[str, Any], described: Mapping[str, Any]) -> tuple[dict[str, Any], ChosenMethod]:
     """Return all settings and the method of a stored configuration; ``base`` has those that it lacks."""
-    settings, stored = split_chosen_method(described)
-    values = with_options({**base, **settings}, base.__getitem__)
+    values, stored = complete_stored(base, described)
     return values, current_method(values, stored)
+
+
+def complete_stored(base: Mapping[str, Any], stored: Mapping[str, Any]) -> tuple[dict[str, Any], ChosenMethod | None]:
+    """Return the stored settings with those of ``base`` for the rest, and the stored method if there is one."""
+    settings, method = split_chosen_method(stored)
+    if any(map(settings.get, BUDGET_KEYS)):
+        settings.setdefault("rounds", NO_LIMIT)  # their line may have been deleted
+    return with_options({**base, **settings}, base.__getitem__), method
 
 
 def changed_by_method(before: Mapping[str, Any], after: Mapping[str, Any], changes: Mapping[str, Any]) -> list[str]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Mapping
+from contextlib import closing
 from dataclasses import dataclass, replace
 from itertools import count
 from pathlib import Path
@@ -18,6 +19,7 @@ from workbench.algorithms.digest import digest
 from workbench.algorithms.eval_memory import split_eval_params
 from workbench.algorithms.fragment_slots import EVAL, FragmentSlots, RuleMemory, read_eval_params, read_slots
 from workbench.config import RunConfig, from_toml, registry, to_toml
+from workbench.config.capabilities import follows_batch_size
 from workbench.config.changes import ConfigDraft
 from workbench.config.combinations import WHOLE, has_rows
 from workbench.config.custom_limits import check_batch_change
@@ -61,6 +63,8 @@ from workbench.training.checkpoints.checkpoint_files import (
     read_manifest,
     read_part,
 )
+from workbench.training.cpu_worker import compute_on_cpu, new_cpu_workers
+from workbench.utils.call_scope import call_scope
 from workbench.utils.files import typed, write_private
 
 if TYPE_CHECKING:
@@ -211,9 +215,19 @@ def replacements(run: ResumableRun, cut: CheckpointCut | None, settings: Mapping
     refuse_inherited_state(state.book.merge.outer, values, state.rules)
     state.book.apply(values, state.fixed, learners)
     if _could_start(in_force):
-        in_force.change(values).build()  # the syncer would round a global batch that a new run refuses
+        changed = in_force.change(values).build()  # the syncer would round a global batch that a new run refuses
+        if "global_batch" in values and not follows_batch_size(changed):
+            with closing(new_cpu_workers()) as workers:
+                compute_on_cpu(_check_global_batch, changed, workers)
     load_parts(values)
     return values
+
+
+@call_scope()
+def _check_global_batch(config: RunConfig) -> None:
+    from workbench.training.custom_data import check_global_batch  # loads JAX
+
+    check_global_batch(config)
 
 
 def _could_start(draft: ConfigDraft) -> bool:
