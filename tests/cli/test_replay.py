@@ -15,6 +15,7 @@ import zarr
 from tests.messages import assert_mentions
 from tests.systems import SEALED_FOLDER
 from workbench.cli.main import main
+from workbench.replay import environment
 from workbench.replay.starting_point import StartingPoint
 from workbench.tape.store import repository as store
 
@@ -76,7 +77,7 @@ def outcome(stand_in: Callable[..., None], monkeypatch: pytest.MonkeyPatch) -> C
             return machines
 
         stand_in("workbench.replay.exact", replay=replay)
-        monkeypatch.setattr("workbench.replay.environment.check_tape_is_known", lambda tape, where: None)
+        monkeypatch.setattr(environment, "check_tape_is_known", lambda tape, where: None)
         stand_in("workbench.replay.machines", rerun_machines=rerun_machines)
         monkeypatch.setattr(
             "workbench.tape.open_tape", lambda run: xr.DataTree(xr.Dataset(attrs={"config": "a run's"}))
