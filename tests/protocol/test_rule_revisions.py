@@ -9,7 +9,7 @@ from workbench.protocol.rules import NEWEST, recorded_rules
 from workbench.protocol.syncer import restart
 from workbench.protocol.syncer.machine import SyncerMachine, new_state
 
-LATER = NEWEST + 1
+EARLIER = NEWEST - 1
 
 
 def talk_of(rules: int) -> Talk:
@@ -18,13 +18,13 @@ def talk_of(rules: int) -> Talk:
 
 
 def test_a_run_keeps_its_rules_over_a_restart_and_tells_its_learners() -> None:
-    talk = talk_of(LATER)
+    talk = talk_of(EARLIER)
     talk.join(0)
     again = talk.restarted()
     again.join(0)
-    assert [r.detail["rules"] for r in again.of(Kind.SYNCER_STARTED)] == [LATER, LATER]
-    assert recorded_rules(again.records) == again.state.rules == LATER
-    assert [m.rules for m in again.to(0, msg.Welcome)] == [LATER]
+    assert [r.detail["rules"] for r in again.of(Kind.SYNCER_STARTED)] == [EARLIER, EARLIER]
+    assert recorded_rules(again.records) == again.state.rules == EARLIER
+    assert [m.rules for m in again.to(0, msg.Welcome)] == [EARLIER]
 
 
 def test_a_journal_without_a_number_is_of_the_first_rules_and_stays_so() -> None:
