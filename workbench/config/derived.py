@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -60,10 +60,14 @@ def loss_unit(model: Any, data: Any, script: Any = None) -> str:
 
 def pin_source(key: str, value: Any) -> Any:
     """Return a value as a configuration holds it: a corpus, a checkpoint or a tokenizer by its full path or commit."""
-    pin = {"data.path": join_paths, "model.pretrained": pinned, "data.tokenizer": pinned_tokenizer}.get(key)
-    if pin is None or not value:
-        return value
-    return pin(value)
+    pins: dict[str, Callable[[str], str]] = {
+        "data.path": join_paths,
+        "model.pretrained": pinned,
+        "data.tokenizer": pinned_tokenizer,
+    }
+    if value and key in pins:
+        return pins[key](value)
+    return value
 
 
 def trainer_defaults(values: Mapping[str, Any]) -> dict[str, Any]:
