@@ -9,7 +9,7 @@ from workbench.dashboard.session import show
 
 def test_a_session_whose_html_is_never_rendered_takes_its_style_sheets_from_the_server(monkeypatch):
     monkeypatch.setattr("panel.extension", lambda **settings: None)
-    monkeypatch.setattr(Document, "session_context", SimpleNamespace(request=None))
+    monkeypatch.setattr(Document, "session_context", SimpleNamespace(request=SimpleNamespace(arguments={})))
     document = Document()
     with set_curdoc(document):
         page = show(site=None)
