@@ -582,6 +582,14 @@ class MachineConfig:
         10,
         clock="real",
     )
+    hang_limit_s: float = setting(
+        30.0,
+        "shortest time without progress after which a process counts as hung, and is restarted; slow work gets more "
+        "[s]; 0: never, as a debugger needs",
+        0,
+        1e7,
+        written_if_set=True,
+    )
 
 
 @dataclass(frozen=True)

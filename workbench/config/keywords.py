@@ -787,6 +787,9 @@ class RunKeywords(TypedDict, total=False):
     PyTorch script must choose its own"""
     machine_min_step_s: Duration
     """shortest inner step; a faster learner sleeps, so that a person can follow a tiny model live [s]"""
+    machine_hang_limit_s: Duration
+    """shortest time without progress after which a process counts as hung, and is restarted; slow work gets more
+    [s]; 0: never, as a debugger needs"""
     tensorboard: bool
     """write TensorBoard scalars to the run's folder tensorboard/ during training"""
     max_staleness: SupportsFloat
@@ -1093,6 +1096,7 @@ def collect_run_settings(
     machine_accelerator: Any = ...,
     machine_deterministic: Any = ...,
     machine_min_step_s: Any = ...,
+    machine_hang_limit_s: Any = ...,
     tensorboard: Any = ...,
     max_staleness: Any = ...,
     early_pull: Any = ...,

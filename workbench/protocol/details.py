@@ -223,6 +223,14 @@ class ProcessDetail(TypedDict, total=False):
     tokens_made: int
 
 
+class HangDetail(TypedDict, total=False):
+    """Detail of PROCESS_HUNG."""
+
+    name: str  # of the process
+    limit_s: float  # time that it had for its next progress
+    step: int  # local step of a learner
+
+
 class MembershipDetail(TypedDict, total=False):
     """Detail of LEARNER_ADDED, LEARNER_LOST, LEARNER_STARVED and QUORUM_LOST."""
 
@@ -312,6 +320,7 @@ class Detail(
     _AbandonedKeys,
     SyncerStartDetail,
     ProcessDetail,
+    HangDetail,
     MembershipDetail,
     SettingDetail,
     FaultDetail,

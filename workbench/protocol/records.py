@@ -166,6 +166,9 @@ class Kind(IntEnum):
     # peer, reason=fault kind, value=time that it acted [s]; detail: fault, began_ns, why=over|healed|used_up
     FAULT_ENDED = 73
     STORAGE_FREED = 74  # value=time for which the syncer waited for room on the disk [s]
+    # peer (-1 if it has no number), reason=what hung, value=time since its last progress [s]; detail: name, limit_s,
+    # step (of a learner). The process is ended next.
+    PROCESS_HUNG = 75
 
     # evaluator
 

@@ -16,6 +16,7 @@ from workbench.protocol.details import Detail
 from workbench.protocol.learner.state import LearnerState
 from workbench.protocol.records import Kind, RecordColumns
 from workbench.protocol.settings import SECOND
+from workbench.supervisor.hangs import Hang, HangStreak, describe_streak
 from workbench.supervisor.messages import ToProcess
 
 BACKOFF_FIRST_NS = SECOND // 2
@@ -72,14 +73,28 @@ class ManagedProcess:
     line: str = ""  # error message of a process that failed
     line_of: int = 0  # number of that start
     how: str = ""  # end of the last process: exit 0, SIGKILL
+    hangs: HangStreak | None = None  # its latest hangs
+    hung_number: int = 0  # number of the last start that hung
     pid: int = 0  # for the driver, like link, the connection to its process
     link: Any = None
     has_answered: bool = False  # for the driver: the present process has sent its result, or why it ends
 
     @property
     def cause(self) -> str:
-        """Error message of the last process, or else its exit code or signal."""
+        """Hang or error message of the last process, or else its exit code or signal."""
+        if self.hangs is not None and self.has_hung:
+            return describe_streak(self.hangs)
         return self.line if self.line and self.line_of == self.number else self.how
+
+    @property
+    def has_hung(self) -> bool:
+        """Whether the present process, or the last if there is none, was found hung."""
+        return self.hangs is not None and self.hung_number == self.number
+
+    @property
+    def keeps_hanging(self) -> bool:
+        """Whether it has hung at the same step so often that another start would be of no use."""
+        return self.hangs is not None and self.has_hung and self.hangs.is_hopeless
 
     def send(self, message: ToProcess) -> bool:
         """Send a message; return False if there is no process to read it."""
@@ -187,6 +202,14 @@ class ProcessHealthy(NamedTuple):
     managed: ManagedProcess
 
 
+class ProcessHung(NamedTuple):
+    """The present process has made no progress within its limit; ``pid`` is that of a merger of the syncer, or 0."""
+
+    managed: ManagedProcess
+    hang: Hang
+    pid: int = 0
+
+
 class ProcessEnded(NamedTuple):
     """A process is gone; ``how``: its exit code or signal, empty if all are gone that could have reported it.
 
@@ -281,6 +304,13 @@ class SignalProcess(NamedTuple):
 
     managed: ManagedProcess
     name: Literal["SIGKILL", "SIGSTOP", "SIGCONT"]
+
+
+class EndHungProcess(NamedTuple):
+    """Have a process, or its child ``pid``, write its stack to its log, and end it."""
+
+    managed: ManagedProcess
+    pid: int = 0
 
 
 class InjectFault(NamedTuple):

@@ -19,6 +19,7 @@ from workbench.protocol.settings import SECOND
 from workbench.supervisor import events as ev
 from workbench.supervisor.evaluation import EvaluationWatch
 from workbench.supervisor.events import FAILED_STARTS_MAX, NEVER, NEVER_SEEN, NOT_PLANNED, REMOVED, ManagedProcess
+from workbench.supervisor.hangs import Hang, extend_streak
 
 LINE_MAX = 200
 """Longest part of a process's last line that is recorded [characters]."""
@@ -81,6 +82,18 @@ class RestartPolicy:
         managed.restart_at = self._core.now + 1 if syncer and restart_at == NEVER else restart_at
         managed.got_somewhere()
 
+    def hung(self, managed: ManagedProcess, hang: Hang, pid: int) -> None:
+        """Record that a process is hung, and end it. All else follows as after its crash."""
+        if not managed.alive or managed.has_hung or managed.stops:
+            return
+        managed.hangs = extend_streak(managed.hangs, hang)
+        managed.hung_number = managed.number
+        detail: Detail = {"name": hang.name, "limit_s": hang.limit_s}
+        if managed.learner >= 0 and hang.step is not None:
+            detail["step"] = hang.step
+        self._core.record(Kind.PROCESS_HUNG, peer=managed.process, value=hang.silent_s, reason=hang.part, detail=detail)
+        self._core.do(ev.EndHungProcess(managed, pid))
+
     def ended(self, managed: ManagedProcess, number: int, how: str, has_answered: bool) -> None:
         """Record the end of a process, and start another one or go on with the end of the run."""
         core = self._core
@@ -133,7 +146,7 @@ class RestartPolicy:
             return
         if not managed.steady:
             managed.failed_starts += 1
-        if managed.failed_starts >= FAILED_STARTS_MAX:
+        if managed.failed_starts >= FAILED_STARTS_MAX or managed.keeps_hanging:
             managed.state = "failed"
             if managed is core.evaluator:
                 core.evaluation.note_failure(core.evaluation.describe_exit())
@@ -157,7 +170,9 @@ class RestartPolicy:
             ending.note_unclosed_journal()
         else:
             self._again(syncer, how)
-            if syncer.state == "failed":
+            if syncer.keeps_hanging:
+                ending.lose(LOST, f"{syncer.cause}; its stack is in logs/syncer.log")
+            elif syncer.state == "failed":
                 ending.lose(LOST, f"the syncer failed {FAILED_STARTS_MAX} times in a row ({how}); see its log")
 
     def _recorder(self, how: str) -> None:
@@ -357,6 +372,8 @@ class ShutdownSequence:
             return AGAINST, f"diverged: {ADVICE}"
         if self.code == DONE and self.finished == SAME_DATA:
             return AGAINST, SAME_DATA_ADVICE
+        if self.code == DONE and (hung := [learner for learner in self._core.learners if learner.keeps_hanging]):
+            return AGAINST, "; ".join(f"{learner.cause}, see logs/{learner.label}.log" for learner in hung)
         if self.code == DONE and failed:
             return AGAINST, f"{', '.join(failed)} failed {FAILED_STARTS_MAX} times in a row without one step"
         if self.code == DONE and (absent := self._never_started()):
@@ -425,6 +442,7 @@ class Supervisor:
             ev.StartDue: starts.due,
             ev.ProcessStarted: starts.started,
             ev.ProcessHealthy: ManagedProcess.got_somewhere,
+            ev.ProcessHung: starts.hung,
             ev.ProcessEnded: starts.ended,
             ev.RosterChanged: starts.follow,
             ev.EvaluationStatus: evaluation.note_status,

@@ -14,6 +14,7 @@ from workbench.config.script_trust import value_as_text
 from workbench.protocol.details import Detail
 from workbench.protocol.merged_work import merged_learners
 from workbench.protocol.records import Kind, Record, label_of
+from workbench.supervisor.hangs import name_hung_part
 from workbench.views import tape_text
 from workbench.views.status import OVER, fault_name
 from workbench.views.tape_text import because
@@ -89,6 +90,7 @@ ABOUT_PEER = frozenset(
         Kind.LEARNER_STARVED,
         Kind.LEARNER_STALLED,
         Kind.PROCESS_STARTED,
+        Kind.PROCESS_HUNG,
         Kind.PROCESS_ENDED,
         Kind.FAULT_INJECTED,
         Kind.FAULT_ENDED,
@@ -131,6 +133,9 @@ SENTENCES: dict[int, Callable[[Record], str]] = {
     ),
     Kind.SETTING_REFUSED: lambda e: f"{asked_for(e.detail) or 'a change of settings'} was refused: {e.reason}",
     Kind.PROCESS_STARTED: lambda e: f"process restart {e.value - 1:.0f}" if e.value > 1 else "process started",
+    Kind.PROCESS_HUNG: lambda e: (
+        f"{name_hung_part(e.reason, e.detail.get('name', 'a process'))} hung: no progress for {e.value:.1f} s"
+    ),
     Kind.PROCESS_ENDED: lambda e: f"process ended: {e.reason}",
     Kind.FAULT_INJECTED: lambda e: f"fault: {_fault(e)}{_injected(e)}",
     Kind.FAULT_ENDED: lambda e: f"fault over: {_fault(e)} after {e.value:.1f} s",

@@ -56,6 +56,7 @@ MILESTONES = frozenset(
         Kind.ROUNDS_BEGAN,
         Kind.RUN_ENDED,
         Kind.PROCESS_STARTED,
+        Kind.PROCESS_HUNG,
         Kind.PROCESS_ENDED,
         Kind.LEARNER_JOINED,
         Kind.LEARNER_LOST,
