@@ -18,6 +18,7 @@ METHOD = Method(
     order=75,
     fidelity=Fidelity(
         compared_with="the paper",
-        exact="checked by reading only",
+        exact="matches [our plain loop](../design/decoupled_diloco.py) of its algorithms, when given the same timing; "
+        "the timing was checked by reading only",
     ),
 )
