@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 from tests.analysis.runs import began, ended, fault, healed, joined, lost, rec
-from tests.messages import assert_mentions, numbers_in
+from tests.messages import assert_mentions
 from workbench.analysis.metrics.faults import fault_effects
 from workbench.analysis.metrics.incidents import (
     functions_failed,
@@ -13,7 +13,7 @@ from workbench.analysis.metrics.incidents import (
 )
 from workbench.analysis.tables import tables_of_records
 from workbench.protocol.records import SUPERVISOR, SYNCER, Kind, Record, process_of
-from workbench.views.incident_text import LOSSES, sentences
+from workbench.views.incident_text import sentences
 
 NOTHING: dict[str, list[object]] = {name: [] for name in ("starved", "stalled", "quorums_lost", "own_stops")}
 
@@ -52,8 +52,6 @@ def test_only_ends_that_no_fault_explains_are_reported_with_the_last_line() -> N
         (7.0, "L1", "exit 3", "RuntimeError: no more text"),
         (9.0, "syncer", "SIGKILL", ""),
     ]
-    lines = dict(sentences({**NOTHING, "syncer_restarts": 0, "own_ends": rows[:1], "settings_changed": []}))
-    assert lines == {"unplanned exit": "L1 at 7 s, exit 3: RuntimeError: no more text"}
 
 
 def test_processes_that_nobody_watched_are_reported_with_what_came_after() -> None:
@@ -72,16 +70,6 @@ def test_processes_that_nobody_watched_are_reported_with_what_came_after() -> No
         )
     )
     assert [(row["learner"], row["time_s"], row["again_s"]) for row in rows] == [(0, 7.0, 2.5), (0, 12.0, None)]
-    lines = [
-        line
-        for name, line in sentences(
-            {**NOTHING, "syncer_restarts": 0, "own_ends": [], "left_by_hand": rows, "settings_changed": []}
-        )
-        if name == "left"
-    ]
-    assert [numbers_in(line) for line in lines] == [[7, 2.5], [12]]
-    assert_mentions(lines[0], "L0", LOSSES["socket"], "came back")
-    assert_mentions(lines[1], "L0", LOSSES["left"], "never")
 
 
 def test_settings_that_changed_are_reported_with_who_and_when() -> None:

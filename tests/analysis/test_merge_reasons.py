@@ -196,12 +196,12 @@ def example_journal() -> list[Record]:
 def test_explanation_gives_each_excluded_learner_with_reason_and_delay(tmp_path: Path) -> None:
     tape = tape_of(example_journal(), tmp_path / "run")
     why = tape.wb.why(0)
-    late, behind, down, merge = str(why).split(". ")
+    down, late, behind, merge = str(why).split(". ")
     assert_mentions(late, "L1 missed", "fragment was sent", "0.21 s after", "grace window")
     assert_mentions(behind, "L2 missed", "a step behind", "next step", "0.05 s after", "grace window")
-    assert_mentions(down, "L3 missed", "down", "0.3 s", "joined", "0.3 s after")
+    assert_mentions(down, "L3 missed", "ended", "0.9 s", "down", "0.3 s", "joined", "0.3 s after")
     assert_mentions(merge, "global step 53", "fragment 5", "L0", "step 412")
-    assert numbers_in(str(why)) == [0, 0.21, 0, 0.05, 0, 0.3, 0.3, 0, 53, 5, 412]
+    assert numbers_in(str(why)) == [0, 0.9, 0.3, 0.3, 0, 0.21, 0, 0.05, 0, 53, 5, 412]
     assert [(m.reason, m.by_steps) for m in why.missed] == [("pull_limit", 0), ("not_fresh", 1), ("down", 0)]
     assert [m.by_s for m in why.missed] == pytest.approx([0.21, 0.05, 0.3])
     assert why.to_dict()["sentence"] == why.sentence

@@ -31,7 +31,7 @@ def test_expected_is_healed_connected_and_without_a_fault_during_the_round() -> 
                 opened(3, 5),
                 merged(3, 7, 3, (0, 1)),  # L1 under a fault in its first second, and yet included
                 opened(4, 8),
-                lost(0, 8.5, "heartbeat"),
+                lost(0, 8.5, "heartbeat"),  # silent since the round before
                 joined(0, 8.6, reason="rejoin"),
                 merged(4, 9, 4, (1,)),
                 opened(5, 10),
@@ -41,9 +41,15 @@ def test_expected_is_healed_connected_and_without_a_fault_during_the_round() -> 
             ]
         )
     )
-    expected = [[True, True, False], [True, False, True], [True, False, True], [False, True, True], [True, True, False]]
+    expected = [
+        [True, True, False],
+        [True, False, True],
+        [False, False, True],
+        [False, True, True],
+        [True, True, False],
+    ]
     assert participation.expected.tolist() == expected
-    assert participation.share == (2 + 1 + 1 + 1 + 1) / (2 + 2 + 2 + 2 + 2)
+    assert participation.share == (2 + 1 + 0 + 1 + 1) / (2 + 2 + 1 + 2 + 2)
     assert participation.per_learner.tolist() == [3 / 4, 1.0, 0.0]
     assert participation.alive.sum(1).tolist() == [3, 3, 3, 3, 2]
     assert participation.reachable.sum(1).tolist() == [

@@ -473,7 +473,15 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "EfficiencyRatio": "analysis.metrics.efficiency_ratio.EfficiencyRatio",
         "efficiency_ratio": "analysis.metrics.efficiency_ratio.efficiency_ratio",
     },
-    "analysis.presence": {"Faults": "FaultIntervals", "Life": "IncarnationSpan"},
+    "analysis.presence": {
+        "CONTINUE": "tape.outage_table.injections.CONTINUE",
+        "FaultIntervals": "analysis.fault_times.FaultIntervals",
+        "Faults": "analysis.fault_times.FaultIntervals",
+        "Life": "IncarnationSpan",
+        "STOPS": "tape.outage_table.injections.STOPS",
+        "acted": "tape.outage_table.injections.acted",
+        "faults": "analysis.fault_times.injected_faults",
+    },
     "analysis.run_sets.dataset": {"texts_of": "describe_outcome_and_flaws"},
     "analysis.statistics": {"Interval": "ConfidenceInterval", "Spread": "SummaryStatistics"},
     "analysis.tables": {

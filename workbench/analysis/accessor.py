@@ -19,6 +19,7 @@ from workbench.analysis.metrics.geometry import geometry, router_load
 from workbench.analysis.metrics.goodput import goodput, goodput_over_time, uptime
 from workbench.analysis.metrics.ledger import ledger, merged_share, token_fates, token_fates_by_round, tokens_by_reason
 from workbench.analysis.metrics.logged import logged
+from workbench.analysis.metrics.outages import outages
 from workbench.analysis.metrics.participation import participation
 from workbench.analysis.metrics.rounds import breakdown, rounds
 from workbench.analysis.metrics.staleness import (
@@ -138,6 +139,7 @@ class TapeAnalyses(TapeAccessor):
     logged = _metric(logged)
     merge_availability = _metric(merge_availability)
     merged_share = _metric(merged_share)
+    outages = _metric(outages)
     participation = _metric(participation)
     rounds = _metric(rounds)
     router_load = _metric(router_load)

@@ -8,13 +8,14 @@ import numpy as np
 import xarray as xr
 
 from workbench import display
+from workbench.analysis.fault_times import all_faults
 from workbench.analysis.merge_round import MergeRound, merge_round
-from workbench.analysis.presence import faults
 from workbench.analysis.tables import NS, tables_of
 from workbench.faults.kinds import ENDING_KINDS
 from workbench.protocol.merged_work import ZERO_WEIGHT
 from workbench.protocol.records import SYNCER, Kind, process_of
 from workbench.tape.causality.state_at import LearnerStanding, TapeStateIndex, index_tape_states
+from workbench.tape.outage_table import DEATH, HANG, PARTITION, PREEMPTION, SILENCE, SUSPENSION
 
 NAN = float("nan")
 LATE = ("late", "pull_limit")
@@ -33,7 +34,14 @@ FAULT_PHRASES = {
     "delay": "its link was delayed",
     "loss": "its link began to lose packets",
     "bandwidth": "its bandwidth was limited",
+    DEATH: "its process ended",
+    PREEMPTION: "it was preempted",
+    HANG: "its step hung",
+    SUSPENSION: "it was suspended",
+    PARTITION: "the syncer lost touch with it",
+    SILENCE: "it fell silent",
 }
+"""Clauses for the kinds of injected fault, and of outage from outside."""
 
 
 class Missed(NamedTuple):
@@ -45,8 +53,8 @@ class Missed(NamedTuple):
     the reason). Its own ``step`` was too late, -1 if none is recorded. ``faults`` acted on it at the merge.
 
     It was excluded at the event ``decided``, when the syncer knew its records up to the number ``heard``. Its event
-    ``came`` was too late, the record ``came_seq``; -1 for none. ``cause`` names the faults that it was under or
-    recovering from, with their times.
+    ``came`` was too late, the record ``came_seq``; -1 for none. ``cause`` names the faults and outages that it was
+    under or recovering from, with their times.
     """
 
     learner: int
@@ -387,19 +395,19 @@ def _list_contributions(merged: MergeRound) -> tuple[Taken, ...]:
 
 
 def _cause(tape: xr.DataTree, merged: MergeRound, learner: int) -> str:
-    """Name the faults that acted on a learner during a round, and a kill after which it has not contributed yet."""
+    """Name a learner's faults and outages during a round, and a death after which it has not contributed yet."""
     tables = tables_of(tape)
-    injected = faults(tables)
+    faults = all_faults(tables)
     merged_ns = merged.time_ns(merged.event)
     opened = merged.last(Kind.ROUND_OPENED)
-    is_target = (injected.process == process_of(learner)) & (injected.start_ns <= merged_ns)
-    acting = is_target & (injected.end_ns >= (merged.time_ns(opened) if opened >= 0 else merged_ns))
-    is_ending = is_target & np.isin(injected.kind.astype(str), ENDING_KINDS)
+    is_target = (faults.process == process_of(learner)) & (faults.start_ns <= merged_ns)
+    acting = is_target & (faults.end_ns >= (merged.time_ns(opened) if opened >= 0 else merged_ns))
+    is_ending = is_target & np.isin(faults.kind.astype(str), (*ENDING_KINDS, DEATH, PREEMPTION))
     if is_ending.any():
-        unrecovered = is_ending & (injected.start_ns >= _last_capture_ns(merged, learner))
+        unrecovered = is_ending & (faults.start_ns >= _last_capture_ns(merged, learner))
         acting[np.flatnonzero(unrecovered)[-1:]] = True
     phrases = []
-    for kind, start_ns in zip(injected.kind[acting], injected.start_ns[acting], strict=True):
+    for kind, start_ns in zip(faults.kind[acting], faults.start_ns[acting], strict=True):
         phrase = FAULT_PHRASES.get(kind, f"the fault {kind} was injected")
         time_s = tables.since_began(start_ns)
         phrases.append(f"{phrase} at {time_s:.1f} s" if time_s >= 0 else f"{phrase} before training began")

@@ -1,23 +1,18 @@
-"""Time spans in which each learner was alive, connected, healed and under a fault, from the events."""
+"""Time spans in which each learner was alive, connected and healed, from the events."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-import numpy as np
-
+from workbench.analysis.fault_times import outages_of
 from workbench.analysis.spans import EMPTY, intersect, union
 from workbench.analysis.tables import Array, Tables, once
-from workbench.faults.kinds import ENDING_KINDS, MILD_KINDS
-from workbench.protocol.details import Detail
-from workbench.protocol.records import FIRST_LEARNER, Kind
+from workbench.protocol.records import FIRST_LEARNER, Kind, process_of
+from workbench.tape.outage_table import DEATH, SILENCE, Outage
 
 FOREVER = 2**62
 DEATHS = ("exit", "superseded")
-STOPS = ("stall", "stop")
-"""Fault kinds that suspend a process."""
-CONTINUE = "cont"
-"""Fault kind that continues a suspended process."""
 _KINDS = (
     Kind.SYNCER_STARTED,
     Kind.LEARNER_JOINED,
@@ -101,9 +96,7 @@ class _MembershipReader:
         self.presence = Presence(close_ns)
         self.incarnations = self.presence.incarnations
         self.open_since = -1
-        self.lost_by = ""
         self.connections: list[tuple[int, int]] = []
-        self.supervised: set[float] = set()
 
     def enter(self, event: int, kind: int, time_ns: int, value: float, reason: str) -> None:
         """Enter an event of `_KINDS`; ``value`` is the number of the process."""
@@ -115,16 +108,13 @@ class _MembershipReader:
                 incarnation.joined_event = event
             self.disconnected(time_ns)
             self.open_since = time_ns
-            self.lost_by = ""
         elif kind == Kind.LEARNER_LOST:
             self.disconnected(time_ns)
-            self.lost_by = reason
             if reason == "removed":
                 self.presence.removed_ns = time_ns
             if joined and reason in (*DEATHS, "ended", "left", "removed"):
                 joined[-1].end(time_ns, died=reason in DEATHS)
         elif kind == Kind.PROCESS_STARTED:
-            self.supervised.add(value)
             self.incarnation(value, time_ns)
         elif kind == Kind.PROCESS_ENDED:
             for incarnation in (incarnation for incarnation in self.incarnations if incarnation.number == value):
@@ -151,11 +141,11 @@ class _MembershipReader:
             self.connections.append((self.open_since, time_ns))
         self.open_since = -1
 
-    def done(self) -> Presence:
-        """Close open spans; a process without a supervisor whose socket closed for good counts as dead from then."""
-        for incarnation in self.incarnations[-1:]:
-            if incarnation.number not in self.supervised and self.lost_by == "socket":
-                incarnation.end(self._last_sign(self.presence.close_ns), died=True)
+    def done(self, outages: Iterable[Outage]) -> Presence:
+        """Close open spans. The last process counts as dead from an outage in which it died or fell silent for good."""
+        for outage in outages:
+            if outage.end_ns is None and outage.kind in (DEATH, SILENCE) and self.incarnations:
+                self.incarnations[-1].end(outage.start_ns, died=True)
         self.disconnected(self.presence.close_ns)
         self.presence.connected = union(self.connections)
         return self.presence
@@ -176,84 +166,7 @@ def presences(tables: Tables) -> list[Presence]:
                 reader.disconnected(time_ns)
         elif peer >= FIRST_LEARNER:
             readers[peer - FIRST_LEARNER].enter(event, kind, time_ns, value, reason)
-    return [reader.done() for reader in readers]
-
-
-@dataclass(frozen=True)
-class FaultIntervals:
-    """Injected faults in journal order, (fault,): target, kind, and the times between which each acts, equal if it acts
-    once.
-    """
-
-    process: Array
-    start_ns: Array
-    end_ns: Array
-    kind: Array
-
-    def spans(self, process: int | None = None, kinds: tuple[str, ...] = ()) -> Array:
-        """Return the merged windows of a process (None: any) and of kinds (none: all that can keep a learner out);
-        faults that act once last 1 ns.
-        """
-        named = self.kind.astype(str)
-        keep = np.isin(named, kinds) if kinds else ~np.isin(named, MILD_KINDS)
-        if process is not None:
-            keep &= self.process == process
-        return union(np.stack([self.start_ns[keep], np.maximum(self.end_ns, self.start_ns + 1)[keep]], 1))
-
-
-@once
-def faults(tables: Tables) -> FaultIntervals:
-    """Return the faults with an effect, until they ended; a suspension of unknown length until the process
-    continues.
-    """
-    details = tables.details_of(Kind.FAULT_INJECTED)
-    known = ends(tables)
-    injected = tables.events_of(Kind.FAULT_INJECTED).tolist()
-    wanted = np.array([event for event in injected if acted(details.get(event, {}))], np.int64)
-    process, start, kind = (tables.events[name][wanted] for name in ("peer", "time_ns", "reason"))
-    end = start.copy()
-    for i, event in enumerate(wanted.tolist()):
-        detail = details.get(event, {})
-        until = known.get(detail.get("fault", -1), detail.get("until_ns"))
-        if until is not None:
-            end[i] = until if until >= 0 else FOREVER
-        elif kind[i] in STOPS:
-            later = np.flatnonzero((process == process[i]) & (kind == CONTINUE) & (start >= start[i]))
-            end[i] = start[later[0]] if len(later) else FOREVER
-    return FaultIntervals(process, start, end, kind)
-
-
-@once
-def ends(tables: Tables) -> dict[int, int]:
-    """Return when faults were over, healed, used up or cut short by a revival [ns], by their number in the run."""
-    details = tables.details_of(Kind.FAULT_ENDED)
-    times_ns = tables.events["time_ns"][np.fromiter(details, np.int64)].tolist()
-    recorded = {int(detail["fault"]): time_ns for detail, time_ns in zip(details.values(), times_ns, strict=True)}
-    return _revivals(tables) | recorded
-
-
-def _revivals(tables: Tables) -> dict[int, int]:
-    """Return when processes restarted before the planned end of their fault [ns], by the fault's number in the run."""
-    # Each column is read once: on a long tape, a read visits all slices.
-    events = tables.events
-    starts = tables.events_of(Kind.PROCESS_STARTED)
-    started_processes = events["peer"][starts]
-    starts_ns = events["time_ns"][starts]
-    details = tables.details_of(Kind.FAULT_INJECTED)
-    injections = np.fromiter(details, np.int64)
-    kinds = events["reason"][injections]
-    targets = events["peer"][injections]
-
-    revived = {}
-    for (event, detail), kind, target in zip(details.items(), kinds, targets, strict=True):
-        if kind in ENDING_KINDS and acted(detail) and {"fault", "until_ns"} <= detail.keys():
-            restarts_ns = starts_ns[(starts > event) & (started_processes == target)]
-            if len(restarts_ns) and not 0 <= detail["until_ns"] <= restarts_ns[0]:
-                revived[int(detail["fault"])] = int(restarts_ns[0])
-    return revived
-
-
-def acted(detail: Detail) -> bool:
-    """Return whether a fault with this detail had a target."""
-    effect = detail.get("effect", True)
-    return bool(effect) and not str(effect).startswith(("none", "without"))
+    return [
+        reader.done(outage for outage in outages_of(tables) if outage.process == process_of(learner))
+        for learner, reader in enumerate(readers)
+    ]

@@ -21,6 +21,7 @@ from workbench.protocol.syncer_status import LongRounds, LostWork
 class UnexpectedIncidents(TypedDict):
     """The incidents that are no routine, and that a run does not report as they happen."""
 
+    outages: list[incident_rows.OutageRow]
     lost_work: list[LostWork]
     long_rounds: LongRounds | None
     starved: list[incident_rows.StarvedLearner]
@@ -44,6 +45,7 @@ class RunIncidents(UnexpectedIncidents):
     storage_waits: list[incident_rows.SyncerPause]
     syncer_restarts: int
     own_ends: list[incident_rows.UnplannedExit]
+    hung_services: list[incident_rows.HungService]
     functions_failed: list[incident_rows.FailedFunction]
     left_by_hand: list[incident_rows.Departure]
     settings_changed: list[incident_rows.ChangedSettings]

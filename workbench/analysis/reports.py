@@ -29,6 +29,7 @@ from workbench.analysis.metrics.geometry import cancelled
 from workbench.analysis.metrics.goodput import time_shares
 from workbench.analysis.metrics.incident_rows import StarvedLearner
 from workbench.analysis.metrics.lost_work import long_rounds, lost_work
+from workbench.analysis.metrics.outages import list_outages
 from workbench.analysis.metrics.participation import advice_for, participation_of, standings
 from workbench.analysis.presence import presences
 from workbench.analysis.report_types import (
@@ -112,6 +113,7 @@ def _collect_incidents(source: TableSource, clock: str) -> RunIncidents:
     tables = tables_of(source)
     lost = incidents.quorums_lost(tables)
     return {
+        "outages": list_outages(tables),
         "lost_work": lost_work(tables),
         "long_rounds": long_rounds(tables, clock),
         "starved": _starved(tables),
@@ -123,6 +125,7 @@ def _collect_incidents(source: TableSource, clock: str) -> RunIncidents:
         "storage_waits": incidents.storage_waits(tables),
         "syncer_restarts": incidents.syncer_restarts(tables),
         "own_ends": incidents.own_ends(tables),
+        "hung_services": incidents.hung_services(tables),
         "functions_failed": incidents.functions_failed(tables),
         "left_by_hand": incidents.left_by_hand(tables),
         "settings_changed": incidents.settings_changed(tables),
@@ -143,6 +146,7 @@ def unexpected_incidents(tape: xr.DataTree) -> SurprisesReport:
     return {
         "faults_unstruck": _uninjected(tables, tape.attrs.get("faults") or {}, clock),
         "incidents": {
+            "outages": list_outages(tables),
             "lost_work": lost_work(tables),
             "long_rounds": long_rounds(tables, clock),
             "starved": _starved(tables),

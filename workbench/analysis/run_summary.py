@@ -10,6 +10,7 @@ import xarray as xr
 
 from workbench.algorithms.logged.entries import VALIDATION_PREFIX
 from workbench.analysis.epochs import epochs, report_coverage
+from workbench.analysis.fault_times import injected_faults
 from workbench.analysis.metrics.availability import gaps
 from workbench.analysis.metrics.contribution_staleness import average_contributions, measure_contributions
 from workbench.analysis.metrics.evaluations import find_evaluation_times_s, locate_evaluations, read_last_metrics
@@ -18,7 +19,7 @@ from workbench.analysis.metrics.goodput import shares_within, time_shares, uptim
 from workbench.analysis.metrics.incidents import settings_changed
 from workbench.analysis.metrics.ledger import ledger_of, merged_share
 from workbench.analysis.metrics.participation import participation_of
-from workbench.analysis.presence import faults, presences
+from workbench.analysis.presence import presences
 from workbench.analysis.statistics import SummaryStatistics, spread
 from workbench.analysis.tables import (
     NS,
@@ -382,4 +383,4 @@ def _quantities(tables: Tables, start_s: float, end_s: float, *, shares: bool) -
         num_learners = int((used.allocated_ns > 0).sum())
         useful_s = float(used.useful_ns.sum() * NS)
         yield _QuantityRow("goodput (of so many learners)", num_learners, used.goodput, "1", useful_s, "learner s")
-    yield _QuantityRow("faults injected", int(inside(faults(tables).start_ns).sum()))
+    yield _QuantityRow("faults injected", int(inside(injected_faults(tables).start_ns).sum()))

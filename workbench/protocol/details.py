@@ -215,6 +215,7 @@ class ProcessDetail(TypedDict, total=False):
     other_script: str  # JOINED: how its script differs from the syncer's
     device: str  # a learner's accelerators
     line: str  # ENDED: its error
+    off_clock_ns: int  # STARTED, of the first syncer of a resume: wall-clock time since the journal's last record
     previous_step: int  # JOINED: local step that the process had reached before
 
     # JOINED after a failover, see `syncer.unrecorded_steps`

@@ -8,18 +8,18 @@ from typing import TYPE_CHECKING, Any
 
 from workbench.faults.kinds import COUNTED_KINDS, LASTING_KINDS
 from workbench.health.text import HealthNote, health_notes
-from workbench.protocol.records import RENEWED
+from workbench.protocol.records import EVALUATOR, RENEWED, label_of
 from workbench.protocol.syncer.checkpoint_notices import checkpoint_name
 from workbench.utils import formatting
-from workbench.views import tape_text
+from workbench.views import outage_text, tape_text
 
 if TYPE_CHECKING:
     from workbench.analysis.epochs import UnreadData
     from workbench.analysis.metrics.faults import FaultOutcome, UninjectedFault
     from workbench.analysis.metrics.incident_rows import (
         ChangedSettings,
-        Departure,
         FailedFunction,
+        HungService,
         LostQuorum,
         QuarantineChange,
         RecoveredState,
@@ -29,11 +29,8 @@ if TYPE_CHECKING:
     from workbench.analysis.report_types import OverviewReport, RunIncidents, SurprisesReport, UnexpectedIncidents
 
 FAULTS_MAX = 8
-LOSSES = tape_text.REASONS | {
-    "socket": "its connection closed",
-    "superseded": "another process took its place",
-    "left": "it left on request",
-}
+LONG_OUTAGE_S = 10.0
+"""Length from which the end of a run warns of an outage from outside."""
 
 
 def heading(rows: list[FaultOutcome]) -> str:
@@ -152,6 +149,7 @@ def describe_unread_data(shares: UnreadData | None) -> Iterator[tuple[str, str]]
 
 def sentences(incidents: RunIncidents, rest: str = "") -> Iterator[tuple[str, str]]:
     """Yield the syncer's incidents, by kind; ``rest`` says where those are that are not shown."""
+    yield from _some(outage_text.label_lines(incidents.get("outages", ())), rest)
     yield from _some([(label, note.line) for label, note in lost_work_of(incidents)], rest)
     yield from describe_unread_data(incidents.get("unread_data"))
     if incidents["stalled"]:
@@ -173,10 +171,11 @@ def sentences(incidents: RunIncidents, rest: str = "") -> Iterator[tuple[str, st
         yield "syncer", f"restarted {times(incidents['syncer_restarts'])}"
     yield from came_back(incidents, rest)
     yield from guarded(incidents, rest)
-    yield from _some([("unplanned exit", _own_end(row)) for row in incidents["own_ends"]], rest)
+    evaluator_ends = [row for row in incidents["own_ends"] if row["process"] == label_of(EVALUATOR)]
+    yield from _some([("unplanned exit", _own_end(row)) for row in evaluator_ends], rest)
+    yield from _some([("hung", _hung(row)) for row in incidents.get("hung_services", ())], rest)
     failed = [("function failed", _failed(row)) for row in incidents.get("functions_failed", ())]
     yield from _some(failed, rest)
-    yield from _some([("left", _left(row)) for row in incidents.get("left_by_hand", ())], rest)
     yield from _some([("settings", _changed(row)) for row in incidents["settings_changed"]], rest)
 
 
@@ -197,6 +196,8 @@ def surprises(report: SurprisesReport | OverviewReport) -> Iterator[tuple[str, s
     if report["faults_unstruck"]:
         yield "never injected", uninjected_text(report["faults_unstruck"])
     incidents = report["incidents"]
+    long_outages = [row for row in incidents["outages"] if row["for_s"] + row["off_clock_s"] >= LONG_OUTAGE_S]
+    yield from _some(outage_text.label_lines(long_outages), "")
     yield from _some([(label, note.line) for label, note in lost_work_of(incidents)], "")
     yield from guarded(incidents)
 
@@ -206,16 +207,13 @@ def _own_end(row: UnplannedExit) -> str:
     return f"{row['process']} {formatting.at(row['time_s'])}, {row['how']}{suffix}"
 
 
+def _hung(row: HungService) -> str:
+    waited = formatting.seconds(row["for_s"])
+    return f"{row['process']} was ended {formatting.at(row['time_s'])}, after {waited} without progress"
+
+
 def _failed(row: FailedFunction) -> str:
     return f"{row['place']}, {times(row['times'])} from {formatting.moment(row['first_s'])} on: {row['error']}"
-
-
-def _left(row: Departure) -> str:
-    again = (
-        "it never came back" if row["again_s"] is None else f"it came back {formatting.seconds(row['again_s'])} later"
-    )
-    how = LOSSES.get(row["reason"], row["reason"])
-    return f"{tape_text.label(row['learner'])} {formatting.at(row['time_s'])}, {how}; {again}"
 
 
 def _changed(row: ChangedSettings) -> str:

@@ -9,12 +9,13 @@ import holoviews as hv
 import numpy as np
 from bokeh.palettes import interp_palette
 
-from workbench.analysis.presence import STOPS
 from workbench.analysis.spans import union
 from workbench.analysis.tables import NS, Array, Tables
 from workbench.errors import ConfigError
 from workbench.protocol.merged_work import ZERO_WEIGHT
 from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind
+from workbench.tape.outage_table import HANG, SUSPENSION
+from workbench.tape.outage_table.injections import STOPS
 from workbench.tape.schema import DROPPED
 from workbench.tape.slices.merged_work import has_entered_merge
 from workbench.views.figure_style import AxisSpec, FigureStyle, HatchHook, chart, grid, height_of, rows_axis, time_axis
@@ -176,7 +177,7 @@ def fault_layers(injected: Sequence[EventBand], window: LaneWindow) -> tuple[lis
     bands = hv.Rectangles((low, lane - 0.48, high, lane + 0.48, names), KEYS, ["fault"], label="fault")
     plot_options = {"color": VERMILLION, "alpha": 0.3, "line_color": VERMILLION, "line_width": 1, "tools": ["hover"]}
     above: list[hv.Element] = []
-    stops = np.array([band.kind in STOPS for band in injected])
+    stops = np.array([band.kind in (*STOPS, SUSPENSION, HANG) for band in injected])
     if stops.any():
         resumed = np.clip([band.acted_until_s for band in injected], low + window.least_s, high)
         box = _boxes(low[stops], resumed[stops], lane[stops], "stopped")

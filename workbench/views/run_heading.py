@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from workbench.protocol.divergence import FAILED
 from workbench.utils.formatting import percent, plural, seconds
-from workbench.views import incident_text, tape_text
+from workbench.views import incident_text, outage_text, tape_text
 from workbench.views.page_parts import KeyFigure, StateTone
 from workbench.views.summary_table import quantity
 from workbench.views.tape_text import describe_end
@@ -54,7 +54,8 @@ def heading_of(report: OverviewReport) -> RunHeading:
             quantity("merged_share").help,
         ),
     )
-    sentence = f"{_progress(run, losses)}{_faults(report['faults'])}.{_changes(report['incidents'])}"
+    sentence = f"{_progress(run, losses)}{_faults(report['faults'])}."
+    sentence += _outages(report["incidents"]) + _changes(report["incidents"])
     if end := describe_end(run):
         sentence += f" The run {end}."
     if run["state_reason"] in FAILED:
@@ -107,6 +108,18 @@ def _faults(faults: Sequence[FaultOutcome]) -> str:
     if len(acted) == 1:
         return f". One fault: {fault}, {missed} missed"
     return f", with {len(acted):,} faults. Longest absence: {fault}, {missed} missed"
+
+
+def _outages(incidents: RunIncidents) -> str:
+    """Return a sentence on the outages that no fault explains, if there were any."""
+    outside = [row for row in incidents["outages"] if row["fault"] is None]
+    if not outside:
+        return ""
+    longest = max(outside, key=lambda row: row["for_s"] + row["off_clock_s"])
+    named = f"{longest['kind']} of {outage_text.name_process(longest)}, {outage_text.describe_length(longest)}"
+    if len(outside) == 1:
+        return f" One outage from outside: {named}."
+    return f" {len(outside):,} outages from outside. Longest: {named}."
 
 
 def _changes(incidents: RunIncidents) -> str:

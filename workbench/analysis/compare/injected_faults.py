@@ -14,11 +14,11 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.compare.setting_history import Settings
-from workbench.analysis.presence import acted
 from workbench.analysis.tables import NS, Tables, tables_of
 from workbench.faults.incident_name import CHANGE, END, IncidentName
 from workbench.faults.kinds import ENDING_KINDS, FAULTS, Fault, injected_fault
 from workbench.protocol.records import SYNCER, Kind, Record
+from workbench.tape.outage_table.injections import acted
 from workbench.utils.files import parse_toml
 
 WITHOUT = "what-if without"

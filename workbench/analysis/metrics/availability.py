@@ -22,8 +22,9 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis import spans
+from workbench.analysis.fault_times import all_faults, injected_faults
 from workbench.analysis.metrics.exchanges import declined_rounds
-from workbench.analysis.presence import FOREVER, faults, presences
+from workbench.analysis.presence import FOREVER, presences
 from workbench.analysis.tables import (
     NS,
     Array,
@@ -120,7 +121,7 @@ class FleetActivity:
         ]  # end [ns] and duration [s], by end
         self.clean = _clean(tables, self.steps)
         self.policy = _policies(tables)
-        self.fault_spans = faults(tables).spans()
+        self.fault_spans = all_faults(tables).spans()
 
     @cached_property
     def progress(self) -> list[tuple[Array, Array]]:
@@ -298,7 +299,7 @@ def fault_waits(tables: Tables) -> list[dict[str, Any]]:
     between two merges around it, without suspensions of the syncer; None without two such merges. ``bound_s`` is B at
     its start, ``learner`` -1 for the syncer.
     """
-    injected = faults(tables)
+    injected = injected_faults(tables)
     stopped = self_stops(tables)
     rows = []
     merged = np.sort(tables.events["time_ns"][tables.events_of(Kind.MERGED)])

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from workbench.analysis.fault_times import all_faults
 from workbench.analysis.metrics.rounds import WINDOW_NS
-from workbench.analysis.presence import faults
 from workbench.analysis.tables import NS, Tables
 from workbench.protocol.records import Kind, label_of
 from workbench.protocol.syncer.guards import HEALED
@@ -54,7 +54,7 @@ def during(
 
 def confounders(tables: Tables, at_ns: int, low_ns: int, high_ns: int) -> list[str]:
     """Return `during` for a tape."""
-    fault_spans = faults(tables)
+    fault_spans = all_faults(tables)
     columns = (fault_spans.process, fault_spans.kind, fault_spans.start_ns * NS, fault_spans.end_ns * NS)
     injected = map(Incident, *(column.tolist() for column in columns))
     events = tables.events_of(*map(Kind, MEMBERSHIP))

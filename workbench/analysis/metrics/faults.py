@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
+from bisect import bisect
 from copy import deepcopy
 from typing import NamedTuple, NotRequired, TypedDict
 
 import numpy as np
 import xarray as xr
 
+from workbench.analysis.fault_times import all_faults, injections_of, observations_of, outside_outages
 from workbench.analysis.metrics.goodput import nonfinite_steps
-from workbench.analysis.metrics.incidents import DEADLY
-from workbench.analysis.presence import acted, ends, faults
 from workbench.analysis.tables import NS, Array, Tables, TableSource, once, tables_of, variable
-from workbench.faults.kinds import COUNTED_KINDS, NUMBER_KINDS
+from workbench.faults.kinds import COUNTED_KINDS, ENDING_KINDS, NUMBER_KINDS
 from workbench.protocol.details import Detail
 from workbench.protocol.records import Kind, learner_of
 from workbench.protocol.syncer.guards import REFUSED
+from workbench.tape.outage_table import Outage
+from workbench.tape.outage_table.injections import acted, find_fault_ends_ns
 from workbench.utils.files import parse_toml
 
 PHASES = ("noticed", "restarted", "state", "step", "merge")
@@ -99,22 +101,29 @@ def fault_costs(source: TableSource) -> xr.Dataset:
 
 def fault_effects(tables: Tables) -> list[FaultOutcome]:
     """Return the outcome of each injected fault, in journal order."""
-    return deepcopy(list(_measure_outcomes(tables).values()))  # the rows reach users, who may change them
+    outcomes = [outcome for fault, outcome in _measure_outcomes(tables) if fault.outage is None]
+    return deepcopy(outcomes)  # the rows reach users, who may change them
+
+
+def measure_outage(tables: Tables, outage: Outage) -> FaultOutcome:
+    """Return the recovery from an outage, counted from its start."""
+    return _measure_outcome(tables, _read_outage(tables, outage))
 
 
 @once
-def _measure_outcomes(tables: Tables) -> dict[int, FaultOutcome]:
-    """Return the outcome of each fault, by the event of its injection."""
-    return {fault.event: _measure_outcome(tables, fault) for fault in _read_injections(tables)}
+def _measure_outcomes(tables: Tables) -> list[tuple[_Fault, FaultOutcome]]:
+    """Return the outcome of each injected fault in journal order, and then of each outage from outside."""
+    faults = [*_read_injections(tables), *(_read_outage(tables, outage) for outage in outside_outages(tables))]
+    return [(fault, _measure_outcome(tables, fault)) for fault in faults]
 
 
 class FaultSpan(NamedTuple):
-    """A fault from its injection until its target is back in merges: the band that every figure draws.
+    """A fault, or an outage from outside, until its target is back in merges: the band that every figure draws.
 
     Attributes
     ----------
     event : int
-        Record of the injection.
+        Record of the injection, or the first that shows the outage.
     process : int
         Target.
     kind : str
@@ -124,6 +133,9 @@ class FaultSpan(NamedTuple):
         The merge that takes the learner again, or the syncer's next merge [ns]. If the target has not ``recovered``,
         the time at which it left, or the close of the run.
     recovered : bool
+    outcome : FaultOutcome
+    outage : Outage or None
+        None for an injected fault.
     """
 
     event: int
@@ -133,17 +145,19 @@ class FaultSpan(NamedTuple):
     injection_end_ns: int
     end_ns: int
     recovered: bool
+    outcome: FaultOutcome
+    outage: Outage | None
 
 
 @once
 def fault_spans(tables: Tables) -> list[FaultSpan]:
-    """Return the span of each fault that had an effect, in order of time."""
+    """Return the span of each fault that had an effect, and of each outage from outside, in order of time."""
     _, run_end_ns = tables.span_ns
-    injections = [fault for fault in _read_injections(tables) if acted(fault.detail)]
+    measured = [(fault, outcome) for fault, outcome in _measure_outcomes(tables) if outcome["effect"]]
     spans = []
-    for fault, until_ns in zip(injections, faults(tables).end_ns.tolist(), strict=True):
+    for (fault, outcome), until_ns in zip(measured, all_faults(tables).end_ns.tolist(), strict=True):
         injection_end_ns = max(fault.start_ns, min(until_ns, run_end_ns))
-        recovery_s = _measure_outcomes(tables)[fault.event]["after_s"]["merge"]
+        recovery_s = outcome["after_s"]["merge"]
         back_ns = fault.left_ns
         if recovery_s is not None:
             back_ns = fault.start_ns + round(recovery_s / NS)
@@ -156,17 +170,20 @@ def fault_spans(tables: Tables) -> list[FaultSpan]:
                 injection_end_ns=injection_end_ns,
                 end_ns=max(back_ns, injection_end_ns),
                 recovered=recovery_s is not None,
+                outcome=outcome,
+                outage=fault.outage,
             )
         )
     return sorted(spans, key=lambda span: span.start_ns)
 
 
-class _Injection(NamedTuple):
-    """One fault, with times on the run's clock. Its effects are looked for before ``next_ns`` and ``left_ns``.
+class _Fault(NamedTuple):
+    """A fault or outage, with times on the run's clock. Its effects are sought before ``next_ns`` and ``left_ns``.
 
     until_ns: its end; None if it has none
     next_ns: `EARLY_NS` before the next fault that acted on the same target; `ENDLESS_NS` without one
     left_ns: when its target next left cleanly, at the latest the end of the run
+    outage: None for an injected fault
     """
 
     event: int
@@ -177,40 +194,72 @@ class _Injection(NamedTuple):
     detail: Detail
     next_ns: int
     left_ns: int
+    outage: Outage | None = None
 
 
 @once
-def _read_injections(tables: Tables) -> list[_Injection]:
+def _read_injections(tables: Tables) -> list[_Fault]:
     """Return all injected faults, in journal order."""
     events = tables.events
     details = tables.details_of(Kind.FAULT_INJECTED)
-    next_ns_by_process: dict[int, int] = {}
-    newest_first = []
-    for event in reversed(tables.events_of(Kind.FAULT_INJECTED).tolist()):
+    known_ends_ns = find_fault_ends_ns(observations_of(tables))
+    faults = []
+    for event in tables.events_of(Kind.FAULT_INJECTED).tolist():
         process = int(events["peer"][event])
         start_ns = int(events["time_ns"][event])
         detail = details.get(event, {})
-        newest_first.append(
-            _Injection(
+        faults.append(
+            _Fault(
                 event=event,
                 kind=str(events["reason"][event]),
                 process=process,
                 start_ns=start_ns,
-                until_ns=_find_end_ns(tables, detail, start_ns),
+                until_ns=_find_end_ns(known_ends_ns, detail, start_ns),
                 detail=detail,
-                next_ns=next_ns_by_process.get(process, ENDLESS_NS),
+                next_ns=_find_next_ns(tables, process, start_ns, event),
                 left_ns=_find_departure_ns(tables, process, after_event=event),
             )
         )
-        if acted(detail):
-            next_ns_by_process[process] = start_ns - EARLY_NS
-    return newest_first[::-1]
+    return faults
 
 
-def _find_end_ns(tables: Tables, detail: Detail, start_ns: int) -> int | None:
+def _read_outage(tables: Tables, outage: Outage) -> _Fault:
+    """Return an outage as a fault that acts from its start to its end."""
+    _, run_end_ns = tables.span_ns
+    return _Fault(
+        event=outage.event,
+        kind=outage.kind,
+        process=outage.process,
+        start_ns=outage.start_ns,
+        until_ns=outage.end_ns,
+        detail={},
+        next_ns=_find_next_ns(tables, outage.process, outage.until_ns(run_end_ns) - 1, ENDLESS_NS),
+        left_ns=run_end_ns,
+        outage=outage,
+    )
+
+
+def _find_next_ns(tables: Tables, process: int, after_ns: int, event: int) -> int:
+    """Return the time up to which effects belong to a fault. Its ``event`` orders the faults of one moment."""
+    starts = _list_starts(tables, process)
+    following = bisect(starts, (after_ns, event))
+    if following == len(starts):
+        return ENDLESS_NS
+    next_start_ns, _ = starts[following]
+    return next_start_ns - EARLY_NS
+
+
+@once
+def _list_starts(tables: Tables, process: int) -> list[tuple[int, int]]:
+    """Return time [ns] and event of the faults that acted on a process, and of its outages from outside, in order."""
+    faults = [*injections_of(tables), *outside_outages(tables)]
+    return sorted((fault.start_ns, fault.event) for fault in faults if fault.process == process)
+
+
+def _find_end_ns(known_ends_ns: dict[int, int], detail: Detail, start_ns: int) -> int | None:
     """Return the end of a fault as recorded, or else as planned, or else its start; None if it has no end."""
     planned_end_ns = int(detail.get("until_ns", start_ns))
-    end_ns = ends(tables).get(detail.get("fault", -1), planned_end_ns)
+    end_ns = known_ends_ns.get(detail.get("fault", -1), planned_end_ns)
     if not 0 <= end_ns < ENDLESS_NS:
         return None
     return end_ns
@@ -247,7 +296,7 @@ def _list_signs(tables: Tables, process: int, *kinds: Kind) -> _Signs:
     return _Signs(event=signs, time_ns=events["time_ns"][signs], reason=reason[is_sign])
 
 
-def _find_sign(tables: Tables, fault: _Injection, *kinds: Kind) -> int | None:
+def _find_sign(tables: Tables, fault: _Fault, *kinds: Kind) -> int | None:
     """Return the first event of the given kinds that a fault may have caused; None without one."""
     signs = _list_signs(tables, fault.process, *kinds)
     is_in_reach = (signs.time_ns >= fault.start_ns - EARLY_NS) & (signs.time_ns < min(fault.next_ns, fault.left_ns))
@@ -256,7 +305,7 @@ def _find_sign(tables: Tables, fault: _Injection, *kinds: Kind) -> int | None:
     return int(signs.event[is_in_reach][0])
 
 
-def _find_sign_ns(tables: Tables, fault: _Injection, *kinds: Kind) -> int | None:
+def _find_sign_ns(tables: Tables, fault: _Fault, *kinds: Kind) -> int | None:
     """Return the time of the event that `_find_sign` finds."""
     event = _find_sign(tables, fault, *kinds)
     if event is None:
@@ -264,7 +313,7 @@ def _find_sign_ns(tables: Tables, fault: _Injection, *kinds: Kind) -> int | None
     return int(tables.events["time_ns"][event])
 
 
-def _measure_outcome(tables: Tables, fault: _Injection) -> FaultOutcome:
+def _measure_outcome(tables: Tables, fault: _Fault) -> FaultOutcome:
     learner = learner_of(fault.process)
     length_s = None
     if fault.until_ns is not None:
@@ -299,7 +348,7 @@ _PhaseTimes = dict[str, int | None]
 """Times of `PHASES` on the run's clock [ns]. One that was not reached is None or absent."""
 
 
-def _trace_syncer_recovery(tables: Tables, fault: _Injection) -> tuple[_PhaseTimes, float | None]:
+def _trace_syncer_recovery(tables: Tables, fault: _Fault) -> tuple[_PhaseTimes, float | None]:
     """Return the phases of the syncer's recovery, and the time between the merges around a fault [s], if both exist."""
     phases_ns = {"noticed": _find_sign_ns(tables, fault, *_SIGNS_OF_SYNCER)}
     if _find_sign(tables, fault, Kind.PROCESS_ENDED) is not None:
@@ -315,7 +364,7 @@ def _trace_syncer_recovery(tables: Tables, fault: _Injection) -> tuple[_PhaseTim
     return phases_ns, float(merged_ns[next_merge] - merged_ns[next_merge - 1]) * NS
 
 
-def _trace_learner_recovery(tables: Tables, fault: _Injection) -> tuple[_PhaseTimes, int]:
+def _trace_learner_recovery(tables: Tables, fault: _Fault) -> tuple[_PhaseTimes, int]:
     """Return the phases of a learner's recovery, and the number of merges that it missed.
 
     Steps and merges count once the fault is over. If it ended the process, that is when a new one has joined.
@@ -324,7 +373,9 @@ def _trace_learner_recovery(tables: Tables, fault: _Injection) -> tuple[_PhaseTi
     phases_ns = {"noticed": noticed_ns}
     over_ns = _find_over_ns(fault, noticed_ns)
 
-    has_died = fault.kind in DEADLY or _find_sign(tables, fault, Kind.PROCESS_ENDED) is not None
+    has_died = fault.kind in ENDING_KINDS or _find_sign(tables, fault, Kind.PROCESS_ENDED) is not None
+    if fault.outage is not None:
+        has_died = fault.outage.ended_ns is not None
     step_row = None
     if not has_died:
         step_row = _find_healthy_step(tables, fault, over_ns)
@@ -341,7 +392,7 @@ def _trace_learner_recovery(tables: Tables, fault: _Injection) -> tuple[_PhaseTi
     return phases_ns, merges_missed
 
 
-def _find_over_ns(fault: _Injection, noticed_ns: int | None) -> int:
+def _find_over_ns(fault: _Fault, noticed_ns: int | None) -> int:
     """Return the time from which a learner can recover from a fault; `ENDLESS_NS` for never."""
     if fault.until_ns is not None:
         over_ns = fault.until_ns
@@ -394,7 +445,7 @@ def _index_steps(tables: Tables, learner: int) -> _JournalSteps:
     )
 
 
-def _find_healthy_step(tables: Tables, fault: _Injection, over_ns: int, after_event: int | None = None) -> int | None:
+def _find_healthy_step(tables: Tables, fault: _Fault, over_ns: int, after_event: int | None = None) -> int | None:
     """Return the row in /steps from which the losses of a fault's target stay finite until its next fault.
 
     The step must end after ``over_ns``, and be recorded after ``after_event``. None if there is no such step.
@@ -413,7 +464,7 @@ def _find_healthy_step(tables: Tables, fault: _Injection, over_ns: int, after_ev
     return int(steps.rows[first])
 
 
-def _find_return(tables: Tables, fault: _Injection, over_ns: int, *, is_restarted: bool) -> tuple[int, int | None]:
+def _find_return(tables: Tables, fault: _Fault, over_ns: int, *, is_restarted: bool) -> tuple[int, int | None]:
     """Return the number of merges that a learner missed after a fault, and when it was back [ns]; None for never.
 
     A merge may still hold what it had sent before the fault. With P fragments, it is therefore back at its first merge

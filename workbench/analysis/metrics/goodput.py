@@ -16,14 +16,15 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis import spans
-from workbench.analysis.presence import FOREVER, STOPS, Presence, faults, presences
+from workbench.analysis.fault_times import stopped_spans
+from workbench.analysis.presence import FOREVER, Presence, presences
 from workbench.analysis.tables import NS, Array, Tables, TableSource, once, or_none, tables_of, variable
 from workbench.protocol.records import Kind, process_of
 
 CAUSES = ("down", "starting", "recovering", "waiting", "overhead", "injected", "lost", "nonfinite")
 """Causes of badput.
 
-- ``down``: the process is dead or stopped;
+- ``down``: the process is dead, suspended, hung or silent;
 - ``starting``: it starts and compiles;
 - ``recovering``: it waits for its state;
 - ``waiting``: for its lead, or for a full queue;
@@ -105,7 +106,7 @@ def shares_within(tables: Tables, windows: Sequence[tuple[int, int]]) -> list[Ti
     for learner, presence in enumerate(presences(tables)):
         low, high = _find_allocated_span_ns(presence, tables.span_ns[0])
         steps = _steps_of(tables, learner)
-        stopped = faults(tables).spans(process_of(learner), STOPS)
+        stopped = stopped_spans(tables, process_of(learner))
         learner_adoptions = adopted[tables.events["process"][adopted] == process_of(learner)]
         gaps = _gap_causes(tables, presence, steps, learner_adoptions, stopped)
         for number, window in enumerate(windows):
@@ -232,7 +233,7 @@ def _gap_causes(
 def uptime_of(tables: Tables) -> float:
     """Return the share of the training time in which some learner makes progress.
 
-    That is inside a completed step, or within two of its median steps after one.
+    That is inside a completed step, or within two of its median steps after one, and outside its outages.
     """
     began, closed = tables.span_ns
     steps = tables["steps"]
@@ -243,7 +244,8 @@ def uptime_of(tables: Tables) -> float:
         is_learner = steps["learner"] == learner
         start = steps["start_ns"][is_learner]
         end = steps["end_ns"][is_learner]
-        reached.append(np.stack([start, end + int(2 * np.median(end - start))], 1))
+        near_steps = spans.union(np.stack([start, end + int(2 * np.median(end - start))], 1))
+        reached.append(spans.subtract(near_steps, stopped_spans(tables, process_of(learner))))
     return spans.length(spans.clip(spans.union(np.concatenate(reached)), began, closed)) / (closed - began)
 
 
@@ -256,7 +258,7 @@ def useful_over_time(tables: Tables, bins: int) -> Array:
     useful_ns = np.zeros((tables.learners, bins))
     for learner in range(tables.learners):
         steps = _steps_of(tables, learner)
-        stopped = faults(tables).spans(process_of(learner), STOPS)
+        stopped = stopped_spans(tables, process_of(learner))
         first, last = (tables.bin_of(bins, steps[name]) for name in ("begin_ns", "end_ns"))
         row = np.repeat(np.arange(len(first)), last - first + 1)  # a step once for each bin that it meets
         at = first[row] + np.arange(len(row)) - np.searchsorted(row, row)

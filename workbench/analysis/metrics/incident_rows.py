@@ -58,6 +58,39 @@ class UnplannedExit(TypedDict):
     line: str
 
 
+class OutageRow(TypedDict):
+    """An outage of a learner or of the syncer; `workbench.tape.outage_table.Outage` explains the other keys.
+
+    learner: None for the syncer
+    for_s: up to the end of the run, unless it ``is_over``
+    merges_missed: until merges took the learner again; None for the syncer
+    merged_again_s: time from the start of the outage to that merge, or to the syncer's next; None for never
+    """
+
+    process: str
+    learner: int | None
+    kind: str
+    time_s: float
+    for_s: float
+    off_clock_s: float
+    is_over: bool
+    seen: list[str]
+    fault: int | None
+    cause: str | None
+    how: str
+    line: str
+    merges_missed: int | None
+    merged_again_s: float | None
+
+
+class HungService(TypedDict):
+    """A process beside the learners and the syncer that was ended after ``for_s`` without progress."""
+
+    time_s: float
+    process: str
+    for_s: float
+
+
 class FailedFunction(TypedDict):
     """The failures of a custom function at one place in its source."""
 

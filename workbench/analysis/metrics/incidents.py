@@ -10,6 +10,7 @@ from collections import Counter
 from itertools import groupby
 from typing import NamedTuple
 
+from workbench.analysis.fault_times import observations_of, outages_of
 from workbench.analysis.metrics.confounders import confounders
 from workbench.analysis.metrics.incident_rows import (
     BatchShares,
@@ -19,6 +20,7 @@ from workbench.analysis.metrics.incident_rows import (
     Departure,
     Dropout,
     FailedFunction,
+    HungService,
     LostQuorum,
     PaceChange,
     QuarantineChange,
@@ -35,16 +37,14 @@ from workbench.analysis.metrics.incident_rows import (
 from workbench.analysis.metrics.rounds import around
 from workbench.analysis.tables import NS, Tables
 from workbench.config.registry import list_custom_names
+from workbench.faults.kinds import ENDING_KINDS
 from workbench.protocol.details import Detail, PassedOverCheckpoint
-from workbench.protocol.records import FOLD_ERROR, RENEWED, Kind, label_of, learner_of, process_of
+from workbench.protocol.records import EVALUATOR, FOLD_ERROR, RENEWED, Kind, label_of, learner_of, process_of
 from workbench.protocol.syncer.checkpoint_notices import fallback_line, why_given_up, why_without
 from workbench.protocol.syncer.guards import BAD_CONTENT_REASONS
 from workbench.tape.causality.rollbacks import is_undone
-
-DEADLY = ("kill", "exit", "kill_syncer")
-"""Kinds of fault that end a process."""
-FAULT_SHOWS_NS = 5_000_000_000
-"""Time after such a fault in which the end of its target counts as the fault's [ns]."""
+from workbench.tape.outage_table.lives import CLEAN_EXIT, SYNCER_RESTART, read_lives
+from workbench.tape.outage_table.outage import EXITED
 
 
 class _EventRow(NamedTuple):
@@ -179,18 +179,31 @@ def own_ends(tables: Tables) -> list[UnplannedExit]:
 
     ``how`` is an exit code or a signal, ``line`` the last line of output, or empty.
     """
-    injected: dict[int, list[int]] = {}
-    for event in _events(tables, Kind.FAULT_INJECTED):
-        if event.reason in DEADLY:
-            injected.setdefault(event.peer, []).append(event.time_ns)
-    closed = tables.span_ns[1]
-    rows: list[UnplannedExit] = []
+    rows: list[UnplannedExit] = [
+        {
+            "time_s": tables.since_began(outage.ended_ns),
+            "process": label_of(outage.process),
+            "how": outage.how,
+            "line": outage.line,
+        }
+        for outage in outages_of(tables)
+        if EXITED in outage.seen and outage.cause not in ENDING_KINDS
+    ]
+    _, closed_ns = tables.span_ns
     for event in _events(tables, Kind.PROCESS_ENDED):
-        by_fault = any(0 <= event.time_ns - at_ns < FAULT_SHOWS_NS for at_ns in injected.get(event.peer, ()))
-        if event.reason != "exit 0" and event.time_ns < closed and not by_fault:
+        if event.peer == EVALUATOR and event.reason != CLEAN_EXIT and event.time_ns < closed_ns:
             line = str(event.detail.get("line", ""))
-            rows.append({"time_s": event.time_s, "process": label_of(event.peer), "how": event.reason, "line": line})
-    return rows
+            rows.append({"time_s": event.time_s, "process": label_of(EVALUATOR), "how": event.reason, "line": line})
+    return sorted(rows, key=lambda row: row["time_s"])
+
+
+def hung_services(tables: Tables) -> list[HungService]:
+    """Return the processes that were ended as hung, other than the learners and the syncer, whose hangs are outages."""
+    return [
+        {"time_s": event.time_s, "process": str(event.detail.get("name", event.reason)), "for_s": event.value}
+        for event in _events(tables, Kind.PROCESS_HUNG)
+        if event.peer < 0 or event.peer == EVALUATOR
+    ]
 
 
 def functions_failed(tables: Tables) -> list[FailedFunction]:
@@ -224,22 +237,15 @@ def left_by_hand(tables: Tables) -> list[Departure]:
 
     ``reason`` is that of the loss, ``again_s`` the time until another process of the learner joined, or None.
     """
-    watched = {(event.peer, event.value) for event in _events(tables, Kind.PROCESS_STARTED)}
-    joins = {
-        learner: [event for event in learner_events if (event.peer, event.value) not in watched]
-        for learner, learner_events in _by_learner(tables, Kind.LEARNER_JOINED)
-    }
     rows: list[Departure] = []
-    for lost in _events(tables, Kind.LEARNER_LOST):
-        learner_joins = joins.get(lost.learner, [])
-        at = bisect(learner_joins, lost.event, key=lambda join: join.event)
-        after = learner_joins[at] if at < len(learner_joins) else None
-        came_back = at and after is not None and after.value == learner_joins[at - 1].value
-        if not at or came_back or lost.reason in WANTED:
+    for life in read_lives(observations_of(tables)):
+        lost = life.last_loss
+        if life.is_supervised or lost is None or lost.reason == SYNCER_RESTART or not life.is_needed_at(lost.time_ns):
             continue
-        again_s = None if after is None else (after.time_ns - lost.time_ns) * NS
-        rows.append({"learner": lost.learner, "time_s": lost.time_s, "reason": lost.reason, "again_s": again_s})
-    return rows
+        again_s = None if life.successor is None else (life.successor.started_ns - lost.time_ns) * NS
+        time_s = tables.since_began(lost.time_ns)
+        rows.append({"learner": learner_of(life.process), "time_s": time_s, "reason": lost.reason, "again_s": again_s})
+    return sorted(rows, key=lambda row: row["time_s"])
 
 
 def settings_changed(tables: Tables) -> list[ChangedSettings]:

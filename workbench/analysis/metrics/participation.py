@@ -14,8 +14,9 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis import spans
+from workbench.analysis.fault_times import all_faults
 from workbench.analysis.metrics.lost_work import advice_at
-from workbench.analysis.presence import faults, presences
+from workbench.analysis.presence import presences
 from workbench.analysis.tables import (
     Array,
     Tables,
@@ -83,7 +84,7 @@ def participation_of(tables: Tables) -> Participation:
     opened, closed = windows(tables)
     expected, faulty, alive, reachable = (np.zeros_like(included) for _ in range(4))
     for learner, presence in enumerate(there):
-        faulty[:, learner] = spans.touches(faults(tables).spans(process_of(learner)), opened, closed)
+        faulty[:, learner] = spans.touches(all_faults(tables).spans(process_of(learner)), opened, closed)
         expected[:, learner] = spans.contains(presence.expected, opened, closed) & ~faulty[:, learner]
         alive[:, learner] = spans.inside(presence.alive, tables.merged_ns)
         reachable[:, learner] = spans.inside(presence.connected, tables.merged_ns)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from workbench.analysis.presence import acted
 from workbench.config import PRESETS, RunConfig, diff
 from workbench.config.aliases import documented_key
 from workbench.config.differences import starting_point
@@ -15,6 +14,7 @@ from workbench.protocol.details import Detail
 from workbench.protocol.merged_work import merged_learners
 from workbench.protocol.records import Kind, Record, label_of
 from workbench.supervisor.hangs import name_hung_part
+from workbench.tape.outage_table.injections import acted
 from workbench.views import tape_text
 from workbench.views.status import OVER, fault_name
 from workbench.views.tape_text import because

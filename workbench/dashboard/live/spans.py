@@ -15,9 +15,9 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
 from workbench.analysis.metrics.faults import LEFT
-from workbench.analysis.presence import acted
 from workbench.faults.kinds import ENDING_KINDS
 from workbench.protocol.records import SYNCER, Kind, Record, learner_of
+from workbench.tape.outage_table.injections import acted
 from workbench.views.status import OVER
 
 SPANS_KEPT = 300

@@ -190,6 +190,7 @@ def _without_messages(incidents: RunIncidents) -> RunIncidents:
     """Return the incidents with the type of each error in place of its message, and without who changed a setting."""
     return {
         **incidents,
+        "outages": [row | {"line": error_type(row["line"])} for row in incidents["outages"]],
         "own_ends": [row | {"line": error_type(row["line"])} for row in incidents["own_ends"]],
         "functions_failed": [
             row | {"place": _place(row["place"]), "error": error_type(row["error"]) or "an error"}

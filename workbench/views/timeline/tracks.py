@@ -10,15 +10,16 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.metrics.evaluations import locate_evaluations
-from workbench.analysis.metrics.faults import fault_effects, fault_spans
+from workbench.analysis.metrics.faults import fault_spans
 from workbench.analysis.metrics.incidents import settings_changed
 from workbench.analysis.metrics.ledger import by_learner, ledger_of
 from workbench.analysis.metrics.logged_series import logged_series
+from workbench.analysis.metrics.outages import describe_outage
 from workbench.analysis.tables import NS, Tables, once, tables_of
 from workbench.effects.findings import identify_change
 from workbench.errors import ConfigError
 from workbench.tape.slices.extents import covering
-from workbench.views import incident_text, tape_text
+from workbench.views import incident_text, outage_text, tape_text
 from workbench.views.timeline import tape_lanes, tape_merges
 from workbench.views.timeline.builder import (
     TrackBuilder,
@@ -280,15 +281,13 @@ def _build_imported_validation_loss(tables: Tables, window: Window) -> TrackLine
 
 @once
 def _build_faults(tables: Tables) -> list[FaultSpan]:
-    """Return the faults that had an effect; each lasts until its target is back in merges, or has left."""
+    """Return the faults that acted and the outages from outside; each lasts until its target is back in merges."""
 
     def to_seconds(time_ns: int) -> float:
         return round(float(tables.since_began(time_ns)), TIME_DECIMALS)
 
-    outcomes = [outcome for outcome in fault_effects(tables) if outcome["effect"]]
-    outcomes.sort(key=lambda outcome: outcome["time_s"])
     faults = []
-    for span, outcome in zip(fault_spans(tables), outcomes, strict=True):
+    for span in fault_spans(tables):
         fault = build_fault_span(
             span.kind,
             span.process,
@@ -298,7 +297,11 @@ def _build_faults(tables: Tables) -> list[FaultSpan]:
             back_s=to_seconds(span.end_ns),
             event=span.event,
         )
-        fault["outcome"] = f"{incident_text.injected(outcome)}: {incident_text.effect(outcome)}"
+        if span.outage is None:
+            fault["outcome"] = f"{incident_text.injected(span.outcome)}: {incident_text.effect(span.outcome)}"
+        else:
+            outage = describe_outage(tables, span.outage)
+            fault["outcome"] = outage_text.describe(outage | {"line": ""})  # a timeline may be shared
         faults.append(fault)
     return faults
 

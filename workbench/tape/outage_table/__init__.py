@@ -1,0 +1,32 @@
+"""The outages of a run: who was out, from when until when, and in which way (docs/analyse/outages.md).
+
+They are derived from what the processes observed, so a fault from outside reads like an injected one. The injector's
+record adds the cause, and the exact times of what it suspended.
+"""
+
+from workbench.tape.outage_table.observations import Observations
+from workbench.tape.outage_table.outage import (
+    DEATH,
+    HANG,
+    OUTAGE_KINDS,
+    PARTITION,
+    PREEMPTION,
+    SILENCE,
+    SUSPENSION,
+    Outage,
+)
+from workbench.tape.outage_table.table import find_outages, outages_of_records
+
+__all__ = [
+    "DEATH",
+    "HANG",
+    "OUTAGE_KINDS",
+    "PARTITION",
+    "PREEMPTION",
+    "SILENCE",
+    "SUSPENSION",
+    "Observations",
+    "Outage",
+    "find_outages",
+    "outages_of_records",
+]

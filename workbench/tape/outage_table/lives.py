@@ -1,0 +1,175 @@
+"""The processes that a learner or the syncer has had, each with the records about it."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from dataclasses import dataclass, field
+
+from workbench.protocol.records import EVALUATOR, SYNCER, Kind
+from workbench.tape.outage_table.observations import Observations, Sign
+
+CLEAN_EXIT = "exit 0"
+SYNCER_RESTART = "syncer_restart"
+"""Reason of the loss that every connected learner suffers when another syncer starts. No record has it."""
+
+
+@dataclass
+class Disconnection:
+    """The loss of a learner at the syncer, and the record with which the same process joined again."""
+
+    lost: Sign
+    rejoined: Sign | None = None
+
+
+@dataclass
+class Life:
+    """One process of a learner or of the syncer. Times are on the run's clock [ns].
+
+    started_ns: of a process that no supervisor started, when it first joined
+    joined: its first admission, or the syncer's own record of its start
+    hung, ended: the supervisor's records of its end
+    excused_ns: from when it was no longer needed: the run ended or was lost, or the learner was removed
+    off_clock_ns: time before its start for which a lost run's clock stood still; 0 if none is recorded
+    successor: the next process of the same learner, or the next syncer
+    """
+
+    process: int
+    number: int
+    started_ns: int
+    is_supervised: bool
+    joined: Sign | None = None
+    disconnections: list[Disconnection] = field(default_factory=list)
+    stalls: list[Sign] = field(default_factory=list)
+    adoptions: list[Sign] = field(default_factory=list)
+    hung: Sign | None = None
+    ended: Sign | None = None
+    excused_ns: int | None = None
+    off_clock_ns: int = 0
+    successor: Life | None = None
+
+    @property
+    def last_loss(self) -> Sign | None:
+        """The loss after which this process did not join again; None if there is none."""
+        if self.disconnections and self.disconnections[-1].rejoined is None:
+            return self.disconnections[-1].lost
+        return None
+
+    @property
+    def is_connected(self) -> bool:
+        return self.joined is not None and self.last_loss is None
+
+    def is_needed_at(self, time_ns: int) -> bool:
+        return self.excused_ns is None or time_ns < self.excused_ns
+
+    def find_replacement_ns(self) -> int | None:
+        """Return when the successor started, or this process was no longer needed; None if neither has happened."""
+        times_ns = [self.excused_ns, self.successor and self.successor.started_ns]
+        return min((time_ns for time_ns in times_ns if time_ns is not None), default=None)
+
+
+def read_lives(observations: Observations) -> list[Life]:
+    """Return the processes of the learners and the syncer, each one's in order of their starts."""
+    reader = _LifeReader()
+    for sign in observations.signs(*_LifeReader.KINDS):
+        reader.enter(sign)
+    return [life for lives in reader.lives.values() for life in lives]
+
+
+class _LifeReader:
+    """Fold of a run's records, in order of time, into `Life`s by process number."""
+
+    KINDS = (
+        Kind.STATE_ADOPTED,
+        Kind.SYNCER_STARTED,
+        Kind.LEARNER_JOINED,
+        Kind.LEARNER_LOST,
+        Kind.LEARNER_STALLED,
+        Kind.PROCESS_STARTED,
+        Kind.PROCESS_HUNG,
+        Kind.PROCESS_ENDED,
+        Kind.RUN_ENDED,
+    )
+
+    def __init__(self) -> None:
+        self.lives: dict[int, list[Life]] = defaultdict(list)
+        self._by_number: dict[tuple[int, int], Life] = {}
+        self._members: dict[int, Life] = {}  # the process of each learner that the syncer admitted last
+
+    def enter(self, sign: Sign) -> None:
+        if sign.kind == Kind.SYNCER_STARTED:
+            self._on_syncer_started(sign)
+        elif sign.kind == Kind.RUN_ENDED or (sign.kind == Kind.LEARNER_LOST and sign.reason == "ended"):
+            self._excuse(list(self.lives), sign.time_ns)
+        elif sign.kind == Kind.STATE_ADOPTED:
+            if sign.process in self._members:
+                self._members[sign.process].adoptions.append(sign)
+        elif sign.peer < 0 or sign.peer == EVALUATOR:
+            return
+        elif sign.kind == Kind.PROCESS_STARTED:
+            life = self._find_or_begin(sign.peer, int(sign.value), sign.time_ns)
+            life.is_supervised = True
+            life.off_clock_ns = sign.detail.get("off_clock_ns", 0)
+        elif sign.kind == Kind.PROCESS_HUNG and self.lives[sign.peer]:
+            self.lives[sign.peer][-1].hung = sign
+        elif sign.kind == Kind.PROCESS_ENDED:
+            self._on_process_ended(sign)
+        elif sign.kind == Kind.LEARNER_JOINED:
+            self._on_joined(sign)
+        elif sign.kind == Kind.LEARNER_LOST:
+            self._on_lost(sign)
+        elif sign.kind == Kind.LEARNER_STALLED and sign.peer in self._members:
+            self._members[sign.peer].stalls.append(sign)
+
+    def _find_or_begin(self, process: int, number: int, time_ns: int) -> Life:
+        if (process, number) not in self._by_number:
+            life = Life(process, number, started_ns=time_ns, is_supervised=False)
+            if self.lives[process]:
+                self.lives[process][-1].successor = life
+            self.lives[process].append(life)
+            self._by_number[process, number] = life
+        return self._by_number[process, number]
+
+    def _on_syncer_started(self, sign: Sign) -> None:
+        syncers = self.lives[SYNCER]
+        if not syncers or syncers[-1].joined is not None:  # in virtual time no record of the supervisor precedes it
+            self._find_or_begin(SYNCER, syncers[-1].number + 1 if syncers else 1, sign.time_ns)
+        syncers[-1].joined = sign
+
+        for life in self._members.values():
+            if sign.reason == "resume" and life.is_supervised:  # it ended with its supervisor
+                self._excuse_life(life, sign.time_ns)
+            elif life.is_connected:
+                life.disconnections.append(Disconnection(sign._replace(reason=SYNCER_RESTART)))
+
+    def _on_process_ended(self, sign: Sign) -> None:
+        life = self._by_number.get((sign.peer, int(sign.value)))
+        if life is None and sign.peer == SYNCER and self.lives[SYNCER]:
+            life = self.lives[SYNCER][-1]
+        if life is None:  # its start is not recorded
+            life = self._find_or_begin(sign.peer, int(sign.value), sign.time_ns)
+        life.ended = life.ended or sign
+
+    def _on_joined(self, sign: Sign) -> None:
+        life = self._find_or_begin(sign.peer, int(sign.value), sign.time_ns)
+        self._members[sign.peer] = life
+        if life.joined is None:
+            life.joined = sign
+        elif life.last_loss is not None:
+            life.disconnections[-1].rejoined = sign
+
+    def _on_lost(self, sign: Sign) -> None:
+        life = self._members.get(sign.peer)
+        if sign.reason == "removed":
+            self._excuse([sign.peer], sign.time_ns)
+        elif life is not None and life.is_connected:
+            life.disconnections.append(Disconnection(sign))
+
+    def _excuse(self, processes: list[int], time_ns: int) -> None:
+        for process in processes:
+            for life in self.lives[process][-1:]:
+                self._excuse_life(life, time_ns)
+
+    @staticmethod
+    def _excuse_life(life: Life, time_ns: int) -> None:
+        if life.excused_ns is None:
+            life.excused_ns = time_ns
