@@ -50,7 +50,7 @@ def test_expected_is_healed_connected_and_without_a_fault_during_the_round() -> 
     ]
     assert participation.expected.tolist() == expected
     assert participation.share == (2 + 1 + 0 + 1 + 1) / (2 + 2 + 1 + 2 + 2)
-    assert participation.per_learner.tolist() == [3 / 4, 1.0, 0.0]
+    assert participation.per_learner.tolist() == [2 / 3, 1.0, 0.0]
     assert participation.alive.sum(1).tolist() == [3, 3, 3, 3, 2]
     assert participation.reachable.sum(1).tolist() == [
         3,

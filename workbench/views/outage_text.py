@@ -33,7 +33,7 @@ def describe_length(row: OutageRow) -> str:
     length = formatting.seconds(row["for_s"] + row["off_clock_s"])
     if not row["is_over"]:
         return f"for the last {length}"
-    if table.RESUMED in row["seen"] and not row["off_clock_s"]:  # the time before the resume is not recorded
+    if table.RESUMED in row["seen"]:  # a copy of the journal is younger than its last record
         return f"for at least {length}"
     return f"for {length}"
 

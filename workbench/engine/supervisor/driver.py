@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
@@ -271,8 +272,9 @@ class SupervisorDriver:
 
     def _continue_from(self, resumed: ResumeInfo) -> None:
         """Continue the run's time, its process numbers and its records after a resume."""
-        # The run's clock goes on from its last record, so the downtime counts neither for faults nor on the tape.
+        # The run's clock goes on from its last record, so the downtime counts neither for faults nor for a budget.
         self.clock.continue_from(resumed.time_ns)
+        self.preparation.off_clock_ns = max(0, time.time_ns() - self.setup.folder.journal.stat().st_mtime_ns)
         self.machine.numbers = {int(process): number for process, number in resumed.numbers.items()}
         for managed in (self.machine.syncer, *self.machine.learners):
             managed.number = resumed.number(managed)

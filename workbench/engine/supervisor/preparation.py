@@ -18,6 +18,7 @@ class Preparation:
         self.model_note = ""  # a line on variables that are not among the weights
         self.resumed: ResumeInfo | None = None  # None for a new run
         self.is_resuming = False  # whether the next syncer begins the epoch of a resumed run
+        self.off_clock_ns = 0  # time before a resume, until the next syncer's start has recorded it
 
     def note_answer(self, answer: PreparedMessage) -> None:
         self.run_id = answer["run_id"]
