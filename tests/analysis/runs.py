@@ -48,6 +48,15 @@ def simulated(faults: tuple[Fault, ...] = FAULTS, config: RunConfig = CONFIG, ru
     return world.records
 
 
+LONG_CONFIG = CONFIG.set(rounds=120)
+"""`CONFIG` for about 25 s, which leaves room for an outage beyond the heartbeat limit."""
+
+
+def from_outside(records: list[Record]) -> list[Record]:
+    """The records of a run without those of the injector, as if its faults had come by themselves."""
+    return [record for record in records if record.kind not in (Kind.FAULT_INJECTED, Kind.FAULT_ENDED)]
+
+
 def rec(kind: Kind, time_s: float = 0.0, process: int = SYNCER, **columns: Any) -> Record:
     return Record(kind, process, 0, 0, round(time_s * SECOND), **columns)
 

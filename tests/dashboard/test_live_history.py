@@ -9,11 +9,11 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from tests.analysis.runs import CONFIG, FAULTS, SECOND, fault, joined, rec, simulated, step
+from tests.analysis.runs import CONFIG, FAULTS, LONG_CONFIG, SECOND, fault, from_outside, joined, rec, simulated, step
 from tests.analysis.tapes import taped
 from workbench.analysis.metrics.confounders import Incident, confounders, during
 from workbench.analysis.metrics.goodput import shares_within
-from workbench.analysis.metrics.live_goodput import WINDOW_S, WindowGoodput
+from workbench.analysis.metrics.live_goodput import WINDOW_S, LearnerStop, WindowGoodput
 from workbench.analysis.reports import overview
 from workbench.analysis.tables import tables_of, tables_of_records
 from workbench.dashboard.live import loss_curve, merge_log, tracks
@@ -138,8 +138,22 @@ def test_a_crash_is_drawn_as_a_fault_until_the_learner_is_removed() -> None:
     ended = rec(Kind.PROCESS_ENDED, 2.0, SUPERVISOR, peer=process_of(2), value=1, reason="exit 1")
     removed = rec(Kind.LEARNER_LOST, 5.0, peer=process_of(2), reason="removed")
     data = drawn(folded([ended, merged(3.0, [0, 1]), removed, merged(6.0, [0, 1])]))
-    assert [(span["name"], span["start"], span["back"]) for span in data["faults"]] == [("down L2", 2.0, 5.0)]
+    assert [(span["name"], span["start"], span["back"]) for span in data["faults"]] == [("death L2", 2.0, 5.0)]
     assert data["merges"]["missing"] == [[2], []]
+
+
+@pytest.mark.parametrize("kind", ["kill", "stall", "cut", "kill_syncer", "stall_syncer"])
+def test_an_outage_from_outside_has_the_band_that_the_tape_gives_it(kind: str, tmp_path: Path) -> None:
+    fault = Fault(kind, 3 * SECOND, learner=-1 if "syncer" in kind else 1, for_ns=8 * SECOND)
+    records = from_outside(simulated((fault,), LONG_CONFIG))
+    taped(tmp_path / "run", records)
+    history = folded(records)
+    (live,) = drawn(history)["faults"]
+    (replayed,) = timeline_data(open_tape(tmp_path / "run"))["faults"]
+    assert [live[key] for key in ("name", "key", "incident")] == [replayed[key] for key in ("name", "key", "incident")]
+    assert (live["start"], live["end"]) == pytest.approx((replayed["start"], replayed["end"]), abs=1e-3)
+    assert live["back"] == pytest.approx(replayed["back"], abs=0.5)
+    assert [stop.learner for stop in history.faults.stops if stop.learner >= 0] == ([1] if kind == "stall" else [])
 
 
 @pytest.mark.parametrize("hz", [10, 400])
@@ -254,6 +268,7 @@ def test_goodput_is_useful_over_allocated_time() -> None:
     goodput = folded([joined(0), step(0, 0.0, 1.0, injected_s=0.25)]).goodput
     learner = {"learner": 0, "state": "running", "connected": True, "healed": True, "stepped": 1}
     assert goodput.shares(2.0, 0.0, [learner]).goodput == pytest.approx(0.75 / 1.0)
+    assert goodput.shares(2.0, 0.0, [learner], [LearnerStop(0, 0.5, 0.75)]).goodput == pytest.approx(0.5 / 1.0)
     assert goodput.shares(2.0, 0.0, [learner | {"state": "ended", "how": "exit 0"}]).goodput == pytest.approx(0.75)
     killed = {"state": "ended", "how": "SIGKILL"}
     for known_idle in (killed, {"stalled": True}, {"state": "stopped"}, {"state": "waiting", "connected": False}):

@@ -1,6 +1,6 @@
 """Goodput of the last seconds of a running run, record by record.
 
-`goodput` computes the same share from a whole tape. It also knows which steps were rolled back or frozen later.
+`goodput` computes the same share from a whole tape. It also knows which steps were rolled back later.
 """
 
 from __future__ import annotations
@@ -44,6 +44,14 @@ class StepSpan(NamedTuple):
     tokens: int
 
 
+class LearnerStop(NamedTuple):
+    """A time in which a learner was suspended or hung, on the run's clock; ``end_s`` is infinite while it lasts."""
+
+    learner: int
+    start_s: float
+    end_s: float
+
+
 class _LearnerWork(NamedTuple):
     """The work of a learner in its part of a window, which is ``allocated_s`` long."""
 
@@ -83,7 +91,9 @@ class GoodputTracker:
             while steps[0].end_s < steps[-1].end_s - 2 * WINDOW_S:
                 steps.popleft()
 
-    def shares(self, now_s: float, began_s: float | None, learners: Sequence[Status]) -> WindowGoodput:
+    def shares(
+        self, now_s: float, began_s: float | None, learners: Sequence[Status], stops: Sequence[LearnerStop] = ()
+    ) -> WindowGoodput:
         """Return goodput and throughput of the window that ends now.
 
         With sums over the learners m that have joined and are not silent::
@@ -98,6 +108,8 @@ class GoodputTracker:
             Start of training, before which no time is allocated; None if it lies ahead.
         learners : sequence of LearnerProcessStatus
             From the run's latest status.
+        stops : sequence of LearnerStop
+            The suspensions and hangs, which lie within steps and are no work.
         """
         if began_s is None:
             began_s = now_s
@@ -117,10 +129,11 @@ class GoodputTracker:
                 if _is_running(status):  # one that has left is not missed
                     unheard[learner] = silent_s
             elif end_s > start_s:
-                work.append(self._measure_work(learner, start_s, end_s))
+                its_stops = [stop for stop in stops if stop.learner == learner and stop.end_s > start_s]
+                work.append(self._measure_work(learner, start_s, end_s, its_stops))
         return _sum_work(work, unheard)
 
-    def _measure_work(self, learner: int, start_s: float, end_s: float) -> _LearnerWork:
+    def _measure_work(self, learner: int, start_s: float, end_s: float, stops: Sequence[LearnerStop]) -> _LearnerWork:
         """Return a learner's work between two times, with that of each step spread evenly over its length."""
         useful_s = 0.0
         tokens = 0.0
@@ -133,7 +146,10 @@ class GoodputTracker:
             else:
                 overlap_s = max(0.0, min(step.end_s, end_s) - max(step.start_s, start_s))
                 share = overlap_s / max(step.end_s - step.start_s, 1e-9)
-            useful_s += step.useful_s * share
+            stopped_s = 0.0
+            for stop in stops:
+                stopped_s += max(0.0, min(stop.end_s, step.end_s, end_s) - max(stop.start_s, step.start_s, start_s))
+            useful_s += max(0.0, step.useful_s * share - stopped_s)
             tokens += step.tokens * share
         return _LearnerWork(learner=learner, allocated_s=end_s - start_s, useful_s=useful_s, tokens=tokens)
 

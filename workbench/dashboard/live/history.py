@@ -11,6 +11,7 @@ import numpy as np
 from workbench.analysis.metrics.learner_staleness import LearnerStaleness, summarize_learner
 from workbench.analysis.metrics.live_goodput import WINDOW_S, GoodputTracker
 from workbench.analysis.metrics.rounds import FEWEST
+from workbench.config import RunConfig
 from workbench.dashboard.components.event_text import NOTABLE
 from workbench.dashboard.live.logged import RecentValues
 from workbench.dashboard.live.loss_curve import LossOverview, StepLog, ValidationLog
@@ -37,6 +38,7 @@ class RunHistory:
     """The last minutes of a run in detail, and all of it in outline. Times are on the run's clock [s].
 
     learners, settings: the number of learners and the live settings with which the run began
+    config: for its heartbeat limit; the default one if None
     began_s: start of training; None before it
     end_s: time of the newest step or merge
     records, tokens_processed: counts so far
@@ -44,7 +46,9 @@ class RunHistory:
     changes: the newest changes of settings, the oldest first
     """
 
-    def __init__(self, learners: int, settings: Mapping[str, Any] | None = None) -> None:
+    def __init__(
+        self, learners: int, settings: Mapping[str, Any] | None = None, config: RunConfig | None = None
+    ) -> None:
         self.began_s: float | None = None
         self.end_s = 0.0
         self.records = 0
@@ -55,7 +59,7 @@ class RunHistory:
         self.validation = ValidationLog()
         self.merges = MergeLog(learners, settings or {})
         self.staleness = StalenessLog()
-        self.faults = FaultSpanTracker()
+        self.faults = FaultSpanTracker(config or RunConfig())
         self.goodput = GoodputTracker()
         self.logged = RecentValues()
         self.events: deque[Record] = deque(maxlen=EVENTS_KEPT)
@@ -94,6 +98,7 @@ class RunHistory:
             self.merges.note(record)
             if record.kind in NOTABLE and not is_routine(record):
                 self._on_notable_event(record, time_s)
+        self.faults.follow_outages(record)
 
     def _date_evaluation(self, record: Record) -> float:
         """Return the time of the newest merge in the evaluated weights; the evaluation may end much later."""

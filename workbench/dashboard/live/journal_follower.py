@@ -56,7 +56,7 @@ class JournalFollower:
                 self.problem = None
 
     def _make_history(self) -> RunHistory:
-        return RunHistory(self._config.learners, settings_book_of(self._config).in_force())
+        return RunHistory(self._config.learners, settings_book_of(self._config).in_force(), self._config)
 
     def _read_to_end(self) -> None:
         size = self._path.stat().st_size

@@ -342,7 +342,7 @@ class LiveView:
         if watcher.status is None or not watcher.journal.has_caught_up:
             return vitals.RecentMetrics(shares=WindowGoodput(goodput=None, tokens_per_s=None, unheard={}))
         return vitals.RecentMetrics(
-            shares=history.goodput.shares(clock_s, history.began_s, watcher.learner_statuses),
+            shares=history.goodput.shares(clock_s, history.began_s, watcher.learner_statuses, history.faults.stops),
             merges=history.summarize_recent_merges(clock_s),
             tokens_processed=history.tokens_processed,
         )

@@ -1,10 +1,9 @@
-"""Spans of the faults of a running run, record by record: each lasts until its learner is back in merges.
+"""Spans of the faults and outages of a running run, record by record: each lasts until its learner is back in merges.
 
-The spans of a tape (`workbench.analysis.metrics.faults.fault_spans`) differ in three ways:
+The spans of a tape (`workbench.analysis.metrics.faults.fault_spans`) differ in two ways:
 
 - Here a learner is back at its first merge. There the merges after it must confirm that, which needs the future.
 - Here a kill lasts until the new process has joined, and there until it may start.
-- Here a process that ends by itself gets a span too.
 """
 
 from __future__ import annotations
@@ -15,26 +14,29 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
 from workbench.analysis.metrics.faults import LEFT
-from workbench.faults.kinds import ENDING_KINDS
+from workbench.analysis.metrics.live_goodput import LearnerStop
+from workbench.config import RunConfig
+from workbench.dashboard.live.outages import OutageFollower
+from workbench.faults.kinds import ENDING_KINDS, SYNCER_KINDS
 from workbench.protocol.records import SYNCER, Kind, Record, learner_of
-from workbench.tape.outage_table.injections import acted
+from workbench.tape.outage_table import HANG, SUSPENSION, Outage
+from workbench.tape.outage_table.injections import STOPS, acted
 from workbench.views.status import OVER
 
 SPANS_KEPT = 300
 """Most spans that are open, and most that are kept after their end."""
-DOWN = "down"
-"""Kind of the span of a process that ended although no fault was injected."""
-SAME_OUTAGE_S = 1.0
-"""Time by which the end of a process may precede the record of the kill that caused it [s]."""
+OUTAGE_CAUSES = (*ENDING_KINDS, *SYNCER_KINDS, "stall")
+"""Kinds of fault under which a process can have no other outage."""
 
 
 @dataclass(slots=True)
 class LiveFaultSpan:
     """A fault of one process, with times on the run's clock [s]; infinite while they lie ahead.
 
-    number: of the fault in the run; None if it has none, as with `DOWN`
+    number: of the fault in the run; None if it has none
     end_s: end of the injection; of a kill, when the new process has joined
     back_s: the first merge after that with the learner in it, or its departure from the run
+    is_from_outside: it is an outage that no injected fault explains, and ``kind`` is that of the outage
     """
 
     process: int
@@ -43,10 +45,11 @@ class LiveFaultSpan:
     start_s: float
     end_s: float = math.inf
     back_s: float = math.inf
+    is_from_outside: bool = False
 
     @property
     def ends_process(self) -> bool:
-        return self.kind in ENDING_KINDS or self.kind == DOWN
+        return self.kind in ENDING_KINDS
 
     def end_injection(self, time_s: float) -> None:
         """End the injection at a time, but not before its start. An earlier end stays."""
@@ -59,18 +62,26 @@ class FaultSpanTracker:
     open: the spans whose target is not back yet, in order of their records
     """
 
-    def __init__(self) -> None:
+    def __init__(self, config: RunConfig) -> None:
+        self._outages = OutageFollower(config)
         self.open: list[LiveFaultSpan] = []
         self._closed: deque[LiveFaultSpan] = deque(maxlen=SPANS_KEPT)
         self._last_joined_s: dict[int, float] = {}  # by process
+        self._ended_s: float | None = None  # of the run, unless it was resumed since
 
     @property
     def spans(self) -> list[LiveFaultSpan]:
         """The open spans and the newest closed ones, in order of their starts."""
         return sorted([*self._closed, *self.open], key=lambda span: span.start_s)
 
+    @property
+    def stops(self) -> list[LearnerStop]:
+        """The suspensions and hangs of learners, injected or not."""
+        spans = (span for span in (*self._closed, *self.open) if span.kind in (*STOPS, SUSPENSION, HANG))
+        return [LearnerStop(learner_of(span.process), span.start_s, span.end_s) for span in spans]
+
     def note(self, record: Record) -> None:
-        """Take any record but that of a merge."""
+        """Take a notable record, other than that of a merge."""
         time_s = record.time_ns / 1e9
         match record.kind:
             case Kind.FAULT_INJECTED if acted(record.detail):
@@ -84,7 +95,39 @@ class FaultSpanTracker:
             case Kind.LEARNER_LOST if record.reason in OVER:
                 self._close(self._list_open_spans(record.peer), time_s)
             case Kind.RUN_ENDED:
+                self._ended_s = time_s
                 self._close(self.open, time_s)
+
+    def follow_outages(self, record: Record) -> None:
+        """Take any record, and bring the spans of the outages from outside up to date."""
+        outages = self._outages.note(record, self._is_under_fault)
+        if outages is None:
+            return
+
+        # Later records may change an outage's kind and times, as long as the steps around it are kept.
+        revisable = [span for span in (*self._closed, *self.open) if self._is_revisable(span)]
+        self.open = [span for span in self.open if not self._is_revisable(span)]
+        self._closed = deque((span for span in self._closed if not self._is_revisable(span)), SPANS_KEPT)
+        for outage in outages[-SPANS_KEPT:]:
+            span = _build_outage_span(outage)
+            earlier = [other for other in revisable if _overlap(other, span)]
+            if not earlier and not self._is_revisable(span):
+                continue
+            if earlier and outage.end_ns is not None and span.end_s <= earlier[-1].back_s < math.inf:
+                span.back_s = earlier[-1].back_s
+                self._closed.append(span)
+            else:
+                self._begin(span)
+        if self._ended_s is not None:
+            self._close(self.open, self._ended_s)
+
+    def _is_under_fault(self, process: int) -> bool:
+        spans = self._list_open_spans(process)
+        return any(span.kind in OUTAGE_CAUSES and math.isinf(span.end_s) and not span.is_from_outside for span in spans)
+
+    def _is_revisable(self, span: LiveFaultSpan) -> bool:
+        is_recent = span.start_s * 1e9 >= self._outages.find_horizon_ns(span.process)
+        return span.is_from_outside and (is_recent or math.isinf(span.end_s))
 
     def on_merge(self, learners: Collection[int], time_s: float) -> None:
         """Close the spans whose injection is over, if their target is the syncer or among the merged ``learners``."""
@@ -103,9 +146,7 @@ class FaultSpanTracker:
         )
         length_s = record.value
         until_ns = int(record.detail.get("until_ns", record.time_ns + length_s * 1e9))
-        if span.ends_process:
-            self.open = [other for other in self.open if not _is_same_outage(other, span)]
-        elif until_ns <= record.time_ns:  # it acts once
+        if not span.ends_process and until_ns <= record.time_ns:  # it acts once
             span.end_injection(time_s)
         self._begin(span)
 
@@ -115,19 +156,14 @@ class FaultSpanTracker:
                 span.end_injection(time_s)
 
     def _on_process_died(self, process: int, time_s: float) -> None:
-        """End the stalls of a process, and begin a `DOWN` span unless another one explains its death."""
-        its_spans = self._list_open_spans(process)
-        for span in its_spans:
+        """End the stalls of a process."""
+        for span in self._list_open_spans(process):
             if span.kind.startswith("stall"):
                 span.end_injection(time_s)
 
-        is_explained = any(span.ends_process and span.end_s > time_s for span in its_spans)
-        has_lane = process == SYNCER or learner_of(process) >= 0
-        if has_lane and not is_explained:
-            self._begin(LiveFaultSpan(process=process, kind=DOWN, number=None, start_s=time_s))
-
     def _on_joined(self, process: int, time_s: float) -> None:
         self._last_joined_s[process] = time_s
+        self._ended_s = None
         for span in self._list_open_spans(process):
             if span.ends_process:
                 span.end_injection(time_s)
@@ -160,6 +196,16 @@ def _read_target(record: Record) -> int:
     return record.peer
 
 
-def _is_same_outage(span: LiveFaultSpan, kill: LiveFaultSpan) -> bool:
-    """Return whether a span is only the death that a kill caused, which was recorded before the kill itself."""
-    return span.kind == DOWN and span.process == kill.process and kill.start_s - span.start_s < SAME_OUTAGE_S
+def _build_outage_span(outage: Outage) -> LiveFaultSpan:
+    return LiveFaultSpan(
+        process=outage.process,
+        kind=outage.kind,
+        number=None,
+        start_s=outage.start_ns / 1e9,
+        end_s=math.inf if outage.end_ns is None else outage.end_ns / 1e9,
+        is_from_outside=True,
+    )
+
+
+def _overlap(first: LiveFaultSpan, second: LiveFaultSpan) -> bool:
+    return first.process == second.process and first.start_s <= second.end_s and second.start_s <= first.end_s

@@ -14,8 +14,7 @@ from workbench.analysis.tables import Array
 from workbench.dashboard.live.history import RunHistory
 from workbench.dashboard.live.loss_curve import binned_means
 from workbench.dashboard.live.merge_log import LiveMerge
-from workbench.dashboard.live.spans import DOWN, LiveFaultSpan
-from workbench.protocol.records import SYNCER
+from workbench.dashboard.live.spans import LiveFaultSpan
 from workbench.views.lines import covered
 from workbench.views.timeline.builder import (
     ContributionTimes,
@@ -52,7 +51,6 @@ LOSS_POINTS = 240
 STALENESS_MARKS_MAX = 640
 FAULTS_NAMED = 2
 """Most faults that are named as the cause of one absence."""
-PHRASES = {**FAULT_PHRASES, DOWN: "its process ended"}
 
 
 def live_tracks(
@@ -194,7 +192,7 @@ def explain_absences(merge: LiveMerge, origin_s: float) -> MergeExplanation:
 
 
 def _describe_fault(span: LiveFaultSpan, origin_s: float) -> str:
-    phrase = PHRASES.get(span.kind, f"the fault {span.kind} was injected")
+    phrase = FAULT_PHRASES.get(span.kind, f"the fault {span.kind} was injected")
     if span.start_s < origin_s:
         return f"{phrase} before training began"
     return f"{phrase} at {span.start_s - origin_s:.1f} s"
@@ -203,10 +201,7 @@ def _describe_fault(span: LiveFaultSpan, origin_s: float) -> str:
 def _build_fault(span: LiveFaultSpan, origin_s: float) -> FaultSpan:
     start_s, end_s, back_s = round_for_json(np.array([span.start_s, span.end_s, span.back_s]) - origin_s)
     injected_ns = round(span.start_s * 1e9)
-    fault = build_fault_span(span.kind, span.process, injected_ns, start_s=start_s, end_s=end_s, back_s=back_s)
-    if span.kind == DOWN and span.process == SYNCER:
-        fault["incident"] = ""  # "What if not?" cannot be asked about a crash of the syncer
-    return fault
+    return build_fault_span(span.kind, span.process, injected_ns, start_s=start_s, end_s=end_s, back_s=back_s)
 
 
 def _build_lanes(

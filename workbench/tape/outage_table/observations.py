@@ -23,7 +23,7 @@ _KINDS_WITH_DETAIL = (
     Kind.FAULT_INJECTED,
     Kind.FAULT_ENDED,
 )
-_KINDS = (
+SIGN_KINDS = (
     *_KINDS_WITH_DETAIL,
     Kind.STATE_ADOPTED,
     Kind.SYNCER_STARTED,
@@ -33,6 +33,7 @@ _KINDS = (
     Kind.STORAGE_FREED,
     Kind.RUN_ENDED,
 )
+"""Kinds of record from which outages are derived, beside the steps."""
 
 
 class Sign(NamedTuple):
@@ -100,7 +101,7 @@ class Observations:
         signs = [
             Sign._make((event, *(getattr(record, name) for name in Sign._fields[1:])))
             for event, record in enumerate(records)
-            if record.kind in _KINDS
+            if record.kind in SIGN_KINDS
         ]
 
         def read_steps() -> StepTimes:
@@ -122,7 +123,7 @@ class Observations:
     ) -> Observations:
         """Read /events and /steps of a tape; ``read_details`` returns the details of some events, by event."""
         details = read_details(events.of(*_KINDS_WITH_DETAIL))
-        rows = events.of(*_KINDS)
+        rows = events.of(*SIGN_KINDS)
         columns = (events[name][rows].tolist() for name in Sign._fields[1:-1])
         signs = [Sign._make((*row, details.get(row[0], {}))) for row in zip(rows.tolist(), *columns, strict=True)]
 
