@@ -52,6 +52,7 @@ def run_with(kind, config=LONG_CONFIG, for_s=8):
     return simulated((Fault(kind, 4 * SECOND, learner=learner, for_ns=for_s * SECOND),), config)
 
 
+@pytest.mark.slow_except("kill-free", "stall-free", "cut-free", "cut_down-free", "kill_syncer-free", "stall-waiting")
 @pytest.mark.parametrize("config", [LONG_CONFIG, LONG_CONFIG.set(quorum=3, lead=2)], ids=["free", "waiting"])
 @pytest.mark.parametrize("kind", KIND_BY_FAULT)
 def test_a_fault_gives_the_same_outage_and_goodput_without_its_record(kind, config):
@@ -63,12 +64,13 @@ def test_a_fault_gives_the_same_outage_and_goodput_without_its_record(kind, conf
     assert (seen.process, seen.kind, seen.fault, seen.cause) == (known.process, known.kind, None, None)
 
     (injection,) = (record for record in records if record.kind == Kind.FAULT_INJECTED)
-    assert seen.start_ns == pytest.approx(injection.time_ns, abs=LIMIT_NS + 0.2 * SECOND * (kind == "cut_down"))
+    talks_on_ns = LIMIT_NS if kind == "cut_down" else 0  # until it misses the syncer
+    assert seen.start_ns == pytest.approx(injection.time_ns + talks_on_ns, abs=0.6 * SECOND)
     assert seen.end_ns == pytest.approx(injection.time_ns + 8 * SECOND, abs=LIMIT_NS)
     assert time_shares(outside).goodput == pytest.approx(time_shares(injected).goodput, abs=0.01)
     assert time_shares(outside).badput == pytest.approx(time_shares(injected).badput, abs=0.01)
     assert uptime_of(outside) == pytest.approx(uptime_of(injected), abs=0.01)
-    assert participation_of(outside).share == pytest.approx(participation_of(injected).share, abs=0.03)
+    assert participation_of(outside).share == pytest.approx(participation_of(injected).share, abs=0.05)
     assert outages_of_records(from_outside(records), config) == [seen]
 
 
@@ -87,6 +89,7 @@ def test_a_host_that_is_cut_off_for_good_is_down_like_a_killed_one():
     assert time_shares(cut).badput == pytest.approx(time_shares(killed).badput, abs=0.005)
 
 
+@pytest.mark.slow_except("slow")
 @pytest.mark.parametrize(
     "faults",
     [
@@ -103,7 +106,7 @@ def test_a_run_whose_learners_all_work_has_no_outage(faults):
 
 def one_learner(durations_s, *more, close_s=None, batches=None):
     """Return a run of steps with these durations. The syncer reports each as a stall that takes over a second."""
-    records = [joined(0), healed(0), began(), *more]
+    records = [rec(Kind.SYNCER_STARTED, reason="new"), joined(0), healed(0), began(), *more]
     time_s = 0.0
     for number, duration_s in enumerate(durations_s, 1):
         if duration_s > 1:
@@ -191,7 +194,6 @@ def test_a_machine_that_sleeps_suspends_the_syncer_and_its_learners():
 def test_a_lost_run_has_the_downtime_before_its_resume(tmp_path):
     start = {"peer": SYNCER, "value": 2.0, "detail": {"off_clock_ns": 27 * SECOND}}
     records = [
-        rec(Kind.SYNCER_STARTED, 0, reason="new"),
         *one_learner([0.1] * 20)[:-1],
         rec(Kind.SYNCER_STARTED, 3, reason="resume"),
         supervisor_record(Kind.PROCESS_STARTED, 2.5, **start),

@@ -142,9 +142,10 @@ def test_a_crash_is_drawn_as_a_fault_until_the_learner_is_removed() -> None:
     assert data["merges"]["missing"] == [[2], []]
 
 
+@pytest.mark.slow_except("stall", "cut")
 @pytest.mark.parametrize("kind", ["kill", "stall", "cut", "kill_syncer", "stall_syncer"])
 def test_an_outage_from_outside_has_the_band_that_the_tape_gives_it(kind: str, tmp_path: Path) -> None:
-    fault = Fault(kind, 3 * SECOND, learner=-1 if "syncer" in kind else 1, for_ns=8 * SECOND)
+    fault = Fault(kind, 4 * SECOND, learner=-1 if "syncer" in kind else 1, for_ns=8 * SECOND)
     records = from_outside(simulated((fault,), LONG_CONFIG))
     taped(tmp_path / "run", records)
     history = folded(records)

@@ -71,7 +71,9 @@ class OutageFollower:
         if record.kind == Kind.SELF_STOPPED and not is_under_fault(SYNCER):  # the learners may have slept too
             self._awaited.update(self._steps)
             return True
-        if record.kind in _ALARMS and record.reason != "ended" and not is_under_fault(process):
+        is_alarm = record.kind in _ALARMS and record.reason != "ended"
+        has_rejoined = record.kind == Kind.LEARNER_JOINED and record.reason == "rejoin"  # its steps may come first
+        if (is_alarm or has_rejoined) and not is_under_fault(process):
             self._awaited.add(process)
         return process in self._awaited
 

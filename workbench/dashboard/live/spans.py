@@ -25,6 +25,8 @@ from workbench.views.status import OVER
 
 SPANS_KEPT = 300
 """Most spans that are open, and most that are kept after their end."""
+MERGES_KEPT = 100
+"""Newest merges that are searched for the return from an outage that was reported late."""
 OUTAGE_CAUSES = (*ENDING_KINDS, *SYNCER_KINDS, "stall")
 """Kinds of fault under which a process can have no other outage."""
 
@@ -67,6 +69,7 @@ class FaultSpanTracker:
         self.open: list[LiveFaultSpan] = []
         self._closed: deque[LiveFaultSpan] = deque(maxlen=SPANS_KEPT)
         self._last_joined_s: dict[int, float] = {}  # by process
+        self._recent_merges: deque[tuple[float, Collection[int]]] = deque(maxlen=MERGES_KEPT)
         self._ended_s: float | None = None  # of the run, unless it was resumed since
 
     @property
@@ -108,29 +111,40 @@ class FaultSpanTracker:
         revisable = [span for span in (*self._closed, *self.open) if self._is_revisable(span)]
         self.open = [span for span in self.open if not self._is_revisable(span)]
         self._closed = deque((span for span in self._closed if not self._is_revisable(span)), SPANS_KEPT)
-        for outage in outages[-SPANS_KEPT:]:
-            span = _build_outage_span(outage)
+        settled = [span for span in (*self._closed, *self.open) if span.is_from_outside]
+        for span in map(_build_outage_span, outages[-SPANS_KEPT:]):
             earlier = [other for other in revisable if _overlap(other, span)]
-            if not earlier and not self._is_revisable(span):
-                continue
-            if earlier and outage.end_ns is not None and span.end_s <= earlier[-1].back_s < math.inf:
-                span.back_s = earlier[-1].back_s
-                self._closed.append(span)
-            else:
-                self._begin(span)
+            is_new = self._is_revisable(span) and not any(_overlap(other, span) for other in settled)
+            if earlier or is_new:
+                self._enter_outage(span, earlier)
         if self._ended_s is not None:
             self._close(self.open, self._ended_s)
+
+    def _enter_outage(self, span: LiveFaultSpan, earlier: Sequence[LiveFaultSpan]) -> None:
+        """Enter the span of an outage in place of its ``earlier`` forms. Its target may be back already."""
+        returns_s = [other.back_s for other in earlier]
+        for time_s, learners in self._recent_merges:
+            if span.process == SYNCER or learner_of(span.process) in learners:
+                returns_s.append(time_s)
+
+        span.back_s = min((time_s for time_s in returns_s if time_s >= span.end_s), default=math.inf)
+        if math.isinf(span.back_s):
+            self._begin(span)
+        else:
+            self._closed.append(span)
 
     def _is_under_fault(self, process: int) -> bool:
         spans = self._list_open_spans(process)
         return any(span.kind in OUTAGE_CAUSES and math.isinf(span.end_s) and not span.is_from_outside for span in spans)
 
     def _is_revisable(self, span: LiveFaultSpan) -> bool:
-        is_recent = span.start_s * 1e9 >= self._outages.find_horizon_ns(span.process)
-        return span.is_from_outside and (is_recent or math.isinf(span.end_s))
+        horizon_s = self._outages.find_horizon_ns(span.process) / 1e9
+        is_pause = span.kind in (SUSPENSION, HANG) and math.isfinite(span.end_s)  # it needs the step before it
+        return span.is_from_outside and (span.start_s if is_pause else span.end_s) >= horizon_s
 
     def on_merge(self, learners: Collection[int], time_s: float) -> None:
         """Close the spans whose injection is over, if their target is the syncer or among the merged ``learners``."""
+        self._recent_merges.append((time_s, learners))
         recovered = []
         for span in self.open:
             if span.end_s > time_s:

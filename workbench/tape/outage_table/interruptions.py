@@ -169,7 +169,8 @@ class LearnerInterruptions:
                 break
             end_ns = None if disconnection.rejoined is None else disconnection.rejoined.time_ns
             if absences and self._is_reconnecting(absences[-1], lost):
-                absences[-1] = absences[-1]._replace(end_ns=end_ns)
+                first_lost = absences[-1].lost
+                absences[-1] = _Absence(first_lost, start_ns=first_lost.time_ns - self._limit_ns, end_ns=end_ns)
             else:
                 silent_ns = self._limit_ns if lost.reason == "heartbeat" else 0
                 absences.append(_Absence(lost, start_ns=lost.time_ns - silent_ns, end_ns=end_ns))
@@ -212,7 +213,7 @@ class LearnerInterruptions:
         self._stops = _add_sign(self._stops, signs.NO_STEP, stall.time_ns, stall.time_ns)
         for pause in self._find_unexplained_pauses(stall.time_ns, stall.time_ns):
             if pause.is_long(self._limit_ns) and not pause.may_compile:
-                self._enter_pause(pause, HANG, (signs.NO_STEP,), stall.event)
+                self._enter_pause(pause, HANG, (signs.NO_STEP,), stall.event, stall.since_ns)
 
     def _find_last_hang(self, stall: Sign) -> None:
         """Enter the time after the process's last stall as a hang, if no step followed and it is too long for one."""
@@ -245,9 +246,7 @@ class LearnerInterruptions:
         injected_ns = measure_overlap_ns(self._injected, pause.earliest_ns, pause.latest_ns)
         return pause._replace(length_ns=pause.length_ns - injected_ns)
 
-    def _enter_pause(
-        self, pause: Pause, kind: str, seen: tuple[str, ...], event: int, start_ns: int | None = None
-    ) -> None:
+    def _enter_pause(self, pause: Pause, kind: str, seen: tuple[str, ...], event: int, start_ns: int) -> None:
         self._explained_steps.add(pause.event)
         self._stops.append(Outage(self._life.process, kind, *pause.place(start_ns), seen, event))
 

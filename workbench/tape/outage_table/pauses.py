@@ -13,8 +13,8 @@ LONG_STEP_FACTOR = 10
 """A step may take this many times as long as those around it, and still counts as work."""
 NEIGHBOURS = 25
 """Steps on each side from which the usual time of a step is measured."""
-NEIGHBOURS_MIN = 3
-"""Fewest steps from which one side's median counts, if the other side has enough."""
+NEAREST = 5
+"""Steps on each side that show a recent change of pace. A side with fewer counts only together with the other."""
 
 
 class Pause(NamedTuple):
@@ -36,12 +36,9 @@ class Pause(NamedTuple):
         """Return whether the pause is an outage by its length alone."""
         return self.length_ns >= max(heartbeat_limit_ns, LONG_STEP_FACTOR * self.usual_ns)
 
-    def place(self, start_ns: int | None = None) -> tuple[int, int]:
-        """Return start and end [ns], as near as possible to a start that was observed, or else in the middle."""
-        last_start_ns = self.latest_ns - self.length_ns
-        if start_ns is None:
-            start_ns = (self.earliest_ns + last_start_ns) // 2
-        start_ns = min(max(start_ns, self.earliest_ns), last_start_ns)
+    def place(self, observed_start_ns: int) -> tuple[int, int]:
+        """Return start and end [ns], as near as possible to the start that another process observed."""
+        start_ns = min(max(observed_start_ns, self.earliest_ns), self.latest_ns - self.length_ns)
         return start_ns, start_ns + self.length_ns
 
 
@@ -95,10 +92,11 @@ class ProcessSteps:
         return Pause(int(steps.event[row]), earliest_ns, latest_ns, length_ns, usual_ns, may_compile=len(shapes) > 1)
 
     def _measure_usual_ns(self, row: int) -> int:
-        """Return the larger of the median steps before and after a step, so that a lasting change is no pause."""
-        before_ns = self._net_ns[max(1, row - NEIGHBOURS) : row]
+        """Return the largest median of the steps before or after a step, so that a change of pace is no pause."""
+        before_ns = self._net_ns[max(1, row - NEIGHBOURS) : row][::-1]
         after_ns = self._net_ns[row + 1 : row + 1 + NEIGHBOURS]
-        sides = [side for side in (before_ns, after_ns) if len(side) >= NEIGHBOURS_MIN]
+        sides = [side for side in (before_ns, after_ns) if len(side) >= NEAREST]
+        sides += [side[:NEAREST] for side in sides]
         if not sides:
             neighbours_ns = np.concatenate([before_ns, after_ns])
             sides = [neighbours_ns if len(neighbours_ns) else self._net_ns[:1]]

@@ -48,7 +48,8 @@ class _OutageSearch:
     def __init__(self, observations: Observations, config: RunConfig, close_ns: int | None) -> None:
         self._observations = observations
         self._limit_ns = round(config.heartbeat_limit_s * SECOND)
-        self._close_ns = observations.find_latest_ns(None) if close_ns is None else close_ns
+        # Without a close, an outage that the newest record ends is over.
+        self._close_ns = observations.find_latest_ns(None) + 1 if close_ns is None else close_ns
         self._injections: dict[int, list[Injection]] = defaultdict(list)
         for injection in read_injections(observations):
             self._injections[injection.process].append(injection)
