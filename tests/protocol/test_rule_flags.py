@@ -66,6 +66,7 @@ INTRODUCED = {
     23: {"measures_budgets"},
     24: {"donates_before_due_fold"},
     25: {"ignores_unset_target_loss"},
+    26: {"awaits_loading_learners"},
 }
 """Flags by the revision that sets them. Journals store these numbers, so a row never changes."""
 

@@ -38,6 +38,7 @@ class RunIncidents(UnexpectedIncidents):
     """
 
     stalled: list[incident_rows.StalledLearner]
+    began_without: list[incident_rows.LateLearner]
     quorums_lost: list[incident_rows.LostQuorum]
     quorum_lost_s: float
     quorum_awaited_s: float

@@ -118,6 +118,7 @@ def _collect_incidents(source: TableSource, clock: str) -> RunIncidents:
         "long_rounds": long_rounds(tables, clock),
         "starved": _starved(tables),
         "stalled": incidents.stalled(tables),
+        "began_without": incidents.find_late_learners(tables),
         "quorums_lost": [row for row in lost if not row["awaited"]],
         "quorum_lost_s": sum(row["for_s"] for row in lost if not row["awaited"]),
         "quorum_awaited_s": sum(row["for_s"] for row in lost if row["awaited"]),

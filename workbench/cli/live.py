@@ -23,7 +23,7 @@ from workbench.cli import output
 from workbench.config.length.text import merges_and_progress_text, progress_text
 from workbench.errors import ConfigError
 from workbench.faults.plan import skipped_line
-from workbench.health.text import health_notes
+from workbench.health.text import describe_short_start, health_notes
 from workbench.protocol.syncer.fresh_opt_states import fresh_opt_state_line
 from workbench.supervisor.status import LearnerProcessStatus, RunStatus, read_progress
 from workbench.tape.run_folder import remove_run
@@ -33,6 +33,7 @@ from workbench.utils.interrupts import Terminated
 from workbench.views.checkpoint_text import checkpoint_ages
 from workbench.views.status import (
     STATES,
+    describe_start,
     kept_out,
     last_merge,
     mirror_lag,
@@ -235,6 +236,8 @@ def new_notices(status: Status) -> dict[tuple[str, int], str]:
     skipped_news = {("skipped", len(skipped)): skipped_line(skipped)} if skipped else {}
     notes = {("files", 0): files, ("model", 0): status.get("model_note")}
     notes[("evaluation", 0)] = status.get("evaluation_failed")
+    if began_without := status.get("began_without"):
+        notes[("start", 0)] = describe_short_start(began_without)
     notes |= {(refusal, 0): refusal for refusal in status.get("log_refusals", ())}
     checkpoints = {
         ("checkpoint", int(seq)): text for seq, text in status.get("checkpoint", {}).get("notices", {}).items()
@@ -265,6 +268,7 @@ def line(status: Status) -> str:
         f"quorum {quorum.text}" if quorum.style else "",
         f"to fix: {to_type}" if (to_type := remedy(status)) else "",
         f"mirror {lag}" if (lag := mirror_lag(status)) else "",
+        describe_start(status) if status.get("loading") else "",
         states,
         f"checkpoint {ages}" if status.get("began") and (ages := checkpoint_ages(status)) else "",
     ]

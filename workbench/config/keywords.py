@@ -253,7 +253,7 @@ class WhatIfKeywords(TypedDict, total=False):
     pull_limit_min_s: Duration
     """minimum timeout for a learner to answer a pull [s]"""
     start_limit_s: Duration
-    """longest wait for all learners before the first round [s]"""
+    """longest wait for all learners before the first round [s]; ten times that for one that is known to be loading"""
     inner_optimizer: Literal["adamw", "sgd", "muon"] | Part
     """inner optimiser: adamw; sgd; muon for matrices with nadamw for the rest; any of optax, as lion(b1=0.95); or
     FILE.py:NAME"""
@@ -525,7 +525,7 @@ class RunKeywords(TypedDict, total=False):
     pull_limit_min_s: Duration
     """minimum timeout for a learner to answer a pull [s]"""
     start_limit_s: Duration
-    """longest wait for all learners before the first round [s]"""
+    """longest wait for all learners before the first round [s]; ten times that for one that is known to be loading"""
     connect_limit_s: Duration
     """time that a learner has to reach its syncer [s]"""
     recovery: Literal["peer", "fresh"] | str

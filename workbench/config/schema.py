@@ -227,7 +227,12 @@ class RunConfig(GivenKeysRecord, RunConfigNames):
     )
     pull_limit_min_s: float = setting(0.25, "minimum timeout for a learner to answer a pull [s]", 0.001, 3600, **POLICY)
     start_limit_s: float = setting(
-        30.0, "longest wait for all learners before the first round [s]", 0, 86400, what_if="start", per_machine=True
+        30.0,
+        "longest wait for all learners before the first round [s]; ten times that for one that is known to be loading",
+        0,
+        86400,
+        what_if="start",
+        per_machine=True,
     )
     connect_limit_s: float = setting(
         60.0, "time that a learner has to reach its syncer [s]", 0.1, 86400, clock="real", per_machine=True

@@ -26,6 +26,7 @@ from workbench.engine.part_warnings import variable_warnings
 from workbench.engine.processes import child
 from workbench.engine.run_files import CONTROL_FILE, read_config, save
 from workbench.errors import NO_SYNCER, ConfigError
+from workbench.health.text import describe_short_start
 from workbench.protocol.settings import live_value
 from workbench.supervisor.machine import LOST
 from workbench.supervisor.status import RunStatus
@@ -87,6 +88,7 @@ class Run(FaultActions):
         self._printed_refusals: set[str] = set()
         self._has_warned_of_script = False
         self._has_checked_epochs = False
+        self._has_warned_of_start = False
         self._block = ExitStack()
 
     # looking
@@ -361,7 +363,13 @@ class Run(FaultActions):
         except ConfigError:
             return -1, "", ""
         self._warn_of_refusals(status.get("log_refusals", []))
+        self._warn_of_short_start(status.get("began_without", []))
         return int(status["merges"]), status.get("rule_failed", ""), status.get("model_note", "")
+
+    def _warn_of_short_start(self, absent_learners: list[int]) -> None:
+        if absent_learners and not self._has_warned_of_start:
+            self._has_warned_of_start = True
+            logger.warning("%s", describe_short_start(absent_learners))
 
     def _warn_of_refusals(self, refusals: list[str]) -> None:
         for refusal in refusals:

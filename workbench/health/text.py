@@ -51,6 +51,15 @@ def learners_text(learners: Sequence[int]) -> str:
     return listed([*(f"L{learner}" for learner in learners[:NAMED_MAX]), *more])
 
 
+def describe_short_start(absent_learners: Sequence[int]) -> str:
+    """Return the line on a run whose start limit ran out before these learners had joined.
+
+    >>> describe_short_start([1, 2])
+    'training began without L1 and L2: start_limit_s had run out'
+    """
+    return f"training began without {learners_text(absent_learners)}: start_limit_s had run out"
+
+
 def speed_text(bytes_per_s: float) -> str:
     scale, unit = speed_unit(bytes_per_s)
     return f"{format_number(float(f'{bytes_per_s / scale:.3g}'))} {unit}"

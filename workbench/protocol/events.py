@@ -205,6 +205,12 @@ class AutosaveOffered(msgspec.Struct, tag="autosave_offered"):
     steps: dict[int, int]
 
 
+class LearnerLoading(msgspec.Struct, tag="learner_loading", gc=False):
+    """A process of a learner that has not joined yet is alive, and on its way to do so."""
+
+    learner: int
+
+
 class CheckpointPartProgressed(msgspec.Struct, tag="part_progressed", gc=False):
     """More bytes of a learner's part of ``checkpoint`` have arrived on a connection."""
 
@@ -245,6 +251,7 @@ SyncerInput = (
     | RemoveRequested
     | CheckpointRequested
     | AutosaveOffered
+    | LearnerLoading
     | CheckpointPartProgressed
     | CheckpointWritten
     | StopRequested

@@ -46,7 +46,8 @@ EQUAL_PARTS = 22
 MEASURED_BUDGETS = 23
 WAITING_DONORS = 24
 NEGATIVE_LOSSES = 25
-NEWEST = NEGATIVE_LOSSES
+REAL_FAILURES = 26
+NEWEST = REAL_FAILURES
 """Revision of new runs."""
 
 
@@ -194,6 +195,9 @@ class RuleFlags:
 
         self.ignores_unset_target_loss: Final = revision >= NEGATIVE_LOSSES
         """A validation loss of 0 or less does not end a run that has a budget of tokens and no ``until.loss``."""
+
+        self.awaits_loading_learners: Final = revision >= REAL_FAILURES
+        """The first round waits beyond ``start_limit_s`` for learners that are known to be on their way."""
 
 
 def check_rules(revision: object, where: str) -> None:

@@ -131,6 +131,8 @@ class TrainingStatus(TypedDict, total=False):
     round: int  # the round that was opened last
     began: bool  # whether rounds may open
     began_s: float | None  # time at which training began
+    began_without: list[int]  # ids of the learners that had not joined by then
+    loading: list[int]  # ids of the learners that are on their way, and for which the first round waits
     gathers: bool  # whether it has had no quorum yet, and waits for learners to start
     ending: str  # why it ends; empty while it goes on
     quorum: int  # the quorum in force

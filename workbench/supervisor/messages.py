@@ -272,6 +272,13 @@ class TellProgressMessage(TypedDict):
 
 
 @final
+class JoiningMessage(TypedDict):
+    """Ids of the first learners, which are about to be told to join."""
+
+    joining: list[int]
+
+
+@final
 class ProgressMessage(TypedDict):
     """A merge is done, or a round has opened."""
 
@@ -458,6 +465,7 @@ ToSyncer = (  # spelt out: mypy's first ``in`` does not narrow a union within a 
     | StopMessage
     | ActingMessage
     | TellProgressMessage
+    | JoiningMessage
     | EvaluateSoonMessage
     | EvaluateNowMessage
     | CloseMessage

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from workbench.faults.kinds import COUNTED_KINDS, LASTING_KINDS
-from workbench.health.text import HealthNote, health_notes
+from workbench.health.text import HealthNote, describe_short_start, health_notes, learners_text
 from workbench.protocol.records import EVALUATOR, RENEWED, label_of
 from workbench.protocol.syncer.checkpoint_notices import checkpoint_name
 from workbench.utils import formatting
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
         ChangedSettings,
         FailedFunction,
         HungService,
+        LateLearner,
         LostQuorum,
         QuarantineChange,
         RecoveredState,
@@ -155,6 +156,8 @@ def sentences(incidents: RunIncidents, rest: str = "") -> Iterator[tuple[str, st
     if incidents["stalled"]:
         who = ", ".join(f"{tape_text.label(row['learner'])} {times(row['reports'])}" for row in incidents["stalled"])
         yield "stalled", f"{who}: no step reported in time, so rounds stopped waiting"
+    if late_learners := incidents.get("began_without"):
+        yield "short start", _describe_late_learners(late_learners)
     if incidents.get("quorum_awaited_s"):
         awaited = formatting.seconds(incidents["quorum_awaited_s"])
         yield "learners", f"waited {awaited} at the start for a quorum to join"
@@ -177,6 +180,17 @@ def sentences(incidents: RunIncidents, rest: str = "") -> Iterator[tuple[str, st
     failed = [("function failed", _failed(row)) for row in incidents.get("functions_failed", ())]
     yield from _some(failed, rest)
     yield from _some([("settings", _changed(row)) for row in incidents["settings_changed"]], rest)
+
+
+def _describe_late_learners(rows: list[LateLearner]) -> str:
+    never_joined = [row["learner"] for row in rows if row["joined_s"] is None]
+    joined_s = {row["learner"]: row["joined_s"] for row in rows if row["joined_s"] is not None}
+    parts = [describe_short_start([row["learner"] for row in rows])]
+    if joined_s:
+        parts.append(f"{learners_text(list(joined_s))} had joined after {formatting.seconds(max(joined_s.values()))}")
+    if never_joined:
+        parts.append(f"{learners_text(never_joined)} never joined")
+    return "; ".join(parts)
 
 
 def beside_interventions(report: OverviewReport, rest: str = "") -> Iterator[tuple[str, str]]:

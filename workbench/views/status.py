@@ -6,7 +6,7 @@ import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from workbench.health.text import health_notes
+from workbench.health.text import describe_short_start, health_notes, learners_text
 from workbench.protocol.records import label_of
 from workbench.protocol.syncer.fresh_opt_states import fresh_opt_state_line
 from workbench.protocol.syncer_status import LinkStatus, StarvedStatus
@@ -76,9 +76,21 @@ def absent(learners: Sequence[LearnerProcessStatus]) -> tuple[list[int], dict[st
     return waited_for, gone
 
 
+def describe_start(status: RunStatus) -> str | None:
+    """Return a line while the first round waits for loading learners, or while one that missed it has not joined."""
+    if loading := status.get("loading"):
+        return f"the first round waits for {learners_text(sorted(loading))}, still loading"
+    began_without = status.get("began_without", [])
+    has_joined = {learner["learner"] for learner in status["learners"] if learner.get("starts")}
+    if has_joined.issuperset(began_without):
+        return None
+    return describe_short_start(began_without)
+
+
 def troubles(status: RunStatus) -> list[tuple[str, str]]:
     """Return what holds a run up, by name."""
     candidates = [("in no merge", left_out(status)), ("syncer", syncer_silence(status))]
+    candidates += [("start", describe_start(status) or "")]
     candidates += [("storage", status.get("storage_full", "")), ("custom part", status.get("rule_failed", ""))]
     candidates += [("mirror", mirror_lag(status)), ("evaluation", status.get("evaluation_failed", ""))]
     candidates += [(label, note.line) for label, note in health_notes(status)]

@@ -25,6 +25,8 @@ VICTIM = 1
 """The learner that faults strike. Among standalone learners, it is alone on the far host."""
 SLOW_LEARNER = 2
 STEP_S = 0.1
+START_GUARD_S = 5 * GUARD_S
+"""Learners have a low priority, so on a busy machine they load for minutes."""
 NOBODYS_MAC = "02:00:00:00:00:01"
 
 
@@ -44,7 +46,7 @@ def write_model(place: Path, model: str, has_slow_learner: bool) -> dict[str, An
         "fragments": 2,
         "sync_interval": 6,
         "eval_every": 0,
-        "start_limit_s": GUARD_S,
+        "start_limit_s": START_GUARD_S,
         "machine.threads": 1,
         "machine.min_step_s": STEP_S,
     }
@@ -63,7 +65,7 @@ class WatchedRun:
         self.run = run
         self.switches = place / "switches"
         self._origin_s = -math.inf
-        until(lambda: self._read_status().get("began_s") is not None, "training begins")
+        until(lambda: self._read_status().get("began_s") is not None, "training begins", START_GUARD_S)
         self.began_s: float = self._read_status()["began_s"]
 
     def _read_status(self) -> Any:

@@ -29,6 +29,13 @@ class StarvedLearner(TypedDict):
     settings: NotRequired[Changes]
 
 
+class LateLearner(TypedDict):
+    """A learner without which training began; it joined at ``joined_s``, which is None if it never did."""
+
+    learner: int
+    joined_s: float | None
+
+
 class LostQuorum(TypedDict):
     """A time in which only ``possible`` learners could have taken part, of the ``quorum`` that a merge needed."""
 

@@ -21,6 +21,7 @@ from workbench.analysis.metrics.incident_rows import (
     Dropout,
     FailedFunction,
     HungService,
+    LateLearner,
     LostQuorum,
     PaceChange,
     QuarantineChange,
@@ -124,6 +125,23 @@ def stalled(tables: Tables) -> list[StalledLearner]:
         {"learner": learner, "reports": len(learner_events), "first_s": learner_events[0].time_s}
         for learner, learner_events in stalls
     ]
+
+
+def find_late_learners(tables: Tables) -> list[LateLearner]:
+    """Return the first learners that had not joined when the start limit let training begin."""
+    begins = _events(tables, Kind.ROUNDS_BEGAN)
+    if not begins or begins[0].reason != "start_limit":
+        return []
+    first_joins = {learner: joins[0] for learner, joins in _by_learner(tables, Kind.LEARNER_JOINED)}
+    removed = {lost.learner for lost in _events(tables, Kind.LEARNER_LOST) if lost.reason == "removed"}
+    rows: list[LateLearner] = []
+    for learner in range(tables.config.learners):
+        join = first_joins.get(learner)
+        if join is not None and join.event > begins[0].event:
+            rows.append({"learner": learner, "joined_s": join.time_s})
+        elif join is None and learner not in removed:
+            rows.append({"learner": learner, "joined_s": None})
+    return rows
 
 
 def quorums_lost(tables: Tables) -> list[LostQuorum]:

@@ -104,11 +104,13 @@ class HandshakeReply(NamedTuple):
     trouble: str = ""
 
 
-def ask(address: str, keys: ClientKeys | None, question: RunInfoRequest, timeout_s: float) -> HandshakeReply:
+def ask(
+    address: str, keys: ClientKeys | None, question: RunInfoRequest, timeout_s: float, readings: int = READINGS
+) -> HandshakeReply:
     """Ask the syncer at ``tcp://HOST:PORT``; wait at most ``timeout_s`` for its answer.
 
     The clock offset is estimated as in NTP, with an error of half the round-trip time. The first round trip includes
-    the connection setup, so the request is repeated and the fastest reply is kept.
+    the connection setup, so the request is repeated ``readings`` times and the fastest reply is kept.
     """
     context = make_context()
     socket = make_socket(context, zmq.DEALER, CONTROL)
@@ -122,7 +124,7 @@ def ask(address: str, keys: ClientKeys | None, question: RunInfoRequest, timeout
         answer = _exchange(socket, monitor, question, until)
         if answer == HandshakeReply(trouble=NO_HANDSHAKE) and _closes_at_once(address):
             return HandshakeReply(trouble=NOBODY)
-        for _ in range(READINGS if answer.facts is not None else 0):
+        for _ in range(readings if answer.facts is not None else 0):
             other = _exchange(socket, monitor, question, until)
             if other.facts is not None and other.way_ns < answer.way_ns:
                 answer = other

@@ -47,6 +47,7 @@ from workbench.engine.remote.handshake import (
     script_claims,
     weights_claim,
 )
+from workbench.engine.remote.loading_notices import announce_loading
 from workbench.engine.remote.script_comparison import (
     LENGTH_CLAIMS,
     ScriptFacts,
@@ -257,12 +258,13 @@ class StandaloneLearner:
             self.finding = self.follower.find(claims, self.limit)
         beside = beside_steps(self.config)
         child.settle(ROLES["learner"].nice, place_of(self.config, self.joining.learner))
-        corpus = corpus_of(self.config)
-        self.config = resolve(self.config, corpus)
-        self._agree(claims := claims | data_claim(corpus))
-        arithmetic, claim = (
-            self._arithmetic(corpus) if steps_in_process(self.config) else self._script_arithmetic(corpus)
-        )
+        with announce_loading(self.finding):
+            corpus = corpus_of(self.config)
+            self.config = resolve(self.config, corpus)
+            self._agree(claims := claims | data_claim(corpus))
+            arithmetic, claim = (
+                self._arithmetic(corpus) if steps_in_process(self.config) else self._script_arithmetic(corpus)
+            )
         self._agree(claims := claims | claim)
         self.finding.compare_fingerprint(fingerprint())
         # After compiling, so that XLA's threads stay on the step's cores; before the wire starts its own threads.

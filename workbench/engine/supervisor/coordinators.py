@@ -15,6 +15,7 @@ from workbench.faults.plan import RemainingPlan
 from workbench.protocol.details import CheckpointCut, Detail
 from workbench.protocol.records import EVALUATOR, Kind
 from workbench.protocol.syncer.budget import falls_fast
+from workbench.protocol.syncer.loading_learners import START_LIMITS_MAX
 from workbench.supervisor.evaluation import SILENCE_LIMIT_S
 from workbench.supervisor.events import (
     REMOVED,
@@ -221,7 +222,7 @@ class StartBarrier:
         self._waiting = False
 
     def ready(self, managed: ManagedProcess) -> None:
-        """Handle a learner that has compiled; after the start limit the others are not waited for."""
+        """Handle a learner that has compiled; the start limit for the others runs from the first one on."""
         managed.ready = True
         managed.overdue = False
         if self.away:
@@ -230,7 +231,18 @@ class StartBarrier:
             self._go(self._machine.learners)
         elif not self._waiting:
             self._waiting = True
-            self._clock.after(self._start_limit_s, self._go, self._machine.learners)
+            self._clock.after(self._start_limit_s, self._reach_limit, 1)
+
+    def _reach_limit(self, limits_passed: int) -> None:
+        """Open the barrier, or wait once more for a learner whose process is alive, and so on its way."""
+        if self.away:
+            return
+        learners = self._machine.learners
+        is_one_loading = any(learner.alive and self._awaited(learner) for learner in learners)
+        if is_one_loading and limits_passed < START_LIMITS_MAX:
+            self._clock.after(self._start_limit_s, self._reach_limit, limits_passed + 1)
+        else:
+            self._go(learners)
 
     def _awaited(self, learner: ManagedProcess) -> bool:
         """Return whether a learner is one of the first and not ready yet; late and ended ones are not waited for."""
@@ -240,6 +252,9 @@ class StartBarrier:
     def _go(self, learners: Sequence[ManagedProcess]) -> None:
         first = not self.away
         self.away = True
+        if first:
+            # If they have loaded for longer than the syncer's own limit, it would begin with the first one that joins.
+            self._machine.syncer.send({"joining": [learner.learner for learner in learners if learner.ready]})
         for learner in learners:
             if first and self._awaited(learner):
                 learner.overdue = True

@@ -61,6 +61,7 @@ from workbench.protocol.syncer import machine as syncer
 from workbench.protocol.syncer import restart
 from workbench.protocol.syncer.budget import is_evaluation_due
 from workbench.protocol.syncer.guards import expected_learners
+from workbench.protocol.syncer.loading_learners import is_awaitable
 from workbench.protocol.syncer.membership import next_learner
 from workbench.protocol.syncer.policy import takeover_notes
 from workbench.protocol.syncer.revisions import refusal_of
@@ -96,6 +97,7 @@ class HandshakeResponder:
         self._fingerprint: dict[str, str] = header["fingerprint"]
         self._claims = claims_of_header(config, header)
         self._script = script_facts(header)
+        self._answered: set[int] = set()
 
     def open(self, sizes: Sequence[int], address: str, state: SyncerState, states: StateFolder) -> SyncerWire:
         """Open the syncer's end of the wire for the present learners.
@@ -120,6 +122,7 @@ class HandshakeResponder:
         difference = first_difference(self._claims, ask.claims)
         if difference:
             return difference
+        self._answered.add(ask.learner)
         member = state.members.get(ask.learner)
         number = 1 if member is None else max(member.process_number, member.ended) + 1
         where = book.where(ask.learner) if member is not None and member.connected else ""
@@ -134,6 +137,12 @@ class HandshakeResponder:
             script=self._script,
             rules=state.rules,
         )
+
+    def take_answered(self) -> list[int]:
+        """Return the learners that were given the facts since the last call, and so are on their way."""
+        learners = sorted(self._answered)
+        self._answered.clear()
+        return learners
 
     def make_room(self, wire: SyncerWire, state: SyncerState) -> str | None:
         """Make the key of the next learner and admit it; return the error, None if there is none."""
@@ -357,6 +366,8 @@ class SyncerProcess:
             self.link.send(order)
         for answer in self.book.settled():
             self.link.send({"answer": answer["answer"], "snapshot": answer["snapshot"], "why_not": answer["why_not"]})
+        if self.reception is not None:
+            self._report_loading(self.reception.take_answered())
         self._report_progress()
         self._autosave()
         self._pass_on_commits()
@@ -412,6 +423,8 @@ class SyncerProcess:
             give(ev.StopRequested(message["stop"], message["save_within_ns"]))
         elif "acting" in message:
             self.driver.links.take(message["acting"])
+        elif "joining" in message:
+            self._report_loading(message["joining"])
         elif "tell_progress" in message:
             self.reported = (0, 0)
         elif "evaluate_soon" in message:
@@ -443,6 +456,12 @@ class SyncerProcess:
         if self.reception is None:
             return None
         return self.reception.make_room(self.wire, self.driver.machine.state)
+
+    def _report_loading(self, learners: list[int]) -> None:
+        """Tell the machine that learners are on their way, if it still waits for them."""
+        for learner in learners:
+            if is_awaitable(self.driver.machine.state, learner):
+                self.driver.give(ev.LearnerLoading(learner))
 
     def _report_progress(self) -> None:
         """Report the merge count and the latest opened round, which trigger ``at_merge`` and ``at_round`` faults."""

@@ -35,6 +35,7 @@ from workbench.protocol.syncer import (
     late_contributions,
     link_flow,
     live_settings,
+    loading_learners,
     membership,
     merging,
     rounds,
@@ -342,7 +343,8 @@ def _handle_timeouts(core: SyncerCore) -> None:
     state_transfers.expire(core)
     checkpoints.expire(core)
 
-    is_start_overdue = not state.began and state.start_until != UNSET and now_ns >= state.start_until
+    is_starting = not state.began and state.start_until != UNSET
+    is_start_overdue = is_starting and now_ns >= loading_learners.find_start_deadline(state)
     if is_start_overdue and state.members:  # rounds begin with the learners that have joined
         membership.begin(core, "start_limit")
     guards.check_quorum_before_start(core)
@@ -404,8 +406,9 @@ def _find_next_wake_ns(core: SyncerCore) -> int:
             wake_ns = min(wake_ns, budget_spent_ns)
 
     if not state.began:  # the first round still waits for learners to join
-        if state.start_until > core.now:
-            wake_ns = min(wake_ns, state.start_until)
+        start_deadline_ns = loading_learners.find_start_deadline(state)
+        if start_deadline_ns > core.now:
+            wake_ns = min(wake_ns, start_deadline_ns)
         is_short_of_quorum = state.short_since != UNSET
         if is_short_of_quorum and not state.quorum_lost and not state.ending:
             wake_ns = min(wake_ns, state.short_since + guards.QUORUM_REPORT_DELAY_NS)
@@ -451,6 +454,7 @@ _HANDLERS: dict[type, Any] = {
     ev.RemoveRequested: membership.remove_asked,
     ev.CheckpointRequested: checkpoints.on_request,
     ev.AutosaveOffered: state_transfers.on_autosave_offered,
+    ev.LearnerLoading: loading_learners.on_loading,
     ev.CheckpointPartProgressed: checkpoints.on_progress,
     ev.CheckpointWritten: checkpoints.on_written,
     ev.StopRequested: ending.on_stop,

@@ -176,6 +176,7 @@ def begin(core: SyncerCore, reason: str) -> None:
     if core.state.fixed.until_ns or core.state.flags.tells_time:
         core.state.began_at = core.now
     core.state.short_since = UNSET
+    core.state.loading = msgspec.UNSET
     core.record(Kind.ROUNDS_BEGAN, value=float(len(core.state.members)), reason=reason)
     share_again(core)
     guards.check_quorum(core)

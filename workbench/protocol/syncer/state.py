@@ -356,6 +356,13 @@ _STORED_NAMES = {
 """Fields of `SyncerState` that have another name in its files."""
 
 
+class LoadingLearner(msgspec.Struct):
+    """Times of the signs that a learner has given before it joined [ns]."""
+
+    first_sign_at: int
+    last_sign_at: int
+
+
 class SyncerState(msgspec.Struct, rename=_STORED_NAMES):
     """Complete state of the syncer machine. The lists from ``versions`` to ``outer_revision`` are by fragment."""
 
@@ -431,6 +438,7 @@ class SyncerState(msgspec.Struct, rename=_STORED_NAMES):
     policy_view: PolicyView | msgspec.UnsetType = msgspec.UNSET  # only under a custom work policy or trigger
     spending: Spending | msgspec.UnsetType = msgspec.UNSET  # in a run with a budget, from its first step on
     closing: Closing | msgspec.UnsetType = msgspec.UNSET  # once the budget is spent
+    loading: dict[int, LoadingLearner] | msgspec.UnsetType = msgspec.UNSET  # by learner, until rounds begin
 
     @property
     def flags(self) -> RuleFlags:
@@ -556,6 +564,9 @@ def shift(state: SyncerState, gap: int, heard_least: int = NEVER) -> None:
     move(state, "start_until", "short_since", "ending_until", "next_beat", "checkpoint_at", "save_until", "write_until")
     if state.closing is not msgspec.UNSET:
         move(state.closing, "since", "stopped_at")
+    if state.loading is not msgspec.UNSET:
+        for signs in state.loading.values():
+            move(signs, "first_sign_at", "last_sign_at")
     if state.checkpoint is not None:
         move(state.checkpoint, "started_at")
         for part in state.checkpoint.parts.values():

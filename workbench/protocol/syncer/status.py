@@ -24,6 +24,7 @@ from workbench.protocol.records import (
 from workbench.protocol.syncer.checkpoint_notices import notice_of, why_given_up
 from workbench.protocol.syncer.fresh_opt_states import FreshOptStates, expects_opt_state, loses_opt_state
 from workbench.protocol.syncer.guards import OPPOSED_ROUNDS_TO_FLAG, expected_learners
+from workbench.protocol.syncer.loading_learners import find_deadlines
 from workbench.protocol.syncer.restart import MergedFragment
 from workbench.protocol.syncer.state import SyncerState
 from workbench.protocol.syncer_status import (
@@ -158,6 +159,8 @@ class StatusTracker(msgspec.Struct):
     """Unset until a part logs."""
     weightless_tokens: list[int] | msgspec.UnsetType = msgspec.UNSET
     """Part of ``merged_tokens`` that had weight 0, by fragment; unset while there is none."""
+    began_with: list[int] | msgspec.UnsetType = msgspec.UNSET
+    """Learners that had joined when the start limit let training begin; unset if it began with all."""
 
     def __post_init__(self) -> None:
         self.merged_tokens = self.merged_tokens or [0] * len(self.sizes)
@@ -218,11 +221,22 @@ class StatusTracker(msgspec.Struct):
                     self.checkpoint_failed = ""
                     self.checkpoint_notices = {}
             elif record.kind == Kind.ROUNDS_BEGAN and self.began_s is None:
-                self.began_s = record.time_ns / 1e9
+                self._note_begin(record)
             elif record.kind == Kind.SETTING_REFUSED:
                 self.refused = record.reason
             elif record.kind in CHECKPOINT_KINDS and record.process == SYNCER:
                 self._note_checkpoint(record)
+
+    def _note_begin(self, record: Record) -> None:
+        self.began_s = record.time_ns / 1e9
+        if record.reason == "start_limit":
+            self.began_with = [learner for learner, notes in self.learners.items() if notes.starts]
+
+    def _find_absent_at_start(self, state: SyncerState) -> list[int]:
+        if self.began_with is msgspec.UNSET:
+            return []
+        absent = set(range(state.fixed.learners)) - set(self.began_with) - set(state.removed)
+        return sorted(absent)
 
     def restart_token_counts(self, fragments: Sequence[MergedFragment]) -> None:
         """Count on from the fragments of a restarted syncer, which may have returned to a checkpoint."""
@@ -361,6 +375,8 @@ class StatusTracker(msgspec.Struct):
             "round": state.opened_t,
             "began": state.began,
             "began_s": self.began_s,
+            "began_without": self._find_absent_at_start(state),
+            "loading": [learner for learner, deadline_ns in find_deadlines(state).items() if now < deadline_ns],
             "gathers": gathers,
             "ending": state.ending,
             "quorum": state.book.policy.quorum,

@@ -43,6 +43,7 @@ EXOGENOUS = (
     ev.RemoveRequested,
     ev.CheckpointRequested,
     ev.AutosaveOffered,
+    ev.LearnerLoading,
     ev.StopRequested,
 )
 """Inputs from outside the run, which are repeated at their time."""
