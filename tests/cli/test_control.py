@@ -63,6 +63,7 @@ def run(monkeypatch: pytest.MonkeyPatch) -> RememberingRun:
         (["exit", "2", "--down", "1"], ("exit", 2, {"down_s": 1.0})),
         (["stall", "0", "--for", "2"], ("stall", 0, {"for_s": 2.0})),
         (["slow", "0", "--factor", "4", "--for", "2"], ("slow", 0, {"factor": 4.0, "for_s": 2.0})),
+        (["hang", "0", "--for", "2"], ("hang", 0, {"for_s": 2.0})),
         (["cut", "L3"], ("cut", 3)),
         (["cut", "3", "--direction", "up", "--for", "9"], ("cut", 3, {"direction": "up", "for_s": 9.0})),
         (["lose", "3", "--count", "2", "--direction", "down"], ("lose", 3, {"count": 2, "direction": "down"})),

@@ -118,7 +118,7 @@ def test_buttons_and_form_have_one_target_and_only_what_applies_to_it_is_offered
         assert form.fields.values["of"] == f"L{learner}"
         offered[learner] = re.findall(rf'data-name="(\w+)" data-learner="{learner}"', controls._actions_pane.object)
         assert ("of" in form.fields.problems) == ("kill" not in offered[learner])
-    assert offered == {1: [], 2: ["revive"], 0: ["kill", "slow", "delay"]}
+    assert offered == {1: [], 2: ["revive"], 0: ["kill", "slow", "delay", "hang"]}
     assert form.fields.fields[1]["choices"] == ["L0"]
     controls.choose(1)
     assert form.fields.problems.keys() == {"of"}
@@ -133,8 +133,10 @@ STATES = ("running", "removed", "ended")
 @pytest.mark.parametrize(
     ("status", "actions"),
     [
-        ({"acting": ["cut_up"]}, ["kill", "slow", "heal"]),
-        ({"acting": ["slow", "delay"]}, ["kill", "heal"]),
+        ({"acting": ["cut_up"]}, ["kill", "slow", "hang", "heal"]),
+        ({"acting": ["slow", "delay"]}, ["kill", "hang", "heal"]),
+        ({"acting": ["hang"], "stalled": True}, ["kill", "revive", "heal"]),
+        ({"stalled": True}, ["kill", "slow", "delay", "revive"]),
         ({"quarantined": True}, ["kill", "release"]),
         ({"state": "waiting", "number": 1}, ["revive"]),
     ],

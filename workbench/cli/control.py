@@ -21,6 +21,7 @@ ACTIONS = (
     "exit",
     "stall",
     "slow",
+    "hang",
     "cut",
     "lose",
     "delay",
@@ -72,6 +73,8 @@ def run_control(arguments: argparse.Namespace) -> int:
       exit LEARNER             it exits with code 1; --down S as for kill
       stall TARGET             it is frozen (SIGSTOP) --for S (3)
       slow LEARNER             steps take --factor X (3) times as long; --for S
+      hang LEARNER             its step blocks, its heartbeats go on; --for S;
+                               machine.hang_limit_s ends and restarts it
       cut LEARNER              partition it from the syncer; --direction up
                                or down for one way; --for S
       lose LEARNER             the next --count N (1) messages are lost;
@@ -87,12 +90,12 @@ def run_control(arguments: argparse.Namespace) -> int:
                                --persistent: on its own weights too; nan, inf and
                                bits can corrupt --part weights, moments or gradient
                                instead, before each of its next N steps
-      heal LEARNER             end its slow, cut, delay, loss and bandwidth
+      heal LEARNER             end its slow, hang, cut, delay, loss and bandwidth
       add                      add --count N (1) learners; for standalone
                                learners, print the command that starts them
       remove LEARNER           it leaves permanently
       release LEARNER          end its quarantine
-      revive TARGET            restart a dead process now
+      revive TARGET            restart a dead process or a hung learner now
       set KEY=VALUE ...        change live settings
       stop                     end the run cleanly
 

@@ -118,6 +118,20 @@ class FaultActions(ABC):
         """
         self.inject("slow", target, factor=factor, for_s=for_s)
 
+    def hang(self, target: ProcessTarget, for_s: float = 0.0) -> None:
+        """Block a learner's step, while its heartbeats go on.
+
+        If that outlasts the limit for a hung process (``machine.hang_limit_s``), the process is ended and restarted.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``.
+        for_s : float
+            Duration [s]; 0: until `heal`, or until the process is ended.
+        """
+        self.inject("hang", target, for_s=for_s)
+
     def cut(self, target: ProcessTarget, for_s: float = 0.0, direction: str = "both") -> None:
         """Cut a learner's link: it loses all messages.
 
@@ -249,7 +263,7 @@ class FaultActions(ABC):
         self.inject(kind, target, **values)
 
     def heal(self, target: ProcessTarget) -> int:
-        """End all faults of a learner's link, and its slow-downs; return their number.
+        """End all faults of a learner's link, its slow-downs and its hangs; return their number.
 
         Parameters
         ----------

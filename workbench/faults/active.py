@@ -18,6 +18,7 @@ from workbench.faults.kinds import (
     DELAY,
     FACTOR,
     FAULTS,
+    HANG,
     KEPT,
     SHARE,
     SPEED,
@@ -209,6 +210,10 @@ class ActiveFaults:
             if a.has(FACTOR):
                 factor *= a.fault.factor
         return min(factor, FACTOR.high)  # the product of many would overflow
+
+    def is_hung(self, learner: int) -> bool:
+        """Return whether a fault blocks a learner's step."""
+        return any(a.fault.kind == HANG for a in self._acting.get(learner, ()))
 
     def sequences(self, learner: int, batch: int, n: int) -> int:
         """Return how many of a batch's sequences local step ``n`` has.

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from workbench.faults.active import ActiveFault, ActiveFaults, seeded
-from workbench.faults.kinds import DOWN, FAULTS, FOR, LATER, Fault, ended, injected
+from workbench.faults.kinds import DOWN, FAULTS, FOR, HANG, LATER, PROCESS_ENDED, Fault, ended, injected
 from workbench.faults.plan import RemainingPlan, has_passed, planned_words
 from workbench.protocol.records import Kind
 from workbench.supervisor import events as ev
@@ -83,6 +83,7 @@ class FaultInjector:
                 self.held[fault.learner] = began_ns + fault.for_ns
             else:
                 self._last(ActiveFault(number, fault), began_ns)
+                self.end_hangs(fault.learner)  # a resumed run has new processes
 
     def progress(self, merges: int, round_: int, states: frozenset[int]) -> None:
         """Inject the first fault whose round, state or merge has come, then look for the next."""
@@ -220,6 +221,12 @@ class FaultInjector:
     def heal(self, learner: int) -> None:
         for acting in self.acting.of(learner):
             self.over(acting.number, "healed")
+
+    def end_hangs(self, learner: int) -> None:
+        """End the hangs of a learner whose process is gone."""
+        for acting in self.acting.of(learner):
+            if acting.fault.kind == HANG:
+                self.over(acting.number, PROCESS_ENDED)
 
     def _publish_link_faults(self, learner: int) -> None:
         self._core.do(ev.SetLinkFaults(learner, self.acting.of(learner)))

@@ -25,6 +25,11 @@ PARTS = (CONTRIBUTION, "weights", "moments", "gradient", RESULT)
 ``weights``, ``moments`` (of the inner optimiser) and ``gradient`` change before the step; ``result`` is the weights
 after it."""
 
+HANG = "hang"
+"""The one fault on steps that belongs to a process, and not to its learner: the next process is healthy."""
+PROCESS_ENDED = "process_ended"
+"""Reason for the end of a hang that lasted as long as its process."""
+
 
 class FaultParameter(NamedTuple):
     """One value of a fault; the type of the default is that of all values."""
@@ -80,6 +85,13 @@ FAULTS = {
         "steps of a learner take `factor` times as long for `for_s` (until healed, if 0)",
         "steps",
         (FOR, FACTOR),
+        common=True,
+    ),
+    HANG: FaultKind(
+        "a learner's step blocks for `for_s` (until healed, if 0), while its heartbeats go on; "
+        "the fault ends with the process, which is restarted if it outlasts the limit for a hung one",
+        "steps",
+        (FOR,),
         common=True,
     ),
     "shrink": FaultKind(
@@ -188,7 +200,7 @@ SYNCER_KINDS = _kinds(lambda row: row.targets == "syncer")
 ENDING_KINDS = _kinds(lambda row: DOWN in row.parameters)
 """Kinds that end a process."""
 LASTING_KINDS = _kinds(lambda row: row.acts_on in ("steps", "link"))
-"""Kinds that act on all processes of a learner until they are over, used up or healed."""
+"""Kinds that act until they are over, used up or healed; except for `HANG`, on all processes of a learner."""
 MILD_KINDS = _kinds(lambda row: KEPT in row.parameters)
 """Kinds under which a learner still trains and contributes."""
 LOSING_KINDS = _kinds(lambda row: bool(row.loses))
@@ -318,7 +330,7 @@ def injected_fault(record: Record) -> Fault:
 
 
 def ended(fault: Fault, number: int, began: int, now: int, why: str) -> RecordColumns:
-    """Return the columns of the FAULT_ENDED record of a fault; ``why`` is over, healed or used_up."""
+    """Return the columns of a fault's FAULT_ENDED record; ``why`` is over, healed, used_up or `PROCESS_ENDED`."""
     detail: Detail = {"fault": number, "why": why, "began_ns": began}
     return {"peer": target_of(fault), "reason": fault.kind, "value": (now - began) / 1e9, "detail": detail}
 

@@ -272,7 +272,7 @@ class FaultDetail(TypedDict, total=False):
     planned: int  # number in the plan of the run, from 1
     skipped: int  # 1 if it came due while nothing ran
     began_ns: int  # ENDED
-    why: str  # ENDED: over, healed or used_up
+    why: str  # ENDED: over, healed, used_up or process_ended
 
 
 class PoisonDetail(TypedDict, total=False):

@@ -163,7 +163,8 @@ class Kind(IntEnum):
     PROCESS_STARTED = 70  # peer, value=process number
     PROCESS_ENDED = 71  # peer, value=process number, reason=exit code or signal; detail: line (if it said one)
     FAULT_INJECTED = 72  # peer, reason=fault kind, value=length [s]; detail: fault, parameters, until_ns, effect
-    # peer, reason=fault kind, value=time that it acted [s]; detail: fault, began_ns, why=over|healed|used_up
+    # peer, reason=fault kind, value=time that it acted [s]; detail: fault, began_ns,
+    # why=over|healed|used_up|process_ended
     FAULT_ENDED = 73
     STORAGE_FREED = 74  # value=time for which the syncer waited for room on the disk [s]
     # peer (-1 if it has no number), reason=what hung, value=time since its last progress [s]; detail: name, limit_s,

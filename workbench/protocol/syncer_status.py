@@ -68,7 +68,7 @@ class MemberStatus(TypedDict, total=False):
     lost: str  # why it is not connected
     silent_s: float | None  # time since its last message
     healed: bool  # whether it has recovered its state since it joined
-    counts: bool  # whether it counts toward the quorum
+    counts: bool  # whether it counts toward the quorum: it is connected, and neither stalled nor in quarantine
     stalled: bool  # whether its steps have stopped although it is connected
     quarantined: bool  # whether it is in quarantine, and so left out of merges
     flagged: bool  # whether its outer gradient pointed against the others in several rounds running
@@ -136,7 +136,8 @@ class TrainingStatus(TypedDict, total=False):
     gathers: bool  # whether it has had no quorum yet, and waits for learners to start
     ending: str  # why it ends; empty while it goes on
     quorum: int  # the quorum in force
-    quorum_lost: bool  # whether too few learners are left for a merge
+    # whether too few learners are left for a merge; a stalled one is missed after 20 of its steps, or 10 s if longer
+    quorum_lost: bool
     quorum_lost_since_s: float | None  # time at which the quorum was lost
     grace: str  # the grace policy in force
     window_s: float | None  # length of the last grace window

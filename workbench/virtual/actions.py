@@ -159,8 +159,13 @@ def _begin_step(world: World, process: VirtualLearner, order: act.StartStep) -> 
     world.arithmetic.begin_step(process.learner, process.step)
     process.step_start = world.now + min(world.times.pause_ns(process.learner, order.step), step_ns)
     process.step_end = world.now + step_ns + process.injected_ns
+    process.compute_ns = step_ns
     process.token += 1
-    world.at(process.step_end, step_ended, (world, process, process.token))
+    if process.is_hung:
+        process.step_left = process.step_end - world.now
+        world.hangs.follow(process)
+    else:
+        world.at(process.step_end, step_ended, (world, process, process.token))
 
 
 def whole_step_ns(world: World, learner: int, order: act.StartStep) -> int:
@@ -183,13 +188,14 @@ def _without_lost_slices(world: World, learner: int, order: act.StartStep) -> ac
 
 
 def step_ended(world: World, process: VirtualLearner, token: int) -> None:
-    """End an inner step, unless its process was killed or suspended meanwhile."""
+    """End an inner step, unless its process was killed, suspended or blocked meanwhile."""
     if token != process.token or not process.alive or process.step is None:
         return
     numbers = world.arithmetic.step(process.learner, process.step)
     if process.learner in world.opt_states.wanted:
         world.opt_states.hold(process, process.step.step)
     process.step = None
+    world.hangs.note_step(process)
     managed = world.supervisor.learners[process.learner]
     if not managed.steady:
         world.dispatch(ProcessHealthy(managed))

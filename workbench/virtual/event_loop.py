@@ -18,6 +18,7 @@ from workbench.protocol.events import StopRequested
 from workbench.protocol.records import FOREVER, UNSET
 from workbench.protocol.same_data import SAME_DATA, SAME_DATA_ADVICE
 from workbench.protocol.syncer import budget, guards
+from workbench.protocol.syncer.availability import find_blocked_since_ns, is_available
 from workbench.tape.checkpoints.last_failure import last_checkpoint_failure
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoints.checkpoint_thinning import make_room_for_journal
@@ -240,13 +241,10 @@ def _explain_wait(world: World) -> str | None:
     if not world.syncer.alive:
         return "the syncer is down"
     state = world.syncer.machine.state
-    if not state.quorum_lost:
+    if not state.quorum_lost and find_blocked_since_ns(state, world.now) is None:
         return None
 
-    available = set()
-    for member in state.members.values():
-        if member.connected and not member.quarantined:
-            available.add(member.learner)
+    available = {member.learner for member in state.members.values() if is_available(member)}
     missing = [learner for learner in guards.expected_learners(state) if learner not in available]
     quorum = state.book.policy.quorum
     reason = f"no quorum: {len(available)} of {plural(quorum, 'required learner')}, missing {_name_learners(missing)}"

@@ -118,9 +118,10 @@ def kill_syncer(world: World) -> None:
 def stop(world: World, process: VirtualProcess) -> None:
     """Suspend a process: inputs wait, and the step in progress pauses."""
     process.stops += 1
-    if process.stops == 1 and isinstance(process, VirtualLearner) and process.step is not None:
-        process.step_left = process.step_end - world.now
-        process.token += 1
+    if process.stops == 1 and isinstance(process, VirtualLearner):
+        if not process.is_hung:
+            _pause_step(world, process)
+        world.hangs.follow(process)
 
 
 def resume(world: World, process: VirtualProcess) -> None:
@@ -128,14 +129,43 @@ def resume(world: World, process: VirtualProcess) -> None:
     process.stops -= 1
     if process.stops or not process.alive:
         return
-    if isinstance(process, VirtualLearner) and process.step is not None:
-        process.step_end = world.now + process.step_left
-        world.at(process.step_end, step_ended, (world, process, process.token))
+    if isinstance(process, VirtualLearner):
+        if not process.is_hung:
+            _continue_step(world, process)
+        world.hangs.follow(process)
     waiting = process.queue
     if not waiting and process.started:
         waiting.append(ev.Woken())
     while waiting and process.alive and not process.stops:
         world.take(process, waiting.popleft())
+
+
+def _apply_hangs(world: World, learner: int) -> None:
+    """Block or free a learner's step, as the faults that act on it demand. Its machine goes on taking inputs."""
+    process = world.learners.get(learner)
+    is_hung = world.network.acting.is_hung(learner)
+    if process is None or not process.alive or process.is_hung == is_hung:
+        return
+    process.is_hung = is_hung
+    if process.stops:  # the step is paused already, and `resume` decides whether it goes on
+        return
+    if is_hung:
+        _pause_step(world, process)
+    else:
+        _continue_step(world, process)
+    world.hangs.follow(process)
+
+
+def _pause_step(world: World, process: VirtualLearner) -> None:
+    if process.step is not None:
+        process.step_left = process.step_end - world.now
+        process.token += 1
+
+
+def _continue_step(world: World, process: VirtualLearner) -> None:
+    if process.step is not None:
+        process.step_end = world.now + process.step_left
+        world.at(process.step_end, step_ended, (world, process, process.token))
 
 
 def _disconnect_syncer(world: World, number: int) -> None:
@@ -250,6 +280,9 @@ def carry_out(world: World, action: Any) -> None:
             _act_on(world, action)
         case supervisor_events.SetLinkFaults(learner=learner, acting=acting):
             world.network.acting.set(learner, acting)
+            _apply_hangs(world, learner)
+        case supervisor_events.EndHungProcess(managed=managed):
+            kill_learner(world, managed.learner)
         case supervisor_events.ChangeRoster(fault=fault):
             asked = AddRequested(SCENARIO) if fault.kind == "add" else RemoveRequested(fault.learner, SCENARIO)
             world.give(world.syncer, asked)

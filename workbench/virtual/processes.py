@@ -44,6 +44,12 @@ class VirtualLearner(VirtualProcess):
     step: StartStep | None = None
     step_start = step_end = step_left = injected_ns = token = 0
     progress = time_factor = 1.0
+    compute_ns = 0  # length of the step without faults
+    has_stepped = False
+    is_hung = False  # a fault blocks its step, or the next one that it begins
+    blocked_ns = 0  # time for which the step was blocked before ``blocked_since_ns``
+    blocked_since_ns: int | None = None
+    hung_at_ns: int | None = None  # when the blocked step reaches its limit
 
     def __init__(
         self, learner: int, number: int, fixed: FixedSettings, settings: LearnerSettings, journalled: bool = False

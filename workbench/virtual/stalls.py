@@ -68,7 +68,8 @@ class StallDetector:
         return float(steps_s + exchange_s) / (1 - virtual.packet_loss) ** 2
 
     def _planned_recoveries_ns(self) -> Iterator[int]:
-        """Yield the times at which a fault ends, a process starts or the roster changes."""
+        """Yield the times at which a fault ends, a hung process is ended, a process starts or the roster changes."""
+        yield from self._world.hangs.deadlines_ns()
         for time_ns, _, call, arguments in self._world.heap:
             event = arguments[0] if call == self._world.dispatch else None
             changes_roster = isinstance(event, supervisor_events.FaultDue) and event.fault.kind in ("add", "remove")

@@ -40,17 +40,21 @@ ACTIONS = {
         command=partial(commands.fault, "slow", factor=3.0, for_s=0.0),
         meaning="its steps take three times as long, until healed",
     ),
+    "hang": LearnerAction(
+        command=partial(commands.fault, "hang", for_s=0.0),
+        meaning="its step blocks while its heartbeats go on, until it is healed or restarted as hung",
+    ),
     "delay": LearnerAction(
         command=partial(commands.fault, "delay", for_s=0.0),
         meaning="delays its messages, which makes its work stale, until healed",
     ),
     "heal": LearnerAction(
         command=commands.heal,
-        meaning="ends its slow-down, partition, delay, packet loss or bandwidth limit",
+        meaning="ends its slow-down, hang, partition, delay, packet loss or bandwidth limit",
         rank="primary",
     ),
     "release": LearnerAction(command=commands.release, meaning="lifts its quarantine", rank="primary"),
-    "revive": LearnerAction(command=commands.revive, meaning="starts its process now", rank="primary"),
+    "revive": LearnerAction(command=commands.revive, meaning="starts a new process now", rank="primary"),
     "remove": LearnerAction(
         command=commands.remove,
         meaning="removes it permanently: its id is never reused",
@@ -74,7 +78,7 @@ def actions_for(learner: LearnerProcessStatus) -> list[str]:
     """Return the names of the actions that apply to a learner of a status: faults that it lacks, and their undoing.
 
     >>> actions_for({"state": "running", "connected": True, "healed": True, "acting": ["slow"]})
-    ['kill', 'delay', 'heal']
+    ['kill', 'delay', 'hang', 'heal']
     """
     state = state_of(learner)
     acting = learner.get("acting", ())
@@ -83,6 +87,8 @@ def actions_for(learner: LearnerProcessStatus) -> list[str]:
 
     if state in ("down", "failed", "ended"):
         actions = ["revive"]
+    elif "hang" in acting:
+        actions = ["kill", "revive"]
     elif state == "quarantined":
         actions = ["kill", "release"]
     else:
@@ -91,6 +97,10 @@ def actions_for(learner: LearnerProcessStatus) -> list[str]:
             actions.append("slow")
         if "delay" not in acting and state != "partitioned":
             actions.append("delay")
+        if state != "stalled":
+            actions.append("hang")
+        elif not acting:
+            actions.append("revive")
 
     if any(kind in LASTING_KINDS for kind in acting):
         actions.append("heal")

@@ -116,7 +116,7 @@ class LearnerDriver:
     has_stepped
         Whether this driver has made a step.
     links
-        Faults that delay or drop received messages, slow the steps down, or shrink the batches.
+        Faults that delay or drop received messages, slow or block the steps, or shrink the batches.
     poisons
         Injected faults that will corrupt the numbers of a step or of a contribution.
     """
@@ -668,6 +668,7 @@ class LearnerDriver:
             slow_factor=self.links.slow_factor,
             in_a_hurry=self._is_last_step,
         )
+        self._block_while_hung()
 
         step_ended = ev.StepEnded(
             loss=result.loss,
@@ -681,6 +682,11 @@ class LearnerDriver:
             time_factor=timing.time_factor,
         )
         self.give(step_ended)
+
+    def _block_while_hung(self) -> None:
+        """Act out the fault ``hang``. Like a real one it ignores the end of the run, and reports no injected time."""
+        while self.links.is_hung():
+            time.sleep(POLL_EVERY_S)
 
     def _is_last_step(self) -> bool:
         """Return whether the learner leaves after the step in progress, or the run's last checkpoint has begun."""

@@ -31,7 +31,7 @@ from workbench.engine.runtime_folder import RuntimeFolder
 from workbench.engine.supervisor.driver import SupervisorDriver
 from workbench.engine.transport.control_link import ProcessLink
 from workbench.errors import NO_SYNCER, STORAGE_FULL, ConfigError
-from workbench.faults.kinds import LASTING_KINDS, ROSTER_KINDS
+from workbench.faults.kinds import LASTING_KINDS, ROSTER_KINDS, Fault
 from workbench.faults.scenario import check_injectable, fault_of
 from workbench.protocol.records import label_of, process_of
 from workbench.protocol.syncer_status import TrainingStatus
@@ -331,14 +331,33 @@ class RequestHandler:
 
     def _revive(self, request: ControlRequest) -> ControlAnswer:
         target = self._target(request)
+        if self._is_stuck(target):
+            # As a fault, so that a what-if repeats it. With a downtime of 0 the learner would stay down.
+            self.driver.dispatch(ev.FaultDue(Fault("kill", at_ns=0, learner=target.learner, for_ns=1)))
+            return {"done": "revive", "target": target.label}
         if target.alive or target.state == "starting":
             raise RequestRefused(
-                f"{target.label} is {target.state}; only what has ended, failed, or waits for its start can be revived"
+                f"{target.label} is {target.state}; only what has ended, failed, hangs, or waits for its start can be "
+                "revived"
             )
         # Resets the back-off and the count of failed starts, so that a failed process gets all its tries again.
         self.driver.dispatch(ev.ProcessHealthy(target))
         self.driver.start(target)
         return {"done": "revive", "target": target.label}
+
+    def _is_stuck(self, target: ManagedProcess) -> bool:
+        """Return whether a learner's process is under a hang, or is stalled or silent without any injected cause."""
+        if target.learner < 0 or not target.alive:
+            return False
+        faults = self.driver.machine.injector.acting
+        if faults.is_hung(target.learner):
+            return True
+        if target.stops or faults.of(target.learner) or not target.steady:
+            return False
+        member = self.driver.syncer_reports.status.get("learners", {}).get(str(target.learner), {})
+        if member.get("connected"):
+            return member["stalled"]
+        return member.get("lost") == "heartbeat"
 
     def _target(self, request: ControlRequest) -> ManagedProcess:
         """Return the process that a request names, if it is within reach."""

@@ -105,6 +105,10 @@ class LinkFilter:
         """Return the factor by which this learner's steps are slowed down now."""
         return self.faults.slow_factor(self.learner)
 
+    def is_hung(self) -> bool:
+        """Return whether a fault blocks this learner's step now."""
+        return self.faults.is_hung(self.learner)
+
     def sequences(self, batch: int, n: int) -> int:
         """Return how many of a batch's sequences this learner's own step ``n`` has."""
         return self.faults.sequences(self.learner, batch, n)

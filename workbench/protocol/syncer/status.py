@@ -21,6 +21,7 @@ from workbench.protocol.records import (
     learner_of,
     process_of,
 )
+from workbench.protocol.syncer.availability import find_blocked_since_ns, is_available
 from workbench.protocol.syncer.checkpoint_notices import notice_of, why_given_up
 from workbench.protocol.syncer.fresh_opt_states import FreshOptStates, expects_opt_state, loses_opt_state
 from workbench.protocol.syncer.guards import OPPOSED_ROUNDS_TO_FLAG, expected_learners
@@ -366,7 +367,9 @@ class StatusTracker(msgspec.Struct):
     def status(self, state: SyncerState, now: int) -> SyncerStatus:
         """Return the status at a time of the syncer's clock [ns]."""
         gathers = self.gathers(state, now)
-        lost = state.quorum_lost and not (gathers or state.ending)
+        lost_since_s = None
+        if not (gathers or state.ending):
+            lost_since_s = self._find_quorum_loss_s(state, now)
         return {
             "merges": state.merges,
             "declined": state.declined,
@@ -380,8 +383,8 @@ class StatusTracker(msgspec.Struct):
             "gathers": gathers,
             "ending": state.ending,
             "quorum": state.book.policy.quorum,
-            "quorum_lost": lost,
-            "quorum_lost_since_s": self.lost_since_s if lost else None,
+            "quorum_lost": lost_since_s is not None,
+            "quorum_lost_since_s": lost_since_s,
             "grace": state.book.policy.grace,
             "window_s": self.window_s,
             "last_merge": self.last_merge,
@@ -394,6 +397,13 @@ class StatusTracker(msgspec.Struct):
             "removed": list(state.removed),
             "learners": {str(m): self._learner(state, m, now) for m in state.members},
         }
+
+    def _find_quorum_loss_s(self, state: SyncerState, now: int) -> float | None:
+        """Return since when too few learners are left for a merge [s]; None if there are enough."""
+        if state.quorum_lost:
+            return self.lost_since_s
+        blocked_ns = find_blocked_since_ns(state, now)
+        return None if blocked_ns is None else blocked_ns / 1e9
 
     def _learner(self, state: SyncerState, learner: int, now: int) -> MemberStatus:
         member = state.members[learner]
@@ -408,7 +418,7 @@ class StatusTracker(msgspec.Struct):
             "lost": "" if member.connected else notes.lost,
             "silent_s": max(0, now - member.last_heard) / 1e9 if member.last_heard != NEVER else None,
             "healed": member.healed,
-            "counts": member.connected and not member.quarantined,
+            "counts": is_available(member),
             "stalled": member.stalled,
             "quarantined": member.quarantined,
             "flagged": member.opposed >= OPPOSED_ROUNDS_TO_FLAG,

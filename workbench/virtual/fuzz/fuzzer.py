@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from workbench.faults.kinds import FAULT_KINDS, LOSING_KINDS, FaultPlan
+from workbench.faults.kinds import FAULT_KINDS, HANG, LOSING_KINDS, FaultPlan
 from workbench.host.worker_pool import parallel_map
 from workbench.protocol.events import CheckpointRequested, QuarantineRequested, SettingsRequested, StopRequested
 from workbench.protocol.records import FOREVER, UNSET, Kind, Record, label_of
@@ -123,6 +123,9 @@ def play(world: World, schedule: Schedule) -> str:
         world.run(until_ns=last_ns(schedule) + int(LIMIT_S * SECOND))
         if not (world.failed or world.finished) and (slowdown := _slowdown(world)) > 1.0:
             world.run(until_ns=last_ns(schedule) + int(slowdown * LIMIT_S * SECOND))
+        for _ in range(sum(fault.kind == HANG for fault in schedule.faults)):
+            if (hung_at_ns := max(world.hangs.deadlines_ns(), default=None)) is not None:
+                world.run(until_ns=hung_at_ns + int(LIMIT_S * SECOND))
         if not (world.failed or world.finished):
             world.run(until_ns=world.now + _pending_pull_limit_ns(world))
         if world.failed:

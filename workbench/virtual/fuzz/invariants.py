@@ -12,13 +12,14 @@ from typing import Any
 from workbench.algorithms.custom_parts import weight_rule
 from workbench.config.capabilities import steps_in_process
 from workbench.protocol import actions as act
-from workbench.protocol.events import CheckpointPartProgressed
+from workbench.protocol.events import CheckpointPartProgressed, StepEnded
 from workbench.protocol.messages import Fragment, Metadata, StateCopy, Update
 from workbench.protocol.records import SYNCER, Kind, Record, label_of, learner_of
 from workbench.protocol.syncer import loop_end
 from workbench.protocol.syncer.state import RoundState, SyncerState
 from workbench.virtual.backend import SymbolicBackend, SymbolicContribution, SymbolicState
 from workbench.virtual.fuzz.checkpoint_age import CheckpointAgeChecker
+from workbench.virtual.fuzz.hung_steps import HangChecker
 from workbench.virtual.fuzz.journal_checks import JournalChecks, LivenessChecker, broken
 from workbench.virtual.fuzz.transfer_limits import TransferChecker
 from workbench.virtual.world import World
@@ -47,6 +48,7 @@ class InvariantChecker:
         self.liveness = LivenessChecker(bound)
         self.checkpoint_age = CheckpointAgeChecker()
         self.transfers = TransferChecker()
+        self.hangs = HangChecker()
         self.merged_rounds: dict[tuple[int, int], int] = {}  # by fragment and version
         self.joined_late: set[tuple[int, int]] = set()  # (learner, process) that only ever joined after a merge
         self.joined: set[tuple[int, int]] = set()
@@ -82,7 +84,9 @@ class InvariantChecker:
         self.touched.add(process)
         if process == SYNCER and world.syncer.machine.state.flags.waits_while_bytes_flow:
             self.transfers.before_input(world)
-        if type(event) is CheckpointPartProgressed:
+        if type(event) is StepEnded:
+            self.hangs.note_end_of_step(world, learner_of(process))
+        elif type(event) is CheckpointPartProgressed:
             self.checkpoint_age.note_flow(world)
 
     def on_action(self, world: World, process: int, action: act.Action) -> None:
@@ -93,6 +97,7 @@ class InvariantChecker:
 
     def after_event(self, world: World) -> None:
         """Check the states of the processes with an input."""
+        self.hangs.check(world)
         if not self.touched:
             return
         touched = self.touched
@@ -332,6 +337,7 @@ class InvariantChecker:
         if order.step != self.own_steps.get(key, order.step - 1) + 1:
             broken("8: own step repeated or left out", (key, self.own_steps.get(key), order.step))
         self.own_steps[key] = order.step
+        self.hangs.note_start_of_step(world, learner)
         flags = world.learners[learner].machine.state.flags
         if key in self.joined_late and flags.steps_on_received_weights and world.fixed.recovery != "fresh":
             self._has_received_weights(world, learner, order)

@@ -9,11 +9,12 @@ from typing import Any
 
 import msgspec
 
-from workbench.config import RunConfig, UntilConfig, VirtualConfig
+from workbench.config import MachineConfig, RunConfig, UntilConfig, VirtualConfig
 from workbench.config.length.conversions import horizon_of, step_tokens
-from workbench.faults.kinds import FAULTS, PART_KINDS, PARTS, Fault
+from workbench.faults.kinds import FAULTS, HANG, PART_KINDS, PARTS, Fault
 from workbench.faults.scenario import fault_of
 from workbench.protocol.syncer.state import RoundState
+from workbench.supervisor.hangs import HANGS_MAX
 from workbench.virtual.backend import FRAGMENT_BYTES
 from workbench.virtual.fuzz.long_rounds import LongRoundRegime
 from workbench.virtual.network import SECOND
@@ -98,11 +99,13 @@ def draw(seed: int, without: Collection[str] = ()) -> Schedule:
 def draw_in_regime(seed: int) -> Schedule:
     """Return the schedule that the explorer runs for a seed.
 
-    Every third one has the timing of `LongRoundRegime`, and every seventh one a budget.
+    Every third one has the timing of `LongRoundRegime`, every seventh one a budget, and every fifth one hangs.
     """
     schedule = with_faults_in_grace(draw(seed))
     if seed % 7 == 2:
         schedule = with_budget(schedule)
+    if seed % 5 == 1:
+        schedule = with_hangs(schedule)
     if seed % 3:
         return schedule
     config = schedule.config
@@ -141,6 +144,23 @@ def with_budget(schedule: Schedule) -> Schedule:
     if rng.random() < 0.3:
         until = {"seconds": steps * config.virtual.step_s}
     return msgspec.structs.replace(schedule, until=until)
+
+
+def with_hangs(schedule: Schedule) -> Schedule:
+    """Return a schedule with hangs below and above a short limit, and without an end.
+
+    They are fewer than `HANGS_MAX`, after which a learner may stay down, and the run lack its quorum for good.
+    """
+    rng = random.Random(f"hangs {schedule.seed}")
+    config = schedule.config
+    horizon_s = ROUNDS / config["fragments"] * config["period"] * schedule.virtual["step_s"]
+    faults = list(schedule.faults)
+    for _ in range(rng.randint(1, HANGS_MAX - 1)):
+        for_ns = int(rng.choice((0.0, 0.0, 0.05, 1.5, 6.0)) * SECOND)
+        hang = Fault(kind=HANG, at_ns=_time(rng, horizon_s), learner=rng.randrange(config["learners"]), for_ns=for_ns)
+        faults.append(triggered(rng, hang, again=False))
+    ordered = tuple(sorted(faults, key=lambda fault: fault.at_ns))
+    return msgspec.structs.replace(schedule, faults=ordered, machine={"hang_limit_s": rng.choice((0.2, 1.0, 3.0))})
 
 
 def draw_staleness(
@@ -384,7 +404,7 @@ def draw_more(seed: int, learners: int, horizon_s: float) -> list[Fault]:
 
 def draw_others(seed: int, learners: int, horizon_s: float) -> list[Fault]:
     """Draw faults of the remaining kinds, such as new ones, with their default parameters."""
-    named = (*_FAULT_KINDS, *_MORE_KINDS, *PART_KINDS)
+    named = (*_FAULT_KINDS, *_MORE_KINDS, *PART_KINDS, HANG)
     kinds = [kind for kind, row in FAULTS.items() if row.drawn and kind not in named]
     rng = random.Random(f"others {seed}")
     faults = []
@@ -448,11 +468,18 @@ class Schedule(msgspec.Struct, frozen=True):
     release_every_ns: int = 0  # interval at which quarantined learners are released, 0: never
     crashes: tuple[ScheduledCrash, ...] = ()
     until: dict[str, Any] = {}  # a budget beside its rounds
+    machine: dict[str, Any] = {}  # settings of that group
 
     def run_config(self) -> RunConfig:
         virtual = {**self.virtual, "slow": tuple(self.virtual.get("slow", ()))}
-        until = UntilConfig(**self.until)
-        return RunConfig(seed=self.seed, eval_every=0, virtual=VirtualConfig(**virtual), until=until, **self.config)
+        return RunConfig(
+            seed=self.seed,
+            eval_every=0,
+            virtual=VirtualConfig(**virtual),
+            until=UntilConfig(**self.until),
+            machine=MachineConfig(**self.machine),
+            **self.config,
+        )
 
     def text(self) -> str:
         """Return one line of JSON."""

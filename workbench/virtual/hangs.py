@@ -1,0 +1,91 @@
+"""Hung steps in virtual time, and the supervisor's limit on them (`workbench.supervisor.hangs`).
+
+Only the fault ``hang`` can block a virtual step, and every other step has a known end. So the limit is watched only
+while a step is blocked, and a run without that fault has no event of this module.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from workbench.protocol.records import label_of
+from workbench.protocol.settings import SECOND
+from workbench.supervisor.events import ProcessHung
+from workbench.supervisor.hangs import Hang, compute_limit_s
+from workbench.virtual.processes import VirtualLearner
+
+if TYPE_CHECKING:
+    from workbench.virtual.world import World
+
+
+class HangWatch:
+    """Clocks of a world's blocked steps. They stand still while their process is suspended.
+
+    Attributes
+    ----------
+    longest_ns : dict of int to int
+        Longest step so far by learner, without what suspensions and slow-downs have added [ns].
+    """
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self.longest_ns: dict[int, int] = {}
+
+    def note_step(self, process: VirtualLearner) -> None:
+        """Take note of a step that has ended."""
+        took_ns = process.compute_ns + process.blocked_ns
+        self.longest_ns[process.learner] = max(took_ns, self.longest_ns.get(process.learner, 0))
+        process.blocked_ns = 0
+        process.has_stepped = True
+
+    def follow(self, process: VirtualLearner) -> None:
+        """Start or stop a process's clock, after it has begun a step or has been blocked, freed, stopped or resumed."""
+        now_ns = self._world.now
+        if process.blocked_since_ns is not None:
+            process.blocked_ns += now_ns - process.blocked_since_ns
+        process.blocked_since_ns = None
+        process.hung_at_ns = None
+        if not process.is_hung or process.step is None or process.stops:
+            return
+
+        process.blocked_since_ns = now_ns
+        limit_s = self._compute_limit_s(process)
+        if math.isfinite(limit_s):
+            left_ns = round(limit_s * SECOND) - _measure_silence_ns(process, now_ns)
+            process.hung_at_ns = now_ns + max(left_ns, 0)
+            self._world.at(process.hung_at_ns, self._report, (process,))
+
+    def deadlines_ns(self) -> Iterator[int]:
+        """Yield the times at which blocked processes will be ended, unless they are freed before."""
+        for process in self._world.learners.values():
+            if process.alive and process.hung_at_ns is not None:
+                yield process.hung_at_ns
+
+    def _compute_limit_s(self, process: VirtualLearner) -> float:
+        longest_ns = self.longest_ns.get(process.learner)
+        longest_s = None if longest_ns is None else longest_ns / SECOND
+        floor_s = self._world.config.machine.hang_limit_s
+        return compute_limit_s(floor_s, longest_s, is_first=not process.has_stepped)
+
+    def _report(self, process: VirtualLearner) -> None:
+        """Tell the supervisor of a process whose deadline is now, unless that has moved since it was set."""
+        world = self._world
+        if not process.alive or process.hung_at_ns != world.now or process.step is None:
+            return
+        hang = Hang(
+            part="step",
+            name=label_of(process.process),
+            silent_s=_measure_silence_ns(process, world.now) / SECOND,
+            limit_s=self._compute_limit_s(process),
+            step=process.step.step,
+        )
+        world.dispatch(ProcessHung(world.supervisor.learners[process.learner], hang))
+
+
+def _measure_silence_ns(process: VirtualLearner, now_ns: int) -> int:
+    """Return for how long the blocked step of a running process has computed and been blocked [ns]."""
+    assert process.blocked_since_ns is not None
+    done_ns = process.compute_ns + process.injected_ns - process.step_left
+    return min(max(done_ns, 0), process.compute_ns) + process.blocked_ns + now_ns - process.blocked_since_ns
