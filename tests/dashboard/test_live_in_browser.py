@@ -108,6 +108,23 @@ def test_the_button_of_the_chosen_learner_kills_and_what_came_of_it_is_followed(
     clicks(tab, "revive L1").get_by_text("merged in round").wait_for()
 
 
+@pytest.mark.slow
+def test_a_hang_is_shown_and_ends_by_heal_or_revive(watched: tuple[Tab, Run]) -> None:
+    tab, run = watched
+    tab.cell(1, "training")
+    tab.page.locator("h1").click()
+    tab.page.keyboard.press("2")
+    for undoing, restarts in (("heal", 0), ("revive", 1)):
+        number = run.status()["learners"][1]["number"]
+        tab.page.get_by_role("button", name="hang L1:").click()
+        tab.cell(1, "stalled")
+        tab.page.get_by_role("button", name=f"{undoing} L1:").click()
+        tab.cell(1, "training")
+        assert run.status()["learners"][1]["number"] == number + restarts
+    ends = [record for record in of_kind(records_of(run.path), Kind.FAULT_ENDED) if record.reason == "hang"]
+    assert [record.detail["why"] for record in ends] == ["healed", "process_ended"]
+
+
 def _merged_since(run: Run, learner: int, merges: int) -> bool:
     later = of_kind(records_of(run.path), Kind.MERGED)[merges:]
     return any(learner in record.detail["learners"] for record in later)
