@@ -200,3 +200,22 @@ def test_standalone_learners_train_on_the_syncers_weights_and_other_tensors_are_
     assert not copy_warnings(out)
     assert [(line[:2], "--only nobody" in line) for line in other_script_warnings(wb.open_tape(out))] == [("L1", True)]
     assert wb.replay(out, trust=True).bit_exact
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_virtual", [False, True])
+def test_an_injected_hang_ends_by_the_limit_of_the_script_and_the_run_replays(tmp_path, is_virtual):
+    settings = DILOCO | {"script": command(), "script_step_limit_s": 5.0, "machine_hang_limit_s": 3600.0}
+    faults = [{"kind": "hang", "learner": 1, "at_merge": 1, "for_s": 0}]
+    if is_virtual:
+        wb.train_virtual(out=tmp_path / "run", faults=faults, **settings)
+    else:
+        with wb.launch(out=tmp_path / "run", faults=faults, **settings) as run:
+            run.wait(timeout_s=GUARD_S)
+
+    records = records_of(tmp_path / "run")
+    (ended,) = of_kind(records, Kind.FAULT_ENDED)
+    assert ended.detail["why"] == "process_ended"
+    assert ended.value >= 4.8
+    assert of_kind(records, Kind.MERGED)[-1].detail["learners"] == [0, 1]
+    assert wb.replay(tmp_path / "run").bit_exact

@@ -10,6 +10,7 @@ import math
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from workbench.config.capabilities import steps_in_process
 from workbench.protocol.records import label_of
 from workbench.protocol.settings import SECOND
 from workbench.supervisor.events import ProcessHung
@@ -64,10 +65,13 @@ class HangWatch:
                 yield process.hung_at_ns
 
     def _compute_limit_s(self, process: VirtualLearner) -> float:
+        config = self._world.config
+        if not steps_in_process(config):  # a script has limits of its own
+            limit_s = config.script.step_limit_s if process.has_stepped else config.script.startup_limit_s
+            return limit_s or math.inf
         longest_ns = self.longest_ns.get(process.learner)
         longest_s = None if longest_ns is None else longest_ns / SECOND
-        floor_s = self._world.config.machine.hang_limit_s
-        return compute_limit_s(floor_s, longest_s, is_first=not process.has_stepped)
+        return compute_limit_s(config.machine.hang_limit_s, longest_s, is_first=not process.has_stepped)
 
     def _report(self, process: VirtualLearner) -> None:
         """Tell the supervisor of a process whose deadline is now, unless that has moved since it was set."""

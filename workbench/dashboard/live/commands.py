@@ -22,7 +22,7 @@ from workbench.dashboard.live.stages import (
     expect_revival,
 )
 from workbench.engine.control_messages import ControlAnswer, ControlRequest
-from workbench.faults.kinds import CONTRIBUTION, ENDING_KINDS, LASTING_KINDS, SYNCER_KINDS, Fault
+from workbench.faults.kinds import CONTRIBUTION, ENDING_KINDS, HANG, LASTING_KINDS, SYNCER_KINDS, Fault
 from workbench.faults.scenario import fault_of, keys_of
 from workbench.protocol.records import Kind, Record
 from workbench.supervisor.status import RunStatus
@@ -316,6 +316,8 @@ def _describe_length(injected: Fault) -> str:
         return "until revived"
     if length_s:
         return f"for {length_s:g} s"
+    if injected.kind == HANG:
+        return "until healed or restarted"
     return "until healed"
 
 

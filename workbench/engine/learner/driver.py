@@ -656,6 +656,7 @@ class LearnerDriver:
             sequences = self.links.sequences(order.batch, order.step)  # in each micro-batch
             order = msgspec.structs.replace(order, batch=sequences)
         result = self.arithmetic.make_step(order, self._wake_network)  # called while the device computes
+        is_first = not self.has_stepped
         self.has_stepped = True
 
         # This sleep counts as the step's own time, which a slowdown then multiplies.
@@ -668,7 +669,7 @@ class LearnerDriver:
             slow_factor=self.links.slow_factor,
             in_a_hurry=self._is_last_step,
         )
-        self._block_while_hung()
+        self._block_while_hung(is_first)
 
         step_ended = ev.StepEnded(
             loss=result.loss,
@@ -683,8 +684,12 @@ class LearnerDriver:
         )
         self.give(step_ended)
 
-    def _block_while_hung(self) -> None:
+    def _block_while_hung(self, is_first_step: bool) -> None:
         """Act out the fault ``hang``. Like a real one it ignores the end of the run, and reports no injected time."""
+        trainer = self.arithmetic.trainer
+        if isinstance(trainer, ScriptTrainer):  # no watchdog limits its steps
+            trainer.process.block_while(self.links.is_hung, "startup_limit_s" if is_first_step else "step_limit_s")
+            return
         while self.links.is_hung():
             time.sleep(POLL_EVERY_S)
 

@@ -332,8 +332,8 @@ class RequestHandler:
     def _revive(self, request: ControlRequest) -> ControlAnswer:
         target = self._target(request)
         if self._is_stuck(target):
-            # As a fault, so that a what-if repeats it. With a downtime of 0 the learner would stay down.
-            self.driver.dispatch(ev.FaultDue(Fault("kill", at_ns=0, learner=target.learner, for_ns=1)))
+            kill = Fault("kill", at_ns=0, learner=target.learner, for_ns=ev.BACKOFF_FIRST_NS)
+            self.driver.dispatch(ev.FaultDue(kill))  # as a fault, so that a what-if repeats it
             return {"done": "revive", "target": target.label}
         if target.alive or target.state == "starting":
             raise RequestRefused(

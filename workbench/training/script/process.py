@@ -12,8 +12,9 @@ import socket
 import subprocess
 import tempfile
 import threading
+import time
 import weakref
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import NamedTuple, NoReturn
@@ -327,6 +328,16 @@ class ScriptProcess:
                 self._gone(doing)
             if 0 < limit_s <= waited_s:
                 self._hung(limit, doing)
+
+    def block_while(self, is_blocked: Callable[[], bool], limit: str) -> None:
+        """Wait as for a step that does not return, and fail as hung after the setting ``script.<limit>``."""
+        limit_s = getattr(self._script, limit)
+        waited_s = 0.0
+        while is_blocked():
+            time.sleep(POLL_S)
+            waited_s += POLL_S
+            if 0 < limit_s <= waited_s:
+                self._hung(limit, "a step under an injected hang")
 
     def _hung(self, limit: str, doing: str) -> NoReturn:
         seconds = f"script.{limit} = {getattr(self._script, limit):g}"
