@@ -208,6 +208,30 @@ def test_a_lost_run_has_the_downtime_before_its_resume(tmp_path):
     assert list_outages(tables_of_records(stopped)) == []
 
 
+def test_a_learner_that_outlives_a_lost_run_shows_the_downtime_and_its_later_suspension():
+    """Its clock runs on for the 27 s that the resume cuts out."""
+    durations_s = [0.1] * 330 + [6.1] + [0.1] * 30
+    steps = [record for record in one_learner(durations_s) if record.kind == Kind.STEP_ENDED]
+    records = [
+        *one_learner([])[:-1],
+        *steps[:20],
+        rec(Kind.SYNCER_STARTED, 2.5, reason="resume"),
+        joined(0, 3, reason="rejoin"),
+        *steps[20:330],
+        lost(0, 8, "heartbeat"),
+        joined(0, 12.1, reason="rejoin"),
+        *steps[330:],
+        lost(0, 15.1, "ended"),
+        ended(15.1),
+    ]
+    downtime, suspension = list_outages(tables_of_records(records))
+    assert (downtime["process"], downtime["off_clock_s"]) == ("syncer", pytest.approx(27))
+    assert (suspension["kind"], suspension["time_s"], suspension["for_s"]) == (
+        "suspension",
+        *map(pytest.approx, (6, 6)),
+    )
+
+
 def test_every_entry_names_an_outage_from_outside(tmp_path):
     taped(tmp_path / "run", from_outside(run_with("stall", for_s=12)))
     tape = open_tape(tmp_path / "run")

@@ -7,8 +7,6 @@ from dataclasses import replace
 from functools import cached_property
 from typing import NamedTuple
 
-import numpy as np
-
 from workbench.faults.kinds import FAULTS, FOREVER_NS
 from workbench.protocol.learner.machine import JOIN_AGAIN_NS
 from workbench.protocol.records import Kind
@@ -137,13 +135,7 @@ class LearnerInterruptions:
 
     @cached_property
     def _steps(self) -> ProcessSteps:
-        """The steps between this process's first WELCOME and that of the next one in the journal."""
-        steps = self._observations.steps_of(self._life.process)
-        following = self._life.successor
-        while following is not None and following.joined is None:
-            following = following.successor
-        joins = [life.joined.event if life and life.joined else FOREVER_NS for life in (self._life, following)]
-        return ProcessSteps(steps.select(slice(*np.searchsorted(steps.event, joins))))
+        return ProcessSteps(self._life.read_steps(self._observations))
 
     def find(self) -> list[Outage]:
         """Return the interruptions. One that the process did not come back from ends at ``until_ns``."""

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from collections import defaultdict
 from dataclasses import dataclass, field
+from itertools import pairwise
 
-from workbench.protocol.records import EVALUATOR, SYNCER, Kind
-from workbench.tape.outage_table.observations import Observations, Sign
+import numpy as np
+
+from workbench.protocol.records import EVALUATOR, FOREVER, SYNCER, Kind
+from workbench.tape.outage_table.observations import Observations, Sign, StepTimes
 
 CLEAN_EXIT = "exit 0"
 SYNCER_RESTART = "syncer_restart"
@@ -25,11 +28,14 @@ class Disconnection:
 class Life:
     """One process of a learner or of the syncer. Times are on the run's clock [ns].
 
+    A standalone learner that outlives a lost run has another life after the resume, since its clock ran on meanwhile.
+
     started_ns: of a process that no supervisor started, when it first joined
     joined: its first admission, or the syncer's own record of its start
     hung, ended: the supervisor's records of its end
     excused_ns: from when it was no longer needed: the run ended or was lost, or the learner was removed
-    off_clock_ns: time before its start for which a lost run's clock stood still; 0 if none is recorded
+    off_clock_ns: of a syncer: time before its start for which a lost run's clock stood still; 0 if it is unknown
+    clock_lead_ns: of a learner: by how much its clock is ahead of the run's, as far as its records show that
     successor: the next process of the same learner, or the next syncer
     """
 
@@ -45,6 +51,7 @@ class Life:
     ended: Sign | None = None
     excused_ns: int | None = None
     off_clock_ns: int = 0
+    clock_lead_ns: int = 0
     successor: Life | None = None
 
     @property
@@ -61,6 +68,16 @@ class Life:
     def is_needed_at(self, time_ns: int) -> bool:
         return self.excused_ns is None or time_ns < self.excused_ns
 
+    def read_steps(self, observations: Observations) -> StepTimes:
+        """Return the steps between this process's first WELCOME and that of the next one, on the run's clock."""
+        steps = observations.steps_of(self.process)
+        following = self.successor
+        while following is not None and following.joined is None:
+            following = following.successor
+        joins = [life.joined.event if life and life.joined else FOREVER for life in (self, following)]
+        steps = steps.select(slice(*np.searchsorted(steps.event, joins)))
+        return steps._replace(start_ns=steps.start_ns - self.clock_lead_ns, end_ns=steps.end_ns - self.clock_lead_ns)
+
     def find_replacement_ns(self) -> int | None:
         """Return when the successor started, or this process was no longer needed; None if neither has happened."""
         times_ns = [self.excused_ns, self.successor and self.successor.started_ns]
@@ -72,7 +89,27 @@ def read_lives(observations: Observations) -> list[Life]:
     reader = _LifeReader()
     for sign in observations.signs(*_LifeReader.KINDS):
         reader.enter(sign)
+    for lives in reader.lives.values():
+        for before, after in pairwise(lives):
+            if before.number == after.number:  # it has outlived a lost run
+                _measure_clock_lead(before, after, reader.lives.get(SYNCER, []), observations)
     return [life for lives in reader.lives.values() for life in lives]
+
+
+def _measure_clock_lead(before: Life, after: Life, syncers: list[Life], observations: Observations) -> None:
+    """Set a learner's lead after a resume, and with it the least time for which the run's clock stood still.
+
+    A step has ended before the syncer's next record. If its time is later than that record's, its clock is ahead.
+    """
+    steps = after.read_steps(observations)
+    after.clock_lead_ns = before.clock_lead_ns
+    for sign in observations.signs(Kind.LEARNER_JOINED, Kind.LEARNER_LOST, Kind.LEARNER_STALLED):
+        if count := int(np.searchsorted(steps.event, sign.event)):
+            after.clock_lead_ns = max(after.clock_lead_ns, int(steps.end_ns[count - 1]) - sign.time_ns)
+
+    resumed = [syncer for syncer in syncers if syncer.joined and syncer.joined.reason == "resume"]
+    for syncer in [syncer for syncer in resumed if syncer.started_ns <= after.started_ns][-1:]:
+        syncer.off_clock_ns = max(syncer.off_clock_ns, after.clock_lead_ns - before.clock_lead_ns)
 
 
 class _LifeReader:
@@ -140,6 +177,8 @@ class _LifeReader:
                 self._excuse_life(life, sign.time_ns)
             elif life.is_connected:
                 life.disconnections.append(Disconnection(sign._replace(reason=SYNCER_RESTART)))
+                if sign.reason == "resume":
+                    del self._by_number[life.process, life.number]
 
     def _on_process_ended(self, sign: Sign) -> None:
         life = self._by_number.get((sign.peer, int(sign.value)))
