@@ -39,6 +39,7 @@ KIND_BY_FAULT = {
     "kill": "death",
     "exit": "death",
     "stall": "suspension",
+    "hang": "hang",
     "cut": "partition",
     "cut_up": "partition",
     "cut_down": "partition",
@@ -52,7 +53,7 @@ def run_with(kind, config=LONG_CONFIG, for_s=8):
     return simulated((Fault(kind, 4 * SECOND, learner=learner, for_ns=for_s * SECOND),), config)
 
 
-@pytest.mark.slow_except("kill-free", "stall-free", "cut-free", "cut_down-free", "kill_syncer-free", "stall-waiting")
+@pytest.mark.slow_except("kill-free", "stall-free", "hang-free", "cut-free", "kill_syncer-free", "stall-waiting")
 @pytest.mark.parametrize("config", [LONG_CONFIG, LONG_CONFIG.set(quorum=3, lead=2)], ids=["free", "waiting"])
 @pytest.mark.parametrize("kind", KIND_BY_FAULT)
 def test_a_fault_gives_the_same_outage_and_goodput_without_its_record(kind, config):
@@ -74,7 +75,7 @@ def test_a_fault_gives_the_same_outage_and_goodput_without_its_record(kind, conf
     assert outages_of_records(from_outside(records), config) == [seen]
 
 
-@pytest.mark.parametrize("kind", ["kill", "stall", "cut", "kill_syncer", "stall_syncer"])
+@pytest.mark.parametrize("kind", ["kill", "stall", "hang", "cut", "kill_syncer", "stall_syncer"])
 def test_the_faults_of_an_outage_cause_it_again(kind):
     (seen,) = outages_of_records(from_outside(run_with(kind)), LONG_CONFIG)
     (fault,) = seen.as_faults()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import replace
 from functools import cached_property
 from typing import NamedTuple
@@ -17,25 +17,23 @@ from workbench.tape.outage_table.lives import SYNCER_RESTART, Life
 from workbench.tape.outage_table.observations import Observations, Sign
 from workbench.tape.outage_table.outage import HANG, PARTITION, SILENCE, SUSPENSION, Outage
 from workbench.tape.outage_table.pauses import Pause, ProcessSteps
+from workbench.tape.outage_table.span_index import SpanIndex, measure_overlap_ns
 
 _KIND_BY_FAULT = {**dict.fromkeys((*STOPS, "stall_syncer"), SUSPENSION), "hang": HANG}
 """Kinds of fault that stop a process's progress, whether or not another process notices that."""
 
 
-def list_injected_stops(life: Life, injections: Iterable[Injection], until_ns: int | None) -> list[Outage]:
-    """Return the suspensions and hangs that were injected into a process, which ended at ``until_ns``, if it did."""
+def list_injected_stops(life: Life, injections: SpanIndex[Injection], until_ns: int) -> list[Outage]:
+    """Return the suspensions and hangs that were injected into a process, which act up to ``until_ns`` at most."""
     stops = []
-    for injection in injections:
-        if injection.kind not in _KIND_BY_FAULT or injection.start_ns < life.started_ns:
+    for injection in injections.starting(life.started_ns, until_ns - 1):
+        if injection.kind not in _KIND_BY_FAULT:
             continue
-        if until_ns is not None and injection.start_ns >= until_ns:
-            continue
-        end_ns = min(injection.end_ns, FOREVER_NS if until_ns is None else until_ns)
         stop = Outage(
             process=life.process,
             kind=_KIND_BY_FAULT[injection.kind],
             start_ns=injection.start_ns,
-            end_ns=end_ns if end_ns < FOREVER_NS else None,
+            end_ns=min(injection.end_ns, until_ns),
             seen=(),
             event=injection.event,
             fault=injection.number,
@@ -49,37 +47,25 @@ def find_syncer_pauses(observations: Observations, life: Life, injected: list[Ou
     """Return the ``injected`` suspensions of a syncer, and those of at least ``limit_ns`` that it noticed itself."""
     until_ns = life.successor.started_ns if life.successor else FOREVER_NS
     disk_waits = observations.signs(Kind.STORAGE_FREED)
-    outages = list(injected)
+    outages = SpanIndex(injected)
     for woke in observations.signs(Kind.SELF_STOPPED):
         if not life.started_ns <= woke.time_ns < until_ns:
             continue
-        explained_ns = measure_overlap_ns(injected, woke.since_ns, woke.time_ns)
-        outages = _add_sign(outages, signs.WOKE_LATE, woke.since_ns, woke.time_ns)
+        explained_ns = measure_overlap_ns(woke.since_ns, woke.time_ns, outages)
+        _add_sign(outages, signs.WOKE_LATE, woke.since_ns, woke.time_ns)
         if woke.time_ns - woke.since_ns - explained_ns < limit_ns:
             continue
         is_disk_full = any(wait.since_ns < woke.time_ns and woke.since_ns < wait.time_ns for wait in disk_waits)
         seen = (signs.WOKE_LATE, signs.DISK_FULL) if is_disk_full else (signs.WOKE_LATE,)
-        outages.append(Outage(life.process, SUSPENSION, woke.since_ns, woke.time_ns, seen, woke.event))
-    return outages
+        outages.add(Outage(life.process, SUSPENSION, woke.since_ns, woke.time_ns, seen, woke.event))
+    return list(outages)
 
 
-def measure_overlap_ns(outages: Iterable[Outage], start_ns: int, end_ns: int) -> int:
-    """Return how much of a span of time any of the outages covers."""
-    covered_ns = 0
-    for outage in sorted(outages, key=lambda outage: outage.start_ns):
-        until_ns = min(outage.until_ns(FOREVER_NS), end_ns)
-        covered_ns += max(0, until_ns - max(outage.start_ns, start_ns))
-        start_ns = max(start_ns, until_ns)
-    return covered_ns
-
-
-def _add_sign(outages: Iterable[Outage], sign: str, start_ns: int, end_ns: int) -> list[Outage]:
-    """Return the outages with a further sign on those that meet a span of time."""
-    marked = []
-    for outage in outages:
-        is_met = outage.start_ns <= end_ns and start_ns <= outage.until_ns(FOREVER_NS)
-        marked.append(replace(outage, seen=(*outage.seen, sign)) if is_met and sign not in outage.seen else outage)
-    return marked
+def _add_sign(outages: SpanIndex[Outage], sign: str, start_ns: int, end_ns: int) -> None:
+    """Add a sign to the outages that meet a span of time."""
+    for outage in outages.meeting(start_ns, end_ns):
+        if sign not in outage.seen:
+            outages.replace(outage, replace(outage, seen=(*outage.seen, sign)))
 
 
 class _Absence(NamedTuple):
@@ -104,9 +90,9 @@ class LearnerInterruptions:
     ----------
     life : Life
     observations : Observations
-    injections : sequence of Injection
+    injections : SpanIndex of Injection
         The faults of this learner.
-    syncer_outages : sequence of Outage
+    syncer_outages : SpanIndex of Outage
         No learner is blamed for its silence during these.
     limit_ns : int
         The heartbeat limit, which is the shortest outage that no injected fault explains.
@@ -118,8 +104,8 @@ class LearnerInterruptions:
         self,
         life: Life,
         observations: Observations,
-        injections: Sequence[Injection],
-        syncer_outages: Sequence[Outage],
+        injections: SpanIndex[Injection],
+        syncer_outages: SpanIndex[Outage],
         limit_ns: int,
         until_ns: int,
     ) -> None:
@@ -129,8 +115,8 @@ class LearnerInterruptions:
         self._syncer_outages = syncer_outages
         self._limit_ns = limit_ns
         self._until_ns = until_ns
-        self._injected = list_injected_stops(life, injections, until_ns)
-        self._stops = list(self._injected)
+        self._injected = SpanIndex(list_injected_stops(life, injections, until_ns))
+        self._stops = SpanIndex(self._injected)
         self._explained_steps: set[int] = set()
 
     @cached_property
@@ -142,7 +128,7 @@ class LearnerInterruptions:
         absences = self._list_absences()
         for absence in absences:
             self._find_suspensions(absence)
-        for outage in self._syncer_outages:
+        for outage in self._syncer_outages.meeting(self._life.started_ns, self._until_ns):
             self._find_shared_suspensions(outage)
         for stall in self._life.stalls:
             self._find_hang(stall)
@@ -178,7 +164,7 @@ class LearnerInterruptions:
         """Enter the pauses in the steps that explain why the syncer heard nothing."""
         end_ns = self._until_ns if absence.end_ns is None else absence.end_ns
         if absence.lost.reason == "heartbeat":
-            self._stops = _add_sign(self._stops, signs.NO_HEARTBEAT, absence.start_ns, absence.lost.time_ns)
+            _add_sign(self._stops, signs.NO_HEARTBEAT, absence.start_ns, absence.lost.time_ns)
         if end_ns - absence.start_ns < self._limit_ns:
             return
 
@@ -192,8 +178,6 @@ class LearnerInterruptions:
     def _find_shared_suspensions(self, syncer_outage: Outage) -> None:
         """Enter the pauses while the syncer could notice none, as when the whole machine sleeps."""
         end_ns = syncer_outage.until_ns(self._until_ns)
-        if end_ns < self._life.started_ns or syncer_outage.start_ns > self._until_ns:
-            return
         is_shared = syncer_outage.kind == SUSPENSION and syncer_outage.fault is None
         for pause in self._find_unexplained_pauses(syncer_outage.start_ns, end_ns):
             is_as_long = 2 * pause.length_ns >= end_ns - syncer_outage.start_ns
@@ -202,7 +186,7 @@ class LearnerInterruptions:
 
     def _find_hang(self, stall: Sign) -> None:
         """Enter the pause that the syncer reported as a stall, if it is too long for a step."""
-        self._stops = _add_sign(self._stops, signs.NO_STEP, stall.time_ns, stall.time_ns)
+        _add_sign(self._stops, signs.NO_STEP, stall.time_ns, stall.time_ns)
         for pause in self._find_unexplained_pauses(stall.time_ns, stall.time_ns):
             if pause.is_long(self._limit_ns) and not pause.may_compile:
                 self._enter_pause(pause, HANG, (signs.NO_STEP,), stall.event, stall.since_ns)
@@ -219,7 +203,7 @@ class LearnerInterruptions:
             return
         if self._subtract_injected(pause).is_long(self._limit_ns):
             span_ns = pause.earliest_ns, self._until_ns
-            self._stops.append(Outage(self._life.process, HANG, *span_ns, (signs.NO_STEP,), stall.event))
+            self._stops.add(Outage(self._life.process, HANG, *span_ns, (signs.NO_STEP,), stall.event))
 
     def _find_unexplained_pauses(self, start_ns: int, end_ns: int) -> Iterator[Pause]:
         least_ns = self._limit_ns // 2
@@ -235,17 +219,17 @@ class LearnerInterruptions:
         return any(pause.earliest_ns <= adoption.time_ns <= pause.latest_ns for adoption in self._life.adoptions)
 
     def _subtract_injected(self, pause: Pause) -> Pause:
-        injected_ns = measure_overlap_ns(self._injected, pause.earliest_ns, pause.latest_ns)
+        injected_ns = measure_overlap_ns(pause.earliest_ns, pause.latest_ns, self._injected)
         return pause._replace(length_ns=pause.length_ns - injected_ns)
 
     def _enter_pause(self, pause: Pause, kind: str, seen: tuple[str, ...], event: int, start_ns: int) -> None:
         self._explained_steps.add(pause.event)
-        self._stops.append(Outage(self._life.process, kind, *pause.place(start_ns), seen, event))
+        self._stops.add(Outage(self._life.process, kind, *pause.place(start_ns), seen, event))
 
     def _find_link_outage(self, absence: _Absence) -> Outage | None:
         """Return the partition or silence of an absence, unless the learner or the syncer stood still meanwhile."""
         end_ns = self._until_ns if absence.end_ns is None else absence.end_ns
-        explained_ns = measure_overlap_ns([*self._stops, *self._syncer_outages], absence.start_ns, end_ns)
+        explained_ns = measure_overlap_ns(absence.start_ns, end_ns, self._stops, self._syncer_outages)
         least_ns = self._limit_ns
         if explained_ns or absence.lost.reason == SYNCER_RESTART:  # to connect again takes some time
             least_ns += 2 * JOIN_AGAIN_NS
@@ -267,12 +251,6 @@ class LearnerInterruptions:
 
     def _find_link_fault(self, silent_ns: int, noticed_ns: int) -> Injection | None:
         """Return the link fault that explains a silence. One that loses messages goes before one that delays them."""
-        candidates = [
-            injection
-            for injection in self._injections
-            if injection.kind in FAULTS
-            and FAULTS[injection.kind].acts_on == "link"
-            and injection.start_ns <= noticed_ns
-            and injection.end_ns >= silent_ns - self._limit_ns
-        ]
+        acting = self._injections.meeting(silent_ns - self._limit_ns, noticed_ns)
+        candidates = [fault for fault in acting if fault.kind in FAULTS and FAULTS[fault.kind].acts_on == "link"]
         return max(candidates, key=lambda fault: (bool(FAULTS[fault.kind].loses), fault.end_ns), default=None)

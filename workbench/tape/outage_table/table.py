@@ -16,6 +16,7 @@ from workbench.tape.outage_table.interruptions import LearnerInterruptions, find
 from workbench.tape.outage_table.lives import Life, read_lives
 from workbench.tape.outage_table.observations import Observations
 from workbench.tape.outage_table.outage import DEATH, ENDED_AS_HUNG, Outage
+from workbench.tape.outage_table.span_index import SpanIndex
 
 RECORD_DELAY_NS = SECOND
 """Time by which the end of a process may precede the record of the kill that caused it."""
@@ -34,7 +35,7 @@ def find_outages(observations: Observations, config: RunConfig) -> list[Outage]:
     lives = read_lives(observations)
     syncers = [life for life in lives if life.process == SYNCER]
     search = _OutageSearch(observations, config, close_ns=syncers[-1].excused_ns if syncers else None)
-    syncer_outages = [outage for life in syncers for outage in search.find(life, syncer_outages=[])]
+    syncer_outages = SpanIndex(outage for life in syncers for outage in search.find(life, SpanIndex()))
     learner_outages = [
         outage for life in lives if life.process != SYNCER for outage in search.find(life, syncer_outages)
     ]
@@ -50,11 +51,11 @@ class _OutageSearch:
         self._limit_ns = round(config.heartbeat_limit_s * SECOND)
         # Without a close, an outage that the newest record ends is over.
         self._close_ns = observations.find_latest_ns(None) + 1 if close_ns is None else close_ns
-        self._injections: dict[int, list[Injection]] = defaultdict(list)
+        self._injections: dict[int, SpanIndex[Injection]] = defaultdict(SpanIndex)
         for injection in read_injections(observations):
-            self._injections[injection.process].append(injection)
+            self._injections[injection.process].add(injection)
 
-    def find(self, life: Life, syncer_outages: Sequence[Outage]) -> list[Outage]:
+    def find(self, life: Life, syncer_outages: SpanIndex[Outage]) -> list[Outage]:
         """Return the outages of one process."""
         injections = self._injections[life.process]
         end = find_end(life, self._observations, self._limit_ns)
@@ -91,15 +92,15 @@ class _OutageSearch:
         return outage
 
 
-def _add_kill(end: Outage, life: Life, injections: Sequence[Injection]) -> Outage:
+def _add_kill(end: Outage, life: Life, injections: SpanIndex[Injection]) -> Outage:
     """Return the end of a process with the injected fault that caused it, if there is one."""
     if end.kind != DEATH:
         return end
     latest_ns = end.start_ns + RECORD_DELAY_NS
     if life.successor is not None:
         latest_ns = max(end.start_ns, min(latest_ns, life.successor.started_ns - 1))
-    for injection in injections:
-        if injection.kind in ENDING_KINDS and life.started_ns <= injection.start_ns <= latest_ns:
+    for injection in injections.starting(life.started_ns, latest_ns):
+        if injection.kind in ENDING_KINDS:
             return replace(end, fault=injection.number, cause=injection.kind)
     return end
 
