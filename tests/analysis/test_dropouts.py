@@ -1,9 +1,11 @@
 from __future__ import annotations
 
-from tests.analysis.runs import began, ended, joined, lost, rec
+from tests.analysis.runs import CONFIG, began, ended, from_outside, joined, lost, rec, simulated
 from workbench.analysis.metrics.incidents import dropouts, dropouts_text
 from workbench.analysis.tables import tables_of_records
+from workbench.faults.kinds import FOREVER_NS, Fault
 from workbench.protocol.records import Kind, process_of
+from workbench.protocol.settings import SECOND
 
 
 def test_a_lost_learner_is_listed_once_with_its_first_reason() -> None:
@@ -32,3 +34,11 @@ def test_a_lost_learner_is_listed_once_with_its_first_reason() -> None:
 def test_a_run_that_kept_everybody_has_none() -> None:
     records = [joined(0), rec(Kind.LEARNER_LOST, 9.0, peer=process_of(0), reason="ended")]
     assert dropouts(tables_of_records(records), 1) == [] and dropouts_text([]) == ""
+
+
+def test_a_learner_that_hangs_until_the_end_has_dropped_out() -> None:
+    faults = (Fault("hang", 2 * SECOND, 1, for_ns=FOREVER_NS), Fault("hang", 2 * SECOND, 2, for_ns=2 * SECOND))
+    records = from_outside(simulated(faults))
+    assert not any(record.kind == Kind.PROCESS_HUNG for record in records)
+    rows = dropouts(tables_of_records(records), CONFIG.learners)
+    assert [(row["learner"], row["reason"]) for row in rows] == [("L1", "hung")]

@@ -185,19 +185,14 @@ def awaiting_evaluation(reason: str = "rounds") -> Office:
     return office
 
 
-BATCHES = [(at_s, ev.EvaluationProgressed()) for at_s in range(500, 7000, 500)]
-
-
 @pytest.mark.parametrize(
     ("reason", "events", "seconds", "code"),
     [
-        ("rounds", [*BATCHES, (7001, ev.EvaluationStatus(False))], 7001, DONE),
+        ("rounds", [(7001, ev.EvaluationStatus(False))], 7001, DONE),
         ("stopped", [(200, ev.EvaluationStatus(False))], 200, DONE),
-        ("rounds", [], 600, AGAINST),
-        ("rounds", BATCHES[:1], 1140, AGAINST),
         ("rounds", [(100, ev.ShutdownRequested("SIGTERM"))], 120, AGAINST),
         ("rounds", [(100, ev.ShutdownRequested("owner_gone", hurry=True))], 104, DONE),
-        ("SIGTERM", BATCHES, 60, DONE),
+        ("SIGTERM", [], 60, DONE),
         ("rounds", [(1, ev.EvaluationFailed("no memory")), (2, ev.EvaluationStatus(False))], 2, AGAINST),
     ],
 )

@@ -8,6 +8,8 @@ import threading
 import time
 from collections.abc import Iterator
 
+from workbench.utils import work_marks
+
 POLL_EVERY_S = 1.0
 """Interval between the checks for calls that have exceeded the limit [s]."""
 
@@ -80,15 +82,18 @@ def limit_calls(limit_s: float) -> None:
 def enforce_time_limit() -> Iterator[None]:
     """Raise `TimeLimitExceeded` in the block if it outlasts the limit of `limit_calls`.
 
-    The exception arrives at the next Python instruction, so it cannot interrupt compiled code.
+    The exception arrives at the next Python instruction, so it cannot interrupt compiled code. A call that
+    hangs there is left to the watchdog of the process, whose limit begins where this one ends.
     """
     if not _watchdog.limit_s:
-        yield
+        with work_marks.allowing():
+            yield
         return
 
     thread_id = threading.get_ident()
-    _watchdog.begin_call(thread_id)
-    try:
-        yield
-    finally:
-        _watchdog.end_call(thread_id)
+    with work_marks.allowing(_watchdog.limit_s):
+        _watchdog.begin_call(thread_id)
+        try:
+            yield
+        finally:
+            _watchdog.end_call(thread_id)

@@ -34,6 +34,7 @@ from workbench.views.checkpoint_text import checkpoint_ages
 from workbench.views.status import (
     STATES,
     describe_start,
+    hang_line,
     kept_out,
     last_merge,
     mirror_lag,
@@ -42,6 +43,7 @@ from workbench.views.status import (
     silence,
     since,
     state_of,
+    syncer_silence,
     troubles,
 )
 
@@ -249,9 +251,12 @@ def new_notices(status: Status) -> dict[tuple[str, int], str]:
     }
     # Their figures change with every sync interval, so they count as new only if their advice is of another kind.
     notes |= {(f"{label} {note.learners} {list(note.settings)}", 0): note.line for label, note in health_notes(status)}
-    return (
-        failures(status) | checkpoints | opt_states | skipped_news | {key: note for key, note in notes.items() if note}
-    )
+    hangs = {
+        (f"hang {hang['name']} {hang['state'] == 'overdue'}", hang["number"]): hang_line(hang)
+        for hang in status.get("hangs", ())
+    }
+    said_notes = {key: note for key, note in notes.items() if note}
+    return failures(status) | hangs | checkpoints | opt_states | skipped_news | said_notes
 
 
 def line(status: Status) -> str:
@@ -270,6 +275,7 @@ def line(status: Status) -> str:
         f"mirror {lag}" if (lag := mirror_lag(status)) else "",
         describe_start(status) if status.get("loading") else "",
         states,
+        f"syncer {silence}" if (silence := syncer_silence(status)) else "",
         f"checkpoint {ages}" if status.get("began") and (ages := checkpoint_ages(status)) else "",
     ]
     return ", ".join(part for part in parts if part)
@@ -285,7 +291,7 @@ def _describe_progress(status: Status) -> str:
 def changes(status: Status) -> tuple[Any, ...]:
     """Return the values whose changes get a line of their own."""
     states = tuple(state_of(learner) for learner in status["learners"])
-    return status["phase"], status.get("quorum_lost"), bool(mirror_lag(status)), states
+    return status["phase"], status.get("quorum_lost"), bool(mirror_lag(status)), bool(syncer_silence(status)), states
 
 
 def _heading(entry: HeadingLine, width: int) -> Text:

@@ -28,6 +28,7 @@ from workbench.engine.run_files import CONTROL_FILE, read_config, save
 from workbench.errors import NO_SYNCER, ConfigError
 from workbench.health.text import describe_short_start
 from workbench.protocol.settings import live_value
+from workbench.supervisor.hangs import name_hung_part
 from workbench.supervisor.machine import LOST
 from workbench.supervisor.status import RunStatus
 from workbench.tape.run_folder import OUTCOME_FILE, RunFolder, held, read_checkpoint_failure, read_outcome
@@ -400,11 +401,22 @@ class Run(FaultActions):
                 until = time.monotonic() + timeout_s
             time.sleep(POLL_EVERY_S / 2)
         if self.running:
-            raise TimeoutError(f"{self.path} did not end within {timeout_s:g} s; see {self.folder.logs}")
+            raise TimeoutError(
+                f"{self.path} did not end within {timeout_s:g} s{self._name_hung()}; see {self.folder.logs}"
+            )
         self._reap()
         if asked:
             code, line = self.outcome()
             log_notes(logger, [line if code else "", read_checkpoint_failure(self.path)], logging.WARNING)
+
+    def _name_hung(self) -> str:
+        """Return a clause on the processes that make no progress, empty if there is none."""
+        try:
+            hangs = self.status().get("hangs", [])
+        except ConfigError:
+            return ""
+        parts = [name_hung_part(hang["part"], hang["name"]) for hang in hangs if hang["state"] in ("overdue", "ended")]
+        return f": no progress of {', '.join(parts)}" if parts else ""
 
     def _is_finishing(self) -> bool:
         """Return whether weights are being saved or evaluated, or a script runs the code after its loop."""

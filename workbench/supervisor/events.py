@@ -236,10 +236,6 @@ class EvaluationStatus(NamedTuple):
     seconds: float = 0.0
 
 
-class EvaluationProgressed(NamedTuple):
-    """An evaluation has finished a batch."""
-
-
 class EvaluationFailed(NamedTuple):
     """Evaluations are missing for this ``cause``, while the run trains on."""
 

@@ -94,14 +94,26 @@ def name_hung_part(part: str, name: str) -> str:
     return f"the {part.replace('_', ' ')}"
 
 
+def describe_hang(hang: Hang) -> str:
+    """Return why a process is ended.
+
+    >>> describe_hang(Hang("step", "L1", silent_s=30.6, limit_s=30.0, step=7))
+    'the step of L1 hung: no progress for 31 s, and the limit was 30 s (machine.hang_limit_s)'
+    """
+    silence = f"no progress for {hang.silent_s:.0f} s, and the limit was {hang.limit_s:.0f} s"
+    return f"{name_hung_part(hang.part, hang.name)} hung: {silence} (machine.hang_limit_s)"
+
+
 def describe_streak(streak: HangStreak) -> str:
-    """Return why a process is not started again.
+    """Return why a process was ended, as the cause of a failure.
 
     >>> describe_streak(HangStreak(Hang("data", "L1", silent_s=30.5, limit_s=30.0, step=7), length=3))
     'the data function of L1 hung 3 times in a row at step 7'
     """
     hang = streak.hang
-    line = f"{name_hung_part(hang.part, hang.name)} hung {streak.length} times in a row"
+    line = f"{name_hung_part(hang.part, hang.name)} hung"
+    if streak.length > 1:
+        line += f" {streak.length} times in a row"
     if hang.part in ("step", "data", "frozen") and hang.step is not None:
         return f"{line} at step {hang.step}"
     return line

@@ -94,6 +94,7 @@ class RestartPolicy:
             detail["step"] = hang.step
         self._core.record(Kind.PROCESS_HUNG, peer=managed.process, value=hang.silent_s, reason=hang.part, detail=detail)
         self._core.do(ev.EndHungProcess(managed, pid))
+        self._core.ending.note_replacement()
 
     def ended(self, managed: ManagedProcess, number: int, how: str, has_answered: bool) -> None:
         """Record the end of a process, and start another one or go on with the end of the run."""
@@ -152,6 +153,8 @@ class RestartPolicy:
             managed.state = "failed"
             if managed is core.evaluator:
                 core.evaluation.note_failure(core.evaluation.describe_exit())
+            elif managed.keeps_hanging and all(learner.state in ("failed", REMOVED) for learner in core.learners):
+                core.ending.stop("stopped", hurry=False)  # nobody is left to train
         elif managed.restart_at == NEVER:
             managed.state = "ended"
         else:
@@ -239,7 +242,7 @@ class ShutdownSequence:
         self._is_evicted = False
         self._has_awaited_evaluation = False
         self._syncer_failure: str | None = None  # after the end of training
-        self._busy_at: int | None = None  # when a checkpoint or the last evaluation was last seen at work
+        self._busy_at: int | None = None  # when a checkpoint, the last evaluation or a restart last took time
 
     @property
     def awaits_evaluation(self) -> bool:
@@ -251,10 +254,15 @@ class ShutdownSequence:
         if self.stopping:
             self._busy_at = self._core.now
 
+    def note_replacement(self) -> None:
+        """Note that a hung process is replaced: at the end of a run, its successor gets the whole time."""
+        if self.stopping or self.finished:
+            self._busy_at = self._core.now
+
     def note_unclosed_journal(self) -> None:
         """Handle a syncer that has died after the end of training: nothing more can be recorded."""
         core = self._core
-        cause = f"the syncer ended before it had closed the journal ({core.syncer.how}); see logs/syncer.log"
+        cause = f"the syncer ended before it had closed the journal ({core.syncer.cause}); see logs/syncer.log"
         if core.evaluation.is_pending and not self.closing:
             core.evaluation.abandon(cause)
         is_injected = core.syncer.restart_at != NOT_PLANNED
@@ -351,17 +359,20 @@ class ShutdownSequence:
         elif not self.over:
             if not self.line and not self.hurry:
                 self.code = LOST
-                self.line = f"the run did not end within {self._limit_s():.0f} s of being told to"
+                self.line = f"the run did not end within {self._limit_s():.0f} s of being told to{self._name_laggard()}"
             self.over = True
 
+    def _name_laggard(self) -> str:
+        """Return a clause on the process that the end of the run waits for, in the order of its stages."""
+        core = self._core
+        stages = [core.syncer] if not self.finished else [*core.learners, core.syncer, core.recorder]
+        laggard = next((managed for managed in stages if managed.alive), None)
+        return "" if laggard is None else f": it waited for {laggard.label}; see logs/{laggard.label}.log"
+
     def _check_evaluation(self) -> None:
-        """Go on waiting for the last evaluation, unless it hangs or the host is being taken away."""
-        evaluation = self._core.evaluation
+        """Go on waiting for the last evaluation, unless the host is being taken away. A hung evaluator is replaced."""
         if self._is_evicted:
-            evaluation.abandon("a signal ended the run during its last evaluation")
-        elif evaluation.is_hung:
-            silence = f"the evaluator finished no batch in {evaluation.silence_limit_s:g} s"
-            evaluation.abandon(f"{silence}; a larger start_limit_s allows more")
+            self._core.evaluation.abandon("a signal ended the run during its last evaluation")
         self._limit(END_LIMIT_S, "run")
         self.advance()
 
@@ -448,7 +459,6 @@ class Supervisor:
             ev.ProcessEnded: starts.ended,
             ev.RosterChanged: starts.follow,
             ev.EvaluationStatus: evaluation.note_status,
-            ev.EvaluationProgressed: evaluation.note_progress,
             ev.EvaluationFailed: evaluation.note_failure,
             ev.ShutdownRequested: ending.stop,
             ev.CheckpointSaving: ending.note_saving,

@@ -348,13 +348,6 @@ class EvaluatedMessage(ScoresDetail):
 
 
 @final
-class EvaluatingMessage(TypedDict):
-    """An evaluation has finished another batch."""
-
-    evaluating: bool
-
-
-@final
 class EvaluationFailedMessage(TypedDict):
     """Error of an evaluation in a learner, which trains on."""
 
@@ -501,7 +494,7 @@ FromLearner = (
 ToPreparer = GoMessage | CloseMessage
 FromPreparer = PreparedMessage | RefusedMessage | FailedMessage
 ToEvaluator = EvaluateMessage | CloseMessage
-FromEvaluator = UpMessage | EvaluatingMessage | EvaluatedMessage | MissedMessage | FailedMessage
+FromEvaluator = UpMessage | EvaluatedMessage | MissedMessage | FailedMessage
 ToWriter = WriteMessage | CloseMessage
 FromRecorder = UpMessage | StorageFullMessage | RecordedMessage | FailedMessage
 FromMirror = MirrorReportMessage | TakenOverMessage | MirrorDoneMessage

@@ -46,6 +46,18 @@ class LearnerProcessStatus(LearnerCondition, ProcessStatus):
     log: str  # path of its log
 
 
+class HangStatus(TypedDict):
+    """Process that makes no progress, or was ended for that."""
+
+    name: str  # of the process, such as ``L2``
+    part: str  # step, data, syncer, merger, checkpoint_writer, recorder, evaluator, mirror, or frozen for a learner
+    number: int  # number of that start
+    state: str  # overdue (a third of its limit has passed), ended, replaced, or given_up after repeated hangs
+    silent_s: float  # time since its last progress, or until it was ended
+    limit_s: float  # time that it may take
+    log: str  # path of the log that gets its stack
+
+
 class MirrorProgress(TypedDict):
     """Keys that the mirror process fills."""
 
@@ -93,6 +105,7 @@ class RunStatus(TrainingStatus):
     val_merges: int | None  # merges at that evaluation
     loss_unit: str  # unit of the losses
     syncer: SyncerProcessStatus  # the syncer's process
+    hangs: list[HangStatus]  # processes that are overdue, and the latest hang of each process
     processes: list[int]  # ids of the run's processes
     learners: list[LearnerProcessStatus]  # each learner
 

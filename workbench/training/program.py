@@ -52,6 +52,7 @@ from workbench.training.run_tensors import frozen_tensors_of
 from workbench.training.step import StepFn, TrainStep, get_train_step
 from workbench.training.trainer import Program, Trainer, ValidationScores
 from workbench.training.validation import evaluation_mesh, scores
+from workbench.utils import work_marks
 from workbench.utils.call_scope import work_platform
 
 SEED_NAMES = ("weights", "data", "virtual", "chaos")
@@ -232,7 +233,8 @@ class TrainingProgram:
 
     def batch(self, learner: int, n: int, sequences: int | None = None, accumulation: int | None = None) -> Any:
         """Return the batch of a learner's local step n, of the configured size unless one is given."""
-        data = self._loader.batch(learner, n, sequences, accumulation, self.fresh_data)
+        with work_marks.loading_data():
+            data = self._loader.batch(learner, n, sequences, accumulation, self.fresh_data)
         return step_input(
             self.config,
             data,
@@ -337,7 +339,8 @@ def compiling(folder: Path, program: Any) -> Iterator[None]:
     lock = os.open(folder / f"{name}.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         with suppress(OSError):  # on a file system without locks each process compiles for itself
-            fcntl.flock(lock, fcntl.LOCK_EX)
+            with work_marks.allowing():  # the process that compiles is watched itself
+                fcntl.flock(lock, fcntl.LOCK_EX)
             if done.exists():
                 fcntl.flock(lock, fcntl.LOCK_UN)  # the others need not wait for this one
         yield

@@ -25,6 +25,7 @@ from workbench.training.attention import kernel_here, with_kernel
 from workbench.training.batch_splits import are_counts, are_proportional, count_rows, judge_weights, make_splits
 from workbench.training.mesh import mesh_of
 from workbench.training.trainer import ValidationScores
+from workbench.utils import work_marks
 from workbench.utils.call_scope import jit_for_call, program_key, work_devices, work_platform
 
 
@@ -85,6 +86,7 @@ def count_batches(
 
     def count(batch: Any, index: int = 0) -> BatchCount:
         batch_count: BatchCount = jax.device_get(compiled(params, batch, index))
+        work_marks.advance()
         return batch_count
 
     def numbers_of(batch: Any) -> LossNumbers:

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from workbench.errors import ConfigError
+from workbench.utils import work_marks
 from workbench.utils.paths import local_path
 
 TEXT_BYTES_MAX = 64 << 20
@@ -162,6 +163,11 @@ def sync_to_disk(path: Path) -> None:
 
 def sync_descriptor(fd: int) -> None:
     """Wait until what was written to an open file would survive a loss of power."""
+    with work_marks.allowing(work_marks.STORAGE_WAIT_S + os.fstat(fd).st_size / work_marks.SLOWEST_BYTES_PER_S):
+        _sync_fully(fd)
+
+
+def _sync_fully(fd: int) -> None:
     if hasattr(fcntl, "F_FULLFSYNC"):  # on macOS, fsync leaves the data in the drive's cache
         try:
             fcntl.fcntl(fd, fcntl.F_FULLFSYNC)

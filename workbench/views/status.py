@@ -10,7 +10,8 @@ from workbench.health.text import describe_short_start, health_notes, learners_t
 from workbench.protocol.records import label_of
 from workbench.protocol.syncer.fresh_opt_states import fresh_opt_state_line
 from workbench.protocol.syncer_status import LinkStatus, StarvedStatus
-from workbench.supervisor.status import LearnerCondition, LearnerProcessStatus, RunStatus
+from workbench.supervisor.hangs import name_hung_part
+from workbench.supervisor.status import HangStatus, LearnerCondition, LearnerProcessStatus, RunStatus
 from workbench.utils import formatting
 from workbench.views import tape_text
 from workbench.views.palette import BLUE, GREEN, ORANGE, PURPLE, SKY, VERMILLION
@@ -90,11 +91,30 @@ def describe_start(status: RunStatus) -> str | None:
 def troubles(status: RunStatus) -> list[tuple[str, str]]:
     """Return what holds a run up, by name."""
     candidates = [("in no merge", left_out(status)), ("syncer", syncer_silence(status))]
-    candidates += [("start", describe_start(status) or "")]
+    candidates += [("hung", describe_hangs(status)), ("start", describe_start(status) or "")]
     candidates += [("storage", status.get("storage_full", "")), ("custom part", status.get("rule_failed", ""))]
     candidates += [("mirror", mirror_lag(status)), ("evaluation", status.get("evaluation_failed", ""))]
     candidates += [(label, note.line) for label, note in health_notes(status)]
     return [(name, text) for name, text in candidates if text]
+
+
+def describe_hangs(status: RunStatus) -> str:
+    """Return who makes no progress, or is down after a hang; empty if nobody is."""
+    return "; ".join(hang_line(hang) for hang in status.get("hangs", ()) if hang["state"] != "replaced")
+
+
+def hang_line(hang: HangStatus) -> str:
+    """Return what hangs, and what becomes of its process.
+
+    >>> hang_line({"name": "L2", "part": "step", "state": "overdue", "silent_s": 12.2, "limit_s": 30.0})
+    'the step of L2 has made no progress for 12 s (limit: 30 s)'
+    """
+    subject = name_hung_part(hang["part"], hang["name"])
+    if hang["state"] == "overdue":
+        return f"{subject} has made no progress for {hang['silent_s']:.0f} s (limit: {hang['limit_s']:.0f} s)"
+    if hang["state"] == "given_up":
+        return f"{subject} keeps hanging, and is not restarted; its stack is in {hang['log']}"
+    return f"{subject} hung for {hang['silent_s']:.0f} s, and was ended; its stack is in {hang['log']}"
 
 
 MIRROR_LAG_S = 15.0

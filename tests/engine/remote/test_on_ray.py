@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import signal
 from pathlib import Path
 
 import numpy as np
@@ -98,4 +100,23 @@ def test_a_script_trains_on_the_nodes_is_killed_and_ends_on_the_syncers_machine(
     with cluster_of_two(), launch(out=tmp_path / "run", on="ray", faults=faults, script=script, **DILOCO) as run:
         run.wait(timeout_s=LONG_S)
     assert_ended_once_on_final_weights(run.path)
+    assert replay(run.path).bit_exact
+
+
+@pytest.mark.timeout(1200)
+@pytest.mark.filterwarnings("ignore")
+def test_a_learner_that_hangs_on_a_node_is_replaced(tmp_path: Path) -> None:
+    with cluster_of_two(), launch(tiny(1, **{"machine.hang_limit_s": 2.0}), tmp_path / "run", on="ray") as run:
+        run.wait(rounds=5, timeout_s=LONG_S)
+        journal = Journal(run.path)
+        run.stall(0, for_s=6)
+        until(lambda: journal.ended("stall", 0), "an injected stall is no hang", LONG_S)
+        run.wait(rounds=run.status()["merges"] + 3, timeout_s=LONG_S)
+        assert not of_kind(journal.records(), Kind.PROCESS_HUNG)
+        started = [r for r in of_kind(journal.records(), Kind.PROCESS_STARTED) if r.peer == process_of(0)]
+        os.kill(started[0].detail["pid"], signal.SIGSTOP)
+        until(lambda: bool(of_kind(journal.records(), Kind.PROCESS_ENDED)), "it is ended", LONG_S)
+        run.wait(rounds=run.status()["merges"] + 3, timeout_s=LONG_S)
+    assert [(r.peer, r.reason) for r in of_kind(journal.records(), Kind.PROCESS_HUNG)] == [(process_of(0), "frozen")]
+    assert "in _run_training_thread" in (run.folder.logs / "L0.log").read_text()
     assert replay(run.path).bit_exact

@@ -8,6 +8,7 @@ from __future__ import annotations
 from bisect import bisect
 from collections import Counter
 from itertools import groupby
+from operator import itemgetter
 from typing import NamedTuple
 
 from workbench.analysis.fault_times import observations_of, outages_of
@@ -40,10 +41,11 @@ from workbench.analysis.tables import NS, Tables
 from workbench.config.registry import list_custom_names
 from workbench.faults.kinds import ENDING_KINDS
 from workbench.protocol.details import Detail, PassedOverCheckpoint
-from workbench.protocol.records import EVALUATOR, FOLD_ERROR, RENEWED, Kind, label_of, learner_of, process_of
+from workbench.protocol.records import EVALUATOR, FOLD_ERROR, RENEWED, SYNCER, Kind, label_of, learner_of, process_of
 from workbench.protocol.syncer.checkpoint_notices import fallback_line, why_given_up, why_without
 from workbench.protocol.syncer.guards import BAD_CONTENT_REASONS
 from workbench.tape.causality.rollbacks import is_undone
+from workbench.tape.outage_table import HANG
 from workbench.tape.outage_table.lives import CLEAN_EXIT, SYNCER_RESTART, read_lives
 from workbench.tape.outage_table.outage import EXITED
 
@@ -344,19 +346,27 @@ def quarantines(tables: Tables) -> list[QuarantineChange]:
 WANTED = ("ended", "removed")
 """Reasons of LEARNER_LOST that are not drop-outs: the run is over, or the learner was removed on request."""
 NEVER_JOINED = "never joined"
+HUNG = "hung"
 
 
 def dropouts(tables: Tables, learners: int) -> list[Dropout]:
     """Return the first drop-out of every learner that had one, by learner.
 
     ``learners`` is the number that the run began with. One that never joined has that ``reason``, and no ``time_s``.
+    A hang counts if its process made no further step.
     """
     lost = _by_learner(tables, Kind.LEARNER_LOST)
     known = {learner for learner, _ in (*lost, *_by_learner(tables, Kind.LEARNER_JOINED))}
     dropped: list[tuple[int, float | None, str]] = []
     dropped += [(learner, None, NEVER_JOINED) for learner in range(learners) if learner not in known]
-    for learner, learner_events in lost:
-        dropped += [(learner, event.time_s, event.reason) for event in learner_events if event.reason not in WANTED][:1]
+    losses = [(m, event.time_s, event.reason) for m, events in lost for event in events if event.reason not in WANTED]
+    # A learner that hangs stays connected, so the syncer records no loss until it is ended, or none at all.
+    losses += [
+        (learner_of(outage.process), outage.start_ns * NS, HUNG)
+        for outage in outages_of(tables)
+        if outage.kind == HANG and outage.process != SYNCER and (outage.end_ns is None or outage.ended_ns is not None)
+    ]
+    dropped += [next(of_learner) for _, of_learner in groupby(sorted(losses), key=itemgetter(0))]
     return [
         {"learner": label_of(process_of(learner)), "time_s": time_s, "reason": reason}
         for learner, time_s, reason in sorted(dropped)

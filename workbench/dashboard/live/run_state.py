@@ -18,7 +18,7 @@ from workbench.tape import TapeError, open_tape
 from workbench.tape.run_folder import RunFolder, read_outcome
 from workbench.utils.formatting import plural
 from workbench.views.markup import html
-from workbench.views.status import Alert, syncer_silence
+from workbench.views.status import Alert, describe_hangs, syncer_silence
 from workbench.views.tape_text import describe_end, describe_progress, labels, word
 
 if TYPE_CHECKING:
@@ -109,8 +109,10 @@ def _describe_running(status: RunStatus, alerts: Sequence[Alert]) -> RunBanner:
             phase="◌ syncer silent",
             bad=True,
             message=f"The syncer is {silence}.",
-            next_step="The learners keep training. A dead syncer is restarted; a suspended one needs SIGCONT.",
+            next_step="The learners keep training. A syncer that is dead or hung is restarted.",
         )
+    if hangs := describe_hangs(status):
+        return RunBanner(phase="● live", bad=True, message=f"{hangs[0].upper()}{hangs[1:]}.")
     if failure := status.get("rule_failed"):
         return RunBanner(
             phase="● live",

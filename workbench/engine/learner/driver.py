@@ -40,6 +40,7 @@ from workbench.engine.remote.checkpoint_download import PartDownloader
 from workbench.engine.transport.blocks import BlockDescriptor
 from workbench.engine.transport.link_faults import LinkFilter
 from workbench.engine.transport.sockets import wait_ms
+from workbench.engine.watchdog.compilations import mark_compilations
 from workbench.faults.active import TO_LEARNER, ActiveFault, Corruptions
 from workbench.protocol import actions as act
 from workbench.protocol import events as ev
@@ -62,6 +63,7 @@ from workbench.protocol.settings import LIMITS_MAX
 from workbench.training.fragment_copies import IncomingFragment
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.script.trainer import ScriptTrainer
+from workbench.utils import work_marks
 
 logger = logging.getLogger(__name__)
 
@@ -186,6 +188,7 @@ class LearnerDriver:
 
     def begin(self) -> None:
         """Start the other threads and the state machine, which connects to the syncer."""
+        mark_compilations()
         self._training_thread.start()
         fixed = self.machine.state.fixed  # the settings that cannot change during a run
         self._busy_heartbeats.start(
@@ -205,6 +208,7 @@ class LearnerDriver:
     def halt(self) -> None:
         """Wait for the current step and stop, without telling the syncer. The caller then owns ``arithmetic``."""
         self._is_halted = True
+        work_marks.mark_loop(work_marks.Phase.IDLE)
         self._end_threads()
         self._training_thread.join()
 
@@ -236,6 +240,8 @@ class LearnerDriver:
         if self._pending_signal is None:
             self._signalled_at_ns = self.now()
         self._pending_signal = number
+        if number in child.NOTICES:
+            work_marks.note_notice(self.arithmetic.config.machine.notice_s)
         self.wire.wake()
 
     def inject(self, acting: ActiveFault) -> None:
@@ -260,6 +266,7 @@ class LearnerDriver:
 
         If another thread of the driver has failed, its error is raised here.
         """
+        work_marks.beat()
         deadlines_ns = (self.machine.wake_at, self.links.next_at, self._next_flow_report_ns)
         timeout_ms = wait_ms(self.now(), POLL_MAX_MS, *deadlines_ns)
         messages = self.wire.poll(timeout_ms)
@@ -614,16 +621,24 @@ class LearnerDriver:
                 if job is None:
                     return
                 if isinstance(job, act.Adopt):
-                    adopted = self._state_provider.take(job, self._peer_states.get(job.handle))
-                    self.give(adopted)
+                    with work_marks.working("step", kind=None):
+                        adopted = self._state_provider.take(job, self._peer_states.get(job.handle))
+                        self.give(adopted)
                     self._wake_network()
                 elif isinstance(job, act.StartStep):
-                    self._make_step(job)
+                    with work_marks.working("step", kind=self._classify_step(job), step=job.step):
+                        self._make_step(job)
                 else:
                     job()
                     self.wire.wake()
         except BaseException as error:
             self._on_thread_error(error)
+
+    def _classify_step(self, order: act.StartStep) -> int:
+        """Return a number that is equal only for steps whose batch sizes differ by less than a factor of two."""
+        inner = self.arithmetic.config.inner
+        sequences = (order.batch or inner.batch_size) * (order.accumulation or inner.gradient_accumulation_steps)
+        return sequences.bit_length()
 
     def _take_next_job(self) -> TrainingJob | None:
         """Return the training thread's next job, or None to end it. Before any wait, have its queued messages sent."""

@@ -17,6 +17,7 @@ from workbench.engine.processes.evaluator import Evaluator
 from workbench.protocol.learner.state import LearnerState
 from workbench.protocol.settings import SECOND
 from workbench.supervisor.messages import FromLearner
+from workbench.utils import work_marks
 
 logger = logging.getLogger(__name__)
 
@@ -62,6 +63,7 @@ class LearnerEvaluations:
 
     def on_batch(self) -> None:
         """End the current evaluation if the learner is leaving, or if its state would otherwise be sent too late."""
+        work_marks.advance()
         cut = self._state.cut
         is_state_awaited = bool(self._state.wanted) or (cut is not None and not cut.taken)
         patience_s = STATE_LIMIT_SHARE * self._state.fixed.state_limit_ns / SECOND
@@ -76,7 +78,8 @@ class LearnerEvaluations:
         waiting = self.backlog.take()
         assert waiting is not None
         try:
-            self.answers.append(self._evaluator.answer(waiting.request, waiting.weights))
+            with work_marks.working("evaluator", kind="evaluation"):
+                self.answers.append(self._evaluator.answer(waiting.request, waiting.weights))
         except _EvaluationInterrupted:
             if not self._is_leaving():  # else the request stays open for whoever evaluates next
                 self.answers.append({"missed": waiting.request["evaluate"]})

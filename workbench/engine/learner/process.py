@@ -34,6 +34,7 @@ from workbench.engine.run_files import read_config, read_plan
 from workbench.engine.transport.control_link import ProcessLink
 from workbench.engine.transport.learner_end import LearnerWire
 from workbench.engine.transport.link_faults import acting_of
+from workbench.engine.watchdog.scripts import leave_to_script_limits
 from workbench.errors import ConfigError
 from workbench.faults.active import batches_under
 from workbench.faults.kinds import Fault
@@ -58,6 +59,7 @@ from workbench.training.programs import open_program
 from workbench.training.script.errors import ENDED, ScriptError
 from workbench.training.script.program import ScriptProgram
 from workbench.training.trainer import Program
+from workbench.utils import work_marks
 from workbench.utils.logs import NO_PREFIX, log_notes
 
 logger = logging.getLogger(__name__)
@@ -70,8 +72,9 @@ EXIT_CODE = 1
 def main(link: ProcessLink[FromLearner, ToLearner], arguments: ProcessArguments) -> int:
     """Train as ``arguments["learner"]``, its process number ``arguments["number"]``."""
     try:
-        process = LearnerProcess(link, arguments)
-        code = process.run()
+        with leave_to_script_limits(read_config(Path(arguments["run"]))):
+            process = LearnerProcess(link, arguments)
+            code = process.run()
         note_changed_variables(process.run_folder)
         return code
     except ScriptError as error:
@@ -246,7 +249,8 @@ class LearnerProcess:
         """Report that the step is compiled, and wait for the start."""
         self.link.send({"ready": True})
         while not self.link.closed:
-            message = self.link.receive(3600.0)
+            work_marks.beat()
+            message = self.link.receive(child.BEAT_EVERY_S)
             if message is not None and "go" in message:
                 return
             if message is not None:
@@ -310,6 +314,7 @@ class LearnerProcess:
     def _leave(self) -> int:
         """Flush the last messages; return the exit code, non-zero after a preemption so that the learner restarts."""
         self.driver.turn()
+        work_marks.mark_loop(work_marks.Phase.IDLE)  # the last messages may wait for the syncer
         self.driver.wire.close()
         state = self.driver.machine.state
         code = exit_code(state)

@@ -22,6 +22,7 @@ from workbench.training.checkpoints.checkpoint_files import CheckpointDamaged, l
 from workbench.training.checkpoints.disk_arrays import is_large
 from workbench.training.checkpoints.states import StateArrays, StateReferences, from_bytes, learner_state, state_digest
 from workbench.training.learner_arithmetic import LearnerArithmetic
+from workbench.utils import work_marks
 from workbench.utils.logs import NO_PREFIX
 
 logger = logging.getLogger(__name__)
@@ -133,7 +134,8 @@ class StateProvider:
     def _from_checkpoint(self, order: Adopt) -> Adopted:
         part = Path(str(order.checkpoint), learner_part(self._state.learner))
         if self._download is not None and self._checkpoints is not None and not (self._checkpoints / part).exists():
-            self._download(self._checkpoints, order.checkpoint)
+            with work_marks.allowing():  # it waits for the syncer, within a limit of its own
+                self._download(self._checkpoints, order.checkpoint)
         if self._checkpoints is None or (order.source != "own" and not self._has(order.checkpoint)):
             return Adopted(0, whole=False, absent=True)
         state = self._read(order.checkpoint)

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from workbench.protocol.actions import StartStep
+from workbench.utils.work_marks import allowing
 
 POLL_EVERY_S = 0.05
 """Interval at which a sleeping thread checks whether to go on [s]."""
@@ -87,5 +88,6 @@ def stretch_step(began_ns: int, factor: Callable[[], float], in_a_hurry: Callabl
         slept_s = (time.monotonic_ns() - ended_ns) / 1e9
         if slept_s >= wanted_s:
             break
-        time.sleep(min(wanted_s - slept_s, POLL_EVERY_S))
+        with allowing():  # slow on purpose, and not hung
+            time.sleep(min(wanted_s - slept_s, POLL_EVERY_S))
     return time.monotonic_ns() - ended_ns

@@ -28,6 +28,7 @@ from workbench.tape.mirror.log import MirrorLog
 from workbench.tape.mirror.uploads import SEGMENT_BYTES, Uploader
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoints.checkpoint_files import keep_newest
+from workbench.utils import work_marks
 from workbench.utils.files import typed
 from workbench.utils.logs import NO_PREFIX
 
@@ -86,6 +87,7 @@ class MirrorProcess:
         """Work until the run is over; return an exit code and a line if that ends the run, else (0, "")."""
         busy = False
         while not self._link.closed:
+            work_marks.beat(step=None if self._lease is None else self._lease.contents.journal_bytes)
             self._listen(0.0 if busy else TURN_S)
             try:
                 lease = self._lease = self._lease or self._open()

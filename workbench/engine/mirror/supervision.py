@@ -281,12 +281,14 @@ class MirrorCoordinator:
         if self._finished:
             return
         self._crashes += 1
-        self._report["error"] = f"its process ended ({how}); see {self._setup.folder.logs / 'mirror.log'}"
-        if self._closing_since is None or self._crashes < CRASHES_MAX:
+        cause = self.process.cause if self.process.has_hung else how
+        self._report["error"] = f"its process ended ({cause}); see {self._setup.folder.logs / 'mirror.log'}"
+        has_starts_left = self._closing_since is None or self._crashes < CRASHES_MAX
+        if has_starts_left and not self.process.keeps_hanging:
             self._clock.after(RESTART_S * min(self._crashes, CRASHES_MAX), self._spawn)
         else:
             self._finished = True
-        if self.standby and self._crashes >= CRASHES_MAX:
+        if self.standby and (self._crashes >= CRASHES_MAX or self.process.keeps_hanging):
             self._dispatch(ev.RunAborted(LOST, f"the standby cannot follow {self._url}: {self._report['error']}"))
 
     def is_closed(self) -> bool:

@@ -29,4 +29,5 @@ class ProcessArguments(TypedDict, total=False):
     cut: CheckpointCut | None  # where the resume goes back to
     restore: int | None  # checkpoint whose part a learner restores
     keys: str  # on a Ray node: path of the learner's keys
+    board: str  # on a Ray node: path of the file for its marks of progress
     config: str  # for the step benchmark: TOML

@@ -45,6 +45,7 @@ from workbench.training.checkpoints.disk_arrays import is_large, move_to_disk, s
 from workbench.training.checkpoints.state_files import StateFile, write_arrays, write_state
 from workbench.training.checkpoints.states import SyncerArrays, syncer_part
 from workbench.training.checkpoints.write_errors import MakeRoom, RoomMaker
+from workbench.utils import work_marks
 
 PREFIX = "snapshot-"
 """Prefix of the names of a checkpoint's files."""
@@ -166,7 +167,11 @@ class CheckpointCollector:
     # the thread
 
     def _run(self, job: Callable[..., None], *arguments: Any) -> None:
-        self._thread.submit(job, *arguments).add_done_callback(self._finished)
+        self._thread.submit(self._do_watched, job, *arguments).add_done_callback(self._finished)
+
+    def _do_watched(self, job: Callable[..., None], *arguments: Any) -> None:
+        with work_marks.working("", kind=None, lane=work_marks.Lane.STORAGE):
+            job(*arguments)
 
     def _finished(self, job: Future[None]) -> None:
         if (error := job.exception()) is not None:
@@ -186,7 +191,8 @@ class CheckpointCollector:
         is_copied = copies is not None and self._arithmetic.view_versions(versions) is not None
         arrays = copies or arrays
         checkpoint.syncer_digest = arrays_digest(arrays)
-        checkpoint.write(SYNCER, arrays)
+        with work_marks.allowing(sum(array.nbytes for array in arrays.values()) / work_marks.SLOWEST_BYTES_PER_S):
+            checkpoint.write(SYNCER, arrays)
         # Checked again after the copy: merges go on meanwhile, and may have reused a slot.
         if not is_copied and self._arithmetic.view_versions(versions) is None:
             checkpoint.fault = checkpoint.fault or OVERTAKEN
@@ -229,6 +235,7 @@ def main(link: ProcessLink[WrittenMessage, ToWriter], arguments: ProcessArgument
             digest = 0
             reason = ""
             try:
+                work_marks.beat(step=number)
                 digest = write_ordered(folder, message)
                 thin_out(folder, config.checkpoints_kept, config.machine.checkpoint_budget_gb)
             except (OSError, ValueError) as error:
@@ -250,7 +257,10 @@ def write_ordered(folder: Path, message: WriteMessage) -> int:
     def make_room() -> bool:
         return message["may_make_room"] and remove_oldest(folder, number, message["previous"])
 
-    return write(folder, number, message["manifest"], parts, make_room)
+    # A mounted bucket uploads a file within one call, of which no counter shows anything.
+    nbytes = sum(file.stat().st_size for file in files.values() if file.exists())
+    with work_marks.allowing(nbytes / work_marks.SLOWEST_BYTES_PER_S):
+        return write(folder, number, message["manifest"], parts, make_room)
 
 
 def write(

@@ -20,6 +20,7 @@ from typing import Any
 import psutil
 
 from workbench.engine.transport.control_link import Incoming, Outgoing, ProcessLink
+from workbench.utils import work_marks
 from workbench.utils.environ import child_environment
 from workbench.utils.files import private
 from workbench.utils.interpreter import python_command
@@ -27,6 +28,8 @@ from workbench.utils.interpreter import python_command
 PR_SET_PDEATHSIG = 1
 PR_SET_NAME = 15
 PARENT_EVERY_S = 0.25
+BEAT_EVERY_S = 0.5
+"""Longest wait of an idle process between two signs to its watchdog [s]."""
 LINE_MAX = 300
 NOTICES = (signal.SIGTERM, signal.SIGUSR1)
 """Signals that announce a preemption: SLURM, Kubernetes and spot machines send them."""
@@ -133,7 +136,8 @@ def move_aside(beside: Sequence[int]) -> tuple[int, ...]:
 def orders(link: ProcessLink[Outgoing, Incoming]) -> Iterator[Incoming]:
     """Yield the parent's messages until it sends ``close`` or is gone."""
     while not link.closed:
-        message = link.receive(3600.0)
+        work_marks.beat()
+        message = link.receive(BEAT_EVERY_S)
         if message is None:
             continue
         if "close" in message:
@@ -147,7 +151,8 @@ def wait_for(what: Callable[[], Any], limit_s: float, every_s: float = 0.05) -> 
     while not what():
         if time.monotonic() > until:
             return False
-        time.sleep(every_s)
+        with work_marks.allowing(every_s):
+            time.sleep(every_s)
     return True
 
 

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import math
 import threading
 import time
-from collections.abc import Callable
 from contextlib import closing
 from functools import cached_property
 from pathlib import Path
@@ -19,6 +17,8 @@ from workbench.engine.processes.arguments import ProcessArguments
 from workbench.engine.processes.evaluation_backlog import EvaluationBacklog
 from workbench.engine.run_files import read_config
 from workbench.engine.transport.control_link import ProcessLink
+from workbench.engine.watchdog.compilations import mark_compilations
+from workbench.engine.watchdog.scripts import leave_to_script_limits
 from workbench.errors import ConfigError
 from workbench.host.compile_cache import compiled
 from workbench.supervisor.messages import EvaluatedMessage, EvaluateMessage, FromEvaluator, MissedMessage, ToEvaluator
@@ -33,14 +33,17 @@ from workbench.training.script.devices import NO_DEVICES
 from workbench.training.script.errors import ScriptError
 from workbench.training.script.program import ScriptProgram
 from workbench.training.trainer import Program
-
-PROGRESS_EVERY_S = 1.0
+from workbench.utils import work_marks
 
 
 def main(link: ProcessLink[FromEvaluator, ToEvaluator], arguments: ProcessArguments) -> int:
     """Answer requests for evaluations of the run ``arguments["run"]`` until told to close."""
     try:
-        _serve(link, arguments)
+        enable_compile_cache(compiled())
+        mark_compilations()
+        evaluator = Evaluator(Path(arguments["run"]))
+        with leave_to_script_limits(evaluator.config):
+            _serve(link, evaluator, arguments)
     except ScriptError as error:
         link.send({"failed": str(error), "script_error": error.code})
         return 2
@@ -53,35 +56,24 @@ def main(link: ProcessLink[FromEvaluator, ToEvaluator], arguments: ProcessArgume
     return 0
 
 
-def _serve(link: ProcessLink[FromEvaluator, ToEvaluator], arguments: ProcessArguments) -> None:
-    enable_compile_cache(compiled())
-    evaluator = Evaluator(Path(arguments["run"]))
+def _serve(link: ProcessLink[FromEvaluator, ToEvaluator], evaluator: Evaluator, arguments: ProcessArguments) -> None:
     link.send({"up": True})
     backlog = EvaluationBacklog(evaluator.weights, 4 * sum(evaluator.sizes), time.monotonic)
     # A link is not thread-safe, so the receiving thread gets one of its own on the same socket.
     threading.Thread(target=_receive, args=(link.split_reader(), backlog), daemon=True).start()
 
-    program = evaluator.program
+    with work_marks.working("evaluator", kind=None):
+        program = evaluator.program
     if isinstance(program, TrainingProgram):
-        program.on_validation_batch = _progress_reporter(link)
+        program.on_validation_batch = work_marks.advance
     elif isinstance(program, ScriptProgram) and any(program.description.device_counts) and available(program.config):
         program.evaluator_variables = {} if arguments["has_devices"] else NO_DEVICES
     with closing(evaluator):
-        while (waiting := backlog.take()) is not None:
-            link.send(evaluator.answer(waiting.request, waiting.weights))
+        for answered, waiting in enumerate(iter(backlog.take, None)):
+            with work_marks.working("evaluator", kind="evaluation", step=answered):
+                answer = evaluator.answer(waiting.request, waiting.weights)
+            link.send(answer)
             link.drain()  # nothing else would send the rest of a large answer while this waits for a request
-
-
-def _progress_reporter(link: ProcessLink[FromEvaluator, ToEvaluator]) -> Callable[[], None]:
-    reported_s = -math.inf
-
-    def report() -> None:
-        nonlocal reported_s
-        if time.monotonic() - reported_s >= PROGRESS_EVERY_S:
-            reported_s = time.monotonic()
-            link.send({"evaluating": True})
-
-    return report
 
 
 def _receive(link: ProcessLink[FromEvaluator, ToEvaluator], backlog: EvaluationBacklog) -> None:
@@ -90,6 +82,7 @@ def _receive(link: ProcessLink[FromEvaluator, ToEvaluator], backlog: EvaluationB
             if "evaluate" in message:
                 backlog.put(message)
     finally:
+        work_marks.mark_loop(work_marks.Phase.IDLE)
         link.close()
         backlog.close()
 

@@ -29,11 +29,13 @@ from workbench.engine.processes import child
 from workbench.engine.processes.arguments import ProcessArguments
 from workbench.engine.run_files import read_config, trust_run
 from workbench.engine.transport.control_link import ProcessLink, pair
+from workbench.engine.watchdog.ending import dump_stack_at_hang_signal
 from workbench.errors import ConfigError
 from workbench.host.priority import BATCH_NICE
 from workbench.supervisor.events import ManagedProcess
 from workbench.training.devices.process_setup import apply_variables
 from workbench.training.script.process import pass_on_signal
+from workbench.utils import work_marks
 
 
 class ProcessRole(NamedTuple):
@@ -147,14 +149,17 @@ class ProcessSpec(NamedTuple):
     arguments: ProcessArguments
 
 
-def live(order: ProcessSpec, link: ProcessLink) -> int:
+def live(order: ProcessSpec, link: ProcessLink, board: work_marks.ProgressBoard | None = None) -> int:
     """Set up this process as ``order`` says, run its role's ``main``, and send what that has left queued.
 
-    Return the exit code.
+    With a ``board`` for its marks, it is watched for hangs. Return the exit code.
     """
     child.default_signals()
     child.name_process(f"wb-{order.label}")
     child.log_to(Path(order.log))
+    if board is not None:
+        dump_stack_at_hang_signal()
+        work_marks.attach(board)
     role = ROLES[order.role]
     child.settle(role.nice, order.cores)
     apply_variables(order.environment)
@@ -163,6 +168,7 @@ def live(order: ProcessSpec, link: ProcessLink) -> int:
     try:
         code: int = import_module(role.module).main(link, order.arguments)
     finally:
+        work_marks.mark_loop(work_marks.Phase.IDLE)
         link.on_close = None  # the role's poller is closed
         # No time limit: a parent that is only busy or suspended needs the last message, and one that is gone has closed
         # its end, which ends the wait.
@@ -178,13 +184,18 @@ class LocalLauncher:
         self._children: dict[int, ManagedProcess] = {}
 
     def start(
-        self, managed: ManagedProcess, arguments: ProcessArguments, environment: dict[str, str], cores: Sequence[int]
+        self,
+        managed: ManagedProcess,
+        arguments: ProcessArguments,
+        environment: dict[str, str],
+        cores: Sequence[int],
+        board: work_marks.ProgressBoard | None = None,
     ) -> None:
         managed.link, child_end = pair()
         log = str(self.logs / f"{managed.label}.log")
         order = ProcessSpec(managed.role, managed.label, log, cores, environment, arguments)
         with child_end:
-            entry_point = partial(_live_on, child_end, order)
+            entry_point = partial(_live_on, child_end, order, board)
             orderly = ROLES[managed.role].orderly
             managed.pid = child.fork(entry_point, tied=not orderly, kept=child_end.fileno())
         self._children[managed.pid] = managed
@@ -219,8 +230,8 @@ class LocalLauncher:
             os.waitpid(pid, 0)
 
 
-def _live_on(sock: socket.socket, order: ProcessSpec) -> int:
-    return live(order, ProcessLink(sock))
+def _live_on(sock: socket.socket, order: ProcessSpec, board: work_marks.ProgressBoard | None) -> int:
+    return live(order, ProcessLink(sock), board)
 
 
 def begin(orders: Sequence[ProcessSpec], log: Path) -> tuple[subprocess.Popen[bytes], list[ProcessLink]]:
@@ -255,7 +266,11 @@ def _live_by_message(fd: int) -> int:
     """Read a `ProcessSpec` from the socket ``fd``, and run it."""
     link: ProcessLink = ProcessLink(socket.socket(fileno=fd))
     order = link.receive(ORDER_LIMIT_S)
-    return 0 if order is None else live(ProcessSpec(**order), link)
+    if order is None:
+        return 0
+    board_path = order["arguments"].get("board")
+    board = None if board_path is None else work_marks.ProgressBoard(path=Path(board_path))
+    return live(ProcessSpec(**order), link, board)
 
 
 if __name__ == "__main__":

@@ -16,6 +16,7 @@ from workbench.supervisor.messages import CloseMessage, FromRecorder
 from workbench.tape.errors import StorageFull, TapeError
 from workbench.tape.run_folder import RunFolder, held
 from workbench.trackers.tensorboard import TensorBoardFollower
+from workbench.utils import work_marks
 from workbench.utils.logs import NO_PREFIX
 
 if TYPE_CHECKING:
@@ -44,7 +45,9 @@ def main(link: ProcessLink[FromRecorder, CloseMessage], arguments: ProcessArgume
     link.send({"up": True})
     began = time.monotonic()
     while True:
+        work_marks.mark_loop(work_marks.Phase.IDLE, step=recorder.offset)
         message = link.receive(recorder.interval_s(time.monotonic() - began))
+        work_marks.beat(step=recorder.offset)
         if link.closed or (message is not None and "close" in message):
             break
         try:

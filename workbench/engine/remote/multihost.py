@@ -54,6 +54,7 @@ from workbench.protocol.records import label_of, process_of
 from workbench.training.devices.environment import fingerprint
 from workbench.training.multihost import HostCommand, HostWorker, InitHosts
 from workbench.training.program import enable_compile_cache
+from workbench.utils import work_marks
 from workbench.utils.formatting import byte_size
 from workbench.utils.logs import NO_PREFIX
 
@@ -194,7 +195,8 @@ class LeaderHost:
                 if frame := next(frames[identity], b""):
                     due[identity] = frame
             if not taken:
-                time.sleep(FULL_WAIT_S)
+                with work_marks.allowing():  # a link that delivers nothing ends after `STUCK_MS`
+                    time.sleep(FULL_WAIT_S)
             if time.monotonic() - logged_at >= LOG_SENT_EVERY_S:
                 logged_at = time.monotonic()
                 _log(f"L{self._claims['--learner']} sends to its other hosts: {byte_size(sent_bytes, 'MB')} so far")
@@ -323,6 +325,7 @@ class FollowerHost:
         sent_signal = 0
         failed_s = 0.0
         while True:
+            work_marks.beat()  # a step that hangs here holds up that of host 0, whose end is the end of all
             if self._signal and not sent_signal:
                 sent_signal = self._signal
                 self._socket.send(_encode(HostSignal(sent_signal)))

@@ -43,6 +43,7 @@ from workbench.engine.remote.ray_nodes import (
 from workbench.engine.run_files import PLAN_FILE, read_config, trust_run
 from workbench.engine.runtime_folder import RuntimeFolder
 from workbench.engine.transport.control_link import ProcessLink, pair
+from workbench.engine.watchdog.observer import OVERDUE_SHARE, ProcessObserver
 from workbench.errors import ConfigError
 from workbench.protocol.records import label_of, process_of
 from workbench.supervisor.events import ManagedProcess
@@ -56,6 +57,7 @@ from workbench.training.devices.process_setup import LEARNER, process_variables
 from workbench.training.script.process import CopyPlace, pass_on_signal
 from workbench.training.script.start import description_path
 from workbench.utils.files import private, write_private
+from workbench.utils.work_marks import ProgressBoard
 
 logger = logging.getLogger(__name__)
 
@@ -152,8 +154,18 @@ class NodeSlot:
             script_log = CopyPlace(label, learner, run).log
             script_log.parent.mkdir(exist_ok=True)
             script_log.symlink_to(self.log)
+        floor_s = config.machine.hang_limit_s
+        board_path = self.runtime.path / "progress"
+        board = ProgressBoard(path=board_path)
+        if floor_s:
+            arguments["board"] = str(board_path)
         order = ProcessSpec("learner", label, str(self.log), (), variables, arguments)
         self.process, (self.link,) = begin([order], self.log)
+        self.observer: ProcessObserver | None = None
+        if floor_s:
+            self.observer = ProcessObserver(board, self.process.pid, name=label, part="frozen", floor_s=floor_s)
+        self.is_stalled = False  # by an injected fault
+        self.is_overdue = False
         self.news: list[FromCluster] = [{"started": {"host": socket.gethostname(), "pid": self.process.pid}}]
 
     def _write(self, files: dict[str, bytes]) -> None:
@@ -174,6 +186,8 @@ class NodeSlot:
         for number in signals:
             self.process.send_signal(number)
             pass_on_signal(self.process.pid, number)
+            if number in (signal.SIGSTOP, signal.SIGCONT):
+                self.is_stalled = number == signal.SIGSTOP
         if not self.link.closed:
             select.select([self.link], [], [], TURN_S)
         # Polled before the link is read, so that the last messages of a process are passed on before its end.
@@ -181,11 +195,26 @@ class NodeSlot:
         news = self.news
         self.news = []
         news.extend({"said": message} for message in self.link.read())
+        news.extend(self._look_for_hang())
         output = self._new_output()
         if code is not None:
             news.append({"ended": child.how_ended(code)})
             self.runtime.remove()
         return news, output
+
+    def _look_for_hang(self) -> list[FromCluster]:
+        """Return what the supervisor has to know of the learner's progress; it is the supervisor that ends it."""
+        if self.observer is None or self.is_stalled or not self.observer.is_due:
+            return []
+        self.observer.look()
+        if (verdict := self.observer.find_hang()) is not None:
+            return [{"hung": list(verdict.hang)}]
+        was_overdue = self.is_overdue
+        overdue = self.observer.find_hang(OVERDUE_SHARE)
+        self.is_overdue = overdue is not None
+        if overdue is not None:
+            return [{"overdue": list(overdue.hang)}]
+        return [{"overdue": None}] if was_overdue else []
 
     def _new_output(self) -> bytes:
         with open(self.log, "rb") as file:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TypedDict
+from collections.abc import Sequence
+from typing import Any, TypedDict
 
 from workbench.engine.processes.arguments import ProcessArguments
 from workbench.protocol.details import Detail
@@ -26,5 +27,7 @@ class FromCluster(_FromLearnerKey, total=False):
 
     learner: int
     started: Detail  # host and pid
+    overdue: Sequence[Any] | None  # fields of the `Hang` that it is on its way to, None if it makes progress again
+    hung: Sequence[Any]  # fields of its `Hang`
     ended: str  # how: exit 0, SIGKILL
     joined: bool  # a node has joined the cluster

@@ -17,7 +17,8 @@ import tempfile
 import time
 import traceback
 from collections.abc import Callable, Sequence
-from contextlib import closing
+from contextlib import closing, nullcontext
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -57,6 +58,9 @@ from workbench.engine.remote.script_comparison import (
 )
 from workbench.engine.transport.frames import WORD_MAX
 from workbench.engine.transport.learner_end import LearnerWire
+from workbench.engine.watchdog.ending import HANG_SIGNAL
+from workbench.engine.watchdog.scripts import leave_to_script_limits
+from workbench.engine.watchdog.sidecar import start_sidecar
 from workbench.errors import ConfigError
 from workbench.protocol.learner.input_log import JournalledLearner
 from workbench.protocol.learner.state import new_state
@@ -66,11 +70,13 @@ from workbench.protocol.settings import LIMITS_MAX, fixed_settings_of, learner_s
 from workbench.protocol.syncer.membership import REMOVED
 from workbench.protocol.syncer.unrecorded_steps import carry_over
 from workbench.supervisor.events import EVICTIONS
+from workbench.supervisor.hangs import Hang, describe_hang
 from workbench.training.checkpoints.checkpoint_files import read_manifest
 from workbench.training.checkpoints.disk_arrays import scratch_folder
 from workbench.training.devices.environment import fingerprint
 from workbench.training.devices.process_setup import LEARNER, prepare_process
 from workbench.training.devices.room import Demand, check_room, refuse_oversized
+from workbench.utils import work_marks
 from workbench.utils.environ import child_environment
 from workbench.utils.interpreter import python_command
 from workbench.utils.interrupts import Terminated, sigterm_as_interrupt
@@ -150,12 +156,16 @@ def main() -> int:
     try:
         registry.trust(joining.sources)
         take_over(joining.array_folder)
-        prepare_process(from_toml(joining.config), LEARNER, joining.learner, remote=True, hosts=joining.hosts)
+        config = from_toml(joining.config)
+        start_sidecar(label, config.machine.hang_limit_s, report=partial(_report_hang, joining))
+        work_marks.mark_loop(work_marks.Phase.IDLE)  # it waits for its syncer and its hosts, within limits of their own
+        prepare_process(config, LEARNER, joining.learner, remote=True, hosts=joining.hosts)
         if joining.host:
             code, left = compute(joining)
         else:
             joiner = StandaloneLearner(joining)
-            code, left = joiner.run()
+            with leave_to_script_limits(config):
+                code, left = joiner.run()
             step = joiner.step
     except ConfigError as error:
         code = WRONG
@@ -170,10 +180,21 @@ def main() -> int:
         if joining.debug:
             traceback.print_exc()
         left = f"unexpected {type(error).__name__}: {error} (--debug shows the traceback)"
-    logger.log(logging.INFO if code == DONE else logging.ERROR, "%s: %s", label, left)
-    if joining.as_json:
-        print(msgspec.json.encode({"learner": joining.learner, "code": code, "line": left, "step": step}).decode())
+    _report_outcome(joining, code, left, step)
     return code
+
+
+def _report_outcome(joining: JoinSettings, code: int, line: str, step: int) -> None:
+    label = label_of(process_of(joining.learner))
+    logger.log(logging.INFO if code == DONE else logging.ERROR, "%s: %s", label, line)
+    if joining.as_json:
+        outcome = {"learner": joining.learner, "code": code, "line": line, "step": step}
+        print(msgspec.json.encode(outcome).decode(), flush=True)
+
+
+def _report_hang(joining: JoinSettings, hang: Hang) -> None:
+    last_step = 0 if hang.step is None else hang.step - 1
+    _report_outcome(joining, 128 + HANG_SIGNAL, f"{describe_hang(hang)}; the stacks of its threads follow", last_step)
 
 
 def compute(joining: JoinSettings) -> tuple[int, str]:
@@ -308,7 +329,9 @@ class StandaloneLearner:
             program = self._checked(TrainingProgram(config, corpus))
         else:
             program = MultiHostProgram(config, corpus, hosts=hosts.count, send=hosts.send)
-        arithmetic = compiled_arithmetic(config, learner, corpus, program_of=lambda config, corpus: program)
+        # The first step of several hosts waits until all of them have loaded their data.
+        with work_marks.working("step", kind=None) if hosts is None else nullcontext():
+            arithmetic = compiled_arithmetic(config, learner, corpus, program_of=lambda config, corpus: program)
         weights = initial_weights(config)
         arithmetic.state.load(weights)
         return arithmetic, weights_claim(initial_digest(weights, arithmetic.program.frozen))
@@ -494,6 +517,7 @@ class ForegroundLoop:
             self.driver.turn()  # send the last messages
             self.orphaned = bool(self.signal and self.incarnation and not self.state.welcomed)
         finally:
+            work_marks.mark_loop(work_marks.Phase.IDLE)
             self.driver.wire.close(LINGER_MS if self.driver.left and self.state.welcomed else 0)
         return self._outcome()
 

@@ -2,25 +2,20 @@
 
 from __future__ import annotations
 
-import math
 from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from workbench.config import RunConfig
-from workbench.config.capabilities import steps_in_process
 from workbench.faults.plan import RemainingPlan
 from workbench.protocol.details import CheckpointCut, Detail
 from workbench.protocol.records import EVALUATOR, Kind
 from workbench.protocol.syncer.budget import falls_fast
 from workbench.protocol.syncer.loading_learners import START_LIMITS_MAX
-from workbench.supervisor.evaluation import SILENCE_LIMIT_S
 from workbench.supervisor.events import (
     REMOVED,
     EvaluationFailed,
-    EvaluationProgressed,
     EvaluationStatus,
     ManagedProcess,
     ProcessHealthy,
@@ -45,13 +40,6 @@ if TYPE_CHECKING:
 EVALUATION_ANSWERS = frozenset({"evaluated", "missed", "evaluation_failed"})
 CHECKPOINT_WRITERS_MAX = 2
 """Crashes of the checkpoint writer after which the checkpoint that it was writing is abandoned."""
-
-
-def evaluation_silence_limit_s(config: RunConfig) -> float:
-    """Return the time that an evaluation may go without a sign of progress [s]."""
-    if not steps_in_process(config):  # a script has no batches, but its own limit for the start and for ``evaluate``
-        return SILENCE_LIMIT_S + 2 * (config.script.startup_limit_s or math.inf)
-    return max(SILENCE_LIMIT_S, config.start_limit_s)
 
 
 class EvaluationCoordinator:
@@ -123,10 +111,6 @@ class EvaluationCoordinator:
             self.on_message(message)
 
     def on_message(self, message: FromProcess) -> None:
-        if "missed" not in message:
-            self._dispatch(EvaluationProgressed())
-        if "evaluating" in message:
-            return
         if "up" in message:
             self._ready_process = self._evaluator.number
             for request in self.pending:
@@ -207,7 +191,7 @@ class CheckpointCoordinator:
             if self._deaths[number] < CHECKPOINT_WRITERS_MAX:
                 self.write(message)
             else:
-                reason = f"the process that writes checkpoints is gone ({self.checkpoint_writer.how})"
+                reason = f"the process that writes checkpoints is gone ({self.checkpoint_writer.cause})"
                 self.written({"snapshot_written": number, "digest": 0, "reason": reason})
 
 

@@ -22,7 +22,6 @@ from workbench.engine.supervisor.coordinators import (
     EvaluationCoordinator,
     ResumeInfo,
     StartBarrier,
-    evaluation_silence_limit_s,
 )
 from workbench.engine.supervisor.evaluator_devices import EvaluatorDevices
 from workbench.engine.supervisor.outbox import RecordOutbox
@@ -35,6 +34,7 @@ from workbench.engine.supervisor.status_follower import StatusFollower
 from workbench.engine.supervisor.storage import StorageWatch
 from workbench.engine.supervisor.syncer_client import SyncerClient
 from workbench.engine.supervisor.syncer_reports import SyncerReports
+from workbench.engine.supervisor.watchdog import Watchdog
 from workbench.engine.transport.control_link import ProcessLink
 from workbench.engine.transport.link_faults import fault_table
 from workbench.faults.kinds import SCENARIO, FaultPlan
@@ -42,6 +42,7 @@ from workbench.host.claims import Claim
 from workbench.protocol.records import FOREVER, SUPERVISOR
 from workbench.supervisor import events as ev
 from workbench.supervisor.events import EVICTIONS, ManagedProcess
+from workbench.supervisor.hangs import Hang
 from workbench.supervisor.machine import LOST, Supervisor
 from workbench.supervisor.messages import FromLearner, FromMirror, FromProcess, FromSyncer, PreparedMessage
 from workbench.tape.run_folder import RunFolder
@@ -80,7 +81,6 @@ class SupervisorDriver:
         self.clock = RunClock()
         self.setup = RunSetup(folder=folder, runtime=runtime, config=config, listening=read_listening(folder.path))
         self.machine = Supervisor(config.learners, config.seed, standalone=self.setup.is_standalone)
-        self.machine.evaluation.silence_limit_s = evaluation_silence_limit_s(config)
         self.preparation = Preparation()
         self._memory_claim: Claim | None = None
 
@@ -117,6 +117,9 @@ class SupervisorDriver:
         self._ray_launcher = _start_ray_launcher(self.setup)
         if self._ray_launcher is not None:
             watch(self._ray_launcher.link, None)
+        self.watchdog = Watchdog(
+            self.setup, clock=self.clock, signal_process=self._signal_process, dispatch=self.dispatch
+        )
         self.starter = self._build_starter(watch)
 
         self.scripts = ScriptCoordinator(
@@ -172,10 +175,14 @@ class SupervisorDriver:
             device_slots=self.device_slots,
             evaluator_devices=self._evaluator_devices,
             evaluations=self.evaluations,
+            watchdog=self.watchdog,
             build_arguments=argument_builder.build_arguments,
             watch=watch,
             dispatch=self.dispatch,
         )
+
+    def _signal_process(self, managed: ManagedProcess, signal_name: str) -> None:
+        self.starter.signal_process(managed, signal_name)
 
     # the machine
 
@@ -201,6 +208,8 @@ class SupervisorDriver:
                 self.starter.start_process(managed)
             case ev.SignalProcess(managed=managed, name=name):
                 self.starter.signal_process(managed, name)
+            case ev.EndHungProcess(managed=managed, pid=helper_pid):
+                self.watchdog.end_process(managed, helper_pid)
             case ev.InjectFault(managed=managed, acting=acting):
                 if acting.fault.kind == "exit":
                     managed.send({"exit": acting.number})
@@ -370,6 +379,10 @@ class SupervisorDriver:
             self.on_message(managed, message["said"], managed.link)
         elif "started" in message:
             self.starter.report_start(managed, message["started"])
+        elif "overdue" in message:
+            self.watchdog.note_overdue(managed, None if message["overdue"] is None else Hang(*message["overdue"]))
+        elif "hung" in message:
+            self.dispatch(ev.ProcessHung(managed, Hang(*message["hung"])))
         else:
             self.ended(managed, message["ended"])
 

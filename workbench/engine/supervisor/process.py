@@ -494,6 +494,7 @@ def status_of(driver: SupervisorDriver) -> RunStatus:
         "val_merges": None if evaluation is None else evaluation["evaluated"],
         "loss_unit": loss_unit(driver.setup.config.model, driver.setup.config.data, driver.setup.config.script),
         "syncer": _syncer(driver),
+        "hangs": driver.watchdog.list_hangs(),
         "processes": [managed.pid for managed in processes if managed.pid],
         "learners": learners,
     }

@@ -17,6 +17,7 @@ from workbench.engine.supervisor.coordinators import EvaluationCoordinator
 from workbench.engine.supervisor.evaluator_devices import EvaluatorDevices
 from workbench.engine.supervisor.preparation import Preparation
 from workbench.engine.supervisor.run_setup import RunSetup
+from workbench.engine.supervisor.watchdog import Watchdog
 from workbench.engine.transport.control_link import ProcessLink
 from workbench.protocol.details import Detail
 from workbench.supervisor import events as ev
@@ -51,6 +52,7 @@ class ProcessStarter:
         device_slots: DeviceSlots,
         evaluator_devices: EvaluatorDevices,
         evaluations: EvaluationCoordinator,
+        watchdog: Watchdog,
         build_arguments: Callable[[ManagedProcess], ProcessArguments],
         watch: Callable[[ProcessLink, ManagedProcess], None],
         dispatch: Callable[[object], None],
@@ -64,6 +66,7 @@ class ProcessStarter:
         self._device_slots = device_slots
         self._evaluator_devices = evaluator_devices
         self._evaluations = evaluations
+        self._watchdog = watchdog
         self._build_arguments = build_arguments
         self._watch = watch
         self._dispatch = dispatch
@@ -142,7 +145,10 @@ class ProcessStarter:
 
     def _fork_process(self, managed: ManagedProcess) -> None:
         cores = place_of(self._setup.config, managed.learner)
-        self._local.start(managed, self._build_arguments(managed), self._build_environment(managed), cores)
+        board = self._watchdog.make_board(managed)
+        self._local.start(managed, self._build_arguments(managed), self._build_environment(managed), cores, board)
+        if board is not None:
+            self._watchdog.watch(managed, board)
         self._watch(managed.link, managed)
         self.report_start(managed, {"host": socket.gethostname(), "pid": managed.pid})
 

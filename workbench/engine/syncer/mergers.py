@@ -49,6 +49,7 @@ from workbench.tape.local_slots import working_folder
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoints.checkpoint_files import STATES, load_initial
 from workbench.training.gradients import inner_step_of
+from workbench.utils import work_marks
 
 COPY = "c-"
 """Prefix of the names of files for payloads that came over the network."""
@@ -85,6 +86,11 @@ def mapped_arithmetic(
     )
 
 
+def _kind_of(order: Merge) -> tuple[Any, ...]:
+    """Return the fragment and the rules of a merge, on which its duration depends."""
+    return order.fragment, order.settings["merge"], order.settings["outer"], order.settings.get("correct", "none")
+
+
 class Merger:
     """Decoded contributions to one process's fragments; a merge has exclusive use of the arithmetic until it ends."""
 
@@ -106,7 +112,8 @@ class Merger:
         return partial(self._merge, order, arrived)
 
     def _merge(self, order: Merge, arrived: list[DecodedContribution]) -> MergeDone:
-        return MergeDone(order.round, order.fragment, *self.arithmetic.carry_out(order, arrived))
+        with work_marks.working("merger", kind=_kind_of(order), step=order.version):
+            return MergeDone(order.round, order.fragment, *self.arithmetic.carry_out(order, arrived))
 
     def commit(self, fragment: int, version: int) -> None:
         self.arithmetic.commit(fragment, version)
@@ -165,7 +172,7 @@ class MergeThread(Merger):
     def merge(self, order: Merge) -> None:
         """Carry out an order, here or in the thread."""
         self._await_checks(order.fragment)
-        kind = (order.fragment, order.settings["merge"], order.settings["outer"], order.settings.get("correct", "none"))
+        kind = _kind_of(order)
         finish = partial(self._finish, kind, self.merging(order))
         # Never here while the thread has a merge: it may be using the arithmetic, and results must stay in order.
         if self._unfinished or kind not in self._quick:
@@ -314,6 +321,7 @@ def _overflow_folder(run: Path) -> Path:
 def _serve(number: int, sock: socket.socket, merger: Merger, run: Path, runtime: Path) -> int:
     """Carry out what the syncer orders, in its order, until it closes the connection."""
     child.name_process(f"wb-merge-{number}")
+    work_marks.attach_helper(number)
     link: ProcessLink[FromMerger, ToMerger] = ProcessLink(sock)
     merges = 0
     for request in child.orders(link):

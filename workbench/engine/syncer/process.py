@@ -79,6 +79,7 @@ from workbench.tape.run_files import fragmentation_of_header
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoints.checkpoint_files import STATES, clear_states
 from workbench.training.checkpoints.checkpoint_thinning import make_room_for_journal
+from workbench.utils import work_marks
 from workbench.utils.files import sync_to_disk
 from workbench.utils.logs import NO_PREFIX, log_notes
 
@@ -348,6 +349,7 @@ class SyncerProcess:
         return 0
 
     def _turn(self) -> None:
+        work_marks.beat(step=self.driver.machine.state.merges)
         self.driver.turn(SENDING_TURN_MS if self.link.waiting else self.telemetry.left_ms)
         self._serve()
 
@@ -583,6 +585,7 @@ class SyncerProcess:
 
     def _no_room(self, line: str) -> None:
         """Make room for the journal, or report that it cannot be written, and end the run if that was requested."""
+        work_marks.beat(step=self.driver.machine.state.merges)  # waiting for room is no hang
         if make_room_for_journal(self.folder.checkpoints, self.driver.machine.state):
             return
         self._report()

@@ -21,6 +21,7 @@ from urllib.parse import unquote, urlsplit
 
 from workbench.errors import ConfigError
 from workbench.tape.errors import TapeError
+from workbench.utils import work_marks
 from workbench.utils.files import sync_to_disk
 from workbench.utils.paths import scheme_of
 
@@ -156,7 +157,8 @@ class Bucket:
         from obstore.exceptions import BaseError
 
         try:
-            yield
+            with work_marks.allowing(work_marks.STORAGE_WAIT_S):  # requests have timeouts of their own
+                yield
         except StoreError:
             raise
         except (BaseError, OSError, ValueError, NotImplementedError) as error:
