@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from fractions import Fraction
+
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -465,3 +467,32 @@ def test_an_earlier_revision_is_refused_for_the_state_that_it_drops():
     with pytest.raises(ConfigError, match=r"state\.mean.*numerics=5"):
         trial_note(running_mean, **{"model.numerics": 4})
     assert trial_note(running_mean, **{"model.numerics": 5}) is None
+
+
+def anneal(module, x):
+    module.temperature = module.temperature * module.decay
+    return x
+
+
+def anneal_helper(module, x):
+    module.memory.mean = module.memory.mean + 1e-6
+    return x + module.memory.mean
+
+
+@pytest.mark.slow_except("float64")
+@pytest.mark.parametrize("kind", [np.float64, np.float32, np.int64, complex, Fraction], ids=lambda kind: kind.__name__)
+def test_a_number_of_any_type_that_changes_in_each_step_is_refused(kind):
+    with pytest.raises(ConfigError, match="temperature") as refusal:
+        trial_note(lambda rngs: (Net(rngs, anneal, temperature=1, decay=kind(2)), loss))
+    assert (refusal.value.code, refusal.value.key) == ("conflict", "model")
+
+
+@pytest.mark.slow
+def test_a_number_that_changes_slowly_in_a_helper_object_is_refused():
+    with pytest.raises(ConfigError, match=r"memory\.mean"):
+        trial_note(lambda rngs: (Net(rngs, anneal_helper, memory=Memory()), loss))
+
+
+@pytest.mark.slow
+def test_a_numpy_number_that_stays_is_accepted():
+    assert trial_note(lambda rngs: (Net(rngs, anneal, temperature=np.float64(2), decay=np.float64(1)), loss)) is None

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
+from numbers import Number
 from typing import Any
 
 import jax
@@ -101,7 +102,7 @@ def compare_with_plain_loop(subject: TrialSubject, findings: TrialFindings) -> N
     history = comparison.history
 
     # No number of steps would show what a counter does at its thousandth.
-    counters = [name for name in history.changed_in(2) if type(history.attributes[1].get(name)) in (int, float)]
+    counters = [name for name in history.changed_in(2) if _is_number(history.attributes[1].get(name))]
     if counters:
         problem = "is a Python number that changes in each step, which a run cannot keep; make it an nnx.Variable"
         findings.problems.append(f"{summarise_names(counters)} {problem}")
@@ -120,6 +121,11 @@ def compare_with_plain_loop(subject: TrialSubject, findings: TrialFindings) -> N
         findings.notes.append("its validation loss differs from a plain loop's, while its steps are the same")
     elif not counters:
         findings.problems.append(_describe_difference(subject, differing, states))
+
+
+def _is_number(value: Any) -> bool:
+    """Return whether a value is a number of Python or numpy, and no flag."""
+    return isinstance(value, Number | np.generic) and not isinstance(value, bool | np.bool_ | str)
 
 
 class _Comparison:

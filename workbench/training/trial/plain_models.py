@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from functools import partial
+from numbers import Number
+from types import ModuleType
 from typing import Any, Protocol
 
 import jax
@@ -23,6 +25,8 @@ from workbench.models.variables import from_tensor
 
 _Path = tuple[Any, ...]
 _MODE_FLAGS = ("deterministic", "use_running_average")
+_HELPER_DEPTH_MAX = 3
+"""Most objects within one another that are searched for scalars; one may also contain itself."""
 
 
 class LivingModel(Protocol):
@@ -35,7 +39,7 @@ class LivingModel(Protocol):
         """Replace some results of `read`."""
 
     def attributes(self) -> dict[str, Any]:
-        """Return the Python values that it holds, by name."""
+        """Return the scalars of Python and numpy that it holds, by name."""
 
     def loss(self, batch: Any, key: jax.Array, train: bool) -> jax.Array:
         """Make a forward pass, keep what it changes, and return the loss."""
@@ -139,8 +143,10 @@ class PlainNnx:
                 nnx.update(self._module, traverse_util.unflatten_dict({path: arrays[_name_of(path)]}))
 
     def attributes(self) -> dict[str, Any]:
-        nodes = nnx.iter_graph(self._module)
-        return {_name_of(path): node for path, node in nodes if node is None or type(node) in (bool, int, float, str)}
+        attributes: dict[str, Any] = {}
+        for path, node in nnx.iter_graph(self._module):
+            attributes |= _find_plain_values(node, path)
+        return attributes
 
     def loss(self, batch: Any, key: jax.Array, train: bool) -> jax.Array:
         module = self._module
@@ -180,6 +186,25 @@ class PlainNnx:
         with suppress(Exception):  # a loss that reads what is sown fails, after its forward pass
             nnx.capture(self._pass_mode(loss), *{type(added[path]) for path in others})(module, *args)
         return intermediates | (others - _variables_in(module).keys())
+
+
+def _find_plain_values(value: Any, path: _Path, depth: int = 0) -> dict[str, Any]:
+    """Return a scalar of Python or numpy by its name, or those in a helper object, into which Flax does not look."""
+    if value is None or isinstance(value, Number | str | np.generic):
+        return {_name_of(path): value}
+    scalars: dict[str, Any] = {}
+    if depth < _HELPER_DEPTH_MAX and _is_helper_object(value):
+        for name, member in vars(value).items():
+            scalars |= _find_plain_values(member, (*path, name), depth + 1)
+    return scalars
+
+
+def _is_helper_object(value: Any) -> bool:
+    """Return whether a value keeps attributes, and is neither code nor an object of Flax or JAX."""
+    if isinstance(value, type | ModuleType) or not hasattr(value, "__dict__"):
+        return False
+    libraries = {base.__module__.partition(".")[0] for base in type(value).__mro__}
+    return libraries.isdisjoint({"flax", "jax", "jaxlib"})
 
 
 def _variables_in(module: nnx.Module) -> dict[_Path, nnx.Variable]:
