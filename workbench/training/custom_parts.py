@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -43,4 +44,15 @@ def _with_advice(error: Exception) -> str:
     if isinstance(error, InvalidRngError):
         advice = 'let the loss take an argument key, and call apply with rngs={"dropout": key}, or your stream\'s name'
         return f"a Linen module lacks a random key; {advice} ({line_about(error)})"
+    if _mixes_copies_of_a_class(error):
+        return (
+            "its labels or mask are a tree in the model's classes, of which the stored optimiser has its own copies; "
+            "give them as a function of the params, or import those classes from a module"
+        )
     return line_about(error)
+
+
+def _mixes_copies_of_a_class(error: Exception) -> bool:
+    """Return whether JAX complains of two trees whose classes have one name, and come from different stored parts."""
+    classes = set(re.findall(r"<class 'workbench_part_(\w+)\.([\w.]+)'>", str(error)))
+    return len({name for _part, name in classes}) < len(classes)

@@ -36,6 +36,7 @@ from workbench.config.custom_code.inspection import (
 from workbench.config.custom_code.values import (
     CONTAINERS,
     ELEMENTS_MAX,
+    Recipe,
     Use,
     call_of,
     home_of,
@@ -159,7 +160,7 @@ class ModuleWriter:
             return f"types_.MethodType({write_member(value.__func__)}, {write_member(value.__self__)})"
         if isinstance(value, Enum):
             return f"{write_member(kind)}({write_member(value.value)})"
-        if call := call_of(value):
+        if call := self._find_call(value):
             return self._keep(value, use.name, call.write(write_member))
         if kind is FunctionType:
             return self._write_function(value)
@@ -168,6 +169,9 @@ class ModuleWriter:
         if only_speeds_up(value):
             return write_member(value.__wrapped__)
         return self._write_object(value, use)
+
+    def _find_call(self, value: Any) -> Recipe | None:
+        return call_of(value)
 
     def _write_container(self, value: Any, use: Use) -> str:
         write_member = partial(self.write, use=use)

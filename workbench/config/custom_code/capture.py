@@ -85,7 +85,11 @@ def _capture(part: LivePart, root: Any = None, write_as_written: Callable[[], st
             author = _find_python_function(root)
             source = _write_until_equal(part, lambda assigned: ModuleWriter(author, assigned).write_module(part))
     if not source:
-        source = _write_until_equal(part, partial(source_with_objects, part, innermost(root)), with_annotations=False)
+        write = partial(source_with_objects, part, innermost(root))
+        try:
+            source = _write_until_equal(part, write, with_annotations=False)
+        except ConfigError:  # a dataclass's own constructor may refuse its fields, such as labels, or change them again
+            source = _write_until_equal(part, partial(write, copies_fields=True), with_annotations=False)
     refuse_changed_modules(part.name, source)
     return source
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from enum import Enum
 from functools import partial
 from pathlib import PurePath
-from types import FunctionType, MethodType, SimpleNamespace
+from types import FunctionType, MemberDescriptorType, MethodType, SimpleNamespace
 from typing import Any, NamedTuple
 
 from workbench.config.custom_code.array_files import chunks_of
@@ -206,7 +206,7 @@ def _list_members(value: Any, with_globals: bool) -> dict[Any, Any]:
     if kind.__module__.startswith("flax.nnx.") and hasattr(kind, "get_raw_value"):
         return {0: value.get_raw_value()}
     if _is_record(value) or kind.__module__ == "flax.nnx.rnglib":
-        return {0: kind, **_list_attributes(value)}
+        return {0: kind, **_list_slots(value), **_list_attributes(value)}
     if isinstance(value, Mapping):
         return {0: tuple(value.items())}
     if callable(value) or isinstance(value, classmethod):
@@ -239,6 +239,19 @@ def _is_record(value: Any) -> bool:
     if isinstance(value, SimpleNamespace) or dataclasses.is_dataclass(kind):
         return True
     return not home_of(kind) and any(isinstance(member, FunctionType) for member in vars(kind).values())
+
+
+def _list_slots(value: Any) -> dict[str, Any]:
+    """Return the fields that a dataclass keeps in slots, where `_list_attributes` does not look."""
+    kind = type(value)
+    if not dataclasses.is_dataclass(kind):
+        return {}
+    names = [field.name for field in dataclasses.fields(kind)]
+    return {
+        name: getattr(value, name, None)
+        for name in names
+        if isinstance(getattr(kind, name, None), MemberDescriptorType)
+    }
 
 
 def _list_attributes(value: Any) -> dict[str, Any]:

@@ -58,6 +58,14 @@ def call_of(value: Any) -> Recipe | None:
     return None
 
 
+def has_own_constructor(value: Any) -> bool:
+    """Return whether a value is a dataclass whose ``__init__`` its author wrote, and so may do more than set fields."""
+    if not dataclasses.is_dataclass(type(value)):
+        return False
+    code = getattr(inspect.unwrap(type(value).__init__), "__code__", None)
+    return code is None or code.co_filename != "<string>"  # `dataclasses` compiles its methods from a text
+
+
 def _find_initializer_call(initializer: Any) -> Recipe | None:
     """Return the call of an initializer's factory, whose arguments are in its closure or among its defaults."""
     factory = initializer.__globals__[initializer.__qualname__.partition(".")[0]]

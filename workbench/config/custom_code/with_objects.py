@@ -34,6 +34,7 @@ from workbench.config.custom_code.values import (
     CONTAINERS,
     Recipe,
     Use,
+    has_own_constructor,
     home_of,
     is_longer,
     literal_of,
@@ -53,7 +54,9 @@ PUBLIC_MODULES = ("jax", "jax.sharding")
 """Modules from which to import what they export from private ones."""
 
 
-def source_with_objects(part: LivePart, root: Any, assigned: Collection[ClassAttribute]) -> str:
+def source_with_objects(
+    part: LivePart, root: Any, assigned: Collection[ClassAttribute], copies_fields: bool = False
+) -> str:
     """Return the text of a module that rebuilds a part, and keep its arrays.
 
     Parameters
@@ -62,10 +65,12 @@ def source_with_objects(part: LivePart, root: Any, assigned: Collection[ClassAtt
         What is to be stored.
     root, assigned
         As for `ModuleWriter`, but ``root`` may be any value. Only a function of the user's own files counts.
+    copies_fields
+        Whether a dataclass with a constructor of its own gets its fields copied, and that constructor is not called.
     """
     if not isinstance(root, FunctionType) or _is_installed(root.__globals__):
         root = _make_function_in({})
-    writer = _ObjectWriter(root, assigned)
+    writer = _ObjectWriter(root, assigned, copies_fields)
     try:
         return writer.write_module(part)
     except ConfigError:
@@ -73,12 +78,13 @@ def source_with_objects(part: LivePart, root: Any, assigned: Collection[ClassAtt
         if not (writer.met_opaque and is_partial_of_importable):
             raise
     # Its module holds a lock or the like. An import gives that too, as it would to a function that calls this one.
-    return _ObjectWriter(_make_function_in({}), assigned).write_module(part)
+    return _ObjectWriter(_make_function_in({}), assigned, copies_fields).write_module(part)
 
 
 class _ObjectWriter(ModuleWriter):
-    def __init__(self, root: FunctionType, assigned: Collection[ClassAttribute]) -> None:
+    def __init__(self, root: FunctionType, assigned: Collection[ClassAttribute], copies_fields: bool) -> None:
         super().__init__(root, assigned)
+        self._copies_fields = copies_fields
         self._lines.append("import workbench.config.custom_code.stored as stored_")
         self._namespaces = {id(root.__globals__): root.__globals__}  # of the functions so far
         self._library_entry: Use | None = None  # inside a library: the user's variable that leads there
@@ -109,6 +115,11 @@ class _ObjectWriter(ModuleWriter):
             if self._library_entry or is_over_limit or len(self._refusals) + 1 >= REFUSALS_MAX:
                 raise
             self._refusals.setdefault(str(error), error)
+
+    def _find_call(self, value: Any) -> Recipe | None:
+        if self._copies_fields and has_own_constructor(value):
+            return None
+        return super()._find_call(value)
 
     def _write_new(self, value: Any, use: Use) -> str:
         use = self._library_entry or use  # the names within a library would tell the user nothing
