@@ -67,6 +67,7 @@ INTRODUCED = {
     24: {"donates_before_due_fold"},
     25: {"ignores_unset_target_loss"},
     26: {"awaits_loading_learners"},
+    27: {"refuses_unused_rate"},
 }
 """Flags by the revision that sets them. Journals store these numbers, so a row never changes."""
 

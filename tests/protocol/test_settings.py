@@ -47,6 +47,7 @@ CLASSES: dict[str, dict[str, Any]] = {
         "fold": "blend",
         "fold_alpha": 0.25,
         "lead": 3,
+        "inner.lr_scale": 1.0,  # a factor on rate_scale too; tests/virtual/test_live_learning_rate.py has others
         "inner.rate": 1e-4,
         "inner.batch": 4,
         "inner.accumulation": 2,
@@ -66,6 +67,14 @@ def test_every_live_setting_is_of_a_class_and_every_other_is_fixed() -> None:
     assert book.revision == 0
 
 
+FIELDS = {
+    "inner.rate": "rate_scale",
+    "inner.lr_scale": "rate_scale",
+    "inner.batch": "batch",
+    "inner.accumulation": "accumulation",
+}
+
+
 @pytest.mark.parametrize("name", CLASSES)
 def test_each_setting_lands_in_its_class(name: str) -> None:
     book = settings_book_of(config_of())
@@ -74,7 +83,7 @@ def test_each_setting_lands_in_its_class(name: str) -> None:
     for revision, (key, value) in enumerate(CLASSES[name].items(), 1):
         book.apply({key: value}, fixed)
         part = {"policy": book.policy, "arithmetic": book.merge, "learner": book.learner}[name]
-        field = {"inner.rate": "rate_scale", "inner.batch": "batch", "inner.accumulation": "accumulation"}.get(key, key)
+        field = FIELDS.get(key, key)
         expected = value / config_of().inner.rate if key == "inner.rate" else value
         assert getattr(part, field) == expected and book.revision == revision
         assert book.in_force()[key] == pytest.approx(value) if key == "inner.rate" else book.in_force()[key] == value

@@ -7,8 +7,8 @@ too, under `ASSIGNMENTS`. A learner follows its assignment from its next step on
 Values are numbers or text. To steer a custom part, set its option, as in ``{"merge.scale": 0.5}``. A result without a
 state keeps the state. Settings of a merge apply to rounds that open later, so up to ``overlap`` open rounds keep the
 old value. If one value is illegal, the whole call has no effect and the run goes on. A ``max_staleness`` whose late
-contributions may exceed the syncer's memory is illegal, as it is at launch. A policy cannot set ``inner.learning_rate``
-of a training script.
+contributions may exceed the syncer's memory is illegal, as it is at launch. A policy cannot change the learning rate
+of a training script. That of a finished optimiser or a custom schedule it changes by the factor ``inner.lr_scale``.
 
 A policy's values for a key that the user has set are ignored, until a return to an earlier checkpoint. Its changes are
 no incidents, and no differences between runs in a comparison. In a what-if, a change with ``from_round`` takes its key
@@ -206,9 +206,10 @@ def _settings(wishes: Mapping[Any, Any], ctx: WorkContext) -> dict[str, Any]:
     values = with_known_keys({str(name): value for name, value in wishes.items()}, SETTINGS)
     values = {key: live_value(key, _scalar(key, value)) for key, value in expand_grace(values).items()}
     values = resolve_options(values, ctx.settings.__getitem__)
-    if ctx.scripted and "inner.rate" in values:
-        line = "a policy cannot set inner.learning_rate of a training script; give the script a scheduler"
-        raise ConfigError(line, code="conflict", key="inner.rate")
+    for key in ("inner.rate", "inner.lr_scale"):
+        if ctx.scripted and key in values:
+            line = f"a policy cannot set {documented_key(key)} of a training script; give the script a scheduler"
+            raise ConfigError(line, code="conflict", key=key)
     lone_options = {key: values.pop(key) for key in list(values) if slot_of(key) and slot_of(key) not in values}
     return with_options(values, ctx.settings.__getitem__) | lone_options
 

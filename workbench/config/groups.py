@@ -425,6 +425,15 @@ class InnerConfig(GivenKeysRecord, InnerConfigNames):
         written_if_set=True,
         unclaimed="auto",
     )
+    lr_scale: float = setting(
+        1.0,
+        "factor on the learning rate, also on that of a finished optimiser, a custom schedule or a script",
+        0,
+        1e3,
+        written_if_set=True,
+        unclaimed="1.0",
+        **LEARNER,
+    )
 
     @property
     def has_stages(self) -> bool:

@@ -28,6 +28,11 @@ def has_own_learning_rate(optimizer: str) -> bool:
     return optimizer.startswith((f"{FINISHED}@", FINISHED_BY))
 
 
+def replaces_learning_rate(optimizer: str, schedule: str) -> bool:
+    """Return whether a stored optimiser or schedule has a learning rate in place of ``inner.learning_rate``."""
+    return has_own_learning_rate(optimizer) or bool(registry.read_part(schedule).digest)
+
+
 def optimizer_name(optimizer: str) -> str:
     """Return a stored optimiser as the subject of a message: by the name that its user gave it, if it has one."""
     name = registry.read_part(optimizer).name

@@ -93,6 +93,8 @@ class LiveKeywords(TypedDict, total=False):
     """sequences per micro-batch"""
     inner_gradient_accumulation_steps: SupportsFloat
     """micro-batches per step"""
+    inner_lr_scale: SupportsFloat
+    """factor on the learning rate, also on that of a finished optimiser, a custom schedule or a script"""
     max_staleness: SupportsFloat
     """largest staleness at which a late contribution is still merged [versions]; 0: it is dropped, as in the paper"""
     early_pull: bool
@@ -153,6 +155,7 @@ def collect_live_settings(
     inner_learning_rate: Any = ...,
     inner_batch_size: Any = ...,
     inner_gradient_accumulation_steps: Any = ...,
+    inner_lr_scale: Any = ...,
     max_staleness: Any = ...,
     early_pull: Any = ...,
     correct: Any = ...,
@@ -267,6 +270,8 @@ class WhatIfKeywords(TypedDict, total=False):
     inner_scale_at: Literal["syncer", "learner"] | str
     """who clips a gradient that is sent, and multiplies it by the learning rate: the syncer, after the merge; or
     each learner, before its codec, as in DeMo"""
+    inner_lr_scale: SupportsFloat
+    """factor on the learning rate, also on that of a finished optimiser, a custom schedule or a script"""
     until_tokens: SupportsFloat | str
     """end after this many tokens, processed by all learners; 0: no limit"""
     until_seconds: Duration
@@ -408,6 +413,7 @@ def collect_what_if_settings(
     inner_payload: Any = ...,
     inner_gradient_delay: Any = ...,
     inner_scale_at: Any = ...,
+    inner_lr_scale: Any = ...,
     until_tokens: Any = ...,
     until_seconds: Any = ...,
     until_loss: Any = ...,
@@ -727,6 +733,8 @@ class RunKeywords(TypedDict, total=False):
     inner_optimizer_tree: Literal["auto", "model", "flat"] | str
     """the params that a custom inner optimiser gets for a custom model: the model's own tree, or a flat dict of
     dotted names; auto: the one in which it finds its tensors"""
+    inner_lr_scale: SupportsFloat
+    """factor on the learning rate, also on that of a finished optimiser, a custom schedule or a script"""
     until_tokens: SupportsFloat | str
     """end after this many tokens, processed by all learners; 0: no limit"""
     until_seconds: Duration
@@ -1068,6 +1076,7 @@ def collect_run_settings(
     inner_delay_per: Any = ...,
     inner_schedule_by: Any = ...,
     inner_optimizer_tree: Any = ...,
+    inner_lr_scale: Any = ...,
     until_tokens: Any = ...,
     until_seconds: Any = ...,
     until_loss: Any = ...,

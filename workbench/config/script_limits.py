@@ -1,7 +1,8 @@
 """Settings that cannot act on a training script, and are refused so that no run ignores them silently.
 
-A script has its own model, data, batch and inner optimiser. ``inner.learning_rate`` reaches it as the factor
-``learner.rate_scale``, if it reads that. A batch size and a length reach it through `workbench.config.placeholders`.
+A script has its own model, data, batch and inner optimiser. ``inner.learning_rate`` and ``inner.lr_scale`` reach it as
+the factor ``learner.rate_scale``, if it reads that. A batch size and a length reach it through
+`workbench.config.placeholders`.
 """
 
 from __future__ import annotations
@@ -27,8 +28,9 @@ from workbench.config.schema import RunConfig
 from workbench.errors import ConfigError
 
 RATE = "inner.rate"
+LR_SCALE = "inner.lr_scale"
 RATE_SCALE_MIN = 0.01
-"""A smaller factor at the start of a run is taken for a learning rate, such as the built-in trainer's default."""
+"""A smaller ``inner.learning_rate`` is taken for a learning rate, such as the built-in trainer's default."""
 OWNED_BY_SCRIPT = {
     "model.": "it builds its own model",
     "data.": "it reads its own data",
@@ -45,7 +47,7 @@ _TIMING_POLICIES = ("fixed", "pipeline")
 
 def why_ignored(key: str) -> str:
     """Return why a setting has no effect on any script; "" if it has one."""
-    if key == RATE:
+    if key in (RATE, LR_SCALE):
         return ""
     return next((reason for start, reason in OWNED_BY_SCRIPT.items() if key.startswith(start)), "")
 
@@ -113,15 +115,26 @@ def check_abilities(config: RunConfig, *, evaluates: bool, reads_rate_scale: boo
     """Refuse settings that need something which this script lacks; that is known once a copy has joined."""
     if config.until.loss and not evaluates:
         raise _conflict("until.loss", "until.loss needs a validation loss; give the script's join an evaluate=")
-    if 0 < config.inner.learning_rate < RATE_SCALE_MIN:
+    check_script_rate(config.inner.learning_rate)
+    if (key := find_scaling_key(config)) and not reads_rate_scale:
+        raise rate_is_ignored(key)
+
+
+def find_scaling_key(config: RunConfig) -> str | None:
+    """Return a setting that scales a script's learning rate; None if both factors are 1."""
+    return next((key for key in (RATE, LR_SCALE) if value_of(config, key) != 1.0), None)
+
+
+def check_script_rate(learning_rate: float) -> None:
+    """Refuse an ``inner.learning_rate`` for a script that seems to be meant as a learning rate, and not as a factor."""
+    if 0 < learning_rate < RATE_SCALE_MIN:
         raise _conflict(
             RATE,
-            f"inner.learning_rate = {config.inner.learning_rate:g} looks like a learning rate, "
+            f"inner.learning_rate = {learning_rate:g} looks like a learning rate, "
             "but for a script it is a factor on the script's own; "
-            f"allowed: 1 (no change; script=[...] sets it), 0, or at least {RATE_SCALE_MIN:g}",
+            f"allowed: 1 (no change; script=[...] sets it), 0, or at least {RATE_SCALE_MIN:g}; "
+            "give a smaller factor as inner.lr_scale",
         )
-    if config.inner.learning_rate != 1.0 and not reads_rate_scale:
-        raise rate_is_ignored()
 
 
 def check_changes(header: Mapping[str, Any], keys: Collection[str]) -> None:
@@ -129,15 +142,16 @@ def check_changes(header: Mapping[str, Any], keys: Collection[str]) -> None:
     if not header.get("script"):
         return
     refuse_ignored(keys)
-    if RATE in keys and not header["script"]["reads_rate_scale"]:
-        raise rate_is_ignored()
+    for key in (RATE, LR_SCALE):
+        if key in keys and not header["script"]["reads_rate_scale"]:
+            raise rate_is_ignored(key)
 
 
-def rate_is_ignored() -> ConfigError:
+def rate_is_ignored(key: str = RATE) -> ConfigError:
     return _conflict(
-        RATE,
-        "inner.learning_rate has no effect on this script: it is the factor learner.rate_scale (1 by default), which "
-        "the script does not apply; multiply its learning rate by that, or neither set nor tune it (--no-tune)",
+        key,
+        f"{documented_key(key)} has no effect on this script: it is the factor learner.rate_scale (1 by default), "
+        "which the script does not apply; multiply its learning rate by that, or neither set nor tune it (--no-tune)",
     )
 
 

@@ -47,7 +47,8 @@ MEASURED_BUDGETS = 23
 WAITING_DONORS = 24
 NEGATIVE_LOSSES = 25
 REAL_FAILURES = 26
-NEWEST = REAL_FAILURES
+OWN_RATES = 27
+NEWEST = OWN_RATES
 """Revision of new runs."""
 
 
@@ -198,6 +199,9 @@ class RuleFlags:
 
         self.awaits_loading_learners: Final = revision >= REAL_FAILURES
         """The first round waits beyond ``start_limit_s`` for learners that are known to be on their way."""
+
+        self.refuses_unused_rate: Final = revision >= OWN_RATES
+        """``inner.learning_rate`` cannot change if the optimiser or the schedule has a learning rate of its own."""
 
 
 def check_rules(revision: object, where: str) -> None:

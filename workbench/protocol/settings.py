@@ -13,6 +13,7 @@ from workbench.config import RunConfig, flatten
 from workbench.config.capabilities import plans_tokens, sets_lr_schedule, steps_in_process
 from workbench.config.checkpoint_schedule import late_checkpoints
 from workbench.config.combinations import ALWAYS, FIXED, STAR, WHOLE, batch_unit, check_combinations
+from workbench.config.inner_optimizers import replaces_learning_rate
 from workbench.config.keys import (
     SETTINGS,
     live_keys,
@@ -25,7 +26,7 @@ from workbench.config.length import NO_LIMIT, RunLength
 from workbench.config.length.conversions import joint_sequences, steps_of_rounds
 from workbench.config.methods import merges_per_fragment, step_tokens
 from workbench.config.registry import read_part, without_options
-from workbench.config.script_limits import refuse_ignored
+from workbench.config.script_limits import LR_SCALE, RATE, check_script_rate, refuse_ignored
 from workbench.config.validate import check_chunks, check_gradient_payload, check_merge, check_staleness
 from workbench.errors import ConfigError
 from workbench.protocol.rules import flags_of
@@ -146,6 +147,7 @@ class FixedSettings(msgspec.Struct, gc=False, frozen=True):
     schedule_step_tokens: int | msgspec.UnsetType = msgspec.UNSET
     late_checkpoints: tuple[int, ...] | msgspec.UnsetType = msgspec.UNSET  # see the function of that name
     budget: BudgetSettings | msgspec.UnsetType = msgspec.UNSET  # unset without a budget of tokens or time
+    has_own_rate: bool | msgspec.UnsetType = msgspec.UNSET  # whether a part has the learning rate; unset for false
 
     @property
     def fragments(self) -> int:
@@ -179,7 +181,7 @@ class FixedSettings(msgspec.Struct, gc=False, frozen=True):
         return min(self.heartbeat_limit_ns, self.state_limit_ns) // PROGRESS_REPORTS
 
 
-_LEARNER_FIELD = {"inner.rate": "rate_scale", "inner.batch": "batch", "inner.accumulation": "accumulation"}
+_LEARNER_FIELD = {"inner.batch": "batch", "inner.accumulation": "accumulation"}
 
 
 def _values(settings: Any, keys: tuple[str, ...]) -> dict[str, Any]:
@@ -203,7 +205,7 @@ def learner_settings_of(config: RunConfig) -> LearnerSettings:
         config.fold,
         config.fold_alpha,
         config.lead,
-        1.0,
+        config.inner.lr_scale,
         config.inner.batch_size,
         config.inner.gradient_accumulation_steps,
     )
@@ -271,6 +273,7 @@ def fixed_settings_of(config: RunConfig) -> FixedSettings:
         late_checkpoints=late_checkpoints(config) or msgspec.UNSET,
         awaits_all=awaits_all(config) or msgspec.UNSET,
         budget=budget_settings_of(config) or msgspec.UNSET,
+        has_own_rate=replaces_learning_rate(config.inner.optimizer, config.inner.lr_schedule) or msgspec.UNSET,
     )
 
 
@@ -284,6 +287,18 @@ class VersionedSettings(msgspec.Struct):
     base_rate: float
     outer_since: int = 0
     """Revision of the last change of the outer optimiser; a fragment with an older state starts with a fresh one."""
+    rate_factors: tuple[float, float] | msgspec.UnsetType = msgspec.UNSET
+    """See `get_rate_factors`; unset while ``inner.lr_scale`` is 1, as in stored states."""
+
+    def get_rate_factors(self) -> tuple[float, float]:
+        """Return the factors of ``rate_scale``: the learning rate over its first value, and ``inner.lr_scale``."""
+        if self.rate_factors is msgspec.UNSET:
+            return self.learner.rate_scale, 1.0
+        return self.rate_factors
+
+    def set_rate_factors(self, rate_ratio: float, lr_scale: float) -> None:
+        self.learner.rate_scale = rate_ratio * lr_scale
+        self.rate_factors = msgspec.UNSET if lr_scale == 1.0 else (rate_ratio, lr_scale)
 
     def check(self, values: dict[str, Any], fixed: FixedSettings, learners: int | None = None) -> dict[str, Any]:
         """Return changed settings as `apply` sets them; ``learners`` is their number now, by default the initial one.
@@ -324,8 +339,12 @@ class VersionedSettings(msgspec.Struct):
                 setattr(self.policy, key, value)
             elif key in MERGE_KEYS:
                 merge[key] = value
-            elif key == "inner.rate":
-                self.learner.rate_scale = value / self.base_rate
+            elif key == RATE:
+                _, lr_scale = self.get_rate_factors()
+                self.set_rate_factors(value / self.base_rate, lr_scale)
+            elif key == LR_SCALE:
+                rate_ratio, _ = self.get_rate_factors()
+                self.set_rate_factors(rate_ratio, value)
             else:
                 setattr(self.learner, _LEARNER_FIELD.get(key, key), value)
         self.revision += 1
@@ -337,12 +356,14 @@ class VersionedSettings(msgspec.Struct):
 
     def in_force(self) -> dict[str, Any]:
         """Return all live settings by key, for `apply`."""
-        learner = self.learner
+        rate_ratio, lr_scale = self.get_rate_factors()
+        learner_keys = [key for key in LEARNER_KEYS if key not in (RATE, LR_SCALE)]
         return {
             **_values(self.policy, POLICY_KEYS),
             **_values(self.merge, MERGE_KEYS),
-            **{key: getattr(learner, _LEARNER_FIELD.get(key, key)) for key in LEARNER_KEYS if key != "inner.rate"},
-            "inner.rate": learner.rate_scale * self.base_rate,
+            **{key: getattr(self.learner, _LEARNER_FIELD.get(key, key)) for key in learner_keys},
+            RATE: rate_ratio * self.base_rate,
+            LR_SCALE: lr_scale,
             **{name: v for slot in SLOTS for name, v in options_of(slot, self._part(slot)).items()},
         }
 
@@ -383,10 +404,29 @@ def refuse_inherited_state(outer: str, values: Mapping[str, Any], rules: int) ->
         raise ConfigError(line, code="conflict", key="outer.name")
 
 
+def check_live_rate(fixed: FixedSettings, values: Mapping[str, Any]) -> None:
+    """Raise `ConfigError` for an ``inner.learning_rate`` among changed ``values`` that would not be the rate it says.
+
+    Older rules accept one, and the machine must repeat that on stored tapes. So whoever asks for a change checks too.
+    """
+    if RATE not in values:
+        return
+    if fixed.scripted:
+        check_script_rate(live_value(RATE, values[RATE]))
+    elif fixed.has_own_rate:
+        line = (
+            "inner.learning_rate cannot change, because this run's optimiser or custom schedule has its own learning "
+            "rate; set a factor on that, as in inner.lr_scale=0.1"
+        )
+        raise ConfigError(line, code="conflict", key=RATE)
+
+
 def settings_book_of(config: RunConfig) -> VersionedSettings:
     policy = Policy(**_values(config, POLICY_KEYS))
     merge = MergeSettings(**_values(config, MERGE_KEYS))
-    return VersionedSettings(0, policy, merge, learner_settings_of(config), config.inner.learning_rate)
+    book = VersionedSettings(0, policy, merge, learner_settings_of(config), config.inner.learning_rate)
+    book.set_rate_factors(1.0, config.inner.lr_scale)
+    return book
 
 
 def check_live(key: str, value: Any, fixed: FixedSettings, learners: int | None = None) -> Any:

@@ -170,7 +170,7 @@ class ReplayedLearner:
         self._epoch = -1 if syncer.first_event else 0  # from a checkpoint on, the local step before is unknown
         self._without_last_update: set[int] = set()  # fragments
         self._follows_checkpoint = False  # whether the next step is the first after one
-        self.rate_scale = 1.0
+        self.rate_scale = config.inner.lr_scale
         self._copies = ReplayedCaptures()
 
     @property
@@ -202,7 +202,8 @@ class ReplayedLearner:
         self._follows_checkpoint = is_from_files
         self._epoch = epoch
         self.n = n
-        self.rate_scale = 1.0  # a new process starts with the run's first settings, and records any later ones
+        # A new process starts with the run's first settings, and records any later ones.
+        self.rate_scale = self.config.inner.lr_scale
         self._copies = ReplayedCaptures()
         if self._incarnation is not None:
             self._incarnation.close()

@@ -41,7 +41,8 @@ def _warnings_of(config: RunConfig, traits: OptimizerTraits) -> list[str]:
     if traits.scales_updates and not has_own_learning_rate(config.inner.optimizer):
         warnings.append(
             "ignores its argument, so inner.learning_rate and inner.lr_schedule have no effect, and tuning them "
-            "changes nothing; use the argument, or remove it"
+            "changes nothing, while a live change scales its updates by the new value over the first; use the "
+            "argument, or remove it"
         )
     if traits.unfollowed_counts:
         warnings.append(

@@ -36,6 +36,7 @@ KEYS = (
     "fold",
     "fold_alpha",
     "inner.rate",
+    "inner.lr_scale",
     "lead",
     "codec",
     "update_codec",

@@ -51,6 +51,7 @@ from workbench.protocol.details import CheckpointCut
 from workbench.protocol.records import Record
 from workbench.protocol.settings import (
     SECOND,
+    check_live_rate,
     fixed_settings_of,
     live_value,
     refuse_inherited_state,
@@ -446,6 +447,7 @@ class SyncerProcess:
             registry.trust(registry.stored(self.folder.path))
             load_parts(values)
             refuse_inherited_state(state.book.merge.outer, values, state.rules)
+            check_live_rate(state.fixed, values)
             if "max_staleness" in values:
                 bound = live_value("max_staleness", values["max_staleness"])
                 check_buffer_fits(bound, len(expected_learners(state)), sum(self.sizes))

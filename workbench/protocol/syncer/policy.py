@@ -136,8 +136,13 @@ def _changed(state: SyncerState, values: dict[str, Any]) -> dict[str, Any]:
     in_force = book.in_force()
     changed = {key for key, value in values.items() if key not in in_force or value != in_force[key]}
     # The inner learning rate is kept as a factor, from which it may come back with another last bit.
-    if "inner.rate" in changed and book.base_rate and values["inner.rate"] / book.base_rate == book.learner.rate_scale:
+    rate_ratio, _ = book.get_rate_factors()
+    if "inner.rate" in changed and book.base_rate and values["inner.rate"] / book.base_rate == rate_ratio:
         changed.remove("inner.rate")
+    if (
+        state.fixed.has_own_rate and state.flags.refuses_unused_rate
+    ):  # no value is in force, not even the configured one
+        changed.add("inner.rate")
     return {key: value for key, value in values.items() if key in changed}
 
 

@@ -9,6 +9,7 @@ from workbench.config.requirements import require
 from workbench.errors import ConfigError
 from workbench.protocol.details import Detail
 from workbench.protocol.records import Kind
+from workbench.protocol.settings import check_live_rate
 from workbench.protocol.syncer import guards, spending
 from workbench.protocol.syncer.learner_settings import send_settings
 from workbench.protocol.syncer.state import Member, SyncerCore, SyncerState
@@ -40,6 +41,8 @@ def refusal_of(state: SyncerState, values: dict[str, Any]) -> ConfigError | None
     """Return the error with which a change of settings is refused, of which the tape has only the message."""
     try:
         _check_rules(state, values)
+        if state.flags.refuses_unused_rate:
+            check_live_rate(state.fixed, values)
         checked = state.book.check(values, state.fixed, len(guards.expected_learners(state)))
         if state.fixed.work != FIXED and not state.flags.policies_steer:  # every policy assigned batches then
             require({**state.book.in_force(), **checked, "work": state.fixed.work}, "work", ASSIGNED)

@@ -32,7 +32,7 @@ from workbench.errors import ConfigError
 from workbench.faults.kinds import NO_FAULTS
 from workbench.faults.plan import RemainingPlan, plan_clock, plan_of, rest_of, without
 from workbench.protocol.details import CheckpointCut, PassedOverCheckpoint
-from workbench.protocol.settings import live_value, refuse_inherited_state
+from workbench.protocol.settings import check_live_rate, live_value, refuse_inherited_state
 from workbench.protocol.syncer.guards import expected_learners
 from workbench.tape.checkpoints.history import RunHistory, VersionDigests
 from workbench.tape.checkpoints.history_file import foreign_checkpoints, named_parts, read_history
@@ -213,6 +213,7 @@ def replacements(run: ResumableRun, cut: CheckpointCut | None, settings: Mapping
     check_changes(run.header, values)
     check_batch_change(run.config, values)
     refuse_inherited_state(state.book.merge.outer, values, state.rules)
+    check_live_rate(state.fixed, values)
     state.book.apply(values, state.fixed, learners)
     if _could_start(in_force):
         changed = in_force.change(values).build()  # the syncer would round a global batch that a new run refuses

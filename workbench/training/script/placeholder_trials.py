@@ -26,7 +26,7 @@ import numpy as np
 from workbench.algorithms.flat_tensors import tensors_by_name
 from workbench.config import ScriptConfig
 from workbench.config.placeholders import AS_TEXT, BATCH_SCALE, STEPS, takes_batch, takes_steps, with_typed_batch
-from workbench.config.script_limits import rate_is_ignored
+from workbench.config.script_limits import find_scaling_key, rate_is_ignored
 from workbench.errors import ConfigError
 from workbench.training.script.file_view.protection import FileProtection, with_most_protection
 from workbench.training.script.program import EVALUATION_SEED, ScriptProgram
@@ -73,8 +73,8 @@ def check_placeholders(program: Program) -> None:
         return
     script = program.config.script
     typed = with_typed_batch(script)
-    scales_rate = takes_batch(script) and program.config.inner.learning_rate != 1.0
-    if script == typed and not takes_steps(script) and not scales_rate:
+    scaling_key = find_scaling_key(program.config) if takes_batch(script) else None
+    if script == typed and not takes_steps(script) and not scaling_key:
         return
     if program.description.revision == FIRST_REVISION:
         raise _refusal("script.command", "the script's copy of workbench_loop is too old for placeholders; remove it")
@@ -83,8 +83,8 @@ def check_placeholders(program: Program) -> None:
         check_batch(plain, _trial(program, script), script.batch_scale)
     if takes_steps(script):
         _check_steps(program, plain)
-    if scales_rate and plain.has_update_of(_trial(program, typed, rate_scale=OTHER_RATE_SCALE), RATE_EFFECT_MIN):
-        raise rate_is_ignored()
+    if scaling_key and plain.has_update_of(_trial(program, typed, rate_scale=OTHER_RATE_SCALE), RATE_EFFECT_MIN):
+        raise rate_is_ignored(scaling_key)
 
 
 def check_batch(plain: TrialOutcome, scaled: TrialOutcome, batch_scale: float) -> None:

@@ -54,7 +54,7 @@ def after_trial(description: ScriptDescription, process: ScriptProcess, config: 
 
 
 def _step(process: ScriptProcess, config: RunConfig, n: int) -> MessageHead:
-    order = step_order(config, process.place.learner, n, n - 1, config.inner.learning_rate)
+    order = step_order(config, process.place.learner, n, n - 1, config.inner.learning_rate * config.inner.lr_scale)
     return process.ask(order, limit="startup_limit_s").head
 
 

@@ -108,6 +108,7 @@ SETTING_CHOICES = {
     "pull_limit_min_s": Choices((0.02, 2.0), parents=LINKED),
     "start_limit_s": Choices((0.6,), parents=("far", "compressed")),
     "inner.rate": Choices((0.003,)),
+    "inner.lr_scale": Choices((0.3,)),
     "until.tokens": Choices((5000,)),
     "until.seconds": Choices((6.0,)),
     "until.loss": Choices((4.5,), parents=("calm",)),
