@@ -8,6 +8,12 @@ NO_SYNCER = "no_syncer"
 """Code of a `ConfigError` for a request to a syncer that is down, or has not started yet."""
 NEWER_RELEASE = "newer_release"
 """Code of a `NewerRelease`."""
+UNKNOWN_INCIDENT = "unknown_incident"
+"""Code of a `ConfigError` for a question about a fault, an outage or a live change that the run did not have."""
+WRONG_INCIDENTS = "wrong_incidents"
+"""Code of a `ConfigError` for a simulated answer that had other faults or outages than its question asks for."""
+CLOCK_STALLED = "clock_stalled"
+"""Code of a `ConfigError` for a run in virtual time whose clock has stopped advancing."""
 
 
 class ConfigError(ValueError):
@@ -20,7 +26,8 @@ class ConfigError(ValueError):
     code : str
         For programs: ``unknown_key``, ``wrong_type``, ``unknown_word``, ``out_of_range`` or ``conflict`` (with another
         setting), ``after_the_end``, ``no_validation_set``, ``storage_full``, ``devices_busy``, ``cpu_fallback``,
-        ``no_syncer`` or ``newer_release``; else it is empty. Also an attribute.
+        ``no_syncer``, ``newer_release``, ``unknown_incident``, ``wrong_incidents`` or ``clock_stalled``; else it is
+        empty. Also an attribute.
     key : str
         Dotted key of the setting, or empty. Also an attribute.
     """

@@ -8,11 +8,10 @@ from workbench.faults.incident_name import IncidentName
 from workbench.faults.kinds import FAULTS, Fault
 from workbench.replay.what_if.changes import RecordedFault
 from workbench.replay.what_if.live_changes import RecordedChange
-from workbench.replay.what_if.parent import RecordedExit
 
 
 def name_of(recorded_type, **fields):
-    values = {"number": 2, "time_ns": 29_290_000_000, "first_ns": 29_290_000_000, "began_ns": 10**9} | fields
+    values = {"number": 2, "time_ns": 29_290_000_000, "began_ns": 10**9} | fields
     return recorded_type(*map(values.get, recorded_type._fields)).name
 
 
@@ -21,7 +20,9 @@ PINNED = {
     "kill of the syncer at 28.29 s (fault 2)": name_of(RecordedFault, fault=Fault("kill_syncer", 0)),
     "add of a learner at 28.29 s (fault 2)": name_of(RecordedFault, fault=Fault("add", 0)),
     "late of L0 at -1.00 s (fault 2)": name_of(RecordedFault, fault=Fault("late", 0, 0), time_ns=0),
-    "end of L1's process at 28.29 s": name_of(RecordedExit, learner=1),
+    "end of L1's process at 28.29 s": IncidentName.of_outage("death", 1, 28.29),
+    "death of the syncer at 28.29 s": IncidentName.of_outage("death", -3, 28.29),
+    "partition of L1 at 28.29 s": IncidentName.of_outage("partition", 1, 28.29),
     "change to merge = trimmed_mean(trim=0.1), outer_learning_rate = 0.5 at 28.29 s (change:2)": name_of(
         RecordedChange, values={"merge": "trimmed_mean(trim=0.1)", "outer_rate": 0.5}
     ),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -97,11 +97,13 @@ def live(
     wanted: Sequence[float] = (),
     losses: Losses = (),
     release_every_ns: int = 0,
+    prepare: Callable[[World], None] | None = None,
 ) -> Live:
     """Train to the end; the journal stays in memory, as it would be read from a file.
 
     Checkpoints lie in a folder, and are ``wanted`` at times [s]; at a loss every process is killed, and after another
     time [s] the run is resumed, back at its newest checkpoint or as it was.  Who is quarantined is released so often.
+    ``prepare`` gets the world before it starts.
     """
     program = TrainingProgram(config, open_text(config.data))
     numbers = JaxBackend(config, program, checkpoints)
@@ -112,6 +114,8 @@ def live(
         log.append(([Input(*item) for item in inputs], _decoded(_encoded(records))))
 
     world = World(config, numbers, plan, journal=journal, sizes=program.fragmentation.sizes)
+    if prepare is not None:
+        prepare(world)
     for at_s, values in changes:
         world.at(int(at_s * SECOND), world.ask, (SettingsRequested(dict(values), "test"),))
     for at_s in wanted:
@@ -139,12 +143,12 @@ def replayed(run: Live, order: str | int = "journal", records: list[Record] | No
     return report_of(done)
 
 
-def tape_of(run: Live, folder: Path) -> xr.DataTree:
+def tape_of(run: Live, folder: Path, clock: str = "virtual") -> xr.DataTree:
     """The tape of a run, from a journal in ``folder``."""
     folder.mkdir()
     (folder / "config.toml").write_text(to_toml(run.config), encoding="utf-8")
     faults = {"chaos": run.plan.chaos, "scenario": run.plan.scenario}
-    header = run_header(run.config, run.program.corpus, run.program, "virtual", faults)
+    header = run_header(run.config, run.program.corpus, run.program, clock, faults)
     with JournalWriter(folder / "journal", header) as journal:
         for inputs, records in run.log:
             journal.append([*inputs, *records])

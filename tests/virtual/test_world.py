@@ -8,6 +8,7 @@ import pytest
 
 from tests.virtual.worlds import MS, SECOND, config_of, finished, of_kind, world_of
 from workbench.config import RunConfig
+from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault
 from workbench.protocol.events import Received
 from workbench.protocol.messages import Metadata
@@ -289,3 +290,15 @@ def test_a_narrow_link_delays_fragments_and_not_heartbeats() -> None:
     ]
     assert min(transfer) == pytest.approx(4096 / 20_000 + 0.001, abs=0.001)
     assert np.median(np.diff([r.time_ns for r in own_steps(world, 0)])) < 0.12 * SECOND
+
+
+def test_a_clock_that_stops_advancing_is_an_error() -> None:
+    world = World(CONFIG, SymbolicBackend(CONFIG.fragments))
+
+    def wake_again() -> None:
+        world.at(SECOND, wake_again)
+
+    wake_again()
+    with pytest.raises(ConfigError) as error:
+        world.run()
+    assert (error.value.code, world.now) == ("clock_stalled", SECOND)

@@ -1183,7 +1183,7 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
     "replay.what_if.parent": {
         "Branch": "BranchPoint",
         "ByHand": "StandaloneProcess",
-        "Ended": "RecordedExit",
+        "Ended": "replay.what_if.outages.RecordedOutage",
         "Life": "RecordedIncarnation",
         "Loss": "RecordedResume",
         "Parent": "ParentRun",

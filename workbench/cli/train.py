@@ -23,7 +23,7 @@ from workbench.errors import ConfigError
 from workbench.protocol.divergence import FAILED
 from workbench.protocol.settings import require_live
 from workbench.run_plan import plan_run, resolve_script_length
-from workbench.tape.outages import SimulatedCluster, build_under, read_simulated, settings_under
+from workbench.tape.outages import SimulatedCluster, build_under, read_cluster, settings_under
 from workbench.utils.files import typed, write_toml
 from workbench.utils.formatting import plural
 from workbench.utils.progress import ProgressCallback, reporting
@@ -70,7 +70,7 @@ def add_train(parser: options.Parser) -> None:
     options.add_faults(parser)
     baseline = "train a data-parallel baseline for RUN: the same global batch, tokens, data, model and inner settings"
     under = (
-        "train with the outages of a simulated cluster; SIM is the --out of workbench simulate, and also sets "
+        "train with the outages of SIM, which is the --out of workbench simulate or any recorded run; it also sets "
         "the number of learners and the length of the run"
     )
     batch = "with --under: a learner that has lost slices keeps its batch size, so its steps take longer"
@@ -188,7 +188,7 @@ def _tell_keys(arguments: argparse.Namespace, config: RunConfig, under: Simulate
 def _cluster_of(arguments: argparse.Namespace) -> SimulatedCluster | None:
     """Return the simulated cluster that the run is to train under."""
     if arguments.under is not None:
-        return read_simulated(arguments.under)
+        return read_cluster(arguments.under)
     if arguments.keep_batch:
         raise ConfigError("--keep-batch needs --under SIM, because learners lose slices only in a simulated cluster")
     return None

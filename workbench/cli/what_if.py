@@ -57,9 +57,10 @@ DURATIONS = {
 
 def add_what_if(parser: options.Parser) -> None:
     without = (
-        "remove a fault, given by its number, its kind (kill), or its kind and learner (kill:2). end:2 "
-        "removes an exit of learner 2 that no fault explains, and the name of a setting (grace) removes a "
-        "live change. With --pairs, 'each' removes them one at a time"
+        "remove a fault, given by its number, its kind (kill), or its kind and learner (kill:2). An outage "
+        "goes by its kind, whoever caused it: death, preemption, hang, suspension, partition or silence, as in "
+        "hang:2 or death:syncer. The name of a setting (grace) removes a live change. With --pairs, 'each' "
+        "removes them one at a time"
     )
     parser.shared("run")
     parser.several("--set KEY=VALUE", "change one setting", dest="sets")

@@ -37,7 +37,7 @@ from workbench.utils.progress import QUIET_S, ProgressCallback, reporting
 logger = logging.getLogger(__name__)
 
 EACH = "each"
-"""Value of ``without`` that leaves out every fault and live change in turn."""
+"""Value of ``without`` that leaves out every fault, outage and live change in turn."""
 
 
 @offer_keywords_of(collect_what_if_settings)
@@ -81,8 +81,8 @@ def effect(
     added : list of dict, path or FaultPlan, optional
         Further faults for the changed arm, as for `workbench.what_if`.
     without : str, or sequence of int or str
-        Faults and live changes to leave out, as for `workbench.what_if`. ``"each"`` leaves out one at a time, and gives
-        the result the dimension ``change``; its 95 % intervals are Bonferroni-corrected.
+        Faults, outages and live changes to leave out, as for `workbench.what_if`. ``"each"`` leaves out one at a time,
+        and gives the result the dimension ``change``; its 95 % intervals are Bonferroni-corrected.
     pairs : int
         Number of pairs. With 0 nothing is trained, and all stored pairs are returned.
     horizon : int, optional
@@ -111,7 +111,8 @@ def effect(
     TapeError
         There is no tape, or it is an import.
     ConfigError
-        Nothing changes, the change is impossible, no merge follows its fork, or the run has no validation set.
+        Nothing changes, the change is impossible, no merge follows its fork, or the run has no validation set. With
+        the code ``wrong_incidents``, an arm's own records show other faults or outages than it should have had.
     ReplayDiffers
         The run's past does not come out as recorded, and no other hardware explains that. The message names the step.
     KeyboardInterrupt
@@ -209,7 +210,7 @@ def _plan_each_incident(
                 raise
             logger.warning("%s", error)
     if not comparisons:
-        message = "nothing to leave out: the run has no fault or live change before its last merge"
+        message = "nothing to leave out: the run has no fault, outage or live change before its last merge"
         raise ConfigError(message, code=AFTER_THE_END)
 
     level = widened_level(LEVEL, len(comparisons))

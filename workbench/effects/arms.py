@@ -187,7 +187,7 @@ class ArmTrainer:
         draws = PairDraws(fork, design, pair_number)
         world = self._build_world(fork, plan, pair_number, draws.fresh_data)
         start_digest = _digest_global_params(world)
-        observer = ArmObserver(world, design, fork.plan, draft)
+        observer = ArmObserver(world, design, fork.plan, plan.faults.list_resumes(plan.parent), draft)
 
         def between_events() -> bool:
             draws.reseed_at_fork(world)
@@ -195,6 +195,7 @@ class ArmTrainer:
 
         between_events()  # the world may stand at the fork already
         run_to_end(world, fork.patience_ns, until=between_events)
+        fork.check_incidents(plan, world)
         outcome = observer.finish()
         draft.report(design.last_merge, observer.points, is_last=True)
 
@@ -212,6 +213,7 @@ class ArmTrainer:
             exclusions=sorted(observer.exclusions),
             fresh_losses=observer.fresh_losses,
             spec=spec,
+            is_checked=True,
         )
 
     def _build_world(self, fork: Fork, plan: WhatIfPlan, pair_number: int, fresh_data: FreshData | None) -> World:

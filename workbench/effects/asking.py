@@ -26,7 +26,7 @@ from workbench.effects.spans import find_span_end
 from workbench.effects.store import ARMS, ArmCurve, Pair
 from workbench.effects.waiting import ONGOING_HORIZON, await_merges
 from workbench.effects.workers import Background, estimate_workload, train_here
-from workbench.errors import ConfigError, ReplayDiffers
+from workbench.errors import UNKNOWN_INCIDENT, ConfigError, ReplayDiffers
 from workbench.replay.environment import check_room_for, process_setup_of
 from workbench.replay.what_if.api import question_of
 from workbench.replay.what_if.plan import Planner, WhatIfPlan, WhatIfQuestion
@@ -147,7 +147,7 @@ def _build_question(planner: Planner, incident: str | ProposedChange) -> WhatIfQ
     for recorded in list_incidents(planner.outline):
         if recorded.timeline_id == incident:
             return WhatIfQuestion(without=(recorded.without,), paired=True)
-    raise ConfigError("the tape holds no such fault or change that could be left out", code="unknown_incident")
+    raise ConfigError("the tape holds no such fault, outage or change that could be left out", code=UNKNOWN_INCIDENT)
 
 
 def _choose_default_horizon(plan: WhatIfPlan, run_has_finished: bool, while_it_lasted: bool) -> int | None:

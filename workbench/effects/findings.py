@@ -36,6 +36,8 @@ HORIZON = 160
 """Merges after the fork that a page first covers at most, unless the run has reached the end that it was given."""
 RETIRED_NOTE_ENDS = (" tokens of progress.", " more than all progress since the fork.")
 """Ends of the notes in which earlier releases read a cost in tokens off the loss curve, without a calibration."""
+RETIRED_INCIDENT_START = "down:"
+"""Start of the id under which earlier releases stored the cost of a death, for which both arms may have been alike."""
 
 
 class CostBand(msgspec.Struct):
@@ -193,7 +195,7 @@ def _read_all_findings(run: Path, epoch: int, run_id: str | None) -> list[Effect
         if is_outdated(path.parent):  # newer pairs have taken its place
             continue
         finding = _read_finding(path)
-        if finding is None or finding.revision != REVISION:
+        if finding is None or finding.revision != REVISION or finding.incident.startswith(RETIRED_INCIDENT_START):
             continue
         is_of_this_run = run_id is None or finding.run_id == run_id
         if is_of_this_run and finding.epoch == epoch:

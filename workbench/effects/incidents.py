@@ -1,19 +1,18 @@
-"""The incidents of a run, which a question can leave out: faults, other ends of processes, and live changes."""
+"""The incidents of a run, which a question can leave out: faults, outages from outside, and live changes."""
 
 from __future__ import annotations
 
-from collections import Counter
 from typing import NamedTuple
 
 from workbench.effects.findings import identify_change, identify_fault
-from workbench.faults.incident_name import CHANGE, END
-from workbench.protocol.records import process_of
+from workbench.faults.incident_name import CHANGE
 from workbench.replay.what_if.changes import ChildFaults, RecordedFault
 from workbench.replay.what_if.live_changes import RecordedChange, live_changes_of
-from workbench.replay.what_if.parent import ParentRun, RecordedExit
+from workbench.replay.what_if.outages import RecordedOutage
+from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.plan import WhatIfPlan
 
-IncidentOnTape = RecordedFault | RecordedExit | RecordedChange
+IncidentOnTape = RecordedFault | RecordedOutage | RecordedChange
 
 
 class RecordedIncident(NamedTuple):
@@ -25,7 +24,7 @@ class RecordedIncident(NamedTuple):
 
 
 def list_incidents(parent: ParentRun) -> list[RecordedIncident]:
-    """Return each fault that acted, then each other end of a process, and then each live change."""
+    """Return each fault that acted, then each outage from outside, and then each live change."""
     incidents = []
 
     def add(recorded: IncidentOnTape, time_ns: int, without: str) -> None:
@@ -37,10 +36,8 @@ def list_incidents(parent: ParentRun) -> list[RecordedIncident]:
         if fault.effect:
             add(fault, fault.time_ns, without=str(fault.number))
 
-    ends_by_learner: Counter[int] = Counter()
-    for end in faults.ends:
-        ends_by_learner[end.learner] += 1
-        add(end, end.first_ns, without=f"{END}:{end.learner}:{ends_by_learner[end.learner]}")
+    for outage in faults.outages:
+        add(outage, outage.onset_ns, without=outage.without)
 
     for change in live_changes_of(parent):
         add(change, change.time_ns, without=f"{CHANGE}:{change.number}")
@@ -54,8 +51,9 @@ def list_left_out(plan: WhatIfPlan) -> list[IncidentOnTape]:
 
 def identify_incident(parent: ParentRun, recorded: IncidentOnTape) -> str:
     """Return the id by which a timeline knows an incident."""
-    if isinstance(recorded, RecordedExit):
-        return identify_fault(kind="down", process=process_of(recorded.learner), time_ns=recorded.time_ns)
+    if isinstance(recorded, RecordedOutage):
+        outage = recorded.outage
+        return identify_fault(kind=outage.kind, process=outage.process, time_ns=outage.start_ns)
     record = parent.records[recorded.event]
     if isinstance(recorded, RecordedChange):
         return identify_change(revision=record.setting, time_ns=record.time_ns)

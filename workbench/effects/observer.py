@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 
 import msgspec
 
@@ -20,7 +21,7 @@ from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer.budget import REACHED
 from workbench.protocol.syncer.guards import expected_learners
 from workbench.replay.what_if.fault_spans import overlap
-from workbench.replay.what_if.parent import ParentRun
+from workbench.replay.what_if.parent import ParentRun, RecordedResume
 from workbench.replay.what_if.plan import WhatIfPlan
 from workbench.replay.what_if.recompute import WHO
 from workbench.virtual.world import World
@@ -44,11 +45,15 @@ class ArmObserver:
         Says when to evaluate, and when to stop.
     plan : WhatIfPlan
         That of the question, also for an unchanged arm: it has the time of the fork.
+    resumes : sequence of RecordedResume
+        Those that this arm repeats.
     draft : DraftWriter
         Gets the points after each merge.
     """
 
-    def __init__(self, world: World, design: Design, plan: WhatIfPlan, draft: DraftWriter) -> None:
+    def __init__(
+        self, world: World, design: Design, plan: WhatIfPlan, resumes: Sequence[RecordedResume], draft: DraftWriter
+    ) -> None:
         self.points: list[ArmPoint] = []
         self.log = ArmLog()
         self.part_failures = 0
@@ -60,8 +65,8 @@ class ArmObserver:
         self._draft = draft
         self._fork_ns = plan.fork_ns
         self._first_recorded_loss = _find_first_loss(plan.parent)
-        self._downtimes_ns = [(resume.at_ns, resume.again_ns) for resume in plan.parent.resumes]
-        self._last_rollback_ns = _find_last_rollback_ns(plan.parent, design.last_merge)
+        self._downtimes_ns = [(resume.at_ns, resume.again_ns) for resume in resumes]
+        self._last_rollback_ns = _find_last_rollback_ns(resumes, design.last_merge)
 
         self._records_read = 0
         self._divergence = DivergenceDetector()
@@ -225,10 +230,10 @@ def _find_first_loss(parent: ParentRun) -> float:
     return next(losses, -math.inf)
 
 
-def _find_last_rollback_ns(parent: ParentRun, last_merge: int) -> int:
+def _find_last_rollback_ns(resumes: Sequence[RecordedResume], last_merge: int) -> int:
     """Return when the run last returned to a checkpoint with fewer merges than ``last_merge``; 0 if it never did."""
     rollbacks_ns = []
-    for resume in parent.resumes:
+    for resume in resumes:
         if resume.cut is not None and sum(resume.cut["versions"]) < last_merge:
             rollbacks_ns.append(resume.again_ns)
     return max(rollbacks_ns, default=0)

@@ -74,7 +74,10 @@ def plan_comparison(
         files=_collect_user_files(plan),
         array_folders=registry.array_folders(),
     )
-    return PairedComparison(plan=plan, job=job, pairs=read_pairs(Path(job.run), design.key))
+    pairs = read_pairs(Path(job.run), design.key)
+    if plan.faults.spared:  # in earlier releases, a learner that had died could train in both arms
+        pairs = {number: pair for number, pair in pairs.items() if all(arm.is_checked for arm in pair.values())}
+    return PairedComparison(plan=plan, job=job, pairs=pairs)
 
 
 def require_change(planner: Planner, plan: WhatIfPlan) -> None:
@@ -90,9 +93,9 @@ def require_change(planner: Planner, plan: WhatIfPlan) -> None:
 
 def _suggest_questions(parent: ParentRun) -> list[str]:
     """Return arguments of `workbench.effect` that would change something in this run, as a user types them."""
-    faults = ChildFaults.of(parent, without=(), moved={}, added=()).kept
-    fault_kinds = dict.fromkeys(parent.records[fault.event].reason for fault in faults)
-    examples = [f'without="{kind}"' for kind in fault_kinds]
+    faults = ChildFaults.of(parent, without=(), moved={}, added=())
+    kinds = [recorded.fault.kind for recorded in faults.kept] + [recorded.outage.kind for recorded in faults.outages]
+    examples = [f'without="{kind}"' for kind in dict.fromkeys(kinds)]
     if list_incidents(parent):
         examples.append('without="each"')
     if parent.config.merge == "mean":

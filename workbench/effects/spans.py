@@ -11,6 +11,7 @@ from workbench.faults.kinds import (
     COUNTED_KINDS,
     ENDING_KINDS,
     FAULTS,
+    HANG,
     LASTING_KINDS,
     NUMBER_KINDS,
     SHARE,
@@ -62,12 +63,12 @@ def find_span_end(plan: WhatIfPlan) -> SpanEnd:
 
 
 def list_shared_interventions_ns(plan: WhatIfPlan) -> list[int]:
-    """Return the times of the faults that acted, the ends of processes and the live changes that both arms have."""
+    """Return the times of the faults that acted, the outages from outside and the live changes that both arms have."""
     faults = plan.faults
     faults_ns = [recorded.time_ns for recorded in faults.kept if recorded.effect]
-    process_ends_ns = [end.first_ns for end in faults.ends]
+    outages_ns = [outage.onset_ns for outage in faults.outages]
     changes_ns = [change.time_ns for change in live_changes_of(plan.parent) if change not in faults.undone]
-    return faults_ns + process_ends_ns + changes_ns
+    return faults_ns + outages_ns + changes_ns
 
 
 def _find_subject_spans(plan: WhatIfPlan) -> Iterator[_SubjectSpan]:
@@ -78,12 +79,9 @@ def _find_subject_spans(plan: WhatIfPlan) -> Iterator[_SubjectSpan]:
         yield _SubjectSpan(start_ns=recorded.time_ns, end_ns=_find_recorded_end_ns(recorded, records))
     for fault, start_ns in zip(faults.added, faults.added_ns, strict=True):
         yield _predict_span(fault, start_ns, records)
-    for process_end in faults.spared:
-        was_restarted = process_end.again_ns >= 0
-        if was_restarted:
-            yield _SubjectSpan(start_ns=process_end.first_ns, end_ns=process_end.again_ns)
-        else:
-            yield _SubjectSpan(start_ns=process_end.first_ns)
+    for spared in faults.spared:
+        end_ns = spared.outage.until_ns(FOREVER) if spared.again_ns is None else spared.again_ns
+        yield _SubjectSpan(start_ns=spared.onset_ns, end_ns=end_ns)
     for change in faults.undone:
         yield _SubjectSpan(start_ns=change.time_ns)
     if plan.changes.values:
@@ -94,13 +92,13 @@ def _find_recorded_end_ns(recorded: RecordedFault, records: Sequence[Record]) ->
     """Return when a fault of the run ends; `FOREVER` if it has neither a duration nor a record of its end."""
     fault = recorded.fault
     has_duration = fault.kind in (*LASTING_KINDS, *ENDING_KINDS) and fault.for_ns > 0
-    if has_duration:
+    if has_duration and fault.kind != HANG:  # that also ends with its process
         return recorded.time_ns + fault.for_ns
 
     # A fault that acts on some contributions or messages ends when it is used up.
     end_record = end_record_of(records, recorded.event, recorded.number)
     if end_record is None:
-        return FOREVER
+        return recorded.time_ns + fault.for_ns if has_duration else FOREVER
     return end_record.time_ns
 
 

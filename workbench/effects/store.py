@@ -78,6 +78,7 @@ class ArmCurve(msgspec.Struct, omit_defaults=True):
     exclusions: list[str] = []  # of learners by guards, since the fork; earlier releases stored none
     fresh_losses: dict[int, float] = {}  # by learner, the training loss of an early step with the pair's own batch
     spec: ArmSpec | None = None  # of an unchanged arm that other questions may share
+    is_checked: bool = False  # its records show the right faults and outages; earlier releases did not look
 
     @classmethod
     def in_training(cls, points: list[ArmPoint]) -> ArmCurve:

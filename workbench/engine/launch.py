@@ -28,7 +28,7 @@ from workbench.faults.plan import REAL, numbered
 from workbench.faults.scenario import FaultPlanLike
 from workbench.run_plan import RunPlan, build_run_config, plan_run, predict_folder, resolve_script_length
 from workbench.tape.checkpoints.warm_start import resolve_pretrained
-from workbench.tape.outages import read_simulated
+from workbench.tape.outages import read_cluster
 from workbench.tape.run_folder import RunFolder, check_free
 from workbench.training.default_fragments import fit_fragments
 from workbench.training.devices.room import Demand, refuse_oversized
@@ -75,8 +75,9 @@ def launch(
     listening : Listening, optional
         Start no learners: standalone ones connect to this address.
     under : path, optional
-        Tape of a simulated cluster (`workbench.simulate_tape`): its outages are injected into this run, scaled to
-        ``until.seconds``. Without ``config``, the run also takes its number of learners and its rules for rounds.
+        Tape of a simulated cluster (`workbench.simulate_tape`), or a training run: its outages are injected into this
+        run, scaled to ``until.seconds``. Without ``config``, the run also takes its number of learners and its rules
+        for rounds.
     keep_batch : bool
         With ``under``: a learner that has lost slices keeps its batch size, so its steps take longer.
     on : str
@@ -112,7 +113,7 @@ def launch(
     """
     cluster = None
     if under is not None:
-        cluster = read_simulated(under)
+        cluster = read_cluster(under)
     config = build_run_config(config, collect_run_settings(**settings), REAL, cluster=cluster, trust=trust)
     has_local_learners = listening is None and not on
 

@@ -1,4 +1,4 @@
-"""The name of something that a what-if can leave out: a fault, the end of a process, or a live change."""
+"""The name of something that a what-if can leave out: a fault, an outage, or a live change."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from workbench.faults.kinds import Fault
 END = "end"
 CHANGE = "change"
 """Kinds that are no fault, and their names in a question: ``change:2`` is the second live change."""
-_NOUNS = ("kill", "cut", "delay", "stall", "exit", END, CHANGE)
+_OUTAGES = ("death", "preemption", "hang", "suspension", "partition", "silence")
+_NOUNS = ("kill", "cut", "delay", "stall", "exit", *_OUTAGES, END, CHANGE)
 """Kinds that read as a noun, unlike ``slow`` or ``nan``."""
 _STORED = re.compile(r"(\w+) (?:of|to) (.+) at (-?\d+\.\d+) s(?: \((?:(?:fault |change:)(\d+)|([^()]*))\))?")
 
@@ -18,7 +19,7 @@ _STORED = re.compile(r"(\w+) (?:of|to) (.+) at (-?\d+\.\d+) s(?: \((?:(?:fault |
 class IncidentName(NamedTuple):
     """Kind, target and time of an incident."""
 
-    kind: str  # of a fault, or `END` or `CHANGE`
+    kind: str  # of a fault or an outage, or `END` or `CHANGE`
     target: str  # of a change: its settings with their new values
     time_s: float  # from the start of training
     number: int | None = None  # among the tape's faults, or among its changes
@@ -29,6 +30,15 @@ class IncidentName(NamedTuple):
         nobody = "a learner" if fault.kind == "add" else "the syncer"
         target = f"L{fault.learner}" if fault.learner >= 0 else nobody
         return cls(fault.kind.removesuffix("_syncer"), target, time_s, number)
+
+    @classmethod
+    def of_outage(cls, kind: str, learner: int, time_s: float) -> IncidentName:
+        """Return the name of an outage from outside; a negative ``learner`` is the syncer."""
+        if learner < 0:
+            return cls(kind, "the syncer", time_s)
+        if kind == "death":  # as releases have stored it
+            return cls(END, f"L{learner}'s process", time_s)
+        return cls(kind, f"L{learner}", time_s)
 
     @classmethod
     def read(cls, stored: str) -> IncidentName | None:

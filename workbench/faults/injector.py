@@ -30,6 +30,7 @@ class FaultInjector:
         self.effect = False  # whether the last fault had a target
         self.skipped: list[str] = []  # faults that came due while nothing ran
         self._timed: list[Fault] = []
+        self._outages = 0  # repeated ones, which act under negative numbers
         self._began = False
         self._zero_ns: int | None = None
         self._open: dict[int, tuple[ActiveFault, int, int]] = {}
@@ -196,6 +197,13 @@ class FaultInjector:
         if effect and not (is_over or at_once) and used < fault.count:
             self._act(ActiveFault(self.injections, fault), began_ns, used)
 
+    def repeat_outage(self, fault: Fault) -> None:
+        """Let a fault act for the rest of its time without a record, as the outage that it stands for had none."""
+        self._outages += 1
+        is_over = fault.for_ns and fault.at_ns + fault.for_ns <= self._core.now
+        if not is_over and not self._core.ending.finished:
+            self._act(ActiveFault(-self._outages, fault), fault.at_ns)
+
     # ends
 
     def over(self, number: int, why: str) -> None:
@@ -214,7 +222,8 @@ class FaultInjector:
             suspended.stops -= 1
         if self.acting.end(fault.learner, number) is not None:
             self._publish_link_faults(fault.learner)
-        core.record(Kind.FAULT_ENDED, **ended(fault, number, began_ns, core.now, why))
+        if number > 0:
+            core.record(Kind.FAULT_ENDED, **ended(fault, number, began_ns, core.now, why))
         if suspended is not None and not suspended.stops:
             core.do(ev.SignalProcess(suspended, "SIGCONT"))
 

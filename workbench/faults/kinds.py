@@ -262,6 +262,7 @@ class FaultPlan:
     notes: tuple[str, ...] = field(default=())
     under: str = ""
     warnings: tuple[str, ...] = field(default=(), compare=False, repr=False)  # for the user who has asked for it
+    counts_from_training: bool = field(default=False, repr=False)  # in virtual time too, and not from launch
 
     def __add__(self, other: FaultPlan) -> FaultPlan:
         return FaultPlan(
@@ -271,6 +272,7 @@ class FaultPlan:
             self.notes + other.notes,
             self.under or other.under,
             self.warnings + other.warnings,
+            self.counts_from_training or other.counts_from_training,
         )
 
 

@@ -109,7 +109,8 @@ def facts_of(plan: FaultPlan, config: RunConfig, clock: str) -> dict[str, Any]:
     facts: dict[str, Any] = {"chaos": plan.chaos, "scenario": plan.scenario}
     if plan.under:
         facts["under"] = plan.under
-    elif plan.scenario and clock != REAL:
+    is_scenario = bool(plan.scenario) and not plan.under
+    if (is_scenario or plan.counts_from_training) and clock != REAL:
         facts["zero"] = "rounds"
     bare = [replace(fault, planned=0) if fault.planned else fault for fault in plan.faults]
     if not _do_texts_give(bare, facts, config, clock):
@@ -130,7 +131,7 @@ def _do_texts_give(faults: list[Fault], facts: Mapping[str, Any], config: RunCon
 def plan_clock(facts: Mapping[str, Any], clock: str) -> str:
     """Return `REAL` if the times of a header's plan count from the start of training, else the run's ``clock``.
 
-    In virtual time only scenarios count so; other plans, and all on older tapes, count from launch.
+    In virtual time only scenarios and a run's outages count so; other plans, and all on older tapes, count from launch.
     """
     return REAL if facts.get("zero") == "rounds" else clock
 

@@ -85,6 +85,8 @@ OF_WHAT_IFS = {
     "assumed_peer_links": "In another topology, real processes reach each other as fast as they reached the syncer.",
     "assumed_restart": "A real syncer restarts at once. If the tape has no restart of a learner, one takes as long "
     "as the launch.",
+    "assumed_lost_learners": "Standalone learners outlived a loss of the syncer's host. The simulation loses them "
+    "too, and lacks the downtime for which the run's clock stood still.",
     "assumed_own_cores": "Real learners shared cores, and `machine.min_step_s` did not set their pace. A learner "
     "that waits or dies makes no other one faster.",
 }

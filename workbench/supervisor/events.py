@@ -154,6 +154,12 @@ class FaultRestored(NamedTuple):
     used: int
 
 
+class OutageRepeated(NamedTuple):
+    """A simulation repeats an outage from outside, which acts like this fault from its ``at_ns`` on."""
+
+    fault: Fault
+
+
 class SyncerProgressed(NamedTuple):
     """The syncer has done so many merges, and opened this round; ``states`` of its rounds, where they are known."""
 

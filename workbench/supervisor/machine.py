@@ -448,6 +448,7 @@ class Supervisor:
             ev.RunResumed: injector.go_on,
             ev.FaultDue: injector.due,
             ev.FaultRestored: injector.take_up,
+            ev.OutageRepeated: injector.repeat_outage,
             ev.SyncerProgressed: injector.progress,
             ev.FaultEnded: injector.over,
             ev.HealRequested: injector.heal,

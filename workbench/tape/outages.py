@@ -1,10 +1,13 @@
-"""Outages of a simulated cluster, as the faults of a training that runs under them."""
+"""Outages of a simulated cluster or of a recorded run, as the faults of a training that runs under them."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
+
+import numpy as np
+import xarray as xr
 
 from workbench.config import RunConfig
 from workbench.config.capabilities import makes_batches
@@ -16,9 +19,13 @@ from workbench.config.sources import ConfigSources
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault, FaultPlan
 from workbench.faults.plan import REAL, plan_of
+from workbench.protocol.records import SYNCER, Kind, learner_of
 from workbench.protocol.settings import SECOND
 from workbench.tape.newer_release import read_recorded_config
+from workbench.tape.outage_table import SILENCE, SUSPENSION, Outage, outages_of_tape
+from workbench.tape.slices.tape import sliced
 from workbench.training.token_counts import estimate_seconds
+from workbench.utils.formatting import plural
 
 SIMULATED = "simulated"
 """Root attribute of a tape that a simulated cluster wrote: ``cluster`` (its numbers), ``method``, ``steps``, and
@@ -43,7 +50,8 @@ _TIMES = ("heartbeat_s", "heartbeat_limit_s", "pull_limit_min_s")
 class SimulatedCluster(NamedTuple):
     """A simulated cluster: name of its folder, id, configuration, own steps of a learner, and outages.
 
-    ``alone`` are those of one learner of all chips.
+    ``alone`` are those of one learner of all chips. A training run can stand for a cluster: it then has a count of
+    ``recorded_outages``, and its faults count from the start of training.
     """
 
     name: str
@@ -52,6 +60,7 @@ class SimulatedCluster(NamedTuple):
     steps: int
     faults: tuple[Fault, ...]
     alone: tuple[Fault, ...]
+    recorded_outages: int | None = None
 
     @property
     def length_s(self) -> float:
@@ -73,6 +82,75 @@ def read_simulated(run: str | Path) -> SimulatedCluster:
         for listed in (attrs["faults"].get("faults", []), about["one_learner"])
     )
     return SimulatedCluster(str(run), str(attrs["run_id"]), config, int(about["steps"]), faults, alone)
+
+
+def read_cluster(run: str | Path) -> SimulatedCluster:
+    """Read the tape of a simulated cluster, or take a training run for a cluster that had its outages."""
+    from workbench.tape import open_tape
+
+    tape = open_tape(run)
+    if isinstance(tape.attrs.get(SIMULATED), dict):
+        return read_simulated(run)
+    return _read_training_run(tape, str(run))
+
+
+def _read_training_run(tape: xr.DataTree, name: str) -> SimulatedCluster:
+    """Return a cluster with a run's learners, median step time, length and outages, whoever caused them."""
+    tables = sliced(tape)
+    starts_ns = tables["steps"]["start_ns"][:]
+    steps_ns = (tables["steps"]["end_ns"][:] - starts_ns)[starts_ns >= 0]
+    began_ns = tables.events.began_ns
+    ended_ns = tables.events.latest_ns(Kind.MERGED, Kind.RUN_ENDED)
+    if not len(steps_ns) or ended_ns <= began_ns:
+        raise ConfigError(
+            f"{name} has no timed steps and merges; allowed: a run that has trained, or a simulated cluster"
+        )
+
+    config = read_recorded_config(tape.attrs, name)
+    rows = [outage for outage in outages_of_tape(tape, config) if _can_repeat(outage, config, began_ns)]
+    rows = [_count_from(outage, began_ns) for outage in rows]
+    if tape.attrs.get("clock") == REAL or tape.attrs.get("parent"):  # else the setting is what the steps took
+        config = change_config(config, derived={"virtual.step_s": round(float(np.median(steps_ns)) / SECOND, 6)})
+
+    length_ns = ended_ns - began_ns
+    return SimulatedCluster(
+        name=name,
+        run_id=str(tape.attrs["run_id"]),
+        config=config,
+        steps=max(1, round(length_ns / SECOND / config.virtual.step_s)),
+        faults=tuple(fault for outage in rows for fault in outage.as_faults()),
+        alone=tuple(fault for outage in rows for fault in _stop_single_learner(outage, length_ns)),
+        recorded_outages=len(rows),
+    )
+
+
+def _can_repeat(outage: Outage, config: RunConfig, began_ns: int) -> bool:
+    """Return whether an outage hit the training, and a process that a new run has and gets back if it needs it."""
+    if outage.end_ns is not None and outage.end_ns <= began_ns:
+        return False
+    if outage.process == SYNCER:
+        return outage.end_ns is not None
+    return learner_of(outage.process) < config.learners
+
+
+def _count_from(outage: Outage, zero_ns: int) -> Outage:
+    """Return an outage with its times counted from a later zero."""
+
+    def shift(time_ns: int | None) -> int | None:
+        return None if time_ns is None else max(0, time_ns - zero_ns)
+
+    if outage.kind == SUSPENSION and outage.end_ns is None:  # a stall needs an end, for which a run would wait
+        outage = replace(outage, kind=SILENCE)
+    start_ns = max(0, outage.start_ns - zero_ns)
+    return replace(outage, start_ns=start_ns, end_ns=shift(outage.end_ns), ended_ns=shift(outage.ended_ns))
+
+
+def _stop_single_learner(outage: Outage, length_ns: int) -> tuple[Fault, ...]:
+    """Return what an outage does to one learner of all machines: it stands still until the machine is back."""
+    if outage.process == SYNCER:
+        return outage.as_faults()
+    for_ns = max(1, outage.until_ns(length_ns) - outage.start_ns)
+    return (Fault("stall", at_ns=outage.start_ns, learner=0, for_ns=for_ns),)
 
 
 def settings_under(simulated: SimulatedCluster, clock: str) -> dict[str, Any]:
@@ -100,7 +178,8 @@ def outages(
     """Return the outages of a cluster, stretched or squeezed to the length of a training: this one, or ``like``.
 
     Data parallel training, by one learner or by several that send gradients, has the outages of the simulator's
-    ``elastic_data_parallel``: every failure stops all of it. With ``keep_batch`` a learner without some of its slices
+    ``elastic_data_parallel``: every failure stops all of it. Under a training run, several learners each have their
+    own outages, and a single one stands still during all. With ``keep_batch`` a learner without some of its slices
     makes longer steps, instead of smaller batches. That is always so with custom batches, which cannot shrink.
     """
     if config.learners not in (1, simulated.config.learners):
@@ -116,6 +195,9 @@ def outages(
     length_s = config.until.seconds if clock == REAL else estimate_seconds(like or config)
     keep_batch = keep_batch or not makes_batches(config)
     factor = round(length_s / simulated.length_s, 9)
+    if simulated.recorded_outages is not None:
+        return _plan_recorded_outages(simulated, config, factor)
+
     as_one = config.learners != simulated.config.learners or config.inner.payload == "gradient"
     faults = tuple(stretched(fault, factor, keep_batch) for fault in (simulated.alone if as_one else simulated.faults))
     stalls = [fault for fault in faults if fault.kind == "stall" and fault.at_ns < length_s * SECOND]
@@ -128,6 +210,21 @@ def outages(
         faults = tuple(replace(fault, learner=learner) for fault in faults for learner in range(config.learners))
     how = ", whole batches" if keep_batch else ""
     return FaultPlan(faults, notes=(note,), under=f"{simulated.run_id} x {factor:g}{how}")
+
+
+def _plan_recorded_outages(run: SimulatedCluster, config: RunConfig, factor: float) -> FaultPlan:
+    """Return the outages of a training run at ``factor`` times their times."""
+    counted = plural(run.recorded_outages or 0, "outage")
+    note = f"under {run.name}: {counted}; 1 s of that run is {factor:.4g} s of the training"
+    faults = run.faults
+    if config.learners != run.config.learners:
+        faults = run.alone
+        note += "; the one learner stands still during each"
+    scaled = []
+    for fault in faults:
+        moved = stretched(fault, factor, keep_batch=False)
+        scaled.append(moved if fault.for_ns else replace(moved, for_ns=0))  # one without an end gets none
+    return FaultPlan(tuple(scaled), notes=(note,), under=f"{run.run_id} x {factor:g}", counts_from_training=True)
 
 
 def stretched(fault: Fault, factor: float, keep_batch: bool) -> Fault:

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from workbench.config.capabilities import steps_in_process
+from workbench.faults.kinds import HANG
 from workbench.protocol.records import label_of
 from workbench.protocol.settings import SECOND
 from workbench.supervisor.events import ProcessHung
@@ -53,7 +54,7 @@ class HangWatch:
 
         process.blocked_since_ns = now_ns
         limit_s = self._compute_limit_s(process)
-        if math.isfinite(limit_s):
+        if math.isfinite(limit_s) and self._is_injected(process):
             left_ns = round(limit_s * SECOND) - _measure_silence_ns(process, now_ns)
             process.hung_at_ns = now_ns + max(left_ns, 0)
             self._world.at(process.hung_at_ns, self._report, (process,))
@@ -63,6 +64,11 @@ class HangWatch:
         for process in self._world.learners.values():
             if process.alive and process.hung_at_ns is not None:
                 yield process.hung_at_ns
+
+    def _is_injected(self, process: VirtualLearner) -> bool:
+        """Return whether an injected hang blocks a step. One that repeats an outage ends as it was recorded."""
+        acting = self._world.network.acting.of(process.learner)
+        return any(active.fault.kind == HANG and active.number > 0 for active in acting)
 
     def _compute_limit_s(self, process: VirtualLearner) -> float:
         config = self._world.config

@@ -42,7 +42,7 @@ from workbench.protocol.syncer.fresh_opt_states import expects_opt_state
 from workbench.run_plan import build_run_config, plan_run, predict_folder
 from workbench.tape.checkpoints.history import RunHistory
 from workbench.tape.checkpoints.warm_start import resolve_pretrained
-from workbench.tape.outages import read_simulated
+from workbench.tape.outages import read_cluster
 from workbench.tape.run_folder import RunFolder
 from workbench.training.attention import kernel_note
 from workbench.training.batch_tokens import count_largest_first_step
@@ -141,12 +141,12 @@ def train_under(
     progress: Callable[[TrainingProgress], None] | None = None,
     **settings: Any,
 ) -> TrainedRun:
-    """Train in virtual time with the outages of a simulated cluster; raises as `train_virtual` does.
+    """Train in virtual time with the outages of a simulated cluster or a run; raises as `train_virtual` does.
 
     Parameters
     ----------
     cluster : path
-        Tape of the cluster, from `workbench.simulate_tape`.
+        Tape of the cluster, from `workbench.simulate_tape`, or the folder of a training run.
     out : path
         Folder of the run; refused if it holds anything.
     config : RunConfig, optional
@@ -168,6 +168,9 @@ def train_under(
     command prints the factor, and warns you if a baseline gets other outages than its run. With the method
     ``elastic_data_parallel``, each learner suffers the outages of the whole cluster.
 
+    A training run stands for a cluster with its learners, its median step time and its length. Each row of its table of
+    outages is injected as the fault that acts like it, whoever caused it.
+
     A batch holds whole sequences, so its size matches the share of working slices only on average. With 23 of 24 slices
     and a batch size of 8, every third batch has 7 sequences. A training script or a custom data function always has
     ``keep_batch``. Without it, real learners first compile their step for each smaller batch size that the outages will
@@ -176,7 +179,7 @@ def train_under(
     The runs replay bit for bit, and ``what-if`` can leave an outage out. After an outage of more than three steps it
     may need ``--resimulate``.
     """
-    simulated_cluster = read_simulated(cluster)
+    simulated_cluster = read_cluster(cluster)
     config = fit_fragments(build_run_config(config, settings, clock="virtual", cluster=simulated_cluster))
     plan = plan_run(config, clock="virtual", cluster=simulated_cluster, keep_batch=keep_batch, like=like)
     return train_virtual(plan.config, out=out, faults=plan.faults, progress=progress)

@@ -15,6 +15,7 @@ import msgspec
 from workbench.algorithms.rng import sub_seed
 from workbench.config import RunConfig, flatten
 from workbench.config.idle_settings import syncer_bandwidth_in_force
+from workbench.errors import CLOCK_STALLED, ConfigError
 from workbench.faults.active import ActiveFaults, Corruptions
 from workbench.faults.kinds import NO_FAULTS, TO_LEARNER, TO_SYNCER, FaultPlan
 from workbench.protocol import actions as act
@@ -23,7 +24,7 @@ from workbench.protocol.details import Detail
 from workbench.protocol.learner import input_log
 from workbench.protocol.messages import LoggedInput
 from workbench.protocol.records import SUPERVISOR, SYNCER, AuxiliaryProcess, Kind, Record, RecordColumns, learner_of
-from workbench.protocol.settings import FixedSettings, fixed_settings_of, settings_book_of
+from workbench.protocol.settings import SECOND, FixedSettings, fixed_settings_of, settings_book_of
 from workbench.protocol.syncer import machine as syncer
 from workbench.protocol.syncer import restart
 from workbench.protocol.syncer.state import RoundState, SyncerState
@@ -42,6 +43,8 @@ from workbench.virtual.syncer_link import SyncerLink
 REPORT_NS = 1_000_000
 REMOVE_LIMIT_NS = 2_000_000_000
 """Time for a removed learner to leave by itself [ns]."""
+EVENTS_AT_ONCE_MAX = 10_000
+"""Most events for each process that may pass while the clock stands still."""
 
 
 Journal = Callable[[list[input_log.InputRow], list[Record]], None]
@@ -98,6 +101,8 @@ class World:
         self.earlier_recovery = earlier.syncer if earlier else None  # of the journal before ``records``
         self.order = 0
         self.events = 0
+        self._latest_ns = -1
+        self._events_at_latest = 0  # since the clock first showed that time
         self.heap: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
         self.records: list[Record] = list(history)
         self.inputs: list[input_log.InputRow] = []
@@ -195,8 +200,14 @@ class World:
             self.step()
 
     def step(self) -> None:
+        """Carry out the next event; raise `ConfigError` if the clock has stopped advancing."""
         self.now, _, what, arguments = heappop(self.heap)
         self.events += 1
+        if self.now > self._latest_ns:
+            self._latest_ns = self.now
+            self._events_at_latest = 0
+        else:
+            self._count_event_at_once(what)
         what(*arguments)
         if self.supervisor.injector.waiting and self.syncer.alive:
             state = self.syncer.machine.state
@@ -209,6 +220,15 @@ class World:
             self.observer.after_event(self)
         if self.finished and self.after_end is not None:
             self.after_end(self)
+
+    def _count_event_at_once(self, what: Callable[..., None]) -> None:
+        self._events_at_latest += 1
+        if self._events_at_latest > EVENTS_AT_ONCE_MAX * (len(self.learners) + 1):
+            raise ConfigError(
+                f"virtual time stands still at {self._latest_ns / SECOND:.3f} s: {self._events_at_latest:,} events "
+                f"took no time, the last of them {getattr(what, '__name__', what)}",
+                code=CLOCK_STALLED,
+            )
 
     def delay_ns(self) -> int:
         """Return the one-way delay of a socket that opens or closes [ns]."""

@@ -93,7 +93,7 @@ def test_had_the_process_not_been_killed_it_would_have_gone_on(parent: xr.DataTr
     report = rerun_machines(result.tape)
     assert report.equal, report.first_difference
     assert wb.replay(result.tape).verify().bit_exact
-    with pytest.raises(wb.ConfigError, match=r"no such end.*end of L1"):
+    with pytest.raises(wb.ConfigError, match=r"no such fault or outage.*end of L1"):
         wb.what_if(parent, without=["end:0"], out=tmp_path / "none")
 
 

@@ -15,7 +15,7 @@ import xarray as xr
 
 from workbench.analysis.compare.setting_history import Settings
 from workbench.analysis.tables import NS, Tables, tables_of
-from workbench.faults.incident_name import CHANGE, END, IncidentName
+from workbench.faults.incident_name import CHANGE, IncidentName
 from workbench.faults.kinds import ENDING_KINDS, FAULTS, Fault, injected_fault
 from workbench.protocol.records import SYNCER, Kind, Record
 from workbench.tape.outage_table.injections import acted
@@ -420,15 +420,15 @@ def _find_fault_differences(what_if: _RunFaults, other: _RunFaults) -> tuple[lis
         return what_if.left_out, added
 
     removed = [fault.name.stored for fault in unmatched if fault.has_effect and what_if.could_have(fault)]
-    # A process that ended by itself left no record of an injection, so only the lineage knows that it was spared.
+    # An outage from outside left no record of an injection, so only the lineage knows that it was spared.
     removed += [stored for stored in what_if.left_out if not _names_an_injection(stored)]
     return removed, added
 
 
 def _names_an_injection(stored: str) -> bool:
-    """Return whether a stored name is that of an injected fault, and not of a process's own end or a live change."""
+    """Return whether a stored name is that of an injected fault, and not of an outage from outside or a live change."""
     name = IncidentName.read(stored)
-    return name is not None and name.kind not in (END, CHANGE)
+    return name is not None and name.number is not None and name.kind != CHANGE
 
 
 def _acted_alike(first: InjectedFault, second: InjectedFault, tolerance_s: float) -> bool:

@@ -89,6 +89,7 @@ class _Children:
         try:
             world = self.fork.world(self.plan, self.program, times, writer.append, is_last)
             run_to_end(world, self.fork.patience_ns, self.progress)
+            self.fork.check_incidents(self.plan, world)
         except BaseException:
             writer.release()
             raise
@@ -103,6 +104,8 @@ class _Children:
         header = header_of(self.parent, config, self.program, clock, self._lineage(seed))
         if any(self.side_effects):  # a comparison executes no part, so it could not find them out
             header["parent"]["side_effects"] = self.side_effects._asdict()
+        if self.parent.has_outside_world:
+            header["parent"]["outside_world"] = True
         writer = RunWriter(path, config, header, self.parent)
         if source := folder_of(self.parent.tape):
             inherit_data_files(source, path)
@@ -142,8 +145,10 @@ class _Children:
             return 0
         if branch is None:
             return None if plan.turn is None else self.parent.omitted + plan.turn.event
-        gone = plan.faults.first_gone
-        return self.parent.omitted + (gone if branch.before and gone is not None else branch.event)
+        gone = plan.faults.find_first_gone(self.parent)
+        if branch.before and gone is not None:
+            return gone
+        return self.parent.omitted + branch.event
 
     def compared(self, seeds: int, recomputed_parent: Path | None) -> WhatIf:
         """Return the written runs beside the recorded parent, or beside a recomputed one."""

@@ -84,9 +84,9 @@ def what_if(
         Global step of the round from which the change applies, to the settings that held then. If a resume repeated
         that round, the repetition is meant. This does not move faults, which have their own times.
     without : sequence of int or str
-        Faults to remove: numbers, kinds (``"kill"``) or kinds at a learner (``"kill:2"``). ``"end"`` and ``"end:2"``
-        keep processes running that ended without an injected fault. A live change of settings is named by a setting
-        that it changed (``"grace"``) or by its number (``"change:1"``).
+        Faults to remove: numbers, kinds (``"kill"``) or kinds at a learner (``"kill:2"``). Outages go by their
+        kinds, whoever caused them: ``"hang"``, ``"hang:2"``, its first ``"hang:2:1"``, or ``"death:syncer"``. A live
+        change of settings is named by a setting that it changed (``"grace"``) or by its number (``"change:1"``).
     moved : mapping of int to float, optional
         Fault by number to the time at which it is injected instead [s from the start of training].
     added : path, or sequence of dict or Fault, optional
@@ -109,7 +109,8 @@ def what_if(
     TapeError
         There is no tape, or it lacks what the question needs.
     ConfigError
-        The setting cannot be changed in a what-if, or a key, value or fault is unknown.
+        The setting cannot be changed in a what-if, or a key, value, fault or outage is unknown. With the code
+        ``wrong_incidents``, the answer's own records lack a fault or outage that it should keep, or show a removed one.
     ReplayDiffers
         The run's past does not come out as recorded, and no other hardware explains that. The message names the step.
     StorageFull, KeyboardInterrupt

@@ -62,6 +62,7 @@ def assumptions(
         caveats += _chance(measured, parent_config, time_s)
         if measured.is_real:
             caveats += _real_processes(measured, changes, faults)
+            caveats += _outlived_resume(parent)
             caveats += _syncer_link(measured, parent_config, changes)
     return tuple(caveats)
 
@@ -149,6 +150,15 @@ def _syncer_link(measured: MeasuredRun, parent: RunConfig, changes: Changes) -> 
                 f"the recorded transfers count as limits of the learners' own links, which {SYNCER_BANDWIDTH} does "
                 "not lift; to study a wider link of the syncer, sweep it in virtual time",
             )
+
+
+def _outlived_resume(parent: ParentRun) -> Iterator[Caveat]:
+    if parent.outlived_resume is not None:
+        yield Caveat(
+            "assumed_lost_learners",
+            "the learners trained on while the syncer's host was down; in the simulation they are lost with it, and "
+            "the downtime is only that on the run's clock",
+        )
 
 
 def _is_noticeable(duration_ns: float, measured: MeasuredRun) -> bool:

@@ -24,17 +24,19 @@ from workbench.config.methods import horizon_of, method_name
 from workbench.config.placeholders import BATCH_SCALE
 from workbench.config.registry import sources_in
 from workbench.config.script_limits import check_abilities, refuse_ignored
-from workbench.errors import ConfigError
+from workbench.errors import UNKNOWN_INCIDENT, ConfigError
 from workbench.faults.active import seeded
-from workbench.faults.incident_name import END, IncidentName
+from workbench.faults.incident_name import IncidentName
 from workbench.faults.kinds import (
     ENDING_KINDS,
     LASTING_KINDS,
     NUMBER_KINDS,
+    PROCESS_ENDED,
     Fault,
     FaultPlan,
     injected_fault,
     kind_and_target,
+    target_of,
 )
 from workbench.faults.plan import planned_words
 from workbench.faults.scenario import check_injectable, fault_of
@@ -49,8 +51,13 @@ from workbench.replay.what_if.length import (
     with_changes,
 )
 from workbench.replay.what_if.live_changes import RecordedChange, live_changes_of
-from workbench.replay.what_if.parent import SHOWN, ParentRun, RecordedExit, ends_of, ends_without
+from workbench.replay.what_if.outages import RecordedOutage, list_forced_ends, list_outside_outages, select_outages
+from workbench.replay.what_if.parent import ParentRun, RecordedResume
+from workbench.tape.outage_table import OUTAGE_KINDS, Outage
 from workbench.utils.files import parse_toml
+
+SHOWN = 8
+"""Most faults, outages or live changes that an error message names, of each."""
 
 ARITHMETIC = "arithmetic"
 """Class of an answer that is one exact run on the schedule of the tape."""
@@ -314,7 +321,8 @@ def end_record_of(records: Sequence[Record], event: int, number: int) -> Record 
 def _fault(r: Record, number: int, ended: Record | None, parent: ParentRun) -> Fault:
     fault = injected_fault(r)
     for_ns = fault.for_ns
-    if r.reason in LASTING_KINDS and ended is not None:
+    # A hang that ended with its process was not healed then.
+    if r.reason in LASTING_KINDS and ended is not None and ended.detail.get("why") != PROCESS_ENDED:
         for_ns = ended.time_ns - r.time_ns
     if r.reason in ENDING_KINDS:
         for_ns = _back_after(r, parent.records, for_ns)
@@ -351,43 +359,65 @@ def _tied(fault: Fault, scripted: list[Fault]) -> Fault:
     return fault
 
 
-def chosen(
-    injected: Sequence[RecordedFault], without: Sequence[int | str], live_changes: Sequence[RecordedChange] = ()
-) -> list[RecordedFault]:
-    """Return the faults to remove: by number, by kind, or by kind and learner (``kill:2``); `ConfigError` if there are
-    none.
+class _Incidents(NamedTuple):
+    """All that a question can leave out of a run."""
 
-    ``end`` and ``end:2`` name processes that ended without a fault; see `ends_without`. Like the names of
-    ``live_changes`` they choose no fault.
-    """
-    by_number: dict[int, RecordedFault] = {}
-    for name in without:
-        if str(name).partition(":")[0] == END or any(change.is_called(name) for change in live_changes):
-            continue
-        matching = [s for s in injected if _is_called(s, str(name))]
-        if not matching:
+    parent: ParentRun
+    injected: Sequence[RecordedFault]
+    outside: Sequence[RecordedOutage]
+    live_changes: Sequence[RecordedChange]
+
+    def select(self, name: int | str) -> tuple[list[RecordedFault], list[RecordedOutage]]:
+        """Return the faults and the outages from outside that a name in ``without`` means; `ConfigError` for none.
+
+        A kind of fault means the outages that act like it only if the run has no such fault.
+        """
+        if any(change.is_called(name) for change in self.live_changes):
+            return [], []
+        faults = [recorded for recorded in self.injected if _is_called(recorded, str(name))]
+        rows = []
+        if not faults or str(name).partition(":")[0] in OUTAGE_KINDS:
+            rows = select_outages(self.parent.outages, str(name))
+        faults += [self.find_cause(row) for row in rows if row.fault is not None]
+        outages = [recorded for recorded in self.outside if recorded.outage in rows]
+        if not faults and not outages:
             raise ConfigError(
-                f"without = {name!r}: the tape has no such fault; allowed: its number, a kind (kill), a kind at a "
-                "learner (kill:2), or a setting that was changed live; "
-                f"{_describe_incidents([*injected, *live_changes])}"
+                f"without = {name!r}: the tape has no such fault or outage; allowed: a fault's number, a kind (kill, "
+                f"hang), a kind at a learner (kill:2), or a setting that was changed live; {self.describe()}",
+                code=UNKNOWN_INCIDENT,
+                key="without",
             )
-        by_number.update({s.number: s for s in matching})
-    return list(by_number.values())
+        return faults, outages
+
+    def find_cause(self, outage: Outage) -> RecordedFault:
+        """Return the injected fault behind an outage. A resume restarts the numbers, so the time decides too."""
+        candidates = [
+            recorded
+            for recorded in self.injected
+            if (recorded.fault.kind, target_of(recorded.fault)) == (outage.cause, outage.process)
+            and self.parent.records[recorded.event].detail.get("fault", outage.fault) == outage.fault
+        ]
+        return min(candidates, key=lambda recorded: abs(recorded.time_ns - outage.start_ns))
+
+    def describe(self) -> str:
+        """Return a list of the incidents, each with what ``without`` calls it."""
+        groups = (
+            [recorded.name.stored for recorded in self.injected],
+            [f"{recorded.name.stored} ({recorded.without})" for recorded in self.outside],
+            [change.name.stored for change in self.live_changes],
+        )
+        shown = [name for names in groups for name in names[:SHOWN]]
+        hidden = sum(map(len, groups)) - len(shown)
+        more = f" and {hidden} more" if hidden else ""
+        return f"the tape has {'; '.join(shown) or 'none'}{more}"
 
 
-def _describe_incidents(injected: Sequence[RecordedFault | RecordedChange]) -> str:
-    more = f" and {len(injected) - SHOWN} more" if len(injected) > SHOWN else ""
-    return f"the tape has {'; '.join(s.name.stored for s in injected[:SHOWN]) or 'none'}{more}"
-
-
-def _check_moved(
-    parent: ParentRun, injected: Sequence[RecordedFault], removed: Sequence[RecordedFault], moved: Mapping[int, float]
-) -> None:
+def _check_moved(incidents: _Incidents, removed: Sequence[RecordedFault], moved: Mapping[int, float]) -> None:
     """Refuse unknown faults, and times at which nothing can be injected (`ConfigError`)."""
-    last = (parent.ended_ns - parent.began_ns) / SECOND
+    last = (incidents.parent.ended_ns - incidents.parent.began_ns) / SECOND
     for number, seconds in moved.items():
-        if all(s.number != number for s in injected):
-            raise ConfigError(f"moved: there is no fault {number}; {_describe_incidents(injected)}")
+        if all(s.number != number for s in incidents.injected):
+            raise ConfigError(f"moved: there is no fault {number}; {incidents.describe()}")
         if any(s.number == number for s in removed):
             raise ConfigError(f"fault {number} is both removed and moved; leave one of the two out")
         if not 0.0 <= seconds <= last:
@@ -427,13 +457,16 @@ class ChildFaults:
     kept: list[RecordedFault]
     removed: list[RecordedFault]
     added: list[Fault]
-    ends: list[RecordedExit]
+    outages: list[RecordedOutage]
+    """Outages from outside that stay."""
     added_ns: list[int]
     """Earliest time of each added fault."""
-    spared: list[RecordedExit]
-    """Process ends that are left out."""
+    spared: list[RecordedOutage]
+    """Outages from outside that are left out."""
     undone: Sequence[RecordedChange] = ()
     """Live changes of settings that are left out."""
+    forced_ends: Sequence[RecordedOutage] = ()
+    """Ends of the processes that kept faults have stalled or hung for too long."""
 
     @classmethod
     def of(
@@ -444,8 +477,11 @@ class ChildFaults:
         began = parent.began_ns
         live_changes = live_changes_of(parent)
         undone = [change for change in live_changes if any(map(change.is_called, without))]
-        removed = chosen(injected, without, live_changes)
-        _check_moved(parent, injected, removed, moved)
+        incidents = _Incidents(parent, injected, list_outside_outages(parent), live_changes)
+        selections = [incidents.select(name) for name in without]
+        removed = list({s.number: s for faults, _ in selections for s in faults}.values())
+        spared = list({outage.without: outage for _, outages in selections for outage in outages}.values())
+        _check_moved(incidents, removed, moved)
         new = [_from(began, fault) for fault in added]
         for s in injected:
             if s.number in moved:
@@ -454,10 +490,25 @@ class ChildFaults:
                 new.append(replace(s.fault, at_ns=at_ns, at_round=-1, at_merge=-1))
         gone = {s.number for s in removed}
         kept = [s for s in injected if s.number not in gone]
-        ends = ends_of(parent, {(s.fault.learner, s.time_ns) for s in injected if s.fault.kind in ENDING_KINDS})
-        spared = ends_without(ends, without)
-        staying = [end for end in ends if end not in spared]
-        return cls(kept, removed, new, staying, [_first_ns(parent, fault) for fault in new], spared, undone)
+        spared_names = {outage.without for outage in spared}
+        staying = [outage for outage in incidents.outside if outage.without not in spared_names]
+        return cls(
+            kept=kept,
+            removed=removed,
+            added=new,
+            outages=staying,
+            added_ns=[_first_ns(parent, fault) for fault in new],
+            spared=spared,
+            undone=undone,
+            forced_ends=[
+                end for end in list_forced_ends(parent) if incidents.find_cause(end.outage).number not in gone
+            ],
+        )
+
+    @property
+    def repeated(self) -> list[RecordedOutage]:
+        """All that a simulation has to repeat beside the faults."""
+        return [*self.outages, *self.forced_ends]
 
     @property
     def is_changed(self) -> bool:
@@ -466,21 +517,26 @@ class ChildFaults:
 
     @property
     def gone(self) -> list[str]:
-        """Removed faults, ends and live changes, as `IncidentName.stored` spells them."""
-        gone: list[RecordedFault | RecordedExit | RecordedChange] = [*self.removed, *self.spared, *self.undone]
+        """Removed faults, outages and live changes, as `IncidentName.stored` spells them."""
+        gone: list[RecordedFault | RecordedOutage | RecordedChange] = [*self.removed, *self.spared, *self.undone]
         return [incident.name.stored for incident in gone]
 
-    @property
-    def first_gone(self) -> int | None:
-        """Event of the first removed fault or end, if it is the first difference."""
-        acted = [(s.time_ns, s.event) for s in self.removed if s.effect] + [(e.first_ns, e.event) for e in self.spared]
-        acted += [(change.time_ns, change.event) for change in self.undone]
+    def find_first_gone(self, parent: ParentRun) -> int | None:
+        """Return the tape's event of the first removed fault, outage or change, if it is the first difference."""
+        acted = [(s.time_ns, parent.omitted + s.event) for s in self.removed if s.effect]
+        acted += [(spared.onset_ns, spared.outage.event) for spared in self.spared]
+        acted += [(change.time_ns, parent.omitted + change.event) for change in self.undone]
         return next((event for time_ns, event in acted if time_ns == self.cut_ns), None)
+
+    def list_resumes(self, parent: ParentRun) -> list[RecordedResume]:
+        """Return the parent's resumes, without those after a loss of the run that is left out."""
+        needless = [spared.resume for spared in self.spared]
+        return [resume for resume in parent.resumes if resume not in needless]
 
     @property
     def cut_ns(self) -> int | None:
         """Time before which nothing differs from the tape."""
-        times = [s.time_ns for s in self.removed if s.effect] + self.added_ns + [e.first_ns for e in self.spared]
+        times = [s.time_ns for s in self.removed if s.effect] + self.added_ns + [o.onset_ns for o in self.spared]
         return min([*times, *(change.time_ns for change in self.undone)], default=None)
 
     @property

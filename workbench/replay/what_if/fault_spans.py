@@ -1,17 +1,22 @@
-"""Spans of time in which faults acted. A simulation injects faults again, so measured durations must not hold them."""
+"""Spans of time of faults and outages. A simulation repeats them, so measured durations must not hold them."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
-from workbench.protocol.records import Kind, Record, learner_of
+from workbench.faults.kinds import Fault
+from workbench.protocol.records import FOREVER, Kind, Record, learner_of
 from workbench.protocol.settings import SECOND
+from workbench.replay.what_if.outages import list_forced_ends, list_outage_faults, list_outside_outages
+from workbench.replay.what_if.parent import ParentRun
 
 SpansByLearner = dict[int, list[tuple[int, int]]]
 """Start and end of spans by learner [ns]."""
 
-BLOCKING = ("stall", "stall_syncer", "kill_syncer", "cut", "cut_up", "cut_down")
+STOPPING = ("stall", "hang")
+"""Faults under which a learner's step makes no progress."""
+BLOCKING = (*STOPPING, "stall_syncer", "kill_syncer", "cut", "cut_up", "cut_down")
 DISTURBING = (*BLOCKING, "delay", "bandwidth")
 """Faults that delay messages for as long as they last; the blocking ones by a time that their records do not give."""
 
@@ -28,9 +33,9 @@ def _injections(records: list[Record], kinds: tuple[str, ...]) -> Iterator[tuple
                 acting[number] = r, max(r.detail.get("until_ns", r.time_ns), r.time_ns + round(r.value * SECOND))
         elif r.kind == Kind.FAULT_ENDED and r.detail["fault"] in acting:
             yield acting.pop(r.detail["fault"])[0], r.time_ns
-        elif r.kind == Kind.PROCESS_ENDED:  # a stall ends with its process, and no record says so
+        elif r.kind == Kind.PROCESS_ENDED:  # a stall or hang ends with its process, and no record says so
             for number, (injected, until_ns) in acting.items():
-                if injected.reason == "stall" and injected.peer == r.peer:
+                if injected.reason in STOPPING and injected.peer == r.peer:
                     acting[number] = injected, min(until_ns, r.time_ns)
     yield from acting.values()
 
@@ -56,17 +61,25 @@ def overlap(spans: list[tuple[int, int]], start: int, stop: int) -> int:
 
 
 class FaultSpans:
-    """The faults of a tape, by target and time."""
+    """The faults of a tape, by target and time, with those that stand for its outages from ``outside``."""
 
-    def __init__(self, records: list[Record]) -> None:
+    def __init__(self, records: list[Record], outside: Sequence[Fault] = ()) -> None:
+        self._outside = outside
         kinds = (Kind.FAULT_INJECTED, Kind.FAULT_ENDED, Kind.PROCESS_ENDED)
         self._records = [r for r in records if r.kind in kinds]
         self._spans: dict[tuple[str, ...], SpansByLearner] = {}
         self._delays = list(_injections(self._records, ("delay",)))
 
+    @classmethod
+    def of_parent(cls, parent: ParentRun) -> FaultSpans:
+        return cls(parent.records, list_outage_faults([*list_outside_outages(parent), *list_forced_ends(parent)]))
+
     def of(self, kinds: tuple[str, ...], learner: int) -> list[tuple[int, int]]:
         if kinds not in self._spans:
-            self._spans[kinds] = spans_of(self._records, kinds)
+            self._spans[kinds] = spans = spans_of(self._records, kinds)
+            for fault in self._outside:
+                if fault.kind in kinds:
+                    spans[fault.learner].append((fault.at_ns, fault.at_ns + fault.for_ns if fault.for_ns else FOREVER))
         return self._spans[kinds][learner]
 
     def acted(self, kinds: tuple[str, ...], learner: int, start_ns: int, stop_ns: int) -> bool:

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from workbench.faults.active import OWN_PARTS, TO_LEARNER, TO_SYNCER
-from workbench.faults.kinds import NUMBER_KINDS
+from workbench.faults.kinds import HANG, NUMBER_KINDS, Fault
 from workbench.protocol import actions as act
 from workbench.protocol import events as ev
 from workbench.protocol.learner import state_copy
@@ -21,15 +21,17 @@ from workbench.protocol.messages import Fragment, Join, PeerState, StateCopy, Up
 from workbench.protocol.records import EVALUATOR, FOREVER, SUPERVISOR, UNSET, Kind, learner_of, process_of
 from workbench.protocol.settings import learner_settings_of
 from workbench.protocol.syncer.state import RoundState
-from workbench.replay.what_if.changes import RecordedFault
+from workbench.replay.what_if.changes import RecordedFault, end_record_of
 from workbench.replay.what_if.durations import RecordedDurations
-from workbench.replay.what_if.fault_spans import overlap, spans_of
+from workbench.replay.what_if.fault_spans import BLOCKING, STOPPING, FaultSpans, overlap
 from workbench.replay.what_if.fork_copies import park, working_copy
+from workbench.replay.what_if.outages import list_outage_faults
 from workbench.replay.what_if.parent import ParentRun, RecordedIncarnation
 from workbench.replay.what_if.recompute import BranchState, LearnerAtBranch, ScheduleReplay, SentMessage
-from workbench.replay.what_if.simulation import autosave_again, come_again, end_again, world_of
+from workbench.replay.what_if.repeated_outages import plan_outages
+from workbench.replay.what_if.simulation import autosave_again, come_again, world_of
 from workbench.supervisor import events as supervisor_events
-from workbench.supervisor.events import NEVER
+from workbench.supervisor.events import NEVER, exit_code
 from workbench.training.checkpoints.states import state_digest
 from workbench.virtual import actions as virtual
 from workbench.virtual import lifecycle
@@ -89,9 +91,10 @@ class _WorldBuilder:
         self.branch = cut.branch
         self.now = cut.branch.time_ns
         self.past = cut.branch.past_ns
-        self.down = next((s for s in cut.injected if _is_down(s, self.now)), None)  # kill of the syncer that still acts
-        self._cuts = spans_of(parent.records, CUTS)
-        self._left: dict[tuple, list[Any]] = defaultdict(list)  # messages of learners
+        faults = [*(s.fault for s in cut.injected if s.effect), *list_outage_faults(cut.outages)]
+        self.down = next((fault for fault in faults if _is_down(fault, self.past, self.now)), None)
+        self._spans = FaultSpans.of_parent(parent)
+        self._left: dict[tuple, list[act.Send]] = defaultdict(list)  # messages of learners
         self.world = world_of(numbers, times, journal, parent.header.get("fingerprint", {}))
         self.world.heap.clear()  # a new world has planned the start of a run, which this one is past
         self.world.now = self.now
@@ -113,7 +116,10 @@ class _WorldBuilder:
         self._foreign()
         self._faults()
         self._syncer()
-        come_again(self.world, self.parent, self.times, self.past, self.branch.first_unhandled, undone=self.cut.undone)
+        cut = self.cut
+        come_again(
+            self.world, self.parent, self.times, cut.resumes, self.past, self.branch.first_unhandled, undone=cut.undone
+        )
         autosave_again(self.world, self.parent, self.replay.handed_on.states.autosaves)
         return self.world
 
@@ -163,7 +169,9 @@ class _WorldBuilder:
         world = self.world
         incarnations = self.parent.incarnations.get(learner, [])
         begun = [recorded for recorded in incarnations if recorded.started_ns <= self.past]
-        gone = not begun or begun[-1].has_ended(self.past)
+        present = self.cut.present.get(learner)
+        has_left = present is not None and present.machine.state.left  # its farewell may still be on its way
+        gone = not begun or begun[-1].has_ended(self.past) or has_left
         lost_ns = min((resume.at_ns for resume in self.parent.resumes if resume.again_ns > self.past), default=FOREVER)
         next_incarnation = next(
             (recorded for recorded in incarnations if self.past < recorded.started_ns <= lost_ns), None
@@ -178,16 +186,16 @@ class _WorldBuilder:
         world.supervisor.expect(learner)
         managed = world.supervisor.learners[learner]
         world.dispatch(supervisor_events.ProcessStarted(managed, process.number, None))
-        present = self.cut.present.get(learner)
         for send in present.sent if present is not None else ():
-            self._left[_name(send.connection, send.message)].append(send.message)
+            self._left[_name(send.connection, send.message)].append(send)
         if gone:
             process.alive = False
             world.supervisor.starts.expect_end(managed, NEVER)  # the next start is that of the tape
             self.numbers.drop(learner)
             managed.alive = begun[-1].seen_ns > self.past
             if managed.alive:
-                world.at(begun[-1].seen_ns, lifecycle.note_end, (world, learner, process.number, "SIGKILL"))
+                how = f"exit {exit_code(present.machine.state)}" if present is not None and has_left else "SIGKILL"
+                world.at(begun[-1].seen_ns, lifecycle.note_end, (world, learner, process.number, how))
         elif present is not None:
             self._alive(process, present, begun[-1])
         else:  # it has not been given a state: it asks by itself
@@ -268,6 +276,7 @@ class _WorldBuilder:
                 at = arrival_ns + offset
                 if at <= self.past:
                     continue
+                at = self._find_unhindered_ns(learner, TO_LEARNER, s.send.channel, s.time_ns, at)
             elif s.serial < last[s.send.channel] or self._was_cut(learner, s.time_ns):
                 continue  # a later one came, or none could come
             else:
@@ -284,7 +293,23 @@ class _WorldBuilder:
             self.world.at(at, virtual.arrive_down, (self.world, state.connection, message))
 
     def _was_cut(self, learner: int, time_ns: int) -> bool:
-        return any(start <= time_ns < end for start, end in self._cuts[learner])
+        return any(start <= time_ns < end for start, end in self._spans.of(CUTS, learner))
+
+    def _find_unhindered_ns(self, learner: int, direction: int, channel: int, sent_ns: int, arrival_ns: int) -> int:
+        """Return when a message in flight would have arrived without the faults and outages after the branch.
+
+        Those that stay hold it up again.
+        """
+        if self.parent.has_outside_world:
+            spans = [*self._spans.of(BLOCKING, learner), *self._spans.of(BLOCKING, -1)]
+        else:  # only a receiver that stands still delays a virtual message
+            spans = self._spans.of(("stall", "stall_syncer"), learner if direction == TO_LEARNER else -1)
+        starts_ns = [start_ns for start_ns, _ in spans if self.past < start_ns < arrival_ns]
+        if not starts_ns:
+            return arrival_ns
+        left_ns = max(sent_ns, self.times.measured.free_at(learner, sent_ns + 1)[direction][channel])
+        expected_ns = left_ns + self.times.link(learner, direction).latency_ns
+        return min(arrival_ns, max(expected_ns, min(starts_ns) + 1))
 
     def _copies(self, process: VirtualLearner, present: LearnerAtBranch) -> None:
         """Add copies of a learner's state: being made, or waiting to leave."""
@@ -340,15 +365,37 @@ class _WorldBuilder:
         step_ns = process.step_end - process.step_start
         factor = math.prod(s.fault.factor for s in self.cut.injected if _slows(s, process))
         process.injected_ns = int(step_ns * (factor - 1.0)) if factor > 1.0 else 0
-        spans = [(s.time_ns, s.time_ns + s.fault.for_ns) for s in self.cut.injected if _stalls(s, process.learner)]
         run = step_ns + process.injected_ns
-        stood = overlap(spans, process.step_start, self.now)
+        stood = overlap(self._spans.of(STOPPING, process.learner), process.step_start, self.now)
         process.step_end = max(process.step_start + run + stood, self.now)
         process.token += 1
-        if process.stops:
+        if process.stops or process.is_hung:
             process.step_left = process.step_end - self.now
         else:
             world.at(process.step_end, virtual.step_ended, (world, process, process.token))
+
+        process.compute_ns = step_ns
+        process.blocked_ns = stood - self._measure_stalled_ns(process.learner, process.step_start, self.now)
+        process.blocked_since_ns = None
+        world.hangs.follow(process)
+
+    def _measure_stalled_ns(self, learner: int, start_ns: int, end_ns: int) -> int:
+        return overlap(self._spans.of(("stall",), learner), start_ns, end_ns)
+
+    def _restore_hang_limits(self) -> None:
+        """Tell the watch for hung steps of those that were made before the branch, which its limits follow."""
+        longest_ns = self.world.hangs.longest_ns
+        for learner, process in self.world.learners.items():
+            started_ns = max(
+                each.started_ns for each in self.parent.incarnations[learner] if each.number == process.number
+            )
+            for step in self.parent.records_of[process.process]:
+                if step.kind != Kind.STEP_ENDED or step.time_ns > self.past:
+                    continue
+                start_ns = step.detail["start_ns"]
+                added_ns = step.detail["injected_ns"] + self._measure_stalled_ns(learner, start_ns, step.time_ns)
+                longest_ns[learner] = max(step.time_ns - start_ns - added_ns, longest_ns.get(learner, 0))
+                process.has_stepped |= step.time_ns > started_ns
 
     # supervisor, evaluator, faults
 
@@ -371,16 +418,26 @@ class _WorldBuilder:
             world.at(self.now, world.report, (world.supervisor_records,))
 
     def _faults(self) -> None:
-        """Continue the faults that act, plan those to come, and end processes that end by themselves."""
+        """Continue the faults that act, plan those to come, and likewise the outages from outside."""
         world = self.world
+        self._restore_hang_limits()
         for s in self.cut.injected:
-            world.dispatch(supervisor_events.FaultRestored(s.fault, s.time_ns, s.effect, self._used(s)))
+            acts = s.effect and not self._has_hang_ended(s)
+            world.dispatch(supervisor_events.FaultRestored(s.fault, s.time_ns, acts, self._used(s)))
         world.dispatch(supervisor_events.FaultsPlanned(self.cut.plan.faults))
+        if self.down is not None:
+            world.syncer.alive = world.supervisor.syncer.alive = False
+        plan_outages(world, self.cut.outages, self.past)
         for process in world.learners.values():
             self._slowed(process)
-        for end in self.cut.ends:
-            if end.time_ns > self.now and end.learner < world.config.learners:
-                world.at(end.time_ns, end_again, (world, end))
+
+    def _has_hang_ended(self, s: RecordedFault) -> bool:
+        """Return whether a fault is a hang that is over, which may be before its time: it ends with its process."""
+        if s.fault.kind != HANG:
+            return False
+        records = self.parent.records
+        ended = end_record_of(records, s.event, records[s.event].detail["fault"])
+        return ended is not None and ended.time_ns <= self.past
 
     def _used(self, s: RecordedFault) -> int:
         """On how many contributions, or before how many steps, a numeric fault has acted."""
@@ -397,8 +454,7 @@ class _WorldBuilder:
         world = self.world
         process = self.world.syncer
         if self.down is not None:
-            process.alive = world.supervisor.syncer.alive = False
-            world.at(self.down.time_ns + max(self.down.fault.for_ns, 1), lifecycle.restart_syncer, (world,))
+            world.at(self.down.at_ns + max(self.down.for_ns, 1), lifecycle.restart_syncer, (world,))
             return
         process.stops += 1  # inputs wait until `_take_over` has carried out the answer that precedes them
         self._merges()
@@ -453,12 +509,14 @@ class _WorldBuilder:
                 break
             if isinstance(event, ev.Received):
                 left = self._left.get(_name(event.connection, event.message))
-                message = self._loaded(left.pop()) if left else None
-                if message is not None:
-                    self._later(item.time_ns, virtual.arrive_up, world, event.connection, message)
+                send = left.pop() if left else None
+                if send is None or (message := self._loaded(send.message)) is None:
+                    continue
+                arrival_ns = self._find_unhindered_ns(message.learner, TO_SYNCER, send.channel, self.past, item.time_ns)
+                self._later(arrival_ns, virtual.arrive_up, world, event.connection, message)
                 if isinstance(message, Fragment | StateCopy):
                     is_state = isinstance(message, StateCopy) and not message.is_checkpoint
-                    report_until(world, event.connection, TO_SYNCER, item.time_ns, is_state)
+                    report_until(world, event.connection, TO_SYNCER, arrival_ns, is_state)
             elif isinstance(event, ev.Disconnected) and self._closed_before(event.connection):
                 self._later(item.time_ns, world.give, world.syncer, event)
 
@@ -513,15 +571,12 @@ def _wake(world: World, process: VirtualLearner) -> None:
         world.give(process, ev.Woken())
 
 
-def _stalls(s: RecordedFault, learner: int) -> bool:
-    return s.fault.kind == "stall" and s.fault.learner == learner and s.effect
-
-
 def _slows(s: RecordedFault, process: VirtualLearner) -> bool:
     """Return whether a slow-down acted when a learner's present step began."""
     acted = s.effect and 0 <= process.step_start - s.time_ns < (s.fault.for_ns or FOREVER)
     return acted and s.fault.kind == "slow" and s.fault.learner == process.learner
 
 
-def _is_down(s: RecordedFault, now: int) -> bool:
-    return s.fault.kind == "kill_syncer" and s.effect and s.time_ns <= now < s.time_ns + max(s.fault.for_ns, 1)
+def _is_down(fault: Fault, past: int, now: int) -> bool:
+    """Return whether a fault is a kill of the syncer that still acts."""
+    return fault.kind == "kill_syncer" and fault.at_ns <= past and now < fault.at_ns + max(fault.for_ns, 1)

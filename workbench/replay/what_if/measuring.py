@@ -21,7 +21,7 @@ from workbench.protocol.messages import BULK, Update
 from workbench.protocol.records import SYNCER, Kind, Record, learner_of, process_of
 from workbench.protocol.rules import RuleFlags, flags_of, recorded_rules
 from workbench.protocol.settings import SECOND
-from workbench.replay.what_if.fault_spans import BLOCKING, DISTURBING, FaultSpans, overlap
+from workbench.replay.what_if.fault_spans import BLOCKING, DISTURBING, STOPPING, FaultSpans, overlap
 from workbench.replay.what_if.links import TimedMessage, departures, estimate_link
 from workbench.replay.what_if.measured import MeasuredDurations, MeasuredRun
 from workbench.replay.what_if.messages import (
@@ -44,7 +44,7 @@ OVERSLEPT = 1.05
 def measure(parent: ParentRun, mail: Sequence[PostedMessage] | None = None) -> MeasuredRun:
     """Measure a parent's time; ``mail`` are the messages that its syncer sent, by default those of `posted`."""
     mail = posted(parent) if mail is None else mail
-    faults = FaultSpans(parent.records)
+    faults = FaultSpans.of_parent(parent)
     flags = flags_of(recorded_rules(parent.records))
     by_epoch = [
         _EpochReader(part, faults, flags).read([sent for sent in mail if sent.epoch == epoch], parent.arrival_times_ns)
@@ -115,6 +115,8 @@ class _EpochReader:
         """Measure everything; ``arrival_times_ns`` of the ``mail`` are by number, and empty if the tape lacks them."""
         mailed = messages_in_mail(self._parent, mail, arrival_times_ns)
         messages = [*messages_in_records(self._parent, self._times), *mailed.values()]
+        if (resume := self._parent.outlived_resume) is not None:  # from then on, the learners' clocks are ahead
+            messages = [m for m in messages if max(m.sent_ns, m.arrived_ns or 0) <= resume.at_ns]
         self._offsets.update(clock_offsets(messages))
         messages = [on_syncer_clock(message, self._offsets[message.learner]) for message in messages]
         messages = [self._in_lane(message) for message in messages]
@@ -243,7 +245,7 @@ class _EpochReader:
     def _step(self, r: Record, boundary_ns: int) -> None:
         learner = learner_of(r.process)
         start_ns = r.detail["start_ns"]
-        stalls = self._faults.of(("stall",), learner)
+        stalls = self._faults.of(STOPPING, learner)
         pause_ns = max(0, start_ns - boundary_ns - r.detail["waited_ns"] - overlap(stalls, boundary_ns, start_ns))
         computing_ns = max(1, r.time_ns - start_ns - r.detail["injected_ns"] - overlap(stalls, start_ns, r.time_ns))
         self._tables["step"][learner, r.step] = max(1, round((pause_ns + computing_ns) / self._works[learner, r.step]))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import chain, pairwise
@@ -16,19 +16,17 @@ from workbench.algorithms.fragments import FragmentLayout
 from workbench.config import RunConfig, flatten, from_toml
 from workbench.config.idle_settings import syncer_bandwidth_in_force
 from workbench.config.validate import SYNCER_BANDWIDTH
-from workbench.errors import ConfigError
-from workbench.faults.incident_name import END, IncidentName
 from workbench.protocol import events as ev
 from workbench.protocol.details import CheckpointCut
 from workbench.protocol.learner.input_log import Begun, stored
 from workbench.protocol.records import SYNCER, Kind, Record, learner_of
 from workbench.protocol.rules import recorded_rules
-from workbench.protocol.settings import SECOND
 from workbench.replay.environment import check_training
 from workbench.replay.stored_checkpoints import StoredCheckpoints
 from workbench.tape import Input, TapeError, open_tape
 from workbench.tape.checkpoints.machine_states import JournalPlace, MachineStates, states_after
 from workbench.tape.journal.rerun import StoredLearner, decode_syncer_input
+from workbench.tape.outage_table import Outage, outages_of_tape
 from workbench.tape.run_files import folder_of, layouts_of_header
 from workbench.tape.run_folder import RunFolder
 from workbench.tape.saved_tables import decode_export
@@ -120,6 +118,22 @@ class ParentRun:
         parent = self.header.get("parent")
         return int(parent.get("generation", 1)) if isinstance(parent, Mapping) else 0
 
+    @property
+    def has_outside_world(self) -> bool:
+        """Whether anything but its settings and faults can have interrupted the run: it is real, or repeats one."""
+        lineage = self.header.get("parent") or {}
+        return self.header.get("clock") == "real" or bool(lineage.get("outside_world"))
+
+    @cached_property
+    def outages(self) -> list[Outage]:
+        """The table of outages, also of those before the origin. Their events are numbers on the tape."""
+        events = None if self.is_closed else self.omitted + len(self.records)
+        outages = outages_of_tape(self.tape, self.config, events)
+        if self.has_outside_world:
+            return outages
+        # Any other pause or silence comes from the model of time, which a simulation has too.
+        return [outage for outage in outages if outage.fault is not None or outage.ended_ns is not None]
+
     @cached_property
     def rules(self) -> int:
         """Revision of the protocol's rules with which the run began."""
@@ -155,6 +169,17 @@ class ParentRun:
                 at_ns = max(before.time_ns for before in self.records[:event])
                 resumes.append(RecordedResume(event, min(at_ns, r.time_ns), r.time_ns, r.detail.get("cut")))
         return resumes
+
+    @cached_property
+    def outlived_resume(self) -> RecordedResume | None:
+        """The first resume that a learner's process outlived. Its clock ran on, while that of the run stood still."""
+        joins = [(event, r) for event, r in enumerate(self.records) if r.kind == Kind.LEARNER_JOINED]
+        for resume in self.resumes:
+            earlier = {(join.peer, join.value) for event, join in joins if event < resume.event}
+            later = (join for event, join in joins if event > resume.event and join.reason == "rejoin")
+            if any((join.peer, join.value) in earlier for join in later):
+                return resume
+        return None
 
     @cached_property
     def ends(self) -> list[int]:
@@ -432,79 +457,3 @@ def _ended(incarnation: RecordedIncarnation, seen_ns: int) -> RecordedIncarnatio
     return incarnation._replace(
         ended_ns=incarnation.ended_ns if incarnation.ended_ns >= 0 else seen_ns, seen_ns=seen_ns
     )
-
-
-SHOWN = 8
-"""Largest number of ends in an error message."""
-
-
-class RecordedExit(NamedTuple):
-    """End of a learner's process without a fault, with the time of the next start (-1: none).
-
-    ``event`` is the first record of the end, of ``first_ns``; ``began_ns`` is the start of training.
-    """
-
-    learner: int
-    time_ns: int
-    how: str
-    again_ns: int
-    event: int
-    first_ns: int
-    began_ns: int
-
-    @property
-    def name(self) -> IncidentName:
-        return IncidentName(END, f"L{self.learner}'s process", (self.first_ns - self.began_ns) / SECOND)
-
-
-def ends_of(parent: ParentRun, killed: Collection[tuple[int, int]]) -> list[RecordedExit]:
-    """Return the learner processes that ended without a fault; ``killed`` are (learner, time) of the others."""
-    ends = []
-    for event, r in enumerate(parent.records):
-        learner = learner_of(r.peer)
-        if r.kind != Kind.PROCESS_ENDED or learner < 0 or r.reason == "exit 0":
-            continue
-        if any(m == learner and 0 <= r.time_ns - at < 2 * SECOND for m, at in killed):
-            continue
-        later = (x for x in parent.records[event:] if x.kind == Kind.PROCESS_STARTED and x.peer == r.peer)
-        again = next((x.time_ns for x in later), -1)
-        ends.append(RecordedExit(learner, r.time_ns, r.reason, again, *_first_sign_of_end(parent, r), parent.began_ns))
-    others = standalone_processes(parent.records)
-    for p in others:
-        after = (q.began_ns for q in others if q.learner == p.learner and q.number > p.number)
-        if p.lost_ns >= 0:
-            again = next(after, -1)
-            ends.append(RecordedExit(p.learner, p.lost_ns, p.how, again, p.lost_event, p.lost_ns, parent.began_ns))
-    return ends
-
-
-def _first_sign_of_end(parent: ParentRun, ended: Record) -> tuple[int, int]:
-    """Return the first record of an end (event, time): the syncer may see it before the supervisor does."""
-    signs = (
-        (r.time_ns, event)
-        for event, r in enumerate(parent.records)
-        if r.kind in (Kind.PROCESS_ENDED, Kind.LEARNER_LOST)
-        and r.peer == ended.peer
-        and abs(r.time_ns - ended.time_ns) < 2 * SECOND
-    )
-    time_ns, event = min(signs)
-    return event, time_ns
-
-
-def ends_without(ends: Sequence[RecordedExit], without: Sequence[int | str]) -> list[RecordedExit]:
-    """Return the ends to leave out: ``end`` (all), ``end:2`` (L2's) or ``end:2:1`` (its first); else `ConfigError`."""
-    chosen: list[RecordedExit] = []
-    for name in without:
-        kind, _, learner = str(name).partition(":")
-        if kind != END:
-            continue
-        learner, _, nth = learner.partition(":")
-        matching = [e for e in ends if not learner or learner.lstrip("L") == str(e.learner)]
-        matching = [e for number, e in enumerate(matching, 1) if nth in ("", str(number))]
-        if not matching:
-            known = "; ".join(e.name.stored for e in ends[:SHOWN]) or "none"
-            raise ConfigError(
-                f"without = {name!r}: there is no such end of a process without a fault; the tape has {known}"
-            )
-        chosen += [e for e in matching if e not in chosen]
-    return chosen

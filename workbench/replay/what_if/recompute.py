@@ -33,7 +33,8 @@ from workbench.replay.what_if.changes import RecordedFault, differs
 from workbench.replay.what_if.fork_copies import park, working_copy
 from workbench.replay.what_if.learners import RecomputedLearner, TransferredStates, VersionStore
 from workbench.replay.what_if.live_changes import RecordedChange
-from workbench.replay.what_if.parent import BranchPoint, ParentRun, RecordedExit, RecordedIncarnation
+from workbench.replay.what_if.outages import RecordedOutage
+from workbench.replay.what_if.parent import BranchPoint, ParentRun, RecordedIncarnation, RecordedResume
 from workbench.replay.what_if.past import PastCheck
 from workbench.replay.what_if.renumbering import ChangePoint, InsertedRecords, Renumbering
 from workbench.tape import Input
@@ -456,8 +457,9 @@ class BranchState(NamedTuple):
     branch: BranchPoint
     present: dict[int, LearnerAtBranch]  # by learner
     injected: Sequence[RecordedFault]  # faults that were injected before and stay
-    ends: Sequence[RecordedExit]  # of processes without a fault
+    outages: Sequence[RecordedOutage]  # from outside, which stay
     plan: FaultPlan  # faults that are still to come
+    resumes: Sequence[RecordedResume]  # that stay
     undone: Sequence[RecordedChange] = ()  # live changes that are not made again
 
 
@@ -468,6 +470,8 @@ def learners_at(
 
     ``offsets`` lead from the learners' clocks to the syncer's. Raises `MissingInputs`.
     """
+    if parent.outlived_resume is not None and parent.outlived_resume.again_ns <= branch.past_ns:
+        raise MissingInputs  # no one offset tells when the learners took them
     present = {}
     for learner in (*range(replay.config.learners), *replay.machine.state.added):
         begun = [

@@ -14,6 +14,7 @@ from workbench.replay.what_if.changes import ARITHMETIC, plan_of
 from workbench.replay.what_if.durations import RecordedDurations, durations_for
 from workbench.replay.what_if.fork import assemble
 from workbench.replay.what_if.from_checkpoint import CheckpointReplay
+from workbench.replay.what_if.incident_check import check_incidents
 from workbench.replay.what_if.measured import MeasuredRun
 from workbench.replay.what_if.measuring import measure
 from workbench.replay.what_if.parent import BranchPoint, ParentRun
@@ -91,7 +92,8 @@ class Fork:
         now = self.branch.time_ns
         injected = [recorded for recorded in faults.kept if recorded.time_ns < now]
         later = plan_of(faults.kept, faults.added, now - 1, plan.config.learners)
-        state = BranchState(self.branch, self.learners, injected, faults.ends, later, faults.undone)
+        resumes = faults.list_resumes(plan.parent)
+        state = BranchState(self.branch, self.learners, injected, faults.repeated, later, resumes, faults.undone)
         world = assemble(plan.parent, self.replay, state, times, journal, alone=is_last)
         if plan.question.paired and plan.changes.values:  # the fork serves both arms, so it lacks the request
             request = SettingsRequested(dict(plan.changes.values), WHO)
@@ -100,6 +102,13 @@ class Fork:
             else:
                 world.ask(request)  # before the input that opens the round
         return world
+
+    def check_incidents(self, plan: WhatIfPlan, world: World) -> None:
+        """Raise `ConfigError` if the `world` of a plan has had other faults or outages than it should."""
+        if self.replay is None or self.branch is None:
+            check_incidents(plan, world.records, fork_ns=None)
+        else:
+            check_incidents(plan, [*self.replay.records, *world.records], fork_ns=self.branch.time_ns)
 
 
 def reach_fork(
@@ -174,9 +183,9 @@ def _world_from_start(plan: WhatIfPlan, program: Program, times: RecordedDuratio
     learners = plan.config.learners
     is_twin = plan.changes.is_twin
     planned = plan_of(at_recorded_times(faults.kept) if is_twin else faults.kept, faults.added, -1, learners)
-    ends = [end for end in faults.ends if end.learner < learners]
+    resumes = faults.list_resumes(plan.parent)
     backend = _new_backend(plan, program)
-    world = from_start(plan.parent, backend, times, planned, ends, journal, is_twin, faults.undone)
+    world = from_start(plan.parent, backend, times, planned, faults.repeated, resumes, journal, is_twin, faults.undone)
     if plan.turn is not None and plan.changes.values:
         world.at(plan.turn.time_ns, world.ask, (SettingsRequested(dict(plan.changes.values), WHO),))
     return world

@@ -24,8 +24,9 @@ from workbench.replay.autosaves import ReplayedAutosaves
 from workbench.replay.what_if.durations import RecordedDurations
 from workbench.replay.what_if.length import rules_of_twin
 from workbench.replay.what_if.live_changes import RecordedChange
-from workbench.replay.what_if.parent import EXOGENOUS, ParentRun, RecordedExit, RecordedResume
-from workbench.supervisor.events import NEVER
+from workbench.replay.what_if.outages import RecordedOutage
+from workbench.replay.what_if.parent import EXOGENOUS, ParentRun, RecordedResume
+from workbench.replay.what_if.repeated_outages import begin_outage, plan_outages
 from workbench.training.devices.environment import fingerprint
 from workbench.virtual import lifecycle
 from workbench.virtual.jax_backend import JaxBackend
@@ -37,17 +38,6 @@ def comes_again(event: Any) -> bool:
     if isinstance(event, StopRequested) and event.reason in FAILED:
         return False  # the parent's own outcome, which the change may avoid
     return isinstance(event, EXOGENOUS) and getattr(event, "who", "") != SCENARIO
-
-
-def end_again(world: World, end: RecordedExit) -> None:
-    """End a process by itself as recorded, and start the next."""
-    process = world.learners.get(end.learner)
-    if process is None or not process.alive:
-        return
-    world.supervisor.starts.expect_end(
-        world.supervisor.learners[end.learner], end.again_ns if end.again_ns >= 0 else NEVER
-    )
-    lifecycle.kill_learner(world, end.learner, end.how)
 
 
 def resume_again(world: World, resume: RecordedResume, times: RecordedDurations) -> None:
@@ -67,14 +57,15 @@ def come_again(
     world: World,
     parent: ParentRun,
     times: RecordedDurations,
+    resumes: Sequence[RecordedResume],
     after_ns: int,
     first: int = 0,
     settings: bool = True,
     undone: Sequence[RecordedChange] = (),
 ) -> None:
     """Repeat external events at their time: losses of all processes and resumes, and commands from an input on."""
-    world.outlasting = (end_again, lifecycle.lose_everything, resume_again, world.opt_states.request)
-    for resume in parent.resumes:  # first, since a resume may bring other settings at the same time
+    world.outlasting = (begin_outage, lifecycle.lose_everything, resume_again, world.opt_states.request)
+    for resume in resumes:  # first, since a resume may bring other settings at the same time
         if resume.again_ns > after_ns:
             world.at(min(resume.at_ns + 1, resume.again_ns), lifecycle.lose_everything, (world,))
             world.at(resume.again_ns, resume_again, (world, resume, times))
@@ -144,12 +135,13 @@ def from_start(
     numbers: JaxBackend,
     times: RecordedDurations,
     plan: FaultPlan,
-    ends: Sequence[RecordedExit],
+    outages: Sequence[RecordedOutage],
+    resumes: Sequence[RecordedResume],
     journal: Journal | None,
     is_twin: bool = False,
     undone: Sequence[RecordedChange] = (),
 ) -> World:
-    """Return a world that starts like the parent: processes, faults and commands at their times.
+    """Return a world that starts like the parent: processes, faults, outages and commands at their times.
 
     A twin has `rules_of_twin`, and none of the live changes of settings, which belong to the parent's method.
     """
@@ -165,10 +157,9 @@ def from_start(
     if (config.max_staleness, config.early_pull) != (parent.config.max_staleness, parent.config.early_pull):
         rules = with_late_merges(rules)  # under older rules the change would have no effect
     world.syncer.machine.state.rules = rules_of_twin(config, parent.rules) if is_twin else rules
-    come_again(world, parent, times, -1, settings=not is_twin, undone=undone)
+    come_again(world, parent, times, resumes, -1, settings=not is_twin, undone=undone)
     autosave_again(world, parent)
-    for end in ends:
-        world.at(end.time_ns, end_again, (world, end))
+    plan_outages(world, outages, past_ns=-1)
     return world
 
 

@@ -4,6 +4,7 @@ They are derived from what the processes observed, so a fault from outside reads
 record adds the cause, and the exact times of what it suspended.
 """
 
+from workbench.tape.outage_table.from_tape import outages_of_tape
 from workbench.tape.outage_table.observations import Observations
 from workbench.tape.outage_table.outage import (
     DEATH,
@@ -29,4 +30,5 @@ __all__ = [
     "Outage",
     "find_outages",
     "outages_of_records",
+    "outages_of_tape",
 ]

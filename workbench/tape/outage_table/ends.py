@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from dataclasses import replace
 
 from workbench.protocol.records import SYNCER
@@ -14,6 +15,8 @@ CLOSING_REASONS = ("socket", "exit", "superseded")
 """Reasons of a learner's loss that the end of its process has."""
 FROZEN = ("frozen", "syncer")
 """Reasons of PROCESS_HUNG for a process that gave no sign at all."""
+_NOTICE_BY_EXIT = {f"exit {128 + notice}": notice.name for notice in (signal.SIGTERM, signal.SIGUSR1)}
+"""Signal of a preemption, by the exit with which a learner answers it."""
 
 
 def find_end(life: Life, observations: Observations, heartbeat_limit_ns: int) -> Outage | None:
@@ -21,14 +24,16 @@ def find_end(life: Life, observations: Observations, heartbeat_limit_ns: int) ->
     loss = life.last_loss
     ended = life.ended
     outage: Outage | None
-    if loss is not None and loss.reason == "left" and "who" in loss.detail:
-        outage = _begin(life, PREEMPTION, loss, seen=(signs.LEFT,), how=loss.detail["who"])
+    if loss is not None and loss.reason == "left":
+        outage = _begin(life, PREEMPTION, loss, seen=(signs.LEFT,), how=loss.detail.get("who", ""))
+    elif ended is not None and ended.reason in _NOTICE_BY_EXIT:  # the supervisor's report overtook the farewell
+        outage = _begin(life, PREEMPTION, ended, seen=(signs.EXITED,), how=_NOTICE_BY_EXIT[ended.reason])
     elif ended is not None and ended.reason != CLEAN_EXIT:
         outage = _begin(life, DEATH, ended, seen=(signs.EXITED,), how=ended.reason)
         if loss is not None and _is_part_of_end(loss, ended, heartbeat_limit_ns):  # the syncer saw it first
             outage = _begin(life, DEATH, loss, seen=(signs.CONNECTION_CLOSED, signs.EXITED), how=ended.reason)
         outage = replace(outage, line=str(ended.detail.get("line", "")))
-    elif loss is not None and loss.reason in CLOSING_REASONS and not life.is_supervised:
+    elif loss is not None and loss.reason in CLOSING_REASONS and not life.is_supervised and ended is None:
         outage = _begin(life, DEATH, loss, seen=(signs.CONNECTION_CLOSED,))
     elif life.process == SYNCER and ended is None:
         outage = _find_lost_syncer(life, observations)

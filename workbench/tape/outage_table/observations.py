@@ -128,7 +128,7 @@ class Observations:
         signs = [Sign._make((*row, details.get(row[0], {}))) for row in zip(rows.tolist(), *columns, strict=True)]
 
         def read_steps() -> StepTimes:
-            return StepTimes._make(steps[name] for name in StepTimes._fields)
+            return StepTimes._make(steps[name][:] for name in StepTimes._fields)
 
         def find_latest_ns(before_event: int | None) -> int:
             if before_event is None:
@@ -136,6 +136,19 @@ class Observations:
             return events.everything.until_ns(before_event - 1)
 
         return cls(signs, read_steps, find_latest_ns)
+
+    def before(self, stop: int) -> Observations:
+        """Return the observations of the first ``stop`` events."""
+        signs = sorted(sign for of_kind in self._by_kind.values() for sign in of_kind if sign.event < stop)
+
+        def read_steps() -> StepTimes:
+            steps = self._read_steps()
+            return steps.select(steps.event < stop)
+
+        def find_latest_ns(before_event: int | None) -> int:
+            return self.find_latest_ns(stop if before_event is None else before_event)
+
+        return Observations(signs, read_steps, find_latest_ns)
 
     def signs(self, *kinds: Kind) -> list[Sign]:
         """Return the records of some kinds in order of time. The supervisor's may reach the journal late."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from workbench.faults.kinds import Fault
+from workbench.protocol.learner.machine import JOIN_AGAIN_NS
 from workbench.protocol.records import SYNCER, learner_of
 
 DEATH = "death"
@@ -109,7 +110,10 @@ class Outage:
         A process that was out before it ended needs two: one for that time, and a kill.
         """
         faults = []
-        if self.ended_ns is None:
+        if self.end_ns is not None and self.ended_ns is None and self.kind in (PARTITION, SILENCE):
+            # The link came back between the learner's last two attempts to connect.
+            faults.append(self._build_fault("cut", self.start_ns, self.end_ns - JOIN_AGAIN_NS // 2))
+        elif self.ended_ns is None:
             faults.append(self._build_fault(_LIKE_OUTAGE[self.kind], self.start_ns, self.end_ns))
         else:
             if self.ended_ns > self.start_ns:
@@ -118,6 +122,9 @@ class Outage:
         return tuple(faults)
 
     def _build_fault(self, kind: str, start_ns: int, end_ns: int | None) -> Fault:
+        if self.process == SYNCER and kind == "hang":  # no fault blocks just a part of it
+            kind = "stall"
+
         for_ns = 0  # a fault of this length has no end
         if end_ns is not None:
             for_ns = max(end_ns - start_ns, 1)

@@ -1,0 +1,148 @@
+"""The check of a simulated run against its question: by its own records, it had the faults and outages that it should.
+
+Without it, a fault that happened in both arms or in neither would pass for one without an effect.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+
+from workbench.errors import WRONG_INCIDENTS, ConfigError
+from workbench.faults.incident_name import IncidentName
+from workbench.faults.kinds import Fault, target_of
+from workbench.protocol.records import FOREVER, SYNCER, Kind, Record
+from workbench.protocol.settings import SECOND
+from workbench.replay.what_if.changes import RecordedFault
+from workbench.replay.what_if.outages import RecordedOutage
+from workbench.replay.what_if.plan import WhatIfPlan
+from workbench.tape.outage_table import PARTITION, SILENCE, Outage, outages_of_records
+from workbench.virtual.world import REPORT_NS
+
+
+def check_incidents(plan: WhatIfPlan, records: Sequence[Record], fork_ns: int | None) -> None:
+    """Raise `ConfigError` if a simulated run lacks a fault or outage that its plan keeps, or has one that it removes.
+
+    Parameters
+    ----------
+    plan : WhatIfPlan
+        That of the run; of an unchanged arm, the unchanged plan.
+    records : sequence of Record
+        Its journal, with the past that it shares with the parent.
+    fork_ns : int or None
+        Time at which it left the parent's schedule; None if it was simulated from the start.
+    """
+    problems = [*_check_faults(plan, records, fork_ns), *_check_outages(plan, records)]
+    if problems:
+        raise ConfigError(
+            f"{problems[0]}, so there is no answer; this is a bug of the workbench, and says nothing about the cost",
+            code=WRONG_INCIDENTS,
+            key="without",
+        )
+
+
+def _describe_missing(name: IncidentName) -> str:
+    return f"the {name.stored} did not happen in the simulation that should repeat it"
+
+
+def _describe_remaining(name: IncidentName) -> str:
+    return f"the {name.stored} happened in the simulation that should leave it out"
+
+
+def _check_faults(plan: WhatIfPlan, records: Sequence[Record], fork_ns: int | None) -> Iterator[str]:
+    """Compare the injections of each kind and target with the plan. They are counted, since their times may move."""
+    injections = [record for record in records if record.kind == Kind.FAULT_INJECTED]
+    counts = Counter((record.reason, record.peer) for record in injections)
+    kept = [recorded for recorded in plan.faults.kept if recorded.fault.learner < plan.config.learners]
+
+    most = Counter(_identify_series(recorded.fault) for recorded in plan.faults.kept)
+    added = {_identify_series(fault) for fault in plan.faults.added}
+    for recorded in plan.faults.removed:
+        series = _identify_series(recorded.fault)
+        if series not in added and counts[series] > most[series]:
+            yield _describe_remaining(recorded.name)
+
+    # The supervisor's records reach the journal a little late, and a loss of the whole run takes some with it.
+    last_merge_ns = max((record.time_ns for record in records if record.kind == Kind.MERGED), default=0)
+    certain_until_ns = min([last_merge_ns, *(resume.at_ns for resume in plan.parent.resumes)]) - 2 * REPORT_NS
+    least: Counter[tuple[str, int]] = Counter()
+    for recorded in kept:
+        if recorded.skipped or recorded.fault.is_tied or recorded.time_ns >= certain_until_ns:
+            continue
+        series = _identify_series(recorded.fault)
+        least[series] += 1
+        if counts[series] < least[series] or (recorded.time_ns == fork_ns and _has_missed(recorded, injections)):
+            yield _describe_missing(recorded.name)
+
+
+def _identify_series(fault: Fault) -> tuple[str, int]:
+    return fault.kind, target_of(fault)
+
+
+def _has_missed(recorded: RecordedFault, injections: Sequence[Record]) -> bool:
+    """Return whether a fault found its target in the parent, and not here."""
+    identity = (*_identify_series(recorded.fault), recorded.time_ns)
+    repeated = (record for record in injections if (record.reason, record.peer, record.time_ns) == identity)
+    return recorded.effect and not any(record.detail["effect"] for record in repeated)
+
+
+def _check_outages(plan: WhatIfPlan, records: Sequence[Record]) -> Iterator[str]:
+    """Compare the simulated run's own table of outages with the plan."""
+    faults = plan.faults
+    removed_numbers = {recorded.number for recorded in faults.removed}
+    left_out = [(recorded.outage, recorded.name) for recorded in faults.spared]
+    if plan.parent.has_outside_world:  # else a long step or a lost heartbeat may be a new draw of the model of time
+        names = {recorded.number: recorded.name for recorded in faults.removed}
+        left_out += [(row, names[row.fault]) for row in plan.parent.outages if row.fault in removed_numbers]
+    if not left_out and not faults.outages:
+        return
+
+    table = outages_of_records(records, plan.config)
+    limit_ns = round(plan.config.heartbeat_limit_s * SECOND)
+    for outage, name in left_out:
+        most = sum(_begin_together(recorded.outage, outage, limit_ns) for recorded in faults.outages)
+        if sum(row.fault is None and _begin_together(row, outage, limit_ns) for row in table) > most:
+            yield _describe_remaining(name)
+
+    for recorded in faults.outages:
+        # A run that ends soon after an outage began cannot show it yet. Its target must then have done nothing.
+        is_shown = any(_overlap(row, recorded) for row in table)
+        if not is_shown and _has_worked(records, recorded):
+            yield _describe_missing(recorded.name)
+
+
+def _begin_together(first: Outage, second: Outage, tolerance_ns: int) -> bool:
+    return first.process == second.process and abs(first.start_ns - second.start_ns) <= tolerance_ns
+
+
+def _find_certain_start_ns(recorded: RecordedOutage) -> int:
+    """Return from when a repeated outage lets its target begin no work: a preempted learner may use its notice up."""
+    if recorded.notice is None:
+        return recorded.outage.start_ns
+    return max(recorded.outage.start_ns, recorded.onset_ns + recorded.notice.for_ns)
+
+
+def _overlap(row: Outage, recorded: RecordedOutage) -> bool:
+    end_ns = max(recorded.outage.until_ns(FOREVER), _find_certain_start_ns(recorded))
+    is_at_same_time = row.start_ns <= end_ns and recorded.onset_ns <= row.until_ns(FOREVER)
+    return row.process == recorded.outage.process and is_at_same_time
+
+
+def _has_worked(records: Sequence[Record], recorded: RecordedOutage) -> bool:
+    """Return whether a process that ran before an outage began and finished work that the outage would prevent."""
+    outage = recorded.outage
+    start_ns = _find_certain_start_ns(recorded)
+    end_ns = outage.until_ns(FOREVER)
+    if recorded.ended_ns is None and recorded.interruption is not None and recorded.interruption.for_ns:
+        end_ns = start_ns + recorded.interruption.for_ns  # a cut ends before its learner is back
+    if not any(record.process == outage.process and record.time_ns < recorded.onset_ns for record in records):
+        return False
+
+    meanwhile = [record for record in records if start_ns < record.time_ns < end_ns]
+    own = [record for record in meanwhile if record.process == outage.process]
+    if outage.process == SYNCER:
+        return any(record.kind == Kind.MERGED for record in own)
+    if outage.kind in (PARTITION, SILENCE):
+        captures = {(record.process, record.seq) for record in own if record.kind == Kind.FRAGMENT_CAPTURED}
+        return any(record.kind == Kind.FRAGMENT_ARRIVED and record.cause in captures for record in meanwhile)
+    return any(record.kind == Kind.STEP_ENDED and record.detail["start_ns"] > start_ns for record in own)

@@ -1,0 +1,211 @@
+"""A parent's outages as a question sees them: their names in ``without``, and how a simulation repeats them.
+
+An outage that an injected fault caused comes and goes with that fault. Those from outside are repeated as recorded.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+from workbench.faults.incident_name import END, IncidentName
+from workbench.faults.kinds import ENDING_KINDS, FAULTS, Fault
+from workbench.protocol.events import LeaveRequested
+from workbench.protocol.learner.input_log import stored
+from workbench.protocol.records import SYNCER, label_of, learner_of
+from workbench.protocol.settings import SECOND
+from workbench.replay.what_if.parent import JOINING_NS, ParentRun, RecordedResume
+from workbench.tape.outage_table import OUTAGE_KINDS, PREEMPTION, SILENCE, Outage
+from workbench.tape.outage_table.outage import RECONNECTED, RESUMED
+
+
+class RecordedOutage(NamedTuple):
+    """An outage from outside. Times are on the run's clock [ns].
+
+    Attributes
+    ----------
+    outage : Outage
+        Its row in the table.
+    without : str
+        The name that means just this one, such as ``suspension:1:2``.
+    began_ns : int
+        Start of training.
+    onset_ns : int
+        From when the run would have gone otherwise without it. A notice of preemption precedes the outage itself.
+    interruption : Fault or None
+        What acts like it while the process lives.
+    ended_ns, again_ns : int or None
+        When the process ends, and when the next one starts.
+    notice : LeaveRequested or None
+        What a preempted learner was told at ``onset_ns``.
+    resume : RecordedResume or None
+        The resume that ended it, if the run was lost.
+    """
+
+    outage: Outage
+    without: str
+    began_ns: int
+    onset_ns: int
+    interruption: Fault | None = None
+    ended_ns: int | None = None
+    again_ns: int | None = None
+    notice: LeaveRequested | None = None
+    resume: RecordedResume | None = None
+
+    @property
+    def learner(self) -> int:
+        """Negative for the syncer."""
+        return learner_of(self.outage.process)
+
+    @property
+    def name(self) -> IncidentName:
+        return IncidentName.of_outage(self.outage.kind, self.learner, (self.outage.start_ns - self.began_ns) / SECOND)
+
+
+def list_outside_outages(parent: ParentRun) -> list[RecordedOutage]:
+    """Return the outages that no injected fault explains, in order of time."""
+    counts: Counter[str] = Counter()
+    recorded = []
+    for outage in parent.outages:
+        name = f"{outage.kind}:{_name_target(outage)}"
+        counts[name] += 1
+        if outage.fault is None:
+            recorded.append(_prepare_outage(parent, outage, without=f"{name}:{counts[name]}"))
+    return recorded
+
+
+def list_forced_ends(parent: ParentRun) -> list[RecordedOutage]:
+    """Return the ends that a real supervisor put to injected stalls and hangs, which the faults alone do not repeat."""
+    if not parent.has_outside_world:
+        return []
+    injected = [outage for outage in parent.outages if outage.cause not in (None, *ENDING_KINDS)]
+    ended = [outage for outage in injected if outage.ended_ns is not None]
+    return [_prepare_outage(parent, outage, without=str(outage.fault))._replace(interruption=None) for outage in ended]
+
+
+def _name_target(outage: Outage) -> str:
+    return label_of(outage.process).removeprefix("L")
+
+
+def _prepare_outage(parent: ParentRun, outage: Outage, without: str) -> RecordedOutage:
+    """Return an outage with what the tape's inputs and starts add to its row."""
+    interruption = next((fault for fault in outage.as_faults() if fault.kind not in ENDING_KINDS), None)
+    recorded = RecordedOutage(
+        outage=outage,
+        without=without,
+        began_ns=parent.began_ns,
+        onset_ns=outage.start_ns,
+        interruption=interruption,
+        ended_ns=outage.ended_ns,
+    )
+    if outage.process == SYNCER:
+        return _add_syncer_end(parent, recorded)
+
+    if _is_gone_silently(outage):
+        recorded = _end_before_successor(recorded)
+    if recorded.ended_ns is not None:
+        recorded = recorded._replace(again_ns=_find_next_start_ns(parent, outage))
+    if outage.kind == PREEMPTION:
+        recorded = _add_notice(parent, recorded)
+    return recorded
+
+
+def _is_gone_silently(outage: Outage) -> bool:
+    """Return whether a process was never heard of again, and nobody saw its end."""
+    return outage.kind == SILENCE and outage.ended_ns is None and RECONNECTED not in outage.seen
+
+
+def _end_before_successor(recorded: RecordedOutage) -> RecordedOutage:
+    """Return a silence that lasts until the learner's next process starts, if one does."""
+    outage = recorded.outage
+    if outage.end_ns is None:
+        return recorded
+    ended_ns = outage.end_ns - JOINING_NS
+    cut, _kill = replace(outage, ended_ns=max(ended_ns, outage.start_ns + 1)).as_faults()
+    return recorded._replace(interruption=cut, ended_ns=ended_ns)
+
+
+def _find_next_start_ns(parent: ParentRun, outage: Outage) -> int | None:
+    """Return the start of the process with which an outage ends; None if it ends otherwise, as by a removal."""
+    if outage.end_ns is None:
+        return None
+    for incarnation in parent.incarnations.get(learner_of(outage.process), ()):
+        if outage.end_ns - JOINING_NS <= incarnation.started_ns <= outage.end_ns:
+            return incarnation.started_ns
+    return None
+
+
+def _add_notice(parent: ParentRun, recorded: RecordedOutage) -> RecordedOutage:
+    """Return a preemption that begins with its signal: a learner that has had it leaves, whatever else happens."""
+    outage = recorded.outage
+    incarnations = parent.incarnations.get(recorded.learner, ())
+    number = [incarnation.number for incarnation in incarnations if incarnation.started_ns <= outage.start_ns][-1]
+    at_origin = parent.stored_learner(outage.process, number)
+    if at_origin is not None and at_origin.state.parting is not None:  # a longer reading of the tape has the signal
+        return recorded._replace(onset_ns=min(parent.place.time_ns, outage.start_ns))
+
+    for item in parent.inputs_of(outage.process, number):
+        if isinstance(notice := stored(item.data), LeaveRequested):
+            return recorded._replace(onset_ns=min(item.time_ns, outage.start_ns), notice=notice)
+    return recorded
+
+
+def _add_syncer_end(parent: ParentRun, recorded: RecordedOutage) -> RecordedOutage:
+    """Return an outage of the syncer that lasts until the next one takes inputs, if its process ended."""
+    outage = recorded.outage
+    if outage.ended_ns is None:
+        return recorded
+
+    starts_ns = (parent.records[event].time_ns for event in parent.starts)
+    again_ns = next((start_ns for start_ns in starts_ns if start_ns >= outage.until_ns(parent.ended_ns)), None)
+    recorded = recorded._replace(again_ns=again_ns)
+    if RESUMED in outage.seen:
+        resume = next((resume for resume in parent.resumes if resume.again_ns == again_ns), None)
+        recorded = recorded._replace(resume=resume)
+    if recorded.interruption is not None:
+        return recorded
+
+    # The learners notice a closed connection before the supervisor notices the death.
+    inputs_ns = (item.time_ns for item in reversed(parent.inputs[parent.first_input :]))
+    last_input_ns = next((time_ns for time_ns in inputs_ns if time_ns < outage.start_ns), outage.start_ns)
+    return recorded._replace(onset_ns=last_input_ns, ended_ns=last_input_ns)
+
+
+def list_outage_faults(outages: Sequence[RecordedOutage]) -> list[Fault]:
+    """Return faults that hold up steps and messages as these outages did."""
+    faults = []
+    for recorded in outages:
+        if recorded.interruption is not None:
+            faults.append(recorded.interruption)
+        if recorded.outage.process == SYNCER and recorded.ended_ns is not None:
+            down_ns = 0 if recorded.again_ns is None else max(1, recorded.again_ns - recorded.ended_ns)
+            faults.append(replace(recorded.outage.as_faults()[-1], at_ns=recorded.ended_ns, for_ns=down_ns))
+    return faults
+
+
+def select_outages(outages: Sequence[Outage], name: str) -> list[Outage]:
+    """Return the outages that a name in ``without`` means: ``KIND``, ``KIND:TARGET`` or ``KIND:TARGET:NTH``.
+
+    The kind is that of an outage, whoever caused it. Outages from outside also go by the kind of fault that acts like
+    them, and by ``end`` if a learner's process did not survive. The target is a learner, or ``syncer``.
+    """
+    kind, _, place = name.partition(":")
+    target, _, nth = place.partition(":")
+    matching = [
+        outage
+        for outage in outages
+        if _is_of_kind(outage, kind) and target.removeprefix("L") in ("", _name_target(outage))
+    ]
+    return [outage for number, outage in enumerate(matching, 1) if nth in ("", str(number))]
+
+
+def _is_of_kind(outage: Outage, kind: str) -> bool:
+    if kind in OUTAGE_KINDS:
+        return outage.kind == kind
+    if outage.fault is not None:
+        return False
+    if kind == END:
+        return outage.process != SYNCER and (outage.ended_ns is not None or _is_gone_silently(outage))
+    return kind in FAULTS and outage.as_faults()[0].kind == kind

@@ -1,0 +1,71 @@
+"""Outages from outside, repeated in a simulated world. No fault is recorded: they show as they did in the run."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from workbench.protocol.records import SYNCER
+from workbench.replay.what_if.outages import RecordedOutage
+from workbench.replay.what_if.parent import JOINING_NS
+from workbench.supervisor.events import NEVER, OutageRepeated, StartDue
+from workbench.virtual import lifecycle
+from workbench.virtual.processes import VirtualLearner, VirtualProcess
+from workbench.virtual.world import World
+
+
+def plan_outages(world: World, outages: Sequence[RecordedOutage], past_ns: int) -> None:
+    """Schedule the outages that begin after ``past_ns``, and continue those that last beyond it."""
+    for recorded in outages:
+        if recorded.resume is not None and recorded.interruption is None:  # the resume itself is repeated
+            continue
+        if recorded.onset_ns > past_ns:
+            world.at(recorded.onset_ns, begin_outage, (world, recorded))
+        elif _lasts_beyond(recorded, past_ns):
+            begin_outage(world, recorded, is_under_way=True)
+
+
+def _lasts_beyond(recorded: RecordedOutage, past_ns: int) -> bool:
+    if recorded.again_ns is not None:
+        return recorded.again_ns > past_ns
+    return recorded.outage.end_ns is None or recorded.outage.end_ns - JOINING_NS > past_ns
+
+
+def begin_outage(world: World, recorded: RecordedOutage, is_under_way: bool = False) -> None:
+    """Let an outage hit the present process of its target. One that ``is_under_way`` began before the world did."""
+    process = world.syncer if recorded.outage.process == SYNCER else world.learners.get(recorded.learner)
+    if process is not None and process.alive:
+        if recorded.notice is not None:
+            assert isinstance(process, VirtualLearner)
+            _give_notice(world, process, recorded, is_under_way)
+        elif recorded.ended_ns is not None and recorded.resume is None:
+            # Scheduled first, so that a suspended process ends before it could go on.
+            world.at(max(recorded.ended_ns, world.now), _end_process, (world, process, recorded))
+    if recorded.interruption is not None:
+        world.dispatch(OutageRepeated(recorded.interruption))
+
+
+def _give_notice(world: World, learner: VirtualLearner, recorded: RecordedOutage, has_notice: bool) -> None:
+    """Preempt a learner, which leaves once its work is merged."""
+    managed = world.supervisor.learners[learner.learner]
+    world.supervisor.starts.expect_end(managed, _get_restart_at(recorded))
+    if recorded.again_ns is not None:  # without a notice period it exits with code 0, after which nothing restarts it
+        world.at(recorded.again_ns, world.dispatch, (StartDue(managed, managed.number),))
+    if not has_notice:
+        world.give(learner, recorded.notice)
+
+
+def _end_process(world: World, process: VirtualProcess, recorded: RecordedOutage) -> None:
+    """End a process unless something else has, and plan the start of the next."""
+    if not process.alive:
+        return
+    supervisor = world.supervisor
+    if recorded.outage.process == SYNCER:
+        supervisor.starts.expect_end(supervisor.syncer, _get_restart_at(recorded))
+        lifecycle.kill_syncer(world)
+    else:
+        supervisor.starts.expect_end(supervisor.learners[recorded.learner], _get_restart_at(recorded))
+        lifecycle.kill_learner(world, recorded.learner, recorded.outage.how or "SIGKILL")
+
+
+def _get_restart_at(recorded: RecordedOutage) -> int:
+    return NEVER if recorded.again_ns is None else recorded.again_ns
