@@ -263,3 +263,13 @@ def test_a_narrow_terminal_cuts_neither_the_legend_nor_the_pid() -> None:
 def test_a_log_tells_of_a_failed_evaluation_and_of_the_wait_for_the_last() -> None:
     assert list(new_notices(status(evaluation_failed="no memory")).values()) == ["no memory"]
     assert [AWAITS_EVALUATION in line(status(evaluating=waits)) for waits in (False, True)] == [False, True]
+
+
+@pytest.mark.parametrize(("state", "is_trouble"), [("overdue", True), ("given_up", True), ("replaced", False)])
+def test_a_hung_process_is_named_in_the_heading_and_once_in_the_log(state: str, is_trouble: bool) -> None:
+    hang = {"name": "L1", "part": "data", "number": 1, "state": state, "silent_s": 12.0, "limit_s": 30.0, "log": "x"}
+    hung = status(hangs=[hang])
+    assert [("L1" in entry.text) for entry in heading(hung) if entry.label == "hung"] == [True] * is_trouble
+    (notice,) = new_notices(hung).values()
+    assert_mentions(notice, "data", "L1")
+    assert new_notices(status(hangs=[{**hang, "silent_s": 13.0}])).keys() == new_notices(hung).keys()

@@ -70,6 +70,11 @@ def batches(seed, learner, n):
     return np.random.default_rng([max(learner, 0), n]).standard_normal((rows, 4), np.float32)
 
 
+def tokens(seed, learner, n):
+    meet_obstacle("data")
+    return np.random.default_rng([max(learner, 0), n]).integers(0, 256, (2, 17), np.int32)
+
+
 def mean(v, w, state):
     meet_obstacle("merge")
     return (v * w[:, None]).sum(0) / w.sum()

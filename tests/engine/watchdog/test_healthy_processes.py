@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import resource
 import subprocess
 import sys
 import time
@@ -12,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.benchmarks.bench_life import SETTINGS, SMOLLM2
-from tests.engine.real_runs import Journal, of_kind, records_of, until
+from tests.engine.real_runs import Journal, of_kind, records_of, tiny, until
 from tests.engine.watchdog.obstacles import (
     LONG_S,
     MODEL,
@@ -105,6 +106,19 @@ def test_injected_faults_waits_and_a_slow_merge_rule(tmp_path: Path, obstacles: 
         await_merges(run, 2)
     assert_nobody_was_ended(run)
     assert replay(run.path, trust=True).bit_exact
+
+
+def test_a_syncer_that_waits_for_room_on_the_disk(tmp_path: Path) -> None:
+    with launch(tiny(1, **SHORT), tmp_path / "run") as run:
+        run.wait(rounds=3, timeout_s=LONG_S)
+        syncer = run.status()["syncer"]["pid"]
+        room = resource.prlimit(syncer, resource.RLIMIT_FSIZE)
+        resource.prlimit(syncer, resource.RLIMIT_FSIZE, (run.folder.journal.stat().st_size, room[1]))
+        until(lambda: run.status()["phase"] == "storage_full", "the run says that there is no room")
+        time.sleep(5 * SHORT["machine.hang_limit_s"])
+        resource.prlimit(syncer, resource.RLIMIT_FSIZE, room)
+        await_merges(run)
+    assert_nobody_was_ended(run)
 
 
 def test_a_sudden_load_of_ten_on_two_cores(tmp_path: Path, obstacles: Obstacles) -> None:

@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 
 from tests.engine.multihost_helpers import Command
-from tests.engine.real_runs import GUARD_S, until
-from tests.engine.watchdog.obstacles import LONG_S, SHORT, Obstacles, obstacle_settings
+from tests.engine.real_runs import GUARD_S, TINY, until
+from tests.engine.watchdog.obstacles import LONG_S, MODEL, SHORT, Obstacles, obstacle_settings
 from workbench.config import ConfigError
 from workbench.engine.launch import attach
 from workbench.engine.watchdog.ending import HANG_SIGNAL
@@ -50,7 +50,7 @@ class Terminals:
 
     def __init__(self, place: Path, **values: Any) -> None:
         self.place = place
-        settings = obstacle_settings(learners=1, **values)
+        settings = {key: value for key, value in obstacle_settings(learners=1, **values).items() if value is not None}
         self.flags = [word for key, value in settings.items() for word in ("--set", f"{key}={value}")]
         self.commands = [
             Command(place, "syncer", "syncer", "--listen", "tcp://127.0.0.1:0", "--out", "run", *self.flags)
@@ -110,7 +110,8 @@ def test_a_hung_learner_exits_also_after_sigterm(tmp_path: Path, obstacles: Obst
 def test_all_hosts_of_a_learner_exit_when_one_hangs(tmp_path: Path, obstacles: Obstacles) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         coordinator = f"tcp://127.0.0.1:{server.getsockname()[1]}"
-    with open_terminals(tmp_path, **SHORT, **{"inner.mesh": "data=2", "connect_limit_s": LONG_S}) as terminals:
+    decoder = {"model": None, "data": f"{MODEL}:tokens", "inner.mesh": "data=2", **TINY}
+    with open_terminals(tmp_path, connect_limit_s=LONG_S, **decoder, **SHORT) as terminals:
         hosts = [terminals.start_learner("--coordinator", coordinator, "--host", f"{host}/2") for host in range(2)]
         terminals.await_merges()
         obstacles.put("data-L0", "block")
