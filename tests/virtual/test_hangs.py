@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from tests.virtual.worlds import MS, SECOND, config_of, contributors, finished, of_kind, world_of
-from workbench.faults.kinds import PROCESS_ENDED, Fault
+from workbench.faults.kinds import NO_FAULTS, PROCESS_ENDED, Fault
+from workbench.faults.plan import FaultHistory, rest_of
 from workbench.protocol.records import Kind, Record, process_of
 from workbench.protocol.syncer.status import StatusTracker
 from workbench.protocol.syncer_status import SyncerStatus
@@ -134,6 +135,17 @@ def test_a_hang_ends_with_a_kill_and_with_the_loss_of_the_run() -> None:
         assert ends_of_hangs(world) == [PROCESS_ENDED]
         assert of_kind(world, Kind.PROCESS_HUNG) == []
         assert 1 in contributors(world)[-1]
+
+
+def test_a_run_that_is_resumed_from_its_journal_records_the_end_of_a_hang() -> None:
+    lost = build_world(HANG)
+    lost.run(until_ns=AT_NS + SECOND)
+    history = FaultHistory()
+    history.note(lost.records)
+    world = World(lost.config, lost.arithmetic, history=lost.records)
+    lifecycle.resume_run(world, rest=rest_of(NO_FAULTS, history, lost.config, "virtual"))
+    assert ends_of_hangs(finished(world)) == [PROCESS_ENDED]
+    assert 1 in contributors(world)[-1]
 
 
 def test_diloco_reports_whom_it_waits_for_and_goes_on_after_the_restart() -> None:

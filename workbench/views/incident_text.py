@@ -155,7 +155,7 @@ def sentences(incidents: RunIncidents, rest: str = "") -> Iterator[tuple[str, st
     yield from describe_unread_data(incidents.get("unread_data"))
     if incidents["stalled"]:
         who = ", ".join(f"{tape_text.label(row['learner'])} {times(row['reports'])}" for row in incidents["stalled"])
-        yield "stalled", f"{who}: no step reported in time, so rounds stopped waiting"
+        yield "stalled", f"{who}: no step reported in time, so it was left out of merges until its next one"
     if late_learners := incidents.get("began_without"):
         yield "short start", _describe_late_learners(late_learners)
     if incidents.get("quorum_awaited_s"):
