@@ -1,10 +1,10 @@
 from __future__ import annotations
 
-from tests.analysis.runs import CONFIG, began, ended, from_outside, joined, lost, rec, simulated
+from tests.analysis.runs import CONFIG, began, ended, from_outside, joined, lost, rec, simulated, step
 from workbench.analysis.metrics.incidents import dropouts, dropouts_text
 from workbench.analysis.tables import tables_of_records
 from workbench.faults.kinds import FOREVER_NS, Fault
-from workbench.protocol.records import Kind, process_of
+from workbench.protocol.records import SUPERVISOR, Kind, process_of
 from workbench.protocol.settings import SECOND
 
 
@@ -42,3 +42,17 @@ def test_a_learner_that_hangs_until_the_end_has_dropped_out() -> None:
     assert not any(record.kind == Kind.PROCESS_HUNG for record in records)
     rows = dropouts(tables_of_records(records), CONFIG.learners)
     assert [(row["learner"], row["reason"]) for row in rows] == [("L1", "hung")]
+
+
+def test_a_learner_that_is_ended_as_hung_has_dropped_out_since_its_last_progress() -> None:
+    about = {"process": SUPERVISOR, "peer": process_of(0)}
+    records = [
+        joined(0),
+        began(10.0),
+        step(0, 10.0, 11.0),
+        rec(Kind.PROCESS_HUNG, 14.0, reason="step", value=3.0, detail={"name": "L0", "limit_s": 3.0}, **about),
+        lost(0, 14.1, "socket"),
+        rec(Kind.PROCESS_ENDED, 14.2, reason="SIGUSR2", value=1.0, **about),
+        ended(20.0),
+    ]
+    assert dropouts(tables_of_records(records), 1) == [{"learner": "L0", "time_s": 1.0, "reason": "hung"}]

@@ -362,7 +362,7 @@ def dropouts(tables: Tables, learners: int) -> list[Dropout]:
     losses = [(m, event.time_s, event.reason) for m, events in lost for event in events if event.reason not in WANTED]
     # A learner that hangs stays connected, so the syncer records no loss until it is ended, or none at all.
     losses += [
-        (learner_of(outage.process), outage.start_ns * NS, HUNG)
+        (learner_of(outage.process), float(tables.since_began(outage.start_ns)), HUNG)
         for outage in outages_of(tables)
         if outage.kind == HANG and outage.process != SYNCER and (outage.end_ns is None or outage.ended_ns is not None)
     ]
