@@ -13,6 +13,7 @@ from workbench.faults.kinds import PROCESS_ENDED
 from workbench.protocol.records import Kind, process_of
 from workbench.replay.exact import replay
 from workbench.views.status import quorum_of
+from workbench.virtual.train import train_virtual
 
 pytestmark = [pytest.mark.usefixtures("real_processes"), pytest.mark.slow]
 
@@ -43,3 +44,21 @@ def test_a_hung_learner_is_missed_and_can_be_healed_or_revived(tmp_path: Path) -
     assert [record.detail["why"] for record in of_kind(records, Kind.FAULT_ENDED)] == ["healed", PROCESS_ENDED]
     report = replay(run.path)
     assert report.bit_exact, report.first_difference
+
+
+def test_real_processes_and_virtual_time_end_a_hang_alike(tmp_path: Path) -> None:
+    limit_s = 20.0  # above 20 steps even on a loaded machine
+    config = tiny(2, method="diloco").set({"period": 6, "rounds": 12, "machine.hang_limit_s": limit_s})
+    faults = [{"kind": "hang", "learner": 1, "at_merge": 3, "for_s": 0}]
+    train_virtual(config, tmp_path / "virtual", faults=faults)
+    with launch(config, tmp_path / "real", faults=faults) as run:
+        run.wait(timeout_s=2 * GUARD_S)
+    assert run.outcome() == (0, "")
+
+    for path in (tmp_path / "virtual", tmp_path / "real"):
+        records = records_of(path)
+        (hung,) = of_kind(records, Kind.PROCESS_HUNG)
+        assert (hung.peer, hung.reason) == (process_of(1), "step")
+        assert hung.value >= hung.detail["limit_s"] >= limit_s
+        assert [merge.detail["learners"] for merge in of_kind(records, Kind.MERGED)] == [[0, 1]] * 12
+        assert replay(path).bit_exact

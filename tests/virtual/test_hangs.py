@@ -166,6 +166,7 @@ def test_diloco_reports_whom_it_waits_for_and_goes_on_after_the_restart() -> Non
 def test_a_quorum_that_does_not_need_the_hung_learner_is_not_lost() -> None:
     status = status_at(build_world(HANG, limit_s=0.0, rounds=1000), 14.0)
     assert (status["quorum_lost"], status["learners"]["1"]["counts"]) == (False, False)
+    assert status["learners"]["1"]["starved"] is None, "its link is not to blame"
 
 
 @pytest.mark.parametrize(("limit_s", "has_stalled"), [(500.0, False), (0.0, True)])

@@ -425,7 +425,7 @@ class StatusTracker(msgspec.Struct):
             "step": member.n,
             "g": member.g,
             "behind": behind / total,
-            "starved": notes.starved if member.connected else None,
+            "starved": notes.starved if member.connected and not member.stalled else None,  # a stall is its own cause
             "fresh_opt_state_at_s": self._fresh_opt_state_at_s(state, learner),
             "loss": notes.loss,
             "tokens_per_s": notes.tokens_per_s,
