@@ -43,15 +43,18 @@ def list_states(run: Run) -> set[tuple[str, str]]:
     return {(hang["name"], hang["state"]) for hang in run.status()["hangs"]}
 
 
-def test_a_frozen_syncer_is_replaced(tmp_path: Path) -> None:
+def test_a_frozen_syncer_and_a_hung_step_are_replaced(tmp_path: Path) -> None:
     with launch(tiny(1, **SHORT), tmp_path / "run") as run:
         run.wait(rounds=1, timeout_s=LONG_S)
         find_process(run, "syncer").suspend()
         await_hangs(run, 1)
         await_merges(run, 2)
-        assert list_states(run) == {("syncer", "replaced")}
+        run.hang(0)
+        await_hangs(run, 2)
+        await_return(run, 0)
+        assert list_states(run) == {("syncer", "replaced"), ("L0", "replaced")}
     assert run.outcome() == (DONE, "")
-    assert [(hang.peer, hang.reason) for hang in hangs_of(run.path)] == [(SYNCER, "syncer")]
+    assert [(hang.peer, hang.reason) for hang in hangs_of(run.path)] == [(SYNCER, "syncer"), (process_of(0), "step")]
     assert "in _turn" in read_log(run, "syncer")
 
 
