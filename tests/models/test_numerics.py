@@ -18,10 +18,10 @@ def test_the_first_revision_has_no_flag_and_the_default_has_all_of_a_built_in_mo
         "schedules_follow_run",
         "evaluates_averages",
     ]
-    assert all(vars(numerics_of(replace(model, numerics=5))).values())
+    assert all(vars(numerics_of(replace(model, numerics=6))).values())
 
 
 def test_an_optimizer_that_is_not_built_in_brings_the_newest_revision():
     lion = load(inner={"optimizer": "lion"})
     configs = [load(), lion, load().set({"inner.optimizer": "lion"}), lion.set({"inner.optimizer": "muon"})]
-    assert [config.model.numerics for config in configs] == [2, 5, 5, 2]
+    assert [config.model.numerics for config in configs] == [2, 6, 6, 2]

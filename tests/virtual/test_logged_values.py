@@ -353,4 +353,4 @@ def test_only_a_new_custom_model_changes_the_numerics():
     stored = small(**{"model.numerics": 2})
     built_in = small().set({"model.custom": "", "inner.optimizer": "adamw"})
     configs = [small(), stored, stored.set(seed=1), built_in]
-    assert [config.model.numerics for config in configs] == [5, 2, 2, 2]
+    assert [config.model.numerics for config in configs] == [6, 2, 2, 2]

@@ -1,6 +1,6 @@
 """Tensors that travel beside a param in its fragment, and are no part of the model.
 
-They have the kind ``statistic``, so a merge takes their weighted mean.
+They have the kind ``statistic``, and take the path of `workbench.algorithms.statistic_tensors`.
 """
 
 from __future__ import annotations

@@ -13,6 +13,8 @@ difference between two versions, and its ``state`` is always None (`workbench.al
 
 If they declare the argument ``ctx``, ``encode`` gets an `EncodeContext` and ``decode`` a `TensorContext`.
 
+A learner's statistics bypass the codec, so ``v``, ``n`` and ``ctx`` are those of the fragment's other tensors.
+
 A codec without options can also be passed as a pair, ``codec=(encode, decode)``. A codec that raises an error or
 exceeds its bound drops the contribution with the reason ``codec``. NaN and infinity reach the syncer's guard regardless
 of how the codec encodes them.
@@ -41,10 +43,12 @@ from workbench.algorithms.custom_parts import (
     unpack_part_state,
 )
 from workbench.algorithms.factory_variables import FactoryVariables
+from workbench.algorithms.fragments import STATISTIC
 from workbench.algorithms.jit import flush_to_zero
 from workbench.algorithms.logged.collector import LogCollector, suspend_logging
 from workbench.algorithms.norms import norm
 from workbench.algorithms.packed_states import unpack
+from workbench.algorithms.statistic_tensors import drop_statistics, mask_statistics
 from workbench.config.calling import STATE, Arguments, binding_of, call
 from workbench.config.registry import function_of, members, read_part, where
 from workbench.errors import ConfigError
@@ -61,6 +65,8 @@ _DECODE = Arguments(inputs=("data", "n"))
 # The last byte of a payload. Without it a codec could turn NaN into a number, and no guard would see it.
 FINITE = 0
 NOT_FINITE = 1
+WITH_STATISTICS = 2
+"""Last byte of a payload that has float32 statistics, and then a payload of the other tensors, if there are any."""
 
 
 def view_payload(payload: Any, dtype: np.dtype[Any], base: np.ndarray | None) -> np.ndarray:
@@ -371,8 +377,22 @@ def encode_custom(
     return EncodedContribution(payload=payload, memory=next_memory, error=relative_error)
 
 
+def encode_beside_statistics(
+    codec: str, values: np.ndarray, base: np.ndarray, memory: bytes, ctx: EncodeContext
+) -> EncodedContribution:
+    """Encode as `encode_custom` does, but send the statistics as they are. The error is that of the other tensors."""
+    is_statistic = mask_statistics(ctx, values.size)
+    is_param = ~is_statistic
+    encoded = EncodedContribution(payload=np.zeros(0, np.uint8))
+    if is_param.any():
+        encoded = encode_custom(codec, values[is_param], base[is_param], memory, drop_statistics(ctx))
+
+    sections = [values[is_statistic].view(np.uint8), encoded.payload, np.array([WITH_STATISTICS], np.uint8)]
+    return encoded._replace(payload=np.concatenate(sections))
+
+
 def decode_custom(codec: str, payload: Any, base: np.ndarray, ctx: TensorContext) -> np.ndarray:
-    """Decode a payload of `encode_custom` into the sender's params, float32 (size,).
+    """Decode a payload of `encode_custom` or `encode_beside_statistics` into the sender's params, float32 (size,).
 
     Parameters
     ----------
@@ -390,9 +410,30 @@ def decode_custom(codec: str, payload: Any, base: np.ndarray, ctx: TensorContext
     RuleFailed
         The payload is damaged, or the codec raises an error or returns another shape.
     """
+    data = view_payload(payload, np.dtype(np.uint8), base=None)
+    has_statistics = STATISTIC in ctx.kinds and data.size > 0 and data[-1] == WITH_STATISTICS
     # The collector discards what ``decode`` logs: the sender has decoded the payload too, and recorded that.
     with flush_to_zero(), np.errstate(all="ignore"), LogCollector():
-        return base - _decode_difference(codec, payload, base.size, ctx)
+        if has_statistics:
+            return _decode_beside_statistics(codec, data[:-1], base, ctx)
+        return base - _decode_difference(codec, data, base.size, ctx)
+
+
+def _decode_beside_statistics(codec: str, data: np.ndarray, base: np.ndarray, ctx: TensorContext) -> np.ndarray:
+    """Return the sender's params (size,), given a payload of `encode_beside_statistics` without its last byte."""
+    is_statistic = mask_statistics(ctx, base.size)
+    is_param = ~is_statistic
+    param_bases = base[is_param]
+    statistics_bytes = base.nbytes - param_bases.nbytes
+    if data.size < statistics_bytes or (data.size > statistics_bytes and not param_bases.size):
+        raise RuleFailed(f"{read_part(codec).name}: a payload of {data.size + 1} bytes is damaged")
+
+    values = np.empty_like(base)
+    values[is_statistic] = data[:statistics_bytes].view(np.float32)
+    if param_bases.size:
+        difference = _decode_difference(codec, data[statistics_bytes:], param_bases.size, drop_statistics(ctx))
+        values[is_param] = param_bases - difference
+    return values
 
 
 def _decode_difference(codec: str, payload: Any, size: int, ctx: TensorContext) -> np.ndarray:

@@ -205,6 +205,7 @@ def repeat_merge(
     theta: np.ndarray,
     version: int,
     body: np.ndarray,
+    protects_statistics: bool = True,
 ) -> np.ndarray:
     """Repeat the syncer's merge at a learner, and return the new params, float32 (size,).
 
@@ -222,6 +223,8 @@ def repeat_merge(
         The version to compute.
     body : ndarray
         The body of its difference, uint8.
+    protects_statistics : bool
+        As in the syncer's `MergeJob`.
 
     Raises
     ------
@@ -274,6 +277,7 @@ def repeat_merge(
         ages=(0,) * len(rows),
         local_steps=tuple(row.steps for row in rows),
         inner_step=inner_step,
+        protects_statistics=protects_statistics,
     )
     scratch = aligned((scratch_size(layout),))
     merge_fragment(job, scratch, digests=False)

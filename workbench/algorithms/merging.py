@@ -32,6 +32,7 @@ from workbench.algorithms.outer import OUTER_OPTIMIZERS
 from workbench.algorithms.packed_states import WITH_CORRECTION, join_states, pack, split_states, unpack
 from workbench.algorithms.pages import make_writable
 from workbench.algorithms.rng import sub_seed
+from workbench.algorithms.statistic_tensors import find_statistic_spans, is_robust_rule, merge_statistics
 from workbench.config.registry import read_part, without_options
 
 PIECE = 131072
@@ -159,6 +160,7 @@ class MergeJob(NamedTuple):
     local_steps: tuple[int, ...] = ()  # by learner
     inner_step: InnerStep | None = None  # replaces the outer step if the contributions are gradients
     row_learner: int | None = None  # under gossip: the learner whose outer step this is
+    protects_statistics: bool = True  # see `workbench.models.numerics.NumericsFlags`; false in old runs
 
     @property
     def tells_inner_step_time(self) -> bool:
@@ -281,7 +283,7 @@ def _merge_piece(
         end = min(start + PIECE, high)
         direction = gradient.direction[start - low : end - low]
         _apply_compiled_optimizer(job, start, end, OuterGradient(direction, gradient.factor))
-        _average_statistics(job, inputs.shares, start, end)
+        _write_merged_statistics(job, inputs.shares, start, end)
         if on_written is not None:
             on_written(start, end)
     return geometry
@@ -344,10 +346,12 @@ def _merge_whole_fragment(job: MergeJob, shares: np.ndarray, totals: _MergeTotal
         delta, rule_state = _merge_by_function(job, anchors, values, shares, totals, rule_state)
     if job.settings.scale != 1.0:  # a discount for staleness
         delta = np.float32(job.settings.scale) * delta
+    if job.inner_step is not None and job.protects_statistics:
+        delta = _with_merged_statistic_changes(job, shares, delta)
 
     make_writable(job.theta_out, *job.state_out)
     outer_state, eval_params = _step_whole_fragment(job, delta, outer_state)
-    _average_statistics(job, shares, low=0, high=job.theta.size)
+    _write_merged_statistics(job, shares, low=0, high=job.theta.size)
     totals.hash_outputs(low=0, high=job.theta.size)
 
     merge_states = join_states(rule_state, correction_state, WITH_CORRECTION)
@@ -454,19 +458,36 @@ def _step_whole_fragment(job: MergeJob, delta: np.ndarray, packed_state: bytes) 
     return packed_state, eval_params
 
 
-def _average_statistics(job: MergeJob, shares: np.ndarray, low: int, high: int) -> None:
-    """Overwrite the batch statistics in ``job.theta_out[low:high]`` with the weighted mean of the learners'.
+def _write_merged_statistics(job: MergeJob, shares: np.ndarray, low: int, high: int) -> None:
+    """Overwrite the statistics in ``job.theta_out[low:high]`` with the mean or the median of the learners'.
 
     An outer step could make a running variance negative. Nothing is done if the learners sent gradients.
     """
     if STATISTIC not in job.layout.kinds or job.inner_step is not None:
         return
 
-    for (start, end), kind in zip(pairwise(job.layout.offsets), job.layout.kinds, strict=False):
-        if kind == STATISTIC and start < high and low < end:
-            overlap = slice(max(start, low), min(end, high))
-            terms = (share * values[overlap] for share, values in zip(shares, job.values, strict=True))
-            job.theta_out[overlap] = sum(terms)
+    is_robust = job.protects_statistics and is_robust_rule(job.settings.merge)
+    for span in find_statistic_spans(job.layout):
+        if span.start < high and low < span.stop:
+            overlap = slice(max(span.start, low), min(span.stop, high))
+            job.theta_out[overlap] = merge_statistics([values[overlap] for values in job.values], shares, is_robust)
+
+
+def _with_merged_statistic_changes(job: MergeJob, shares: np.ndarray, delta: np.ndarray) -> np.ndarray:
+    """Return a merged gradient (size,) in which each statistic has the mean or the median of the learners' changes.
+
+    A rule may scale a gradient up, as ``layerwise`` does, and the statistic would then overshoot its target.
+    """
+    spans = find_statistic_spans(job.layout)
+    if not spans:
+        return delta
+
+    is_robust = is_robust_rule(job.settings.merge)
+    delta = delta.copy()  # a custom rule may have returned a part of its state
+    for span in spans:
+        changes = [anchor[span] - values[span] for anchor, values in zip(job.anchors, job.values, strict=True)]
+        delta[span] = merge_statistics(changes, shares, is_robust)
+    return delta
 
 
 def copy_statistics(job: MergeJob, eval_params: np.ndarray | None) -> np.ndarray | None:
@@ -474,9 +495,8 @@ def copy_statistics(job: MergeJob, eval_params: np.ndarray | None) -> np.ndarray
     if eval_params is None:
         return None
 
-    for (start, end), kind in zip(pairwise(job.layout.offsets), job.layout.kinds, strict=False):
-        if kind == STATISTIC:
-            eval_params[start:end] = job.theta_out[start:end]
+    for span in find_statistic_spans(job.layout):
+        eval_params[span] = job.theta_out[span]
     return eval_params
 
 

@@ -140,6 +140,8 @@ class SyncerArithmetic:
         Under an all-gather, the store for the last merges' contributions (`workbench.algorithms.gathered_updates`).
     threads : int, optional
         Threads that merge a large fragment. By default one for each core, up to `THREADS_MAX`.
+    protects_statistics : bool
+        The flag of that name in `workbench.models.numerics.NumericsFlags`; false in old runs.
     """
 
     def __init__(
@@ -154,10 +156,12 @@ class SyncerArithmetic:
         update_codec: str = WHOLE,
         gathered: RuleMemory | None = None,
         threads: int | None = None,
+        protects_statistics: bool = True,
     ) -> None:
         self.has_rows = has_rows
         self.update_codec = update_codec
         self._threads = threads
+        self._protects_statistics = protects_statistics
         self._inner_step = inner_step
         self._gathered = gathered
         self._memory = memory or RuleMemory()
@@ -440,6 +444,7 @@ class SyncerArithmetic:
             ages=tuple(current_version - row.base_version for row in rows),
             local_steps=tuple(row.steps for row in rows),
             inner_step=self._inner_step,
+            protects_statistics=self._protects_statistics,
         )
 
     def _run_job(self, job: MergeJob) -> MergeInfo:

@@ -27,11 +27,12 @@ from workbench.algorithms import codecs, piecewise_coding
 from workbench.algorithms.context import EncodeContext, TensorContext
 from workbench.algorithms.custom_parts import RuleFailed
 from workbench.algorithms.digest import combine, digest
-from workbench.algorithms.fragments import STATISTIC, FragmentLayout
+from workbench.algorithms.fragments import FragmentLayout
 from workbench.algorithms.jit import flush_to_zero, kernel
 from workbench.algorithms.merging import MergeInfo, MergeJob, read_only
 from workbench.algorithms.norms import norm
 from workbench.algorithms.rng import sub_seed
+from workbench.algorithms.statistic_tensors import find_statistic_spans
 from workbench.config.registry import read_part
 
 _HEAD = struct.Struct("<QQQ")
@@ -173,7 +174,7 @@ def compress_update(
     """
     # Batch statistics bypass the codec, since a rounded variance could be negative.
     target = job.theta_out
-    statistic_spans = _find_statistic_spans(job.layout)
+    statistic_spans = find_statistic_spans(job.layout)
     statistics = b"".join(target[span].tobytes() for span in statistic_spans)
     with flush_to_zero(), np.errstate(all="ignore"):
         if codec_state:
@@ -342,7 +343,7 @@ def _decode_next_version(
     fragment: int, layout: FragmentLayout, theta: np.ndarray, body: np.ndarray, codec: str
 ) -> np.ndarray:
     """Return the version after ``theta`` as a new array (size,). ``body`` is batch statistics, then the payload."""
-    statistics_size = sum(span.stop - span.start for span in _find_statistic_spans(layout))
+    statistics_size = sum(span.stop - span.start for span in find_statistic_spans(layout))
     payload_start = _FLOAT32_BYTES * statistics_size
 
     # The copy is aligned. For an unaligned or writable array, the codec's kernel would be compiled again.
@@ -358,19 +359,10 @@ def _decode_next_version(
 def _write_statistics(layout: FragmentLayout, statistics: np.ndarray, out: np.ndarray) -> None:
     """Write the batch statistics, which are given end to end, to their places in the fragment ``out`` (size,)."""
     start = 0
-    for span in _find_statistic_spans(layout):
+    for span in find_statistic_spans(layout):
         end = start + span.stop - span.start
         out[span] = statistics[start:end]
         start = end
-
-
-def _find_statistic_spans(layout: FragmentLayout) -> list[slice]:
-    """Return the slices of a fragment's flat vector that hold batch statistics."""
-    spans = []
-    for index, kind in enumerate(layout.kinds):
-        if kind == STATISTIC:
-            spans.append(slice(layout.offsets[index], layout.offsets[index + 1]))
-    return spans
 
 
 def warm_up(codec: str) -> None:

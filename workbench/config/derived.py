@@ -35,7 +35,13 @@ DIGITS_DEFAULTS: dict[str, Any] = {
 }
 
 SCRIPT_CHECKPOINTS = "script.checkpoints"
-SCRIPT_DEFAULTS = {"start_limit_s": 600.0, "inner.rate": 1.0, "rounds": NO_LIMIT, SCRIPT_CHECKPOINTS: 4}
+SCRIPT_DEFAULTS = {
+    "start_limit_s": 600.0,
+    "inner.rate": 1.0,
+    "rounds": NO_LIMIT,
+    SCRIPT_CHECKPOINTS: 4,
+    "model.numerics": CUSTOM_NUMERICS,
+}
 """Defaults of a run with a script: each learner starts an interpreter, and the rate is a factor on the script's own.
 
 The highest ``rounds`` stands for no limit, until the script's trial has shown its length.

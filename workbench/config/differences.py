@@ -38,6 +38,8 @@ def starting_point(config: RunConfig) -> RunConfig:
         values["model.attention"] = XLA
     if not config.checkpoint_every:
         values[CHECKPOINT_EVERY] = 0
+    if config.script.command:
+        values["model.numerics"] = config.model.numerics
     if not config.script.checkpoints:
         values[SCRIPT_CHECKPOINTS] = 0
     return build_config(values, ChosenMethod())

@@ -26,8 +26,12 @@ NUMERICS_WITH_METRICS = 3
 """The first ``model.numerics`` that records the metrics of a custom loss."""
 NUMERICS_WITH_STATE = 4
 """The first ``model.numerics`` that keeps what the forward pass of a custom model writes."""
-CUSTOM_NUMERICS = 5
-"""The ``model.numerics`` that comes with a custom model, or with an inner optimiser that is not built in."""
+NUMERICS_WITH_RETURNED_STATE = 5
+"""The first ``model.numerics`` that keeps the state which a custom loss returns in any pytree."""
+NUMERICS_WITH_SOUND_STATISTICS = 6
+"""The first ``model.numerics`` under which no codec, merge rule or fold extrapolates a statistic."""
+CUSTOM_NUMERICS = NUMERICS_WITH_SOUND_STATISTICS
+"""The ``model.numerics`` that comes with a custom model, a script, or an inner optimiser that is not built in."""
 
 
 @with_documented_names
@@ -107,7 +111,7 @@ class ModelConfig(ModelConfigNames):
     )
     numerics: int = setting(
         2,
-        "revision of the inner step, which a stored run keeps; a custom model or inner optimiser brings 5",
+        "revision of the inner step, which a stored run keeps; a custom model, inner optimiser or script brings 6",
         1,
         CUSTOM_NUMERICS,
         earlier=Earlier(value=1, beside="model.vocab"),

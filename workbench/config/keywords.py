@@ -607,7 +607,7 @@ class RunKeywords(TypedDict, total=False):
     """attention kernel; auto: splash on TPUs, cudnn for bf16 on NVIDIA GPUs, xla elsewhere and for shapes that
     those cannot take"""
     model_numerics: SupportsFloat
-    """revision of the inner step, which a stored run keeps; a custom model or inner optimiser brings 5"""
+    """revision of the inner step, which a stored run keeps; a custom model, inner optimiser or script brings 6"""
     model_precision: Literal["default", "high", "highest"] | str
     """of the model's float32 products on accelerators; default: JAX's, TF32 on recent GPUs and bf16 on TPUs; high:
     TF32, or three bf16 passes; highest: float32"""

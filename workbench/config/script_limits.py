@@ -29,6 +29,8 @@ from workbench.errors import ConfigError
 
 RATE = "inner.rate"
 LR_SCALE = "inner.lr_scale"
+NUMERICS = "model.numerics"
+"""It decides how a script's statistics are sent and merged."""
 RATE_SCALE_MIN = 0.01
 """A smaller ``inner.learning_rate`` is taken for a learning rate, such as the built-in trainer's default."""
 OWNED_BY_SCRIPT = {
@@ -47,7 +49,7 @@ _TIMING_POLICIES = ("fixed", "pipeline")
 
 def why_ignored(key: str) -> str:
     """Return why a setting has no effect on any script; "" if it has one."""
-    if key in (RATE, LR_SCALE):
+    if key in (RATE, LR_SCALE, NUMERICS):
         return ""
     return next((reason for start, reason in OWNED_BY_SCRIPT.items() if key.startswith(start)), "")
 

@@ -40,7 +40,7 @@ from workbench.tape.checkpoints.resume_point import (
     with_corpus_at,
 )
 from workbench.tape.mirror.bucket import is_mirror
-from workbench.tape.run_files import fragmentation_of_header
+from workbench.tape.run_files import describe_changed_parts, fragmentation_of_header
 from workbench.tape.run_folder import OUTCOME_FILE, FileLock, RunFolder, held
 from workbench.training.checkpoints.checkpoint_files import load_initial
 from workbench.training.checkpoints.frozen_file import recorded_frozen
@@ -154,6 +154,7 @@ def resume_stored(
         request = msgspec.structs.replace(
             request, settings=replacements(stored, cut, settings), unusable=stored.unusable
         )
+        log_notes(logger, describe_changed_parts(stored.header, stored.config, request.settings), logging.WARNING)
         if mirror is not None:
             mirrored = chosen_mirror(folder, mirror)
         mirrored = mirrored or continued_mirror(folder, stored.offset)

@@ -6,7 +6,12 @@ import functools
 from typing import Final
 
 from workbench.config import ModelConfig
-from workbench.config.groups import CUSTOM_NUMERICS, NUMERICS_WITH_METRICS, NUMERICS_WITH_STATE
+from workbench.config.groups import (
+    NUMERICS_WITH_METRICS,
+    NUMERICS_WITH_RETURNED_STATE,
+    NUMERICS_WITH_SOUND_STATISTICS,
+    NUMERICS_WITH_STATE,
+)
 
 
 class NumericsFlags:
@@ -65,7 +70,7 @@ class NumericsFlags:
         self.evaluates_averages: Final = is_fourth  # only the reference of revisions reads it
         """The evaluation params of an averaging inner optimiser travel with the fragments, and are evaluated."""
 
-        is_fifth = revision >= CUSTOM_NUMERICS
+        is_fifth = revision >= NUMERICS_WITH_RETURNED_STATE
         self.accepts_healthy_opt_state: Final = is_fifth
         """An opt_state is not corrupt for an infinity with which it begins, nor for a negative field called ``nu``."""
         self.keeps_fixed_modes: Final = is_fifth
@@ -84,6 +89,9 @@ class NumericsFlags:
         """A random number by which a loss divides, such as a noise level, is not the weight of its micro-batch."""
         self.measures_validation_weights: Final = is_fifth
         """Validation batches are weighted by another count in the loss, if only that gives the loss of the whole."""
+
+        self.protects_statistics: Final = revision >= NUMERICS_WITH_SOUND_STATISTICS
+        """Statistics bypass lossy codecs and ``delay_corrected``, and a built-in robust rule takes their median."""
 
 
 _flags_of = functools.cache(NumericsFlags)

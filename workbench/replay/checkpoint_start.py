@@ -45,7 +45,7 @@ from workbench.tape.run_files import fragmentation_of_header
 from workbench.tape.store import to_records
 from workbench.tape.store.ranges import count_rows_below, find_rows_where
 from workbench.training.checkpoints.states import TAKEN, StateArrays, SyncerArrays
-from workbench.training.part_contexts import encode_context
+from workbench.training.part_contexts import encode_context, find_protected_spans
 
 
 class StoredSyncer(NamedTuple):
@@ -117,11 +117,13 @@ def encode_again(
     if values is None:
         return None
     memory = state.coded[p, TAKEN].tobytes() if (p, TAKEN) in state.coded else b""
-    ctx = encode_context(
-        config, fragmentation.layout(p), p, learner, n, base_version, time_s, elapsed, run_seed=config.seed
-    )
+    layout = fragmentation.layout(p)
+    ctx = encode_context(config, layout, p, learner, n, base_version, time_s, elapsed, run_seed=config.seed)
+    statistic_spans = find_protected_spans(config, layout)
     try:
-        return codecs.encode_contribution(p, values, _origin(config, state, p), codec, memory, ctx).payload
+        return codecs.encode_contribution(
+            p, values, _origin(config, state, p), codec, memory, ctx, statistic_spans
+        ).payload
     except ValueError:
         return None
 

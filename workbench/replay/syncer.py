@@ -19,6 +19,7 @@ from workbench.algorithms.merging import MergeInfo, MergeRow
 from workbench.algorithms.syncer_arithmetic import MergeSettings, SyncerArithmetic
 from workbench.config import RunConfig
 from workbench.config.combinations import has_rows
+from workbench.models.numerics import numerics_of
 from workbench.protocol.details import MergeDetail
 from workbench.protocol.events import MergeDone
 from workbench.protocol.records import SYNCER, Kind, Record, label_of, learner_of, process_of
@@ -147,6 +148,7 @@ class ReplayedSyncer:
             inner_step=inner_step,
             has_rows=has_rows(config.topology),
             update_codec=config.update_codec,
+            protects_statistics=numerics_of(config.model).protects_statistics,
         )
         self.merges = 0
         self.first_event = programs.first_event

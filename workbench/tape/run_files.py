@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from workbench.algorithms.fragments import Fragmentation, FragmentLayout, from_manifest
+from workbench.algorithms.statistic_tensors import describe_bypassed_parts
 from workbench.config import RunConfig, diff, from_toml, to_toml
 from workbench.config.data_paths import join_paths, missing_paths
 from workbench.config.keys import as_typed
@@ -119,6 +120,13 @@ def file_difference(folder: RunFolder, recorded: str) -> str | None:
     there, here = (as_typed(key, value) for value in changes[key])
     more = f" and {len(changes) - 1} more keys" if len(changes) > 1 else ""
     return f"{folder.config} was changed after the run: {key} is {here!r}, on the tape {there!r}{more}; {counts}"
+
+
+def describe_changed_parts(header: Mapping[Any, Any], config: RunConfig, values: Mapping[str, Any]) -> list[str]:
+    """Return a warning if the parts among some changed settings of a run do not act on its statistics."""
+    tensors = from_manifest(header.get("manifest") or {}, config.fragments).tensors
+    warning = describe_bypassed_parts(values, tensors, config.model.numerics)
+    return [warning] if warning else []
 
 
 def fragmentation_of_header(header: dict[str, Any], fragments: int) -> Fragmentation:

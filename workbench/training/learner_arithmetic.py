@@ -73,7 +73,9 @@ class LearnerArithmetic:
         self.bases = FragmentBases(config)
         self.contexts = PartContexts(config, learner, self.params.layouts)
         self.publisher = FragmentPublisher(config, self.params)
-        self.contributions = ContributionEncoder(config, self.bases, self.publisher, self.contexts)
+        self.contributions = ContributionEncoder(
+            config, self.bases, self.publisher, self.contexts, self.params.statistic_spans
+        )
         self.decoder = UpdateDecoder(config, fragmentation, self.params.layouts, self.contributions)
         self.folds = FoldApplier(self.params, self.bases, self.publisher, self.contributions, self.contexts)
         self._drift = DriftSummarizer(config.trigger, self.params, self.bases, self.contexts)

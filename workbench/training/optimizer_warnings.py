@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from workbench.config import RunConfig
+from workbench.algorithms.statistic_tensors import describe_bypassed_parts
+from workbench.config import RunConfig, flatten
 from workbench.config.inner_optimizers import has_own_learning_rate, optimizer_name
 from workbench.models.custom import custom_model
 from workbench.models.refusals import model_name
@@ -13,11 +14,12 @@ from workbench.training.trainer import Program
 
 
 def optimizer_warnings(program: Program) -> list[str]:
-    """Return the warnings about the built-in trainer's model and optimiser; a script's client checks its own."""
-    if not isinstance(program, TrainingProgram):
-        return []
+    """Return the warnings about a new run's model and optimiser; a script's client checks all but its statistics."""
     config = program.config
-    warnings = [program.validation_note, program.trial_note, _muon_head_warning(program)]
+    bypassed = describe_bypassed_parts(flatten(config), program.fragmentation.tensors, config.model.numerics)
+    if not isinstance(program, TrainingProgram):
+        return [bypassed] if bypassed else []
+    warnings = [program.validation_note, program.trial_note, _muon_head_warning(program), bypassed]
     if config.model.custom:
         notes = sorted(custom_model(config.model).adapter.notes)
         warnings += [f"{model_name(config.model)}: {note}" for note in notes]

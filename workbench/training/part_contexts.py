@@ -5,10 +5,12 @@ from __future__ import annotations
 from workbench.algorithms.context import EncodeContext, PartContext
 from workbench.algorithms.fragments import FragmentLayout, offsets
 from workbench.algorithms.rng import sub_seed
+from workbench.algorithms.statistic_tensors import find_statistic_spans
 from workbench.config import RunConfig
 from workbench.config.combinations import ALWAYS
 from workbench.config.length import is_limit
 from workbench.config.length.conversions import planned_merges
+from workbench.models.numerics import numerics_of
 
 
 def learner_context(
@@ -50,6 +52,11 @@ def encode_context(
         config, layout, p, seed=seed, learner=learner, step=n, version=base_version + 1, time_s=time_s, elapsed=elapsed
     )
     return EncodeContext(**vars(ctx))
+
+
+def find_protected_spans(config: RunConfig, layout: FragmentLayout) -> list[slice]:
+    """Return the places of the statistics that a learner's codec and fold must spare; none in an older run."""
+    return find_statistic_spans(layout) if numerics_of(config.model).protects_statistics else []
 
 
 def planned_share(config: RunConfig, p: int, step: int, version: int) -> float | None:

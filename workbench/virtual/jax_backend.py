@@ -25,6 +25,7 @@ from workbench.config.combinations import has_rows
 from workbench.config.custom_code.loading import discard_instances
 from workbench.config.requirements import ALL_GATHER
 from workbench.faults.active import WEIGHTS
+from workbench.models.numerics import numerics_of
 from workbench.protocol.actions import Adopt, CopyState, Fold, Merge, StartStep, WriteCheckpoint
 from workbench.protocol.events import MergeDone
 from workbench.protocol.messages import Update
@@ -120,6 +121,7 @@ class JaxBackend(PayloadStore):
             has_rows(config.topology),
             config.update_codec,
             RuleMemory() if config.topology == ALL_GATHER else None,
+            protects_statistics=numerics_of(config.model).protects_statistics,
         )
         self._differences = RecentDifferences()
         self.learners: dict[int, LearnerArithmetic] = {}

@@ -33,6 +33,7 @@ from workbench.tape.checkpoints.resume_point import (
     slots_of,
     store_config,
 )
+from workbench.tape.run_files import describe_changed_parts
 from workbench.training.checkpoints.frozen_file import recorded_frozen
 from workbench.training.devices.process_setup import VIRTUAL, prepare_process
 from workbench.training.devices.room import Demand, check_room
@@ -128,6 +129,8 @@ def resume_virtual(
         remaining_faults=remaining_faults,
         changed_settings=replacements(stored, checkpoint, settings),
     )
+    for warning in describe_changed_parts(stored.header, stored.config, resumption.changed_settings):
+        say(warning)
     _prepare_folder(resumption, say, is_checkpoint_requested=snapshot is not None)
 
     writer, backend = _open_for_writing(resumption, config, program)

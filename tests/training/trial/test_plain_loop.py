@@ -464,7 +464,7 @@ def test_the_trial_alone_notices_a_mend_that_is_switched_off(mend, monkeypatch, 
 
 @pytest.mark.slow
 def test_an_earlier_revision_is_refused_for_the_state_that_it_drops():
-    with pytest.raises(ConfigError, match=r"state\.mean.*numerics=5"):
+    with pytest.raises(ConfigError, match=r"state\.mean.*numerics=6"):
         trial_note(running_mean, **{"model.numerics": 4})
     assert trial_note(running_mean, **{"model.numerics": 5}) is None
 

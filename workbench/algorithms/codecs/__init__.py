@@ -4,16 +4,19 @@ Those in the table write one element for each parameter. The others are plain fu
 up to a bound (`workbench.algorithms.custom_codecs`).
 """
 
+from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
 
+from workbench.algorithms.codecs import bf16
 from workbench.algorithms.codecs.bf16 import BF16
 from workbench.algorithms.codecs.f32 import F32
 from workbench.algorithms.context import EncodeContext, TensorContext, trial_context
 from workbench.algorithms.custom_codecs import (
     EncodedContribution,
     decode_custom,
+    encode_beside_statistics,
     encode_custom,
     is_codec_name,
     load_custom,
@@ -62,6 +65,7 @@ def encode_contribution(
     codec: str,
     memory: bytes = b"",
     ctx: EncodeContext | None = None,
+    statistic_spans: Sequence[slice] = (),
 ) -> EncodedContribution:
     """Encode a fragment's params; return the payload with the codec's next state and its relative error.
 
@@ -79,12 +83,17 @@ def encode_contribution(
         The codec's packed state after the last merged payload; empty if it has none.
     ctx : EncodeContext, optional
         The codec's context. By default the fragment counts as one matrix.
+    statistic_spans : sequence of slice
+        The places of all statistics that ``ctx`` names, if they are to be protected. ``bf16`` rounds their differences
+        toward zero, and they bypass all codecs that are not in `CODECS`.
 
     Raises
     ------
     ValueError
         If the codec is unknown, lacks its base, or fails.
     """
+    if codec == "bf16":
+        return EncodedContribution(bf16.encode(values, base, statistic_spans))
     if codec in CODECS:
         return EncodedContribution(CODECS[codec].encode(values, base))
     if not is_codec_name(codec):
@@ -93,6 +102,8 @@ def encode_contribution(
     base = require_base(base, codec)
     if ctx is None:
         ctx = trial_context(values.size)
+    if statistic_spans:
+        return encode_beside_statistics(codec, values, base, memory, ctx)
     return encode_custom(codec, values, base, memory, ctx)
 
 

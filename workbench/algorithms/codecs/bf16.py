@@ -5,6 +5,7 @@ At small drift, parameters in bfloat16 would cause an error of 8 to 83 % in the 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
@@ -45,14 +46,21 @@ def _subtract_differences(base, differences, out):  # type: ignore[no-untyped-de
         out[j] = base[j] - np.uint32(float32_bits).view(np.float32)
 
 
-def encode(values: np.ndarray, base: np.ndarray | None) -> np.ndarray:
+def encode(values: np.ndarray, base: np.ndarray | None, statistic_spans: Sequence[slice] = ()) -> np.ndarray:
     """Return base - values (size,) as the bits of bfloat16, with a relative error of at most 2**-8.
 
     This is the precision of outer gradients in Decoupled DiLoCo (arXiv 2604.21428, Appendix D.3).
+
+    In ``statistic_spans`` the difference is rounded toward zero, with up to twice that error. The decoded value then
+    lies between the base and the learner's, so a variance that has fallen by a large factor stays positive.
     """
     base = require_base(base, "bf16")
     payload = aligned((base.size,), DTYPE)
     encode_into(values, base, payload)
+    for span in statistic_spans:
+        with flush_to_zero(), np.errstate(all="ignore"):
+            differences = base[span] - values[span]  # a NaN that results is a quiet one, which its upper half shows
+        payload[span] = differences.view(np.uint32) >> _HALF_BITS
     return payload
 
 

@@ -20,7 +20,7 @@ from workbench.config.derived import SCRIPT_CHECKPOINTS
 from workbench.config.keys import COMMAND, flatten
 from workbench.config.methods import METHODS, method_of
 from workbench.config.placeholders import PLACEHOLDERS, placeholder_keys
-from workbench.config.script_limits import RATE, why_ignored
+from workbench.config.script_limits import NUMERICS, RATE, why_ignored
 from workbench.config.script_trust import value_as_text
 from workbench.protocol.records import POLICY_AUTHOR, Kind
 from workbench.tape.causality.rollbacks import is_undone
@@ -172,6 +172,7 @@ def drop_ignored(settings: Sequence[Settings | None]) -> Sequence[Settings | Non
     if not script_runs or not built_in_runs:
         return settings
     ignored_keys = {key for run in (*script_runs, *built_in_runs) for key in run if why_ignored(key)}
+    ignored_keys.add(NUMERICS)  # a script brings its own, as a custom model does
     if all(run.get(RATE) == 1.0 for run in script_runs):  # for a script it is a factor on its own learning rate
         ignored_keys.add(RATE)
     keys_equal_in_built_ins = ignored_keys - find_differing_settings(built_in_runs).keys()

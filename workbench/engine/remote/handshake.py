@@ -333,7 +333,7 @@ def first_difference(here: Claims, remote: Claims) -> str:
         if local_value is None:
             return f"{key!r:.100} means nothing to the syncer: use the same release on both sides"
         remedy = _remedy(key, local_value)
-        if FROZEN in here and key in ("inner.rate", DATA):  # these differ if the learner was given no command
+        if FROZEN in here and key in ("model.numerics", "inner.rate", DATA):  # as for a learner without a command
             remedy = f"the run trains a script, so the learner's line must end with -- COMMAND; if it does, {remedy}"
         if FROZEN in here and key in LENGTH_CLAIMS:
             remedy = f"the script's loop must be as long as the syncer's; if it is, {remedy}"

@@ -42,6 +42,7 @@ from workbench.engine.syncer.merger_messages import FromMerger, ToMerger
 from workbench.engine.transport.blocks import BlockDescriptor, BlockError, BlockReader, BlockWriter
 from workbench.engine.transport.control_link import ProcessLink, pair
 from workbench.host.cores import usable_cores
+from workbench.models.numerics import numerics_of
 from workbench.protocol.actions import Merge
 from workbench.protocol.events import MergeDone
 from workbench.protocol.messages import Fragment
@@ -83,6 +84,7 @@ def mapped_arithmetic(
         has_rows(config.topology),
         config.update_codec,
         gathered,
+        protects_statistics=numerics_of(config.model).protects_statistics,
     )
 
 

@@ -76,7 +76,7 @@ from workbench.tape.checkpoints.history_file import catch_up, read_history
 from workbench.tape.errors import StorageFull, TapeError, is_full, no_room
 from workbench.tape.journal.file import JournalWriter, read_header
 from workbench.tape.local_slots import working_folder
-from workbench.tape.run_files import fragmentation_of_header
+from workbench.tape.run_files import describe_changed_parts, fragmentation_of_header
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoints.checkpoint_files import STATES, clear_states
 from workbench.training.checkpoints.checkpoint_thinning import make_room_for_journal
@@ -397,6 +397,8 @@ class SyncerProcess:
                 give(ev.SettingsRequested(message["settings"], message["who"]))
             notes = idle_notes(values_in_force(self.config, state.book), message["settings"], "real")
             notes += takeover_notes(state, message["settings"])
+            if self.book.refused is None:
+                notes += describe_changed_parts(read_header(self.folder.journal), self.config, message["settings"])
             answer: SyncerAnswer = {
                 "revision": state.book.revision,
                 "round": state.next_t,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache
@@ -27,9 +28,11 @@ from workbench.replay.what_if.parent import open_parent
 from workbench.replay.what_if.plan import Planner, WhatIfPlan, WhatIfQuestion
 from workbench.replay.what_if.recompute import MissingInputs
 from workbench.replay.what_if.result import WhatIf, answering, remove_begun
+from workbench.tape.run_files import describe_changed_parts
 from workbench.tape.run_folder import check_free, reserved_folder
 from workbench.utils.call_scope import call_scope
 from workbench.utils.limits import PLANNED_FAULTS_MAX, SEEDS_MAX, check_count, check_optional_number, take_values
+from workbench.utils.logs import log_notes
 from workbench.utils.paths import PathArgument
 from workbench.utils.progress import resolve_progress
 
@@ -37,6 +40,8 @@ __all__ = ["WhatIf", "what_if"]
 
 Progress = Callable[[int, int], None]
 """Function that takes the merges that are done, and the run's stored ``rounds``."""
+
+logger = logging.getLogger(__name__)
 
 
 @offer_keywords_of(collect_what_if_settings)
@@ -162,6 +167,9 @@ def what_if(
     with reserved_folder(out, "what-if") as folder, answering(folder) as complete_runs:
         existed = folder.exists()
         result, passed_over = Planner(tape, path).follow(replace(question, resimulate=resimulate), attempt)
+    log_notes(
+        logger, describe_changed_parts(tape.attrs, from_toml(tape.attrs["config"]), question.values), logging.WARNING
+    )
     return replace(result, start=result.start._replace(passed_over=passed_over))
 
 

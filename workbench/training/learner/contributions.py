@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Sequence
 
 import numpy as np
 
@@ -28,12 +28,18 @@ class ContributionEncoder:
     """
 
     def __init__(
-        self, config: RunConfig, bases: FragmentBases, publisher: FragmentPublisher, contexts: PartContexts
+        self,
+        config: RunConfig,
+        bases: FragmentBases,
+        publisher: FragmentPublisher,
+        contexts: PartContexts,
+        statistic_spans: Sequence[Sequence[slice]],
     ) -> None:
         self._config = config
         self._bases = bases
         self._publisher = publisher
         self._contexts = contexts
+        self._statistic_spans = statistic_spans  # by fragment
         self._sends_gradient = config.inner.payload == "gradient"
         self._is_scripted = not steps_in_process(config)
 
@@ -80,6 +86,7 @@ class ContributionEncoder:
         base = self._bases.values[fragment]
         if self._sends_gradient:  # a gradient is sent as its difference to zero
             base = np.zeros_like(values)
+        statistic_spans = self._statistic_spans[fragment]
         ctx = None
         if codec not in CODECS:  # the compiled codecs take no context
             base_version = self._bases.versions[fragment]
@@ -89,14 +96,14 @@ class ContributionEncoder:
             if self._is_scripted and codec == "f32":  # no further copy: the buffer is aligned, and nobody writes it
                 encoded = EncodedContribution(values)
             else:
-                encoded = encode_contribution(fragment, values, base, codec, codec_state, ctx)
+                encoded = encode_contribution(fragment, values, base, codec, codec_state, ctx, statistic_spans)
         self._codec_states[fragment][local_step] = encoded.memory  # the codec's next state, such as error feedback
 
         if poison is None:
             payload = encoded.payload
         else:  # depending on its kind, the fault acts before or after the codec
             corrupted = corrupt_values(values, base, poison)
-            encoded = encode_contribution(fragment, corrupted, base, codec, codec_state, ctx)
+            encoded = encode_contribution(fragment, corrupted, base, codec, codec_state, ctx, statistic_spans)
             del corrupted  # as large as the fragment
             payload = corrupt_payload(encoded.payload, poison)
 

@@ -11,6 +11,7 @@ from workbench.algorithms.gathered_updates import repeat_merge
 from workbench.algorithms.update_coding import apply_differences, follow_differences
 from workbench.config import RunConfig
 from workbench.config.requirements import ALL_GATHER
+from workbench.models.numerics import numerics_of
 from workbench.training.fragment_copies import IncomingFragment, copy_incoming
 from workbench.training.gradients import SyncerOptimizer, inner_step_of
 from workbench.training.learner.contributions import ContributionEncoder
@@ -51,7 +52,14 @@ class UpdateDecoder:
         base_values, base_version = base
         if self._config.topology == ALL_GATHER:
             sent_payloads = self._contributions.collect_sent_payloads(fragment)  # the UPDATE leaves these out
-            merge_fn = partial(repeat_merge, fragment, layout, self._syncer_optimizer, sent_payloads)
+            merge_fn = partial(
+                repeat_merge,
+                fragment,
+                layout,
+                self._syncer_optimizer,
+                sent_payloads,
+                protects_statistics=numerics_of(self._config.model).protects_statistics,
+            )
             theta, reached_version = follow_differences(fragment, base_values, base_version, payload, merge_fn)
         else:
             codec = self._config.update_codec

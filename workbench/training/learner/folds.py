@@ -67,7 +67,7 @@ class FoldApplier:
 
         - ``overwrite``: theta, as in the paper's Algorithm 1 (arXiv 2604.21428);
         - ``blend``: alpha local + (1 - alpha) theta;
-        - ``delay_corrected``: theta + (local - reference).
+        - ``delay_corrected``: theta + (local - reference), but theta for a statistic.
 
         Parameters
         ----------
@@ -94,6 +94,11 @@ class FoldApplier:
         elif rule in FOLDS:
             local = self._params.read_fragment(fragment)
             folded = FOLDS[rule](local, update, self._get_reference(fragment, local, reference_step), alpha)
+            if (
+                rule == "delay_corrected"
+            ):  # the learner and the others have closed the same gap, which would count twice
+                for span in self._params.statistic_spans[fragment]:
+                    folded[span] = update[span]
         elif alpha == 0:
             folded = update
             self.states[fragment] = fold_state

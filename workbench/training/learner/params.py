@@ -13,6 +13,7 @@ from workbench.algorithms.flat_tensors import flatten, unflatten
 from workbench.algorithms.fragments import Fragmentation
 from workbench.config import RunConfig
 from workbench.training.gradients import PendingGradient
+from workbench.training.part_contexts import find_protected_spans
 from workbench.training.trainer import Trainer
 
 
@@ -25,6 +26,8 @@ class LearnerParams:
         The holder of params and opt_state. Keep no other reference to it: suspending a script replaces it.
     layouts
         The tensors of each fragment.
+    statistic_spans
+        The places in each fragment that codecs and folds must spare.
     local_step
         The last step that has ended.
     sends_gradient
@@ -34,6 +37,7 @@ class LearnerParams:
     def __init__(self, config: RunConfig, trainer: Trainer, fragmentation: Fragmentation) -> None:
         self.trainer = trainer
         self.layouts = [fragmentation.layout(fragment) for fragment in range(config.fragments)]
+        self.statistic_spans = [find_protected_spans(config, layout) for layout in self.layouts]
         self.local_step = 0
         self.sends_gradient = config.inner.payload == "gradient"
         self.pending_gradient = PendingGradient(self.layouts[0].names)  # such a run has only one fragment

@@ -16,7 +16,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from workbench.config.groups import CUSTOM_NUMERICS
+from workbench.config.groups import CUSTOM_NUMERICS, NUMERICS_WITH_RETURNED_STATE
 from workbench.host.cores import free_memory
 from workbench.models.adapters import Tensors
 from workbench.models.dataflow import ancestors, depends_on, is_half_precision, trace
@@ -273,6 +273,6 @@ def _describe_difference(subject: TrialSubject, differing: list[tuple[str, str]]
     else:
         names = summarise_names(name for kind, name in differing if kind == GRAD)
         problem = f"the grad of {names} differs from a plain loop's"
-    if subject.config.model.numerics < CUSTOM_NUMERICS:
+    if subject.config.model.numerics < NUMERICS_WITH_RETURNED_STATE:
         return f"{problem}; set model.numerics={CUSTOM_NUMERICS}, which keeps more of a model"
     return f"{problem}; write it as pure functions, whose loss returns all its state"
