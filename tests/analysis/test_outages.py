@@ -21,6 +21,7 @@ from tests.analysis.tapes import taped
 from tests.messages import assert_mentions
 from workbench.analysis.fault_times import outages_of
 from workbench.analysis.metrics.goodput import time_shares, uptime_of
+from workbench.analysis.metrics.incidents import starved
 from workbench.analysis.metrics.outages import list_outages
 from workbench.analysis.metrics.participation import participation_of
 from workbench.analysis.reports import overview, unexpected_incidents
@@ -81,6 +82,25 @@ def test_the_faults_of_an_outage_cause_it_again(kind):
     (fault,) = seen.as_faults()
     assert (fault.kind, fault.learner) == (kind, -1 if kind.endswith("syncer") else 1)
     assert fault.for_ns == pytest.approx(8 * SECOND, abs=LIMIT_NS)
+
+
+def test_a_hung_learner_is_not_reported_as_starved_by_its_link():
+    records = from_outside(run_with("hang"))
+    assert any(record.kind == Kind.LEARNER_STARVED for record in records)
+    assert starved(tables_of_records(records, LONG_CONFIG)) == []
+
+
+def test_a_run_that_was_stopped_and_resumed_closes_at_its_last_end():
+    records = [
+        *one_learner([0.1] * 20)[:-1],
+        lost(0, 2, "ended"),
+        ended(2),
+        rec(Kind.SYNCER_STARTED, 3, reason="resume"),
+        joined(0, 4, number=2),
+        lost(0, 9, "ended"),
+        ended(9.5),
+    ]
+    assert tables_of_records(records).span_ns == (0, 9 * SECOND)
 
 
 def test_a_host_that_is_cut_off_for_good_is_down_like_a_killed_one():

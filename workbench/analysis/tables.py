@@ -122,6 +122,8 @@ class Tables(dict[str, Columns]):
         if self.end_event is None:
             return events.began_ns, events.highest("processes", 0)
         signs = self.events_of(Kind.ROUND_ABORTED, Kind.LEARNER_LOST)
+        earlier_ends = self.events_of(Kind.RUN_ENDED)[:-1]  # the run was resumed after these
+        signs = signs[signs > earlier_ends.max(initial=-1)]
         signs = signs[np.isin(events["reason"][signs].astype(str), ("run_ended", "ended"))]
         began = int(time_ns[signs].min(initial=time_ns[self.end_event]))
         return events.began_ns, max(began, events.latest_ns(Kind.MERGE_COMMITTED, Kind.MERGED))

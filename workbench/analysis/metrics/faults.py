@@ -17,7 +17,7 @@ from workbench.protocol.details import Detail
 from workbench.protocol.records import Kind, learner_of
 from workbench.protocol.syncer.guards import REFUSED
 from workbench.tape.outage_table import Outage
-from workbench.tape.outage_table.injections import acted, find_fault_ends_ns
+from workbench.tape.outage_table.injections import Injection, acted, find_fault_ends_ns
 from workbench.utils.files import parse_toml
 
 PHASES = ("noticed", "restarted", "state", "step", "merge")
@@ -252,7 +252,7 @@ def _find_next_ns(tables: Tables, process: int, after_ns: int, event: int) -> in
 @once
 def _list_starts(tables: Tables, process: int) -> list[tuple[int, int]]:
     """Return time [ns] and event of the faults that acted on a process, and of its outages from outside, in order."""
-    faults = [*injections_of(tables), *outside_outages(tables)]
+    faults: list[Injection | Outage] = [*injections_of(tables), *outside_outages(tables)]
     return sorted((fault.start_ns, fault.event) for fault in faults if fault.process == process)
 
 

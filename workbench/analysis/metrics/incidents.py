@@ -11,7 +11,8 @@ from itertools import groupby
 from operator import itemgetter
 from typing import NamedTuple
 
-from workbench.analysis.fault_times import observations_of, outages_of
+from workbench.analysis import spans
+from workbench.analysis.fault_times import observations_of, outages_of, stopped_spans
 from workbench.analysis.metrics.confounders import confounders
 from workbench.analysis.metrics.incident_rows import (
     BatchShares,
@@ -97,11 +98,15 @@ def _by_learner(tables: Tables, kind: Kind) -> list[tuple[int, list[_EventRow]]]
 def starved(tables: Tables) -> list[StarvedLearner]:
     """Return learners that were left out of 2 H rounds in a row while connected and healed, by learner.
 
-    ``cause`` is the one that was named most often.
+    ``cause`` is the one that was named most often. Reports during an outage do not count, since that is their cause.
     """
     remedies = {event.reason: str(event.detail.get("remedy", "")) for event in _events(tables, Kind.LEARNER_STARVED)}
     rows: list[StarvedLearner] = []
-    for learner, learner_events in _by_learner(tables, Kind.LEARNER_STARVED):
+    for learner, reports in _by_learner(tables, Kind.LEARNER_STARVED):
+        stops = stopped_spans(tables, process_of(learner))
+        learner_events = [event for event in reports if not spans.inside(stops, event.time_ns)]
+        if not learner_events:
+            continue
         causes = Counter[str]()
         for event in learner_events:
             causes.update(event.detail.get("causes") or {event.reason: event.steps})

@@ -117,7 +117,7 @@ def first_opened_ns(tables: Tables, epochs: Array, rounds: Array, unknown_ns: Ar
 INCLUDED = "included"
 UNEXPECTED_BUT_INCLUDED = "included_unexpected"
 ABSENCES = ("down", "fault", "disconnected", "healing")
-"""Reasons why a learner was not expected: no process; under an injected fault; no connection; not healed yet."""
+"""Reasons why a learner was not expected: no process; under a fault or in an outage; no connection; not healed yet."""
 UNANSWERED = "unanswered"
 UNKNOWN = "unknown"
 Key = tuple[int, int, int]

@@ -56,8 +56,8 @@ class OutageFollower:
 
     def find_horizon_ns(self, process: int) -> int:
         """Return the time from which the kept steps can tell a process's outages."""
-        steps = self._steps.get(process, ())
-        if len(steps) < STEPS_KEPT:
+        steps = self._steps.get(process)
+        if steps is None or len(steps) < STEPS_KEPT:
             return 0
         _, oldest = steps[0]
         return oldest.time_ns

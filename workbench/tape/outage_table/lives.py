@@ -80,7 +80,7 @@ class Life:
 
     def find_replacement_ns(self) -> int | None:
         """Return when the successor started, or this process was no longer needed; None if neither has happened."""
-        times_ns = [self.excused_ns, self.successor and self.successor.started_ns]
+        times_ns = [self.excused_ns, None if self.successor is None else self.successor.started_ns]
         return min((time_ns for time_ns in times_ns if time_ns is not None), default=None)
 
 

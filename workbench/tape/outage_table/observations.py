@@ -12,7 +12,7 @@ import numpy as np
 from workbench.protocol.details import Detail
 from workbench.protocol.records import Kind, Record
 from workbench.protocol.settings import SECOND
-from workbench.tape.slices.columns import Array
+from workbench.tape.slices.columns import Array, SlicedTable
 from workbench.tape.slices.events import SlicedEvents
 
 _KINDS_WITH_DETAIL = (
@@ -119,7 +119,10 @@ class Observations:
 
     @classmethod
     def of_tables(
-        cls, events: SlicedEvents, steps: Mapping[str, Array], read_details: Callable[[Array], Mapping[int, Detail]]
+        cls,
+        events: SlicedEvents,
+        steps: Mapping[str, Array] | SlicedTable,
+        read_details: Callable[[Array], Mapping[int, Detail]],
     ) -> Observations:
         """Read /events and /steps of a tape; ``read_details`` returns the details of some events, by event."""
         details = read_details(events.of(*_KINDS_WITH_DETAIL))
