@@ -111,6 +111,7 @@ START_LIMIT_S = 40.0
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("real_processes")
+@pytest.mark.timeout(900)
 def test_a_standalone_learner_that_loads_for_longer_than_the_limit_is_waited_for(tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text(HELD_WEIGHTS)
     hand = ByHand(tmp_path, rounds=12, quorum=1, lead=6, start_limit_s=START_LIMIT_S)

@@ -7,8 +7,10 @@ from typing import Any
 import pytest
 
 from tests.virtual.worlds import SECOND, config_of, finished, of_kind, world_of
+from workbench.faults.kinds import Fault
 from workbench.protocol.events import LeaveRequested
 from workbench.protocol.records import Kind, process_of
+from workbench.tape.outage_table import outages_of_records
 from workbench.virtual.world import World
 
 PLAIN: dict[str, Any] = {"learners": 3, "rounds": 16, "period": 8, "fragments": 2}
@@ -49,3 +51,21 @@ def test_a_preempted_learner_without_unmerged_work_leaves_at_once() -> None:
     world.give(world.learners[1], LeaveRequested("SIGUSR1", 30 * SECOND))
     (left,) = [r for r in of_kind(finished(world), Kind.LEARNER_LOST) if r.reason == "left"]
     assert left.step <= 1 and world.learners[1].number == 2
+
+
+@pytest.mark.parametrize(("notice_s", "down_s"), [(25.0, 4.0), (25.0, 0.0), (0.0, 1.0)])
+def test_an_injected_preemption_ends_with_a_farewell_and_is_replaced_as_planned(notice_s: float, down_s: float) -> None:
+    config = CONFIG.set({"rounds": 24, "machine.notice_s": notice_s})
+    world = finished(world_of(config, [Fault("preempt", SECOND, learner=1, for_ns=int(down_s * SECOND))]))
+    (left,) = [r for r in of_kind(world, Kind.LEARNER_LOST) if r.reason == "left"]
+    assert left.time_ns > (1 + min(notice_s, 2)) * SECOND, "it has waited to hear whether the whole run stops"
+    (outage,) = outages_of_records(world.records, config)
+    assert (outage.process, outage.kind, outage.fault) == (process_of(1), "preemption", 1)
+    assert outage.end_ns == (int((1 + down_s) * SECOND) if down_s else None)
+
+
+def test_a_learner_that_is_preempted_while_it_loads_dies_of_the_signal() -> None:
+    faults = [Fault("kill", SECOND, 1, for_ns=SECOND), Fault("preempt", 21 * SECOND // 10, 1, for_ns=SECOND)]
+    world = finished(world_of(CONFIG, faults))
+    outages = outages_of_records(world.records, CONFIG)
+    assert [(outage.kind, outage.cause) for outage in outages] == [("death", "kill"), ("death", "preempt")]

@@ -26,6 +26,7 @@ WANTS_FOLD = ("base_behind", "base_differs", "update_unfolded", "stale")
 FAULT_PHRASES = {
     "kill": "it was killed",
     "exit": "it crashed",
+    "preempt": "it was preempted",
     "stall": "it was stalled",
     "slow": "it was slowed down",
     "cut": "it was partitioned from the syncer",

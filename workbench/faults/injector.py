@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from workbench.faults.active import ActiveFault, ActiveFaults, seeded
-from workbench.faults.kinds import DOWN, FAULTS, FOR, HANG, LATER, PROCESS_ENDED, Fault, ended, injected
+from workbench.faults.kinds import DOWN, FAULTS, FOR, HANG, LATER, PREEMPT, PROCESS_ENDED, Fault, ended, injected
 from workbench.faults.plan import RemainingPlan, has_passed, planned_words
 from workbench.protocol.records import Kind
 from workbench.supervisor import events as ev
@@ -169,7 +169,10 @@ class FaultInjector:
             core.do(ev.InjectFault(target, acting, used))
         elif DOWN in row.parameters:
             core.starts.expect_end(target, core.now + fault.for_ns if fault.for_ns else NEVER)
-            core.do(ev.InjectFault(target, acting) if fault.kind == "exit" else ev.SignalProcess(target, "SIGKILL"))
+            if fault.kind == "exit":
+                core.do(ev.InjectFault(target, acting))
+            else:
+                core.do(ev.SignalProcess(target, "SIGTERM" if fault.kind == PREEMPT else "SIGKILL"))
         else:
             self._open[acting.number] = acting, began_ns, target.number
             target.stops += 1

@@ -102,6 +102,12 @@ FAULTS = {
     "exit": FaultKind(
         "a learner exits with code 1; a new process starts after `down_s` (never, if 0)", "process", (DOWN,)
     ),
+    "preempt": FaultKind(
+        "a learner gets SIGTERM, and leaves once its work is merged; a new process starts `down_s` after the signal "
+        "(never, if 0), but not before that",
+        "process",
+        (DOWN,),
+    ),
     "late": FaultKind("a learner's first process starts only after `start_s`", "process", (LATER,), drawn=False),
     "cut": FaultKind(
         "all messages to and from a learner are lost for `for_s` (until healed, if 0)",
@@ -199,6 +205,9 @@ ROSTER_KINDS = _kinds(lambda row: row.acts_on == "roster")
 SYNCER_KINDS = _kinds(lambda row: row.targets == "syncer")
 ENDING_KINDS = _kinds(lambda row: DOWN in row.parameters)
 """Kinds that end a process."""
+PREEMPT = "preempt"
+KILLING_KINDS = tuple(kind for kind in ENDING_KINDS if kind != PREEMPT)
+"""Kinds that end a process at once, in the middle of its work."""
 LASTING_KINDS = _kinds(lambda row: row.acts_on in ("steps", "link"))
 """Kinds that act until they are over, used up or healed; except for `HANG`, on all processes of a learner."""
 MILD_KINDS = _kinds(lambda row: KEPT in row.parameters)

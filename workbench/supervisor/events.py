@@ -305,7 +305,7 @@ class SignalProcess(NamedTuple):
     """Signal a process."""
 
     managed: ManagedProcess
-    name: Literal["SIGKILL", "SIGSTOP", "SIGCONT"]
+    name: Literal["SIGKILL", "SIGTERM", "SIGSTOP", "SIGCONT"]
 
 
 class EndHungProcess(NamedTuple):

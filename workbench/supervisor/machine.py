@@ -144,7 +144,7 @@ class RestartPolicy:
         if managed.learner in self.removed:
             managed.state = REMOVED
             return
-        if how == "exit 0":
+        if how == "exit 0" and managed.restart_at == NOT_PLANNED:  # without a notice period, a preemption ends so too
             managed.state = "ended"
             return
         if not managed.steady:

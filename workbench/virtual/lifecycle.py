@@ -13,8 +13,9 @@ from workbench.protocol import events as ev
 from workbench.protocol.details import CheckpointCut
 from workbench.protocol.events import AddRequested, RemoveRequested, StopRequested
 from workbench.protocol.learner import state_copy
+from workbench.protocol.learner.notice import compute_stop_wait_ns
 from workbench.protocol.records import Kind
-from workbench.protocol.settings import learner_settings_of
+from workbench.protocol.settings import SECOND, learner_settings_of
 from workbench.protocol.syncer import guards, membership, restart
 from workbench.protocol.syncer.guards import expected_learners
 from workbench.protocol.syncer.state import SyncerState
@@ -64,6 +65,25 @@ def kill_learner(world: World, learner: int, how: str = "SIGKILL") -> None:
         world.at(world.now + seen, note_end, (world, learner, process.number, how))
     else:
         note_end(world, learner, process.number, how)
+
+
+def preempt_learner(world: World, learner: int, signalled_ns: int) -> None:
+    """Give a learner notice, on which it acts as a real one does. One that is still loading dies of the signal."""
+    process = world.learners[learner]
+    if not process.started:
+        kill_learner(world, learner, "SIGTERM")
+        return
+    notice_ns = int(world.config.machine.notice_s * SECOND)
+    wait_ns = compute_stop_wait_ns(notice_ns)
+    request = ev.LeaveRequested(reason="SIGTERM", for_ns=notice_ns - wait_ns)
+    world.at(max(world.now, signalled_ns + wait_ns), _pass_on_notice, (world, process, request))
+
+
+def _pass_on_notice(world: World, process: VirtualLearner, request: ev.LeaveRequested) -> None:
+    state = process.machine.state
+    awaits_last_checkpoint = state.stopping and state.welcomed
+    if not awaits_last_checkpoint:
+        world.give(process, request)
 
 
 def note_end(world: World, learner: int, number: int, how: str) -> None:
@@ -315,6 +335,8 @@ def _act_on(world: World, action: supervisor_events.SignalProcess | supervisor_e
         stop(world, process)
     elif action.name == "SIGCONT":
         resume(world, process)
+    elif action.name == "SIGTERM":
+        preempt_learner(world, learner, signalled_ns=world.now)
     elif learner < 0:
         kill_syncer(world)
     else:

@@ -47,6 +47,7 @@ from workbench.protocol import events as ev
 from workbench.protocol.learner.boundary import ALL_FRAGMENTS
 from workbench.protocol.learner.folding import NO_REFERENCE
 from workbench.protocol.learner.machine import LearnerMachine
+from workbench.protocol.learner.notice import compute_stop_wait_ns
 from workbench.protocol.messages import (
     BULK,
     Change,
@@ -71,8 +72,6 @@ OWN_HANDLES = 1 << 48
 """Lower bound of the handles of outgoing payloads; those of received payloads are below it."""
 POLL_MAX_MS = 250
 """Longest wait of the network thread at its sockets."""
-STOP_WAIT_NS = 2_000_000_000
-"""Time in which a learner hears of the end of the run, if the syncer has had the same notice of preemption."""
 SOURCE_LIMIT_S = 2.0
 """Longest wait for the source file of a custom part, which may arrive after the message that names it [s]."""
 
@@ -297,11 +296,9 @@ class LearnerDriver:
         if state.stopping and state.welcomed:  # the last checkpoint has begun, and the syncer has accepted us
             return  # the syncer decides how long the run's last checkpoint waits for this learner
 
-        # The syncer may have had the same notice, and be about to begin that checkpoint. Without this wait, a learner
-        # that has no unmerged work would leave at once, and be missing from it.
         notice_ns = int(self.arithmetic.config.machine.notice_s * 1e9)
         waited_ns = self.now() - self._signalled_at_ns
-        if waited_ns < min(STOP_WAIT_NS, notice_ns // 2):
+        if waited_ns < compute_stop_wait_ns(notice_ns):
             return
 
         remaining_ns = 0  # stands for no notice at all

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from workbench.faults.active import OWN_PARTS, TO_LEARNER, TO_SYNCER
-from workbench.faults.kinds import HANG, NUMBER_KINDS, Fault
+from workbench.faults.kinds import HANG, NUMBER_KINDS, PREEMPT, Fault
 from workbench.protocol import actions as act
 from workbench.protocol import events as ev
 from workbench.protocol.learner import state_copy
@@ -424,6 +424,8 @@ class _WorldBuilder:
         for s in self.cut.injected:
             acts = s.effect and not self._has_hang_ended(s)
             world.dispatch(supervisor_events.FaultRestored(s.fault, s.time_ns, acts, self._used(s)))
+            if s.fault.kind == PREEMPT and s.effect:
+                self._continue_notice(s)
         world.dispatch(supervisor_events.FaultsPlanned(self.cut.plan.faults))
         if self.down is not None:
             world.syncer.alive = world.supervisor.syncer.alive = False
@@ -438,6 +440,20 @@ class _WorldBuilder:
         records = self.parent.records
         ended = end_record_of(records, s.event, records[s.event].detail["fault"])
         return ended is not None and ended.time_ns <= self.past
+
+    def _continue_notice(self, preemption: RecordedFault) -> None:
+        """Let the process that had an injected notice leave, if it is still there. It ignores a second request."""
+        world = self.world
+        fault = preemption.fault
+        process = world.learners.get(fault.learner)
+        if process is None or not process.alive:
+            return
+        incarnations = self.parent.incarnations[fault.learner]
+        if any(preemption.time_ns < recorded.started_ns <= self.past for recorded in incarnations):
+            return
+        restart_at = preemption.time_ns + fault.for_ns if fault.for_ns else NEVER
+        world.supervisor.starts.expect_end(world.supervisor.learners[fault.learner], restart_at)
+        lifecycle.preempt_learner(world, fault.learner, signalled_ns=preemption.time_ns)
 
     def _used(self, s: RecordedFault) -> int:
         """On how many contributions, or before how many steps, a numeric fault has acted."""

@@ -15,7 +15,7 @@ from typing import Any
 from workbench.config.capabilities import plans_tokens
 from workbench.errors import ConfigError
 from workbench.faults.active import TO_LEARNER, TO_SYNCER
-from workbench.faults.kinds import ENDING_KINDS
+from workbench.faults.kinds import KILLING_KINDS
 from workbench.faults.plan import plan_of
 from workbench.protocol.messages import BULK, Update
 from workbench.protocol.records import SYNCER, Kind, Record, learner_of, process_of
@@ -305,7 +305,7 @@ class _EpochReader:
     def _ends_it(self, r: Record) -> bool:
         """Return whether this is the end of a process in the middle of its work."""
         if r.kind == Kind.FAULT_INJECTED:
-            return r.reason in ENDING_KINDS
+            return r.reason in KILLING_KINDS
         is_standalone = r.kind == Kind.LEARNER_LOST and r.peer not in self._watched
         return r.reason not in ("ended", "exit 0") and (is_standalone or r.kind == Kind.PROCESS_ENDED)
 
@@ -335,7 +335,7 @@ class _EpochReader:
             if r.kind == Kind.PROCESS_STARTED:
                 number[learner] = int(r.value)
                 injected.pop(learner, None)
-            elif r.kind == Kind.FAULT_INJECTED and r.reason in ENDING_KINDS:
+            elif r.kind == Kind.FAULT_INJECTED and r.reason in KILLING_KINDS:
                 injected.setdefault(learner, r.time_ns)
             elif r.kind in (Kind.PROCESS_ENDED, Kind.LEARNER_LOST) and learner in injected:
                 kind = "ended" if r.kind == Kind.PROCESS_ENDED else "gone"

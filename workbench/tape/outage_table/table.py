@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from workbench.config import RunConfig
-from workbench.faults.kinds import ENDING_KINDS
+from workbench.faults.kinds import KILLING_KINDS, PREEMPT
 from workbench.protocol.records import SYNCER, Record
 from workbench.protocol.settings import SECOND
 from workbench.tape.outage_table.ends import extend_to_end, find_end, find_hang_before_end
@@ -15,7 +15,7 @@ from workbench.tape.outage_table.injections import Injection, read_injections
 from workbench.tape.outage_table.interruptions import LearnerInterruptions, find_syncer_pauses, list_injected_stops
 from workbench.tape.outage_table.lives import Life, read_lives
 from workbench.tape.outage_table.observations import Observations
-from workbench.tape.outage_table.outage import DEATH, ENDED_AS_HUNG, Outage
+from workbench.tape.outage_table.outage import ENDED_AS_HUNG, PREEMPTION, Outage
 from workbench.tape.outage_table.span_index import SpanIndex
 
 RECORD_DELAY_NS = SECOND
@@ -94,13 +94,13 @@ class _OutageSearch:
 
 def _add_kill(end: Outage, life: Life, injections: SpanIndex[Injection]) -> Outage:
     """Return the end of a process with the injected fault that caused it, if there is one."""
-    if end.kind != DEATH:
-        return end
+    is_by_notice = end.kind == PREEMPTION or end.how == "SIGTERM"  # a learner that is loading dies of the signal
+    kinds = (PREEMPT,) if is_by_notice else KILLING_KINDS
     latest_ns = end.start_ns + RECORD_DELAY_NS
     if life.successor is not None:
         latest_ns = max(end.start_ns, min(latest_ns, life.successor.started_ns - 1))
     for injection in injections.starting(life.started_ns, latest_ns):
-        if injection.kind in ENDING_KINDS:
+        if injection.kind in kinds:
             return replace(end, fault=injection.number, cause=injection.kind)
     return end
 

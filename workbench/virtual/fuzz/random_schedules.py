@@ -11,7 +11,7 @@ import msgspec
 
 from workbench.config import MachineConfig, RunConfig, UntilConfig, VirtualConfig
 from workbench.config.length.conversions import horizon_of, step_tokens
-from workbench.faults.kinds import FAULTS, HANG, PART_KINDS, PARTS, Fault
+from workbench.faults.kinds import FAULTS, HANG, PART_KINDS, PARTS, PREEMPT, Fault
 from workbench.faults.scenario import fault_of
 from workbench.protocol.syncer.state import RoundState
 from workbench.supervisor.hangs import HANGS_MAX
@@ -99,13 +99,16 @@ def draw(seed: int, without: Collection[str] = ()) -> Schedule:
 def draw_in_regime(seed: int) -> Schedule:
     """Return the schedule that the explorer runs for a seed.
 
-    Every third one has the timing of `LongRoundRegime`, every seventh one a budget, and every fifth one hangs.
+    Every third one has the timing of `LongRoundRegime`, every seventh one a budget, and every fifth one hangs. Another
+    fifth has a preemption.
     """
     schedule = with_faults_in_grace(draw(seed))
     if seed % 7 == 2:
         schedule = with_budget(schedule)
     if seed % 5 == 1:
         schedule = with_hangs(schedule)
+    elif seed % 5 == 3:
+        schedule = with_preemption(schedule)
     if seed % 3:
         return schedule
     config = schedule.config
@@ -161,6 +164,21 @@ def with_hangs(schedule: Schedule) -> Schedule:
         faults.append(triggered(rng, hang, again=False))
     ordered = tuple(sorted(faults, key=lambda fault: fault.at_ns))
     return msgspec.structs.replace(schedule, faults=ordered, machine={"hang_limit_s": rng.choice((0.2, 1.0, 3.0))})
+
+
+def with_preemption(schedule: Schedule) -> Schedule:
+    """Return a schedule in which a learner gets no notice, a short one or an ample one, and is replaced."""
+    rng = random.Random(f"preemption {schedule.seed}")
+    config = schedule.config
+    horizon_s = ROUNDS / config["fragments"] * config["period"] * schedule.virtual["step_s"]
+    preemption = Fault(
+        kind=PREEMPT,
+        at_ns=_time(rng, horizon_s),
+        learner=rng.randrange(config["learners"]),
+        for_ns=int(rng.choice((0.05, 1.5, 4.0)) * SECOND),
+    )
+    ordered = tuple(sorted((*schedule.faults, triggered(rng, preemption, again=False)), key=lambda fault: fault.at_ns))
+    return msgspec.structs.replace(schedule, faults=ordered, machine={"notice_s": rng.choice((0.0, 0.2, 3.0))})
 
 
 def draw_staleness(
@@ -404,7 +422,7 @@ def draw_more(seed: int, learners: int, horizon_s: float) -> list[Fault]:
 
 def draw_others(seed: int, learners: int, horizon_s: float) -> list[Fault]:
     """Draw faults of the remaining kinds, such as new ones, with their default parameters."""
-    named = (*_FAULT_KINDS, *_MORE_KINDS, *PART_KINDS, HANG)
+    named = (*_FAULT_KINDS, *_MORE_KINDS, *PART_KINDS, HANG, PREEMPT)
     kinds = [kind for kind, row in FAULTS.items() if row.drawn and kind not in named]
     rng = random.Random(f"others {seed}")
     faults = []
