@@ -4,8 +4,7 @@ The harness copies this file with a folder of its own in that line. No switch ch
 
 - ``slow-M``: a batch of learner M takes longer to read than a paced step lasts.
 - ``data-M``: its data function blocks while the file exists, as a read from a dead file server does.
-- ``step-M``: its step blocks likewise, in the model `blocking_net`.
-- ``data-M-once``, ``step-M-once``: the first process that sees the file blocks for good, and its successor does not.
+- ``step-M-once``: in the model `blocking_net`, its step blocks for good; that of its next process does not.
 """
 
 import threading
@@ -21,17 +20,16 @@ SWITCHES = Path("no-switches")
 SLOW_READ_S = 0.15
 
 
-def block_on_request(what, learner):
-    once = SWITCHES / f"{what}-{learner}-once"
-    if once.exists():
-        once.unlink()
+def block_step_on_request(learner):
+    switch = SWITCHES / f"step-{int(learner)}-once"
+    if switch.exists():
+        switch.unlink()
         threading.Event().wait()
-    while (SWITCHES / f"{what}-{learner}").exists():
-        time.sleep(0.02)
 
 
 def batches(seed, learner, n):
-    block_on_request("data", learner)
+    while (SWITCHES / f"data-{learner}").exists():
+        time.sleep(0.02)
     if (SWITCHES / f"slow-{learner}").exists():
         time.sleep(SLOW_READ_S)
     inputs = np.random.default_rng([seed, learner + 1, n]).standard_normal((32, 8), np.float32)
@@ -46,7 +44,7 @@ def loss_fn(model, batch):
 
 def blocking_loss_fn(model, batch):
     _inputs, _labels, learners = batch
-    jax.debug.callback(lambda learner: block_on_request("step", int(learner)), learners[0])
+    jax.debug.callback(block_step_on_request, learners[0])
     return loss_fn(model, batch)
 
 
