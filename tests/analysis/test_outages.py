@@ -202,6 +202,14 @@ def test_a_learner_that_leaves_after_a_signal_is_preempted_until_its_successor_j
     assert describe(records) == [("preemption", 2.0, 7.0, True)]
 
 
+def test_a_notice_shows_in_the_exit_code_and_an_imported_log_that_ends_is_no_preemption():
+    started = supervisor_record(Kind.PROCESS_STARTED, 0, value=1.0)
+    exited = supervisor_record(Kind.PROCESS_ENDED, 2, value=1.0, reason="exit 143")
+    log_ends = supervisor_record(Kind.LEARNER_LOST, 2, reason="left")
+    assert describe(one_learner([0.1] * 20, started, exited, close_s=12)) == [("preemption", 2.0, 10.0, False)]
+    assert describe(one_learner([0.1] * 20, log_ends, close_s=12)) == [("silence", 2.0, 10.0, False)]
+
+
 def test_a_machine_that_sleeps_suspends_the_syncer_and_its_learners():
     woke = rec(Kind.SELF_STOPPED, 302.05, value=300.0)
     records = [r for r in one_learner([0.1] * 20 + [300.1] + [0.1] * 20, woke) if r.kind != Kind.LEARNER_STALLED]

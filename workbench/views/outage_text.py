@@ -46,7 +46,8 @@ def _describe_signs(row: OutageRow) -> str:
     if table.DISK_FULL in seen:
         return "it waited for room on the disk"
     if row["kind"] == table.PREEMPTION:
-        return f"it left after {'Ctrl-C' if row['how'] == 'interrupted' else row['how']}"
+        signal = "Ctrl-C" if row["how"] == "interrupted" else row["how"]
+        return f"it left after {signal or 'a signal'}"
     if row["kind"] == table.DEATH:
         return f"its process ended with {row['how']}" if row["how"] else "its connection closed for good"
 

@@ -24,7 +24,7 @@ def find_end(life: Life, observations: Observations, heartbeat_limit_ns: int) ->
     loss = life.last_loss
     ended = life.ended
     outage: Outage | None
-    if loss is not None and loss.reason == "left":
+    if loss is not None and loss.reason == "left" and loss.process == SYNCER:  # an importer says so of a log that ends
         outage = _begin(life, PREEMPTION, loss, seen=(signs.LEFT,), how=loss.detail.get("who", ""))
     elif ended is not None and ended.reason in _NOTICE_BY_EXIT:  # the supervisor's report overtook the farewell
         outage = _begin(life, PREEMPTION, ended, seen=(signs.EXITED,), how=_NOTICE_BY_EXIT[ended.reason])
