@@ -43,6 +43,7 @@ READERS = {
     "__init__.py": "whether a source file was edited after the import, which outdates stored results",
     "engine/remote/standalone_learner.py": "a process number that rises, above what the syncer knows anyhow",
     "engine/runtime_folder.py": "whether a folder without an owner's name was left long ago",
+    "engine/supervisor/driver.py": "how long a run was down before its resume, which is only reported",
     "dashboard/alerts.py": "whether a run was written to since the server started",
     "dashboard/live/commands.py": "when a click was made, for whoever reads it",
     "dashboard/start/run_table.py": "when a run was last written to, on the list of runs",
