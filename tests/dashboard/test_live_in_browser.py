@@ -235,7 +235,8 @@ def test_a_lasting_fault_is_undone_by_healing(watched: tuple[Tab, Run]) -> None:
     inject(tab, "slow", 0, factor="4", for_s="0")
     clicks(tab, "refused: L0 already has this fault").wait_for()
     buttons = tab.page.locator(".acts button")
-    until(lambda: buttons.all_inner_texts() == ["kill L0", "delay L0", "heal L0"], "healing replaces slowing")
+    actions = ["kill L0", "delay L0", "hang L0", "heal L0"]
+    until(lambda: buttons.all_inner_texts() == actions, "healing replaces slowing")
     tab.page.get_by_role("button", name="heal L0:").click()
     tab.cell(0, "training")
     clicks(tab, "heal L0").get_by_text("healed: slow").wait_for()

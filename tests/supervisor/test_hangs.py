@@ -24,6 +24,7 @@ FLOWING = Usage(moved_bytes=10**6)
 STOPPED = Usage(is_stopped=True)
 STARVED = Usage(cpu_s=0.25, queued_s=0.75)
 ON_DISK = Usage(threads_on_disk=frozenset({7}))
+ON_INPUT = Usage(threads_on_input=frozenset({7}))
 NEVER = math.inf
 
 
@@ -65,6 +66,10 @@ class Watched:
         (0, {"usage": BUSY}, 30),
         (0, {"usage": FLOWING}, 30),
         (0, {"usage": FLOWING, "part": "data"}, NEVER),
+        (0, {"part": "data"}, 30),
+        (0, {"usage": BUSY, "part": "data"}, 630),
+        (0, {"usage": ON_INPUT, "part": "data"}, 630),
+        (0, {"usage": ON_INPUT}, 30),
         (5, {"usage": STOPPED, "does_loop_turn": False, "allowance_s": math.inf}, 30),
         (5, {"usage": BUSY, "does_loop_turn": False}, 100),  # it holds the GIL
         (0, {"usage": STARVED}, 120),

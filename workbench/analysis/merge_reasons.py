@@ -243,11 +243,23 @@ def _absent(merged: MergeRound, learner: int, was: LearnerStanding) -> Missed:
         return _returned(merged, learner, "down", "it had not joined", Kind.LEARNER_JOINED)
     if not was.connected:
         ago = "" if lost < 0 else f" for {_s((merged.time_ns(merged.event) - merged.time_ns(lost)) * NS)}"
-        word, gone = ("disconnected", "it had been disconnected") if was.alive else ("down", "it had been down")
+        may_live = was.alive or _is_out_of_reach(merged, learner, lost)
+        word, gone = ("disconnected", "it had been disconnected") if may_live else ("down", "it had been down")
         return _returned(merged, learner, word, f"{gone}{ago}", Kind.LEARNER_JOINED)
     if not was.healed:
         return _returned(merged, learner, "healing", "it was still recovering", Kind.LEARNER_HEALED)
     return Missed(learner, "healing", "it was recovering while the round was open", decided=merged.event)
+
+
+def _is_out_of_reach(merged: MergeRound, learner: int, lost: int) -> bool:
+    """Return whether a standalone learner has only fallen silent, or has not found a new syncer yet."""
+    events = merged.tape_events
+    peer = process_of(learner)
+    if events.last(Kind.PROCESS_STARTED, merged.event, peer=peer) >= 0:  # its supervisor knows better
+        return False
+    if lost < events.last(Kind.LEARNER_JOINED, merged.event, peer=peer):
+        return events.last(Kind.LEARNER_LOST, merged.event, peer=peer) == lost  # an importer records its own losses
+    return merged.reason(lost) in ("heartbeat", "unanswered")
 
 
 def _returned(merged: MergeRound, learner: int, reason: str, explanation: str, kind: Kind) -> Missed:

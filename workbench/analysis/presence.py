@@ -9,7 +9,7 @@ from workbench.analysis.fault_times import outages_of
 from workbench.analysis.spans import EMPTY, intersect, union
 from workbench.analysis.tables import Array, Tables, once
 from workbench.protocol.records import FIRST_LEARNER, Kind, process_of
-from workbench.tape.outage_table import DEATH, SILENCE, Outage
+from workbench.tape.outage_table import DEATH, Outage
 
 FOREVER = 2**62
 DEATHS = ("exit", "superseded")
@@ -142,9 +142,9 @@ class _MembershipReader:
         self.open_since = -1
 
     def done(self, outages: Iterable[Outage]) -> Presence:
-        """Close open spans. The last process counts as dead from an outage in which it died or fell silent for good."""
+        """Close open spans. The last process counts as dead from a death that no record of its end shows."""
         for outage in outages:
-            if outage.end_ns is None and outage.kind in (DEATH, SILENCE) and self.incarnations:
+            if outage.end_ns is None and outage.kind == DEATH and self.incarnations:
                 self.incarnations[-1].end(outage.start_ns, died=True)
         self.disconnected(self.presence.close_ns)
         self.presence.connected = union(self.connections)

@@ -37,6 +37,7 @@ MEANINGS = REASONS | {
     "down": "its process was dead",
     "fault": "an injected fault acted on it during the round",
     "disconnected": "it was not connected",
+    "outage": "it hung or fell silent, without an injected fault",
     "death": "its process ended",
 }
 """Meanings of the tape's reasons, and of those that only an analysis finds."""
@@ -115,7 +116,7 @@ def participation(report: Report, width: int) -> Iterator[Any]:
     yield Text(f"{headline.label} {headline.value} {headline.unit}", style="bold")
     yield Text(of_expected(report))
     yield Text(
-        "possible: merges x learners; expected: in sync, connected, and under no injected fault from the opening of "
+        "possible: merges x learners; expected: in sync, connected, and under no fault or outage from the opening of "
         "the round to its close",
         style="dim",
     )

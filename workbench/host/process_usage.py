@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 import psutil
+
+INPUT_WAITS = ("poll", "select", "wait_woken", "sk_wait", "stream", "pipe", "do_wait")
+"""Parts of the names of the kernel functions in which a thread waits for a socket, a pipe or a child process."""
 
 
 class UsageCounters(NamedTuple):
@@ -19,9 +22,10 @@ class UsageCounters(NamedTuple):
     queued_s: dict[int, float]  # time spent waiting for a core, by thread id
     moved_bytes: int
     threads_on_disk: frozenset[int]  # those in uninterruptible sleep
+    threads_on_input: frozenset[int]  # those that wait for a socket, a pipe or a child process
 
 
-def read_counters(pid: int, thread_ids: Iterable[int]) -> UsageCounters | None:
+def read_counters(pid: int, thread_ids: Sequence[int]) -> UsageCounters | None:
     """Return the counters of a process, with the state of these threads; None if it is gone."""
     try:
         process = psutil.Process(pid)
@@ -38,6 +42,7 @@ def read_counters(pid: int, thread_ids: Iterable[int]) -> UsageCounters | None:
         queued_s=_read_queued_s(pid),
         moved_bytes=_read_moved_bytes(pid),
         threads_on_disk=frozenset(thread_id for thread_id in thread_ids if _is_on_disk(pid, thread_id)),
+        threads_on_input=frozenset(thread_id for thread_id in thread_ids if _is_on_input(pid, thread_id)),
     )
 
 
@@ -67,3 +72,12 @@ def _is_on_disk(pid: int, thread_id: int) -> bool:
     except OSError:
         return False
     return stat.rpartition(b") ")[2].startswith(b"D")  # the state follows the name, which may hold anything
+
+
+def _is_on_input(pid: int, thread_id: int) -> bool:
+    """Return whether a thread waits for input. No counter of a process has the bytes that it receives on sockets."""
+    try:
+        function = Path(f"/proc/{pid}/task/{thread_id}/wchan").read_text()
+    except OSError:
+        return False
+    return any(part in function for part in INPUT_WAITS)

@@ -19,7 +19,8 @@ STARVED_SHARE = 0.5
 FLOWING_BYTES_PER_S = 32e3
 """Rate of reads and writes from which they count as progress. Log lines and wake-ups stay below it."""
 SILENT_WORK_S = 600.0
-"""Time for a compilation that does not compute, and for the workbench's own code while it computes [s]."""
+"""Time for a compilation that does not compute, the workbench's own code while it computes, and a data function while
+it computes or waits for input [s]."""
 MOVES_BYTES = ("data", "checkpoint_writer", "recorder", "mirror")
 """Parts whose reads and writes are their progress."""
 
@@ -32,6 +33,7 @@ class Usage(NamedTuple):
     queued_s: float = 0.0  # longest time for which one of its threads waited for a core
     moved_bytes: int = 0  # read and written
     threads_on_disk: frozenset[int] = frozenset()  # ids of those that wait for a device now
+    threads_on_input: frozenset[int] = frozenset()  # of those that wait for a socket, a pipe or a child process
 
 
 class LaneWatch:
@@ -140,7 +142,9 @@ class ProgressWatch:
         allowance_s = marks.allowance_s
         if lane.marks.thread_id in usage.threads_on_disk:
             allowance_s = max(allowance_s, STORAGE_WAIT_S)
-        if marks.is_compiling or (is_own_code and is_busy):
+        # Now and then a data function downloads, tokenises or shuffles a whole file, which no earlier batch shows.
+        loads_data = self._find_part(lane) == "data" and (is_busy or lane.marks.thread_id in usage.threads_on_input)
+        if marks.is_compiling or (is_own_code and is_busy) or loads_data:
             allowance_s = max(allowance_s, SILENT_WORK_S)
 
         lane.silent_s += awake_s

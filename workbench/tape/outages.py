@@ -4,10 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, NamedTuple
-
-import numpy as np
-import xarray as xr
+from typing import Any
 
 from workbench.config import RunConfig
 from workbench.config.capabilities import makes_batches
@@ -17,13 +14,11 @@ from workbench.config.keys import flatten
 from workbench.config.length import RunLength
 from workbench.config.sources import ConfigSources
 from workbench.errors import ConfigError
-from workbench.faults.kinds import Fault, FaultPlan
+from workbench.faults.kinds import ENDING_KINDS, HANG, Fault, FaultPlan
 from workbench.faults.plan import REAL, plan_of
-from workbench.protocol.records import SYNCER, Kind, learner_of
 from workbench.protocol.settings import SECOND
 from workbench.tape.newer_release import read_recorded_config
-from workbench.tape.outage_table import SILENCE, SUSPENSION, Outage, outages_of_tape
-from workbench.tape.slices.tape import sliced
+from workbench.tape.simulated_cluster import SimulatedCluster
 from workbench.training.token_counts import estimate_seconds
 from workbench.utils.formatting import plural
 
@@ -47,27 +42,6 @@ _ROUNDS = (
 _TIMES = ("heartbeat_s", "heartbeat_limit_s", "pull_limit_min_s")
 
 
-class SimulatedCluster(NamedTuple):
-    """A simulated cluster: name of its folder, id, configuration, own steps of a learner, and outages.
-
-    ``alone`` are those of one learner of all chips. A training run can stand for a cluster: it then has a count of
-    ``recorded_outages``, and its faults count from the start of training.
-    """
-
-    name: str
-    run_id: str
-    config: RunConfig
-    steps: int
-    faults: tuple[Fault, ...]
-    alone: tuple[Fault, ...]
-    recorded_outages: int | None = None
-
-    @property
-    def length_s(self) -> float:
-        """Time of its steps without outages [s]."""
-        return self.steps * self.config.virtual.step_s
-
-
 def read_simulated(run: str | Path) -> SimulatedCluster:
     """Read the tape of a simulated cluster; refuse that of something else."""
     from workbench.tape import open_tape
@@ -87,70 +61,12 @@ def read_simulated(run: str | Path) -> SimulatedCluster:
 def read_cluster(run: str | Path) -> SimulatedCluster:
     """Read the tape of a simulated cluster, or take a training run for a cluster that had its outages."""
     from workbench.tape import open_tape
+    from workbench.tape.recorded_cluster import read_training_run
 
     tape = open_tape(run)
     if isinstance(tape.attrs.get(SIMULATED), dict):
         return read_simulated(run)
-    return _read_training_run(tape, str(run))
-
-
-def _read_training_run(tape: xr.DataTree, name: str) -> SimulatedCluster:
-    """Return a cluster with a run's learners, median step time, length and outages, whoever caused them."""
-    tables = sliced(tape)
-    starts_ns = tables["steps"]["start_ns"][:]
-    steps_ns = (tables["steps"]["end_ns"][:] - starts_ns)[starts_ns >= 0]
-    began_ns = tables.events.began_ns
-    ended_ns = tables.events.latest_ns(Kind.MERGED, Kind.RUN_ENDED)
-    if not len(steps_ns) or ended_ns <= began_ns:
-        raise ConfigError(
-            f"{name} has no timed steps and merges; allowed: a run that has trained, or a simulated cluster"
-        )
-
-    config = read_recorded_config(tape.attrs, name)
-    rows = [outage for outage in outages_of_tape(tape, config) if _can_repeat(outage, config, began_ns)]
-    rows = [_count_from(outage, began_ns) for outage in rows]
-    if tape.attrs.get("clock") == REAL or tape.attrs.get("parent"):  # else the setting is what the steps took
-        config = change_config(config, derived={"virtual.step_s": round(float(np.median(steps_ns)) / SECOND, 6)})
-
-    length_ns = ended_ns - began_ns
-    return SimulatedCluster(
-        name=name,
-        run_id=str(tape.attrs["run_id"]),
-        config=config,
-        steps=max(1, round(length_ns / SECOND / config.virtual.step_s)),
-        faults=tuple(fault for outage in rows for fault in outage.as_faults()),
-        alone=tuple(fault for outage in rows for fault in _stop_single_learner(outage, length_ns)),
-        recorded_outages=len(rows),
-    )
-
-
-def _can_repeat(outage: Outage, config: RunConfig, began_ns: int) -> bool:
-    """Return whether an outage hit the training, and a process that a new run has and gets back if it needs it."""
-    if outage.end_ns is not None and outage.end_ns <= began_ns:
-        return False
-    if outage.process == SYNCER:
-        return outage.end_ns is not None
-    return learner_of(outage.process) < config.learners
-
-
-def _count_from(outage: Outage, zero_ns: int) -> Outage:
-    """Return an outage with its times counted from a later zero."""
-
-    def shift(time_ns: int | None) -> int | None:
-        return None if time_ns is None else max(0, time_ns - zero_ns)
-
-    if outage.kind == SUSPENSION and outage.end_ns is None:  # a stall needs an end, for which a run would wait
-        outage = replace(outage, kind=SILENCE)
-    start_ns = max(0, outage.start_ns - zero_ns)
-    return replace(outage, start_ns=start_ns, end_ns=shift(outage.end_ns), ended_ns=shift(outage.ended_ns))
-
-
-def _stop_single_learner(outage: Outage, length_ns: int) -> tuple[Fault, ...]:
-    """Return what an outage does to one learner of all machines: it stands still until the machine is back."""
-    if outage.process == SYNCER:
-        return outage.as_faults()
-    for_ns = max(1, outage.until_ns(length_ns) - outage.start_ns)
-    return (Fault("stall", at_ns=outage.start_ns, learner=0, for_ns=for_ns),)
+    return read_training_run(tape, str(run))
 
 
 def settings_under(simulated: SimulatedCluster, clock: str) -> dict[str, Any]:
@@ -220,6 +136,10 @@ def _plan_recorded_outages(run: SimulatedCluster, config: RunConfig, factor: flo
     if config.learners != run.config.learners:
         faults = run.alone
         note += "; the one learner stands still during each"
+    if any(fault.kind in ENDING_KINDS for fault in faults):
+        note += "; a restart takes this run's own time, which may be much shorter"
+    if any(fault.kind == HANG for fault in faults):
+        note += "; a hang ends at machine.hang_limit_s at the latest"
     scaled = []
     for fault in faults:
         moved = stretched(fault, factor, keep_batch=False)

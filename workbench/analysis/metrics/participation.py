@@ -14,9 +14,9 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis import spans
-from workbench.analysis.fault_times import all_faults
+from workbench.analysis.fault_times import injected_faults, outside_outages
 from workbench.analysis.metrics.lost_work import advice_at
-from workbench.analysis.presence import presences
+from workbench.analysis.presence import FOREVER, presences
 from workbench.analysis.tables import (
     Array,
     Tables,
@@ -39,9 +39,9 @@ from workbench.tape.slices.merged_work import find_weightless_rows
 class Participation:
     """Participation by merge and learner.
 
-    A learner is ``expected`` if it was healed, connected, and not ``faulty`` (under an injected fault) from the opening
-    of the round to its close. At the merge its process was ``alive``, and it was ``reachable`` if connected
-    (heartbeats).
+    A learner is ``expected`` if it was healed, connected, not ``faulty`` (under an injected fault) and not
+    ``interrupted`` (by an outage from outside that it survived) from the opening of the round to its close. At the
+    merge its process was ``alive``, and it was ``reachable`` if connected (heartbeats).
     """
 
     included: Array
@@ -49,6 +49,7 @@ class Participation:
     faulty: Array
     alive: Array
     reachable: Array
+    interrupted: Array
 
     @property
     def of_possible(self) -> float:
@@ -82,13 +83,21 @@ def participation_of(tables: Tables) -> Participation:
     known = merges["included"][:, : len(there)]
     included[:, : known.shape[1]] = known
     opened, closed = windows(tables)
-    expected, faulty, alive, reachable = (np.zeros_like(included) for _ in range(4))
+    expected, faulty, alive, reachable, interrupted = (np.zeros_like(included) for _ in range(5))
     for learner, presence in enumerate(there):
-        faulty[:, learner] = spans.touches(all_faults(tables).spans(process_of(learner)), opened, closed)
-        expected[:, learner] = spans.contains(presence.expected, opened, closed) & ~faulty[:, learner]
+        faulty[:, learner] = spans.touches(injected_faults(tables).spans(process_of(learner)), opened, closed)
+        interrupted[:, learner] = spans.touches(_find_interruptions(tables, learner), opened, closed)
+        is_unharmed = ~faulty[:, learner] & ~interrupted[:, learner]
+        expected[:, learner] = spans.contains(presence.expected, opened, closed) & is_unharmed
         alive[:, learner] = spans.inside(presence.alive, tables.merged_ns)
         reachable[:, learner] = spans.inside(presence.connected, tables.merged_ns)
-    return Participation(included, expected, faulty, alive, reachable)
+    return Participation(included, expected, faulty, alive, reachable, interrupted)
+
+
+def _find_interruptions(tables: Tables, learner: int) -> Array:
+    """Return the spans in which a learner's process lived through an outage from outside, (span, 2) [ns]."""
+    outages = [outage for outage in outside_outages(tables) if outage.process == process_of(learner)]
+    return spans.union([(outage.start_ns, outage.ended_ns or outage.until_ns(FOREVER)) for outage in outages])
 
 
 def windows(tables: Tables) -> tuple[Array, Array]:
@@ -116,8 +125,9 @@ def first_opened_ns(tables: Tables, epochs: Array, rounds: Array, unknown_ns: Ar
 
 INCLUDED = "included"
 UNEXPECTED_BUT_INCLUDED = "included_unexpected"
-ABSENCES = ("down", "fault", "disconnected", "healing")
-"""Reasons why a learner was not expected: no process; under a fault or in an outage; no connection; not healed yet."""
+ABSENCES = ("down", "fault", "disconnected", "outage", "healing")
+"""Reasons why a learner was not expected: no process; an injected fault; no connection; a hang or the start of a
+silence; not healed yet."""
 UNANSWERED = "unanswered"
 UNKNOWN = "unknown"
 Key = tuple[int, int, int]
@@ -135,6 +145,7 @@ def standings(tables: Tables, masks: Participation) -> Array:
     """
     words = np.array([INCLUDED, UNEXPECTED_BUT_INCLUDED, *ABSENCES], object)
     cases = [masks.included & masks.expected, masks.included, ~masks.alive, masks.faulty, ~masks.reachable]
+    cases.append(masks.interrupted)
     standing = words[np.select(cases, np.arange(len(cases), dtype=np.int8), len(cases))]
     without, learners = np.nonzero(masks.expected & ~masks.included)
     epochs, rounds = (tables["merges"][name][without] for name in ("epoch", "round"))

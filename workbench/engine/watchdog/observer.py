@@ -91,6 +91,7 @@ class ProcessObserver:
             queued_s=max(waits_s, default=0.0),
             moved_bytes=now.moved_bytes - earlier.moved_bytes,
             threads_on_disk=now.threads_on_disk,
+            threads_on_input=now.threads_on_input,
         )
 
     def find_hang(self, share: float = 1.0) -> FoundHang | None:

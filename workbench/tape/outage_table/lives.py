@@ -32,6 +32,7 @@ class Life:
 
     started_ns: of a process that no supervisor started, when it first joined
     joined: its first admission, or the syncer's own record of its start
+    steps_from: event after which the journal has its steps
     hung, ended: the supervisor's records of its end
     excused_ns: from when it was no longer needed: the run ended or was lost, or the learner was removed
     off_clock_ns: of a syncer: time before its start for which a lost run's clock stood still; 0 if it is unknown
@@ -44,6 +45,7 @@ class Life:
     started_ns: int
     is_supervised: bool
     joined: Sign | None = None
+    steps_from: int = FOREVER
     disconnections: list[Disconnection] = field(default_factory=list)
     stalls: list[Sign] = field(default_factory=list)
     adoptions: list[Sign] = field(default_factory=list)
@@ -74,7 +76,7 @@ class Life:
         following = self.successor
         while following is not None and following.joined is None:
             following = following.successor
-        joins = [life.joined.event if life and life.joined else FOREVER for life in (self, following)]
+        joins = [life.steps_from if life and life.joined else FOREVER for life in (self, following)]
         steps = steps.select(slice(*np.searchsorted(steps.event, joins)))
         return steps._replace(start_ns=steps.start_ns - self.clock_lead_ns, end_ns=steps.end_ns - self.clock_lead_ns)
 
@@ -101,6 +103,8 @@ def _measure_clock_lead(before: Life, after: Life, syncers: list[Life], observat
 
     A step has ended before the syncer's next record. If its time is later than that record's, its clock is ahead.
     """
+    if before.last_loss is not None:  # the steps of the downtime reach the journal before the learner has joined
+        after.steps_from = before.last_loss.event
     steps = after.read_steps(observations)
     after.clock_lead_ns = before.clock_lead_ns
     for sign in observations.signs(Kind.LEARNER_JOINED, Kind.LEARNER_LOST, Kind.LEARNER_STALLED):
@@ -193,6 +197,7 @@ class _LifeReader:
         self._members[sign.peer] = life
         if life.joined is None:
             life.joined = sign
+            life.steps_from = sign.event
         elif life.last_loss is not None:
             life.disconnections[-1].rejoined = sign
 
