@@ -20,7 +20,8 @@ def label_lines(rows: Iterable[OutageRow]) -> list[tuple[str, str]]:
 def describe(row: OutageRow) -> str:
     """Return an outage as ``L1 at 5.2 s, for 12 s: it left after SIGTERM; 26 merges missed``."""
     when = f"{row['process']} {formatting.at(row['time_s'])}, {describe_length(row)}"
-    clauses = [_describe_signs(row), _describe_recovery(row), row["line"]]
+    error = f": {row['line']}" if row["line"] else ""
+    clauses = [_describe_signs(row) + error, _describe_recovery(row)]
     return f"{when}: {'; '.join(filter(None, clauses))}"
 
 
