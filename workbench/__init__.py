@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from workbench import views
     from workbench.algorithms.custom_parts import merge_rule
     from workbench.algorithms.logged.collector import log
+    from workbench.algorithms.rule_weights import report_weights
     from workbench.analysis.compare.baseline import baseline
     from workbench.analysis.compare.comparison import compare
     from workbench.analysis.evaluation import evaluate, geometry
@@ -94,6 +95,7 @@ __all__ = [
     "presets",
     "read_failures",
     "replay",
+    "report_weights",
     "restore_selection",
     "resume",
     "sample",
@@ -139,6 +141,7 @@ _HOMES = {
     "presets": "workbench.config",
     "read_failures": "workbench.cluster_sim.failure_logs",
     "replay": "workbench.replay.exact",
+    "report_weights": "workbench.algorithms.rule_weights",
     "resume": "workbench.resuming",
     "sample": "workbench.inference.sampling",
     "simulate": "workbench.cluster_sim.sweeps",

@@ -19,6 +19,7 @@ config.ending_at(tokens=1e5)
 from my_rules import halved
 wb.RunConfig(merge=wb.merge_rule(halved))
 wb.log(value=1.0)
+wb.report_weights([1.0, 0.0])
 wb.train_virtual(config, "run")
 session = wb.replay("run")
 session.weights(2)

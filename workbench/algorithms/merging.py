@@ -32,6 +32,7 @@ from workbench.algorithms.outer import OUTER_OPTIMIZERS
 from workbench.algorithms.packed_states import WITH_CORRECTION, join_states, pack, split_states, unpack
 from workbench.algorithms.pages import make_writable
 from workbench.algorithms.rng import sub_seed
+from workbench.algorithms.rule_weights import WeightCollector
 from workbench.algorithms.statistic_tensors import find_statistic_spans, is_robust_rule, merge_statistics
 from workbench.config.registry import read_part, without_options
 
@@ -137,6 +138,7 @@ class MergeInfo(NamedTuple):
     memory: bytes | memoryview = _NO_STATE  # packed states of rule, correction and outer optimiser for the next merge
     measures: Mapping[str, Any] = {}  # further numbers for the merge's record
     eval_params: np.ndarray | None = None  # float32 (size,), if the outer optimiser averages
+    rule_weights: tuple[float, ...] | None = None  # those that the merge rule has reported, with sum 1 or all 0
 
 
 class MergeJob(NamedTuple):
@@ -405,7 +407,7 @@ def _merge_by_function(
 ) -> tuple[np.ndarray, bytes]:
     """Call a merge rule that is a plain function; return the merged outer gradient (size,) and the rule's next state.
 
-    Such a rule reports no norms, so their sums are computed here and added to ``totals``.
+    Such a rule reports no norms, so their sums are computed here. ``totals`` gets them, and any reported weights.
     """
     anchor_addresses = addresses(anchors)
     value_addresses = addresses(values)
@@ -413,7 +415,10 @@ def _merge_by_function(
     outer_grads = np.stack([anchor - value for anchor, value in zip(anchors, values, strict=True)])
     ctx = make_merge_context(job, "merge")
     rule = read_part(job.settings.merge)
-    delta, packed_state = apply_rule(rule, outer_grads, shares.astype(np.float32), packed_state, ctx)
+    with WeightCollector(shares, is_built_in=not rule.digest) as collector:
+        delta, packed_state = apply_rule(rule, outer_grads, shares.astype(np.float32), packed_state, ctx)
+    if collector.weights is not None:
+        totals.rule_weights = tuple(collector.weights.tolist())
 
     size = job.theta.size
     scratch = np.empty(min(BLOCK, size), np.float32)
@@ -570,6 +575,7 @@ class _MergeTotals:
 
     def __init__(self, job: MergeJob, shares: np.ndarray, with_digests: bool) -> None:
         self.geometry = FragmentGeometry(shares)
+        self.rule_weights: tuple[float, ...] | None = None
         self._job = job
         self._with_digests = with_digests
         self._params_hasher = xxhash.xxh3_64()
@@ -603,4 +609,5 @@ class _MergeTotals:
             used=job.learners,
             resultant=geometry.mean_resultant(),
             memory=memory,
+            rule_weights=self.rule_weights,
         )

@@ -72,6 +72,7 @@ from workbench.algorithms.merging import (
 )
 from workbench.algorithms.outer import OUTER_OPTIMIZERS, count_state_vectors
 from workbench.algorithms.packed_states import read_state_owner, split_states
+from workbench.algorithms.rule_weights import RULE_WEIGHTS
 from workbench.algorithms.topology import Mixing
 from workbench.algorithms.update_coding import CodingBuffer, compress_update, read_newest_difference, split_memory
 from workbench.config.registry import read_part, without_options
@@ -368,6 +369,7 @@ class SyncerArithmetic:
             raise ValueError(
                 f"version {new_version} of fragment {fragment} cannot follow {current_version}; expected + 1"
             )
+        listed_learners = [row.learner for row in rows]
         rows = select_rows_to_merge(fragment, rows)
         if not rows:
             return MergeInfo(digest=0, outer_digest=0, norm=0.0, norms=(), cosines=(), used=())
@@ -388,6 +390,7 @@ class SyncerArithmetic:
             info, difference = gather_contributions(job, info, payloads or {})
             self._gathered.put(fragment, new_version, difference)
         info = self._add_replay_metrics(job, info)
+        info = _add_rule_weights(info, listed_learners)
 
         self._publish_slot(free_slot, job, info)
         return info
@@ -806,6 +809,15 @@ def _build_merge_rows(order: MergeOrder, contributions: Sequence[DecodedContribu
     for learner, contribution, weight, base_version, steps in columns:
         rows.append(MergeRow(learner, contribution.values, weight, base_version, steps))
     return rows
+
+
+def _add_rule_weights(info: MergeInfo, learners: Sequence[int]) -> MergeInfo:
+    """Add any reported weights to the metrics, in the order of ``learners``; 0 for one that never reached the rule."""
+    if info.rule_weights is None:
+        return info
+    weight_by_learner = dict(zip(info.used, info.rule_weights, strict=True))
+    rule_weights = [weight_by_learner.get(learner, 0.0) for learner in learners]
+    return info._replace(measures={**info.measures, RULE_WEIGHTS: rule_weights})
 
 
 def _read_merge_settings(order: MergeOrder) -> MergeSettings:

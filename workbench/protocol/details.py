@@ -99,6 +99,7 @@ class _MergeKeys(TypedDict, total=False):
 
     # only where they act
     resultant: float  # mean resultant length of the directions, 0 to 1, if the rule averages directions
+    rule_weights: list[float]  # that the merge rule has reported, for each contribution; with sum 1, or all 0
     anchor: str  # base, if a contribution is stale
     correct: str  # correction
     scale: float  # factor of a staleness discount on the outer gradient

@@ -16,6 +16,7 @@ from workbench.algorithms.fragments import Fragmentation
 from workbench.algorithms.logged.collector import LogCollector
 from workbench.algorithms.logged.entries import get_entries, without_entries
 from workbench.algorithms.merging import MergeInfo, MergeRow
+from workbench.algorithms.rule_weights import RULE_WEIGHTS
 from workbench.algorithms.syncer_arithmetic import MergeSettings, SyncerArithmetic
 from workbench.config import RunConfig
 from workbench.config.combinations import has_rows
@@ -121,6 +122,10 @@ def compare_merge(findings: DifferenceLog, step: ProgramStep, info: MergeInfo | 
     findings.digests(step, "merge", "hash of the merged fragment", r.digest, info.digest)
     findings.digests(step, "merge", "hash of the outer state", r.detail["outer_digest"], info.outer_digest)
     metrics = without_entries(info.measures)
+    # Built-in rules once reported no weights. And ranks jump, so other bits may give weights that are far from close.
+    rule_weights = metrics.pop(RULE_WEIGHTS, [])
+    if RULE_WEIGHTS in r.detail and r.digest == info.digest:
+        metrics[RULE_WEIGHTS] = rule_weights
     recorded_metrics = {name: r.detail.get(name, []) for name in metrics}
     findings.measures(step, "merge", "", recorded_metrics, metrics)
 

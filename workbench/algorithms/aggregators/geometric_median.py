@@ -6,6 +6,8 @@ from typing import Any
 
 import numpy as np
 
+from workbench.algorithms.rule_weights import is_built_in_asked, report_weights
+
 QUORUM = 3  # the fewest contributions that this rule can merge
 PIECE = 65536
 """Number of parameters at a time, so that float64 copies are small."""
@@ -31,6 +33,8 @@ def geometric_median(v: np.ndarray, w: np.ndarray, state: Any) -> np.ndarray:
         Unused: each learner counts once, whatever its weight.
     """
     shares = _find_median_shares(_squared_distances(v))
+    if is_built_in_asked() and np.isfinite(shares).all():  # otherwise the result fails, which says more
+        report_weights(shares.astype(np.float32))
     terms = [np.float32(share) * outer_grad for share, outer_grad in zip(shares, v, strict=True)]
     return np.add.reduce(terms)
 

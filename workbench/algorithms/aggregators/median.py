@@ -6,6 +6,9 @@ from typing import Any
 
 import numpy as np
 
+from workbench.algorithms.rank_weights import measure_kept_shares
+from workbench.algorithms.rule_weights import is_built_in_asked, report_weights
+
 QUORUM = 3  # the fewest contributions that this rule can merge
 
 
@@ -24,4 +27,6 @@ def median(v: np.ndarray, w: np.ndarray, state: Any) -> np.ndarray:
     lower_middle = (len(v) - 1) // 2
     upper_middle = len(v) // 2  # the same for an odd number of learners
     ranked = np.sort(v, axis=0)
+    if is_built_in_asked():
+        report_weights(measure_kept_shares(v, ranked, num_trimmed=lower_middle))
     return ranked[lower_middle : upper_middle + 1].mean(axis=0)

@@ -6,6 +6,9 @@ from typing import Any
 
 import numpy as np
 
+from workbench.algorithms.rank_weights import measure_kept_shares
+from workbench.algorithms.rule_weights import is_built_in_asked, report_weights
+
 QUORUM = 3  # the fewest contributions that this rule can merge
 
 
@@ -30,4 +33,6 @@ def trimmed_mean(v: np.ndarray, w: np.ndarray, state: Any, *, trim: float = 0.25
     num_trimmed = max(1, int(trim * num_learners))
     num_trimmed = min(num_trimmed, (num_learners - 1) // 2)  # a value must remain
     ranked = np.sort(v, axis=0)
+    if is_built_in_asked():
+        report_weights(measure_kept_shares(v, ranked, num_trimmed))
     return ranked[num_trimmed : num_learners - num_trimmed].mean(axis=0)

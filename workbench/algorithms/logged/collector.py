@@ -70,7 +70,7 @@ def log(**values: Any) -> None:
     array([0.5, 0.5])
     """
     caller = sys._getframe(1)
-    part_line = _find_calling_part(caller)
+    part_line = find_calling_part(caller)
     source = part_line
     if source is None:
         source = f"{caller.f_code.co_name}, line {caller.f_lineno}"
@@ -79,12 +79,12 @@ def log(**values: Any) -> None:
     if collector is not None:
         collector.add(values, source)
     elif part_line is not None:  # only a run executes the stored copy of a part
-        _warn_once(
+        warn_once(
             f"{source}: wb.log records nothing while a part is set up, or on a thread of its own; "
             "call it in the function that runs at each step or merge"
         )
     elif _is_in_script():
-        _warn_once(f"{source}: wb.log records nothing in a script; write learner.step(loss, tokens, name=value)")
+        warn_once(f"{source}: wb.log records nothing in a script; write learner.step(loss, tokens, name=value)")
 
 
 def _is_in_script() -> bool:
@@ -94,7 +94,7 @@ def _is_in_script() -> bool:
     return FOLDER_VARIABLE in os.environ
 
 
-def _find_calling_part(frame: FrameType | None) -> str | None:
+def find_calling_part(frame: FrameType | None) -> str | None:
     """Walk up the stack to the nearest frame in a custom part, and return the part's name and line; else None."""
     while frame is not None:
         part_line = part_line_at(frame.f_code.co_filename, frame.f_lineno)
@@ -113,7 +113,7 @@ def locate_function(function: Any) -> str | None:
 
 
 @functools.lru_cache(maxsize=256)
-def _warn_once(line: str) -> None:
+def warn_once(line: str) -> None:
     logger.warning("%s", line)
 
 
@@ -221,10 +221,7 @@ class LogCollector:
     # `TracedCollector` overrides the next three methods.
 
     def _is_in_transformation(self) -> bool:
-        """Return whether JAX traces the caller, whose Python code then does not run at every call."""
-        if "jax" not in sys.modules:
-            return False
-        return bool(current_trace() != _eager_trace())
+        return is_in_transformation()
 
     def _as_array(self, value: Any) -> Any:
         return np.asarray(value)
@@ -233,6 +230,13 @@ class LogCollector:
         """Complete an entry with the numbers in ``arrays``, and append it."""
         entry["numbers"] = encode_numbers(arrays)
         self.entries.append(entry)
+
+
+def is_in_transformation() -> bool:
+    """Return whether JAX traces the caller, whose Python code then does not run at every call."""
+    if "jax" not in sys.modules:
+        return False
+    return bool(current_trace() != _eager_trace())
 
 
 def current_trace() -> object:
@@ -279,7 +283,7 @@ def pass_on(entries: Sequence[LogEntry]) -> None:
 
     for entry in entries:
         if entry.get("refused") == IN_TRANSFORMATION:  # JAX caches the trace, so no later call would report it
-            _warn_once(refusal_line(entry, IN_TRANSFORMATION))
+            warn_once(refusal_line(entry, IN_TRANSFORMATION))
 
 
 @contextmanager
