@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from workbench.effects.api import effect
     from workbench.engine.launch import attach, launch
     from workbench.engine.run import Run, RunEnded
+    from workbench.errors import NonFiniteLossWarning, PartFailedWarning, RunWarning
     from workbench.exporters.api import export
     from workbench.importers.api import import_logs
     from workbench.inference.loading import load_weights
@@ -67,9 +68,12 @@ __all__ = [
     "Cluster",
     "ConfigError",
     "Model",
+    "NonFiniteLossWarning",
+    "PartFailedWarning",
     "Run",
     "RunConfig",
     "RunEnded",
+    "RunWarning",
     "TapeError",
     "__version__",
     "attach",
@@ -113,9 +117,12 @@ _HOMES = {
     "Cluster": "workbench.cluster_sim.hardware",
     "ConfigError": "workbench.config",
     "Model": "workbench.models.custom",
+    "NonFiniteLossWarning": "workbench.errors",
+    "PartFailedWarning": "workbench.errors",
     "Run": "workbench.engine.run",
     "RunConfig": "workbench.config",
     "RunEnded": "workbench.engine.run",
+    "RunWarning": "workbench.errors",
     "TapeError": "workbench.tape",
     "attach": "workbench.engine.launch",
     "audit": "workbench.replay.audit",

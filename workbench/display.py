@@ -37,6 +37,13 @@ def comparison_text(comparison: Any) -> str:
     return str(named_finding(comparison))
 
 
+def failures(tape: Any, since_resume: bool) -> Any:
+    """Return the `RunFailures` of a tape, for the warnings at the end of its run."""
+    from workbench.analysis.metrics.failures import find_failures
+
+    return find_failures(tape, since_resume=since_resume)
+
+
 def incident_notes(tape: Any) -> list[str]:
     """Return a line for each incident of a run that its user would not expect."""
     from workbench.analysis.reports import unexpected_incidents

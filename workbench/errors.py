@@ -1,4 +1,4 @@
-"""The errors for a request that cannot work, and for a run that cannot be reproduced."""
+"""The errors for a request that cannot work and for a run that cannot be reproduced, and the warnings of a run."""
 
 from __future__ import annotations
 
@@ -76,3 +76,15 @@ class NewerRelease(ConfigError, TapeError):
 
 class ReplayDiffers(RuntimeError):
     """A replay, or the past that a what-if or an effect recomputes, differs from the tape."""
+
+
+class RunWarning(UserWarning):
+    """A run went on or ended although its result is in doubt. It is the base of the two warnings below."""
+
+
+class PartFailedWarning(RunWarning):
+    """A custom part failed, and the run went on without its result. The message has the traceback."""
+
+
+class NonFiniteLossWarning(RunWarning):
+    """A run ended with a training or validation loss that is NaN or infinite."""

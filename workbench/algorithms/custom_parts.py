@@ -36,6 +36,7 @@ from workbench.algorithms.eval_params import compute_eval_params, has_eval_param
 from workbench.algorithms.logged.collector import separate_call
 from workbench.algorithms.packed_states import pack, unpack
 from workbench.algorithms.part_errors import note_error
+from workbench.algorithms.part_tracebacks import keep_traceback
 from workbench.algorithms.time_limit import TimeLimitExceeded, enforce_time_limit
 from workbench.algorithms.weights import WEIGHTS, WeightRule
 from workbench.config.calling import ARGUMENTS, Arguments, binding_of, call, is_state_or_context
@@ -123,12 +124,13 @@ def run_part(folder: str, part: PartSpec) -> Iterator[Callable[..., Any]]:
         with _one_blas_thread, on_cpu, enforce_time_limit(), separate_call():
             yield function
     except TimeLimitExceeded as error:
-        location = where(folder, part, error)
-        raise RuleFailed(f"{location}: it ran for longer than machine.call_limit_s allows") from error
+        line = f"{where(folder, part, error)}: it ran for longer than machine.call_limit_s allows"
+        keep_traceback(line, error)
+        raise RuleFailed(line) from error
     except (Exception, SystemExit) as error:
-        note_error(error)
-        location = where(folder, part, error)
-        raise RuleFailed(f"{location}: {line_about(error)}") from error
+        line = f"{where(folder, part, error)}: {line_about(error)}"
+        note_error(error, line)
+        raise RuleFailed(line) from error
 
 
 def pack_part_state(folder: str, part: PartSpec, state: Any) -> bytes:

@@ -8,18 +8,22 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
+from workbench.algorithms.part_tracebacks import keep_traceback
+
 _queues: dict[int, deque[BaseException]] = {}
 _is_expected: ContextVar[Callable[[BaseException], bool]] = ContextVar("is_expected", default=lambda error: False)
 
 
-def note_error(error: BaseException) -> None:
-    """Pass a part's error to every open `keep_last_error` block, unless the caller expects it.
+def note_error(error: BaseException, line: str) -> None:
+    """Keep the traceback of a part's error, and pass the error to every open `keep_last_error` block.
 
-    Outside such a block the error is not kept, because its frames would keep large arrays alive.
+    ``line`` is what its record will hold. An error that the caller expects is ignored. Outside such a block the error
+    itself is not kept, because its frames would keep large arrays alive.
     """
     is_expected = _is_expected.get()
     if is_expected(error):
         return
+    keep_traceback(line, error)
     for queue in list(_queues.values()):  # a copy, since other threads may open or close a block
         queue.append(error)
 

@@ -5,6 +5,7 @@ from typing import Any, TypedDict
 from workbench.analysis.epochs import UnreadData
 from workbench.analysis.metrics import incident_rows
 from workbench.analysis.metrics.exchanges import ExchangesReport
+from workbench.analysis.metrics.failures import RunFailures
 from workbench.analysis.metrics.faults import FaultOutcome, UninjectedFault
 from workbench.analysis.metrics.geometry import CancelledDirections
 from workbench.analysis.metrics.goodput import GoodputSummary
@@ -95,6 +96,7 @@ class OverviewReport(TypedDict):
     faults_unstruck: planned faults that the run ended before; empty while it goes on
     """
 
+    failures: RunFailures
     run: RunFacts
     epochs: float | None
     unread_share: float | None

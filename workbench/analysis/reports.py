@@ -24,6 +24,7 @@ from workbench.analysis.metrics import (
     validation,
 )
 from workbench.analysis.metrics.contribution_staleness import measure_contributions
+from workbench.analysis.metrics.failures import RunFailures, find_failures
 from workbench.analysis.metrics.faults import UninjectedFault, fault_effects, uninjected_faults
 from workbench.analysis.metrics.geometry import cancelled
 from workbench.analysis.metrics.goodput import time_shares
@@ -85,7 +86,9 @@ def overview(source: TableSource, *, written: bool = False) -> OverviewReport:
     goodput_report = goodput.report(source)
     run = facts(source, written=written)
     coverage = report_coverage(source)
+    failures = find_failures(source)
     return {
+        "failures": failures,
         "run": run,
         "epochs": epochs(source),
         "unread_share": coverage["unread_share"],
@@ -99,7 +102,7 @@ def overview(source: TableSource, *, written: bool = False) -> OverviewReport:
         "exchanges": exchanges.report(source),
         "faults": fault_effects(tables),
         "faults_unstruck": [] if run["state"] == RUNNING else _uninjected(tables, run["faults_planned"], run["clock"]),
-        "incidents": _collect_incidents(source, run["clock"]),
+        "incidents": _collect_incidents(source, run["clock"], failures),
         "learners": _learners(tables, ledger_report, participation_report, goodput_report),
     }
 
@@ -109,7 +112,7 @@ def _summarize(report: Mapping[str, object], summary_type: type[SummaryT]) -> Su
     return cast(SummaryT, {key: value for key, value in report.items() if key in summary_type.__annotations__})
 
 
-def _collect_incidents(source: TableSource, clock: str) -> RunIncidents:
+def _collect_incidents(source: TableSource, clock: str, failures: RunFailures) -> RunIncidents:
     tables = tables_of(source)
     lost = incidents.quorums_lost(tables)
     return {
@@ -127,7 +130,7 @@ def _collect_incidents(source: TableSource, clock: str) -> RunIncidents:
         "syncer_restarts": incidents.syncer_restarts(tables),
         "own_ends": incidents.own_ends(tables),
         "hung_services": incidents.hung_services(tables),
-        "functions_failed": incidents.functions_failed(tables),
+        "functions_failed": failures["failed_parts"],
         "left_by_hand": incidents.left_by_hand(tables),
         "settings_changed": incidents.settings_changed(tables),
         "directions": cancelled(tables),

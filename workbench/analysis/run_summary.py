@@ -15,6 +15,7 @@ from workbench.analysis.metrics.availability import gaps
 from workbench.analysis.metrics.contribution_staleness import average_contributions, measure_contributions
 from workbench.analysis.metrics.evaluations import find_evaluation_times_s, locate_evaluations, read_last_metrics
 from workbench.analysis.metrics.exchanges import declined_rounds
+from workbench.analysis.metrics.failures import find_failures
 from workbench.analysis.metrics.goodput import shares_within, time_shares, uptime_of
 from workbench.analysis.metrics.incidents import settings_changed
 from workbench.analysis.metrics.ledger import ledger_of, merged_share
@@ -202,6 +203,9 @@ def summary(source: TableSource, config: RunConfig | None = None, sizes: Sequenc
     Returns
     -------
     dict
+        The failures come first, and are empty in a sound run: ``nonfinite_losses`` lists ``validation`` and
+        ``training`` if that loss ends as NaN or infinity, ``skipped_merges`` counts by reason, and ``failed_parts`` has
+        a row with ``place``, ``error``, ``times`` and ``first_s`` for each line at which a part failed. Then follow
         ``rounds`` (opened, also without a merge), ``merges``, ``tokens_*``, ``val_loss_first`` (untrained model),
         ``val_loss_last``, ``accuracy`` [%] of a classifier, ``merged_share`` (of the processed tokens),
         ``goodput``, ``participation_of_possible`` (participation: contributions over merges x learners), ``uptime``,
@@ -218,7 +222,8 @@ def summary(source: TableSource, config: RunConfig | None = None, sizes: Sequenc
     tables = tables_of(source, config, sizes)
     reason = tables.end_reason
     metrics = {VALIDATION_PREFIX + name: value for name, value in read_last_metrics(tables).items()}
-    return {**_compute_numbers(source, tables), **metrics, "ended_by": reason if reason in REACHED else None}
+    ended_by = reason if reason in REACHED else None
+    return {**find_failures(source), **_compute_numbers(source, tables), **metrics, "ended_by": ended_by}
 
 
 def summary_numbers(source: TableSource) -> dict[str, Any]:

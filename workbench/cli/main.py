@@ -11,14 +11,17 @@ import os
 import shlex
 import sys
 import traceback
-from collections.abc import Sequence
-from contextlib import nullcontext, suppress
+import warnings
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
 from inspect import cleandoc
 from itertools import takewhile
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import workbench
+from workbench.errors import RunWarning
 from workbench.utils.call_scope import own_process
+from workbench.utils.formatting import printable
 
 if TYPE_CHECKING:
     from workbench.cli.options import Parser
@@ -130,7 +133,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if arguments is None:
         own_process()
     try:
-        code = _dispatch(words)
+        with _printing_run_warnings_last():
+            code = _dispatch(words)
         if sys.stdout is not None:
             sys.stdout.flush()
         return code
@@ -150,6 +154,32 @@ def main(arguments: Sequence[str] | None = None) -> int:
             line, code = explain(error)
         print(f"workbench: {line}", file=sys.stderr)
         return code
+
+
+@contextmanager
+def _printing_run_warnings_last() -> Iterator[None]:
+    """Print each `RunWarning` of a command after its results, so that these are its last lines."""
+    messages: dict[str, None] = {}  # an ordered set
+    show_other = warnings.showwarning
+
+    def show(message: Warning | str, category: type[Warning], *place: Any, **options: Any) -> None:
+        if issubclass(category, RunWarning):
+            messages[str(message)] = None
+        else:
+            show_other(message, category, *place, **options)
+
+    try:
+        with warnings.catch_warnings():
+            warnings.simplefilter("always", RunWarning)
+            warnings.showwarning = show
+            yield
+    finally:
+        if messages and sys.stdout is not None:
+            with suppress(BrokenPipeError):
+                sys.stdout.flush()  # for a log that takes both streams
+        for message in messages:
+            lines = map(printable, message.splitlines())
+            print("workbench:", "\n".join(lines), file=sys.stderr)
 
 
 def _dispatch(words: list[str]) -> int:

@@ -22,7 +22,7 @@ from rich.text import Text
 
 from workbench.cli.fitted_table import FittedTable
 from workbench.config import registry
-from workbench.reporting.finding import UNFAIR, Finding
+from workbench.reporting.finding import Finding, head_of
 from workbench.reporting.result_text import format_table
 from workbench.utils import formatting
 from workbench.utils.files import typed
@@ -284,7 +284,7 @@ def finding_lines(finding: Finding) -> list[Any]:
     """Return a finding with its claim in bold, and an empty line after it."""
     table = ["", *format_table(finding.table, console().width), ""] if finding.table.rows else []
     remarks = (Text(formatting.printable(text)) for text in (*finding.notes, finding.basis) if text)
-    warnings = [f"{UNFAIR}: {caveat.text}" for caveat in finding.first_caveats]
+    warnings = [f"{head_of(caveat)}: {caveat.text}" for caveat in finding.first_caveats]
     caveats = [f"caveat: {caveat.text}" for caveat in finding.last_caveats]
     return [
         *(Text(formatting.printable(text), style="bold yellow") for text in warnings),

@@ -12,9 +12,18 @@ from workbench.cli.output import REST, aligned, pairs, some, sparkline, table
 from workbench.cli.tables import fates, verdict
 from workbench.config.idle_settings import idle_beside
 from workbench.protocol.divergence import FAILED
-from workbench.utils.formatting import compact, count, median_p95_max, percent, plural, seconds
+from workbench.utils.formatting import compact, count, median_p95_max, percent, plural, printable, seconds
 from workbench.views import tape_text
-from workbench.views.incident_text import FAULTS_MAX, effect, heading, injected, injected_at, sentences, uninjected_text
+from workbench.views.incident_text import (
+    FAULTS_MAX,
+    effect,
+    heading,
+    injected,
+    injected_at,
+    label_failures,
+    sentences,
+    uninjected_text,
+)
 from workbench.views.summary_table import summary_rows
 from workbench.views.tape_text import describe_end, describe_progress, first_settings, label, setting_text, word
 
@@ -71,8 +80,15 @@ def state(run: Report) -> tuple[str, str]:
     }[run["state"]]
 
 
+def failures(report: OverviewReport) -> Iterator[Text]:
+    """Yield a line on a last loss that is not finite, on skipped merges, and on each part that failed."""
+    for name, line in label_failures(report["failures"], REST):
+        yield Text(printable(f"{name}: {line}" if name else line), style="bold red")
+
+
 def overview(report: OverviewReport, width: int) -> Iterator[Any]:
     run = report["run"]
+    yield from failures(report)
     yield Text(settings(run["config_last"]), style="dim")
     if began_with := first_settings(run):
         yield Text(f"those are the final settings; the run began with {began_with}", style="dim")

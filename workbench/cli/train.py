@@ -253,6 +253,7 @@ def print_summary(out: Path, code: int, more: dict[str, Any], as_json: bool, str
     from workbench.analysis.tables import config_of, tables_of
     from workbench.engine.part_warnings import variable_warnings
     from workbench.engine.remote.script_comparison import other_script_warnings
+    from workbench.health.failure_warnings import FailureWarner
     from workbench.tape import open_tape
     from workbench.training.script.run_warnings import final_warnings
 
@@ -268,6 +269,7 @@ def print_summary(out: Path, code: int, more: dict[str, Any], as_json: bool, str
     if gone:
         print(f"workbench: {dropouts_text(gone)}", file=sys.stderr)
     _say_failed_checkpoint(tape)
+    FailureWarner().warn_of_tape(tape, out, since_resume=True)
     return code or (0 if is_balanced(results) and not gone else 1)
 
 
@@ -364,6 +366,7 @@ def render_results(tape: xr.DataTree, results: dict[str, Any]) -> Iterator[Any]:
     wall_time = seconds(results["wall_s"]) + (" since the resume" if report["incidents"]["resumes"] else "")
     more = [("wall time", wall_time), ("weights", f"hash {results['digest']}")]
     yield from overview.header(path, report["run"])
+    yield from overview.failures(report)
     yield output.pairs("", [*overview.summary_lines(report), *more])
     yield verdict(report["ledger"])
     yield from overview.incidents(report)

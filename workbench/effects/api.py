@@ -27,6 +27,7 @@ from workbench.effects.stacking import stack_effects
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault
 from workbench.faults.scenario import FaultPlanLike
+from workbench.health.failure_warnings import FailureWarner
 from workbench.replay.what_if.api import question_of
 from workbench.replay.what_if.plan import AFTER_THE_END, Planner, WhatIfQuestion
 from workbench.utils.call_scope import call_scope
@@ -166,6 +167,9 @@ def effect(
             comparison.store_finding(pairs)
 
     effects = [comparison.build_effect(pairs) for comparison in comparisons]
+    warner = FailureWarner()
+    for comparison in comparisons:
+        comparison.warn_of_failed_parts(pairs, warner)
     if leaves_out_each:
         return stack_effects(effects)
     return effects[0]

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from workbench.algorithms.digest import digest_of_weights
 from workbench.algorithms.flat_tensors import tensors_by_name
+from workbench.algorithms.part_tracebacks import find_traceback
 from workbench.config import RunConfig, registry
 from workbench.config.custom_code.loading import changed_variables, discard_instances
 from workbench.datasets.sampling import FreshData
@@ -214,6 +215,8 @@ class ArmTrainer:
             fresh_losses=observer.fresh_losses,
             spec=spec,
             is_checked=True,
+            skipped_merges=dict(observer.failures.skipped_merges),
+            tracebacks={line: find_traceback(line) for line in observer.failures.part_errors},
         )
 
     def _build_world(self, fork: Fork, plan: WhatIfPlan, pair_number: int, fresh_data: FreshData | None) -> World:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Mapping
 
 import numpy as np
@@ -14,6 +15,7 @@ from workbench.effects.design import Design, changes_steps_per_merge, find_fork_
 from workbench.effects.incidents import changes_settings
 from workbench.effects.spans import list_shared_interventions_ns
 from workbench.effects.store import CHANGED, FINISHED, UNCHANGED, ArmCurve, Pair, list_arms
+from workbench.health.failure_text import describe_skipped_merges
 from workbench.protocol.divergence import FAILED
 from workbench.protocol.records import Kind
 from workbench.protocol.syncer.budget import REACHED
@@ -125,7 +127,12 @@ def _check_way_to_fork(plan: WhatIfPlan, arms: list[ArmCurve]) -> Iterator[Cavea
 
 
 def _check_parts_and_guards(arms: list[ArmCurve]) -> Iterator[Caveat]:
-    """Yield a caveat if a part failed in some arms, and one if guards excluded learners."""
+    """Yield a caveat each if merges were skipped in some arms, if a part failed, and if guards excluded learners."""
+    skips_by_arm = [Counter(arm.skipped_merges) for arm in arms if arm.skipped_merges]
+    if skips_by_arm:
+        skips = describe_skipped_merges(sum(skips_by_arm, Counter[str]()))
+        yield Caveat("merges_skipped", f"{skips} in {len(skips_by_arm)} of the {len(arms)} arms")
+
     arms_with_failures = sum(arm.part_failures > 0 for arm in arms)
     if arms_with_failures:
         yield Caveat(

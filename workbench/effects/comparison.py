@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -34,6 +35,7 @@ from workbench.effects.store import (
 from workbench.effects.subjects import EffectSubject, name_subject
 from workbench.effects.wording import describe_change, summarize_cost
 from workbench.effects.workers import estimate_workload
+from workbench.health.failure_warnings import FailureWarner
 from workbench.protocol.records import Kind
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.plan import WhatIfPlan
@@ -152,6 +154,14 @@ class PairedComparison(NamedTuple):
             attrs[CAVEAT_PREFIX + caveat.code] = caveat.text
         return Effect(dataset.data_vars, dataset.coords, attrs)
 
+    def warn_of_failed_parts(self, pair_count: int, warner: FailureWarner) -> None:
+        """Warn of the parts that failed in the first so many pairs, or with 0 in all, whether new or stored."""
+        for number, pair in self._select_pairs(pair_count).items():
+            for name, arm in pair.items():
+                extent = f"It failed in the {name} arm of pair {number} of an effect on {self.job.run}"
+                for line in arm.tracebacks:
+                    warner.warn_of_part(line, extent, partial(arm.tracebacks.get, line))
+
     def build_finding(self) -> EffectFinding:
         """Return what a timeline shows of all finished pairs. Without any, its sentence and summary are empty."""
         parent = self.plan.parent
@@ -159,6 +169,7 @@ class PairedComparison(NamedTuple):
         incident, subject = _name_for_timeline(self.plan)
         effect = self.build_effect()
         description = describe_change(effect.assign_coords(change=subject.phrase))
+        shown = description._replace(caveats=effect.caveats)
         is_outdated = any(caveat.code == OUTDATED for caveat in effect.caveats)
 
         sentence = ""
@@ -177,7 +188,7 @@ class PairedComparison(NamedTuple):
             rows=[_convert_to_cost_row(row) for row in description.table.rows],
             notes=list(description.notes),
             basis=description.basis,
-            caveats=[caveat.text for caveat in effect.caveats],
+            caveats=[caveat.text for caveat in (*shown.first_caveats, *shown.last_caveats)],
             pairs=len(self.pairs),
             horizon=design.horizon,
             is_whole=parent.is_closed and design.reaches_end_of_tape and not design.while_it_lasted,

@@ -15,8 +15,9 @@ from workbench.effects.logged import ArmLog
 from workbench.effects.store import FINISHED, ArmPoint
 from workbench.errors import ConfigError
 from workbench.protocol.divergence import DIVERGED, STALLED, DivergenceDetector
+from workbench.protocol.failures import FailureTally, read_part_errors
 from workbench.protocol.merged_work import merged_learners
-from workbench.protocol.records import Kind, Record, failure_of, learner_of
+from workbench.protocol.records import Kind, Record, learner_of
 from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer.budget import REACHED
 from workbench.protocol.syncer.guards import expected_learners
@@ -57,6 +58,7 @@ class ArmObserver:
         self.points: list[ArmPoint] = []
         self.log = ArmLog()
         self.part_failures = 0
+        self.failures = FailureTally()
         self.exclusions: set[str] = set()
         self.fresh_losses: dict[int, float] = {}
 
@@ -154,13 +156,13 @@ class ArmObserver:
             self.log.add_training_values(record.detail)
         if record.kind == Kind.FRAGMENT_DROPPED:  # it may also report a failure or an exclusion
             self._count_dropped_contribution(record)
+        self.failures.note(record)
+        self.part_failures += len(read_part_errors(record))
 
         if record.kind == Kind.STEP_ENDED:
             self._count_step(record)
         elif record.kind == Kind.MERGED:
             self._count_merge(record)
-        elif failure_of(record):
-            self.part_failures += 1
         elif exclusion := describe_exclusion(record.kind, record.peer, record.reason, record.detail):
             self.exclusions.add(exclusion)
 

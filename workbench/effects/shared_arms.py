@@ -101,7 +101,7 @@ def _shorten_arm(arm: ArmCurve, design: Design) -> ArmCurve | None:
     has_all_before_its_end = needed_merges <= set(evaluated_merges[:-1])
     if not starts_at_fork or not has_all_before_its_end:
         return None
-    if arm.part_failures or arm.exclusions:  # failures of parts and exclusions by guards may lie after the cut
+    if arm.part_failures or arm.skipped_merges or arm.exclusions:  # they may lie after the cut
         return None
 
     points = []

@@ -79,6 +79,8 @@ class ArmCurve(msgspec.Struct, omit_defaults=True):
     fresh_losses: dict[int, float] = {}  # by learner, the training loss of an early step with the pair's own batch
     spec: ArmSpec | None = None  # of an unchanged arm that other questions may share
     is_checked: bool = False  # its records show the right faults and outages; earlier releases did not look
+    skipped_merges: dict[str, int] = {}  # by reason, since the fork; earlier releases stored none
+    tracebacks: dict[str, str | None] = {}  # by the line of a part's error since the fork; earlier releases stored none
 
     @classmethod
     def in_training(cls, points: list[ArmPoint]) -> ArmCurve:

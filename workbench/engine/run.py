@@ -7,10 +7,12 @@ import subprocess
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Unpack
 
 from workbench import display
+from workbench.algorithms.part_tracebacks import find_traceback
 from workbench.config import registry
 from workbench.config.arguments import join_changes
 from workbench.config.completion import offer_keywords_of
@@ -25,7 +27,8 @@ from workbench.engine.fault_actions import FaultActions, ProcessTarget, number_o
 from workbench.engine.part_warnings import variable_warnings
 from workbench.engine.processes import child
 from workbench.engine.run_files import CONTROL_FILE, read_config, save
-from workbench.errors import NO_SYNCER, ConfigError
+from workbench.errors import NO_SYNCER, ConfigError, TapeError
+from workbench.health.failure_warnings import FailureWarner
 from workbench.health.text import describe_short_start
 from workbench.protocol.settings import live_value
 from workbench.supervisor.hangs import name_hung_part
@@ -90,6 +93,8 @@ class Run(FaultActions):
         self._has_warned_of_script = False
         self._has_checked_epochs = False
         self._has_warned_of_start = False
+        self._failure_warner = FailureWarner()
+        self._has_checked_failures = False
         self._block = ExitStack()
 
     # looking
@@ -270,8 +275,9 @@ class Run(FaultActions):
     def wait(self, rounds: int | None = None, timeout_s: float | None = None) -> int:
         """Wait for a number of merges, or without a number for the end of the run.
 
-        You are warned if a custom part fails, in which case the run continues with the last merged weights. You are
-        also told, once, which variables of a custom model are not stored.
+        If a custom part fails, the run continues with the last merged weights, and you get a `PartFailedWarning`. A
+        last loss that is NaN or infinite gives a `NonFiniteLossWarning`. You are also told, once, which variables of a
+        custom model are not stored.
 
         Parameters
         ----------
@@ -314,17 +320,13 @@ class Run(FaultActions):
 
     def _wait(self, rounds: int | None, timeout_s: float | None) -> int:
         until = None if timeout_s is None else time.monotonic() + timeout_s
-        reported = {""}
         while self.running:
-            merges, failed, model_note = self._progress()
+            merges, model_note = self._progress()
             if model_note and model_note != self._printed_model_note:  # known only once the run has built the model
                 self._printed_model_note = model_note
                 logger.log(logging.WARNING if self._has_script() else logging.INFO, "%s", model_note)
             if rounds is not None and merges >= rounds:
                 return merges
-            if (place := failed.partition(": ")[0]) not in reported:
-                reported.add(place)
-                logger.warning("%s; the run goes on with the last merged weights", failed)
             if until is not None and time.monotonic() > until:
                 raise TimeoutError(f"{self.path} did not get there within {timeout_s:g} s; see {self.folder.logs}")
             time.sleep(POLL_EVERY_S)
@@ -335,8 +337,23 @@ class Run(FaultActions):
         log_notes(logger, [read_checkpoint_failure(self.path)], logging.WARNING)
         code, line = self.outcome()
         if code != 0 or rounds is not None:
-            raise RunEnded(line or f"the run was over before {rounds} merges", code)
+            error = RunEnded(line or f"the run was over before {rounds} merges", code)
+            self._failure_warner.add_notes_to(error)
+            self._warn_of_failures()
+            raise error
+        self._warn_of_failures()
         return code
+
+    def _warn_of_failures(self) -> None:
+        """Warn, once, of the failed parts and the last loss of a run that is over."""
+        if self._has_checked_failures:
+            return
+        self._has_checked_failures = True
+        try:
+            tape = self.tape
+        except TapeError:  # it ended before its first event, or its folder is gone
+            return
+        self._failure_warner.warn_of_tape(tape, self.path, since_resume=True)
 
     def _has_script(self) -> bool:
         return (self.folder.checkpoints / "0" / "script.json").exists()
@@ -359,15 +376,18 @@ class Run(FaultActions):
         if RunLength.of(read_config(self.path)).tokens:  # the others need not open their tape
             log_notes(logger, display.unread_data_notes(self.tape), logging.WARNING)
 
-    def _progress(self) -> tuple[int, str, str]:
-        """Return merges done (-1 while the supervisor does not answer), a function's error, and the model's note."""
+    def _progress(self) -> tuple[int, str]:
+        """Return merges done (-1 while the supervisor does not answer) and the model's note; warn of what is new."""
         try:
             status = self.status()
         except ConfigError:
-            return -1, "", ""
+            return -1, ""
         self._warn_of_refusals(status.get("log_refusals", []))
         self._warn_of_short_start(status.get("began_without", []))
-        return int(status["merges"]), status.get("rule_failed", ""), status.get("model_note", "")
+        for line in status.get("part_errors", []):
+            extent = f"It failed in {self.path}, which goes on with the last merged weights"
+            self._failure_warner.warn_of_part(line, extent, partial(find_traceback, line, self.path))
+        return int(status["merges"]), status.get("model_note", "")
 
     def _warn_of_short_start(self, absent_learners: list[int]) -> None:
         if absent_learners and not self._has_warned_of_start:
@@ -408,6 +428,8 @@ class Run(FaultActions):
         if asked:
             code, line = self.outcome()
             log_notes(logger, [line if code else "", read_checkpoint_failure(self.path)], logging.WARNING)
+        if self._supervisor is not None:
+            self._warn_of_failures()
 
     def _name_hung(self) -> str:
         """Return a clause on the processes that make no progress, empty if there is none."""
@@ -508,6 +530,9 @@ class Run(FaultActions):
     def __exit__(self, *raised: object) -> None:
         if self._supervisor is None:
             return
+        for error in raised:
+            if isinstance(error, BaseException):
+                self._failure_warner.add_notes_to(error)
         with self._block, self._stopped_by_sigterm():
             if Terminated in raised:
                 self.give_up()  # passes the signal on: the checkpoint must fit the notice

@@ -144,6 +144,8 @@ class TrainingStatus(TypedDict, total=False):
     last_merge: MergeStatus  # the last merge
     storage_full: str  # error, while the journal cannot be written
     rule_failed: str  # error of a custom part since the last merge
+    part_errors: list[str]  # last error at each place in a custom part, since the syncer's process started
+    skipped_merges: dict[str, int]  # their number by reason, since the syncer's process started
     log_refusals: list[str]  # why values of ``wb.log`` are not recorded
     revision: int  # revision of the live settings
     settings: dict[str, Any]  # live settings in force, by key

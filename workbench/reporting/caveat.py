@@ -24,6 +24,8 @@ OF_COMPARISONS = {
     "cannot win, since only its lucky seeds are left.",
     "missing_seeds": "Some runs have no result yet.",
     "unfinished": "Some runs were stopped, were cut off, or are still running.",
+    "merges_skipped": "[Merges were skipped](../extend/extending.md#failures) in a run that went on, so the work "
+    "in them is missing or late.",
     "part_failed": "A merge rule or another part [failed](../extend/extending.md#failures) at times in a run "
     "that went on, so the result may include skipped rounds or contributions.",
     "guard_excluded": "A [guard](../design/protocol.md#guards) refused contributions of a learner, or put it in "

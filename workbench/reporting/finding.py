@@ -11,6 +11,7 @@ from workbench.reporting.result_text import format_table
 from workbench.utils.formatting import listed, printable
 
 PROVISOS = {
+    "merges_skipped": "merges were skipped",
     "part_failed": "a part failed intermittently",
     "confounded": "other settings differ too",
     "schedule_stages": "at different stages of the learning rate schedule",
@@ -21,6 +22,8 @@ PROVISOS = {
 """Caveats that qualify the claim itself, by code."""
 UNFAIR = "Unfair comparison"
 """Head of a caveat that stands before the claim."""
+FAILURE_HEADS = {"failed_seeds": "Failed runs", "merges_skipped": "Skipped merges", "part_failed": "Failed part"}
+"""Heads of the caveats that stand before even those, by code."""
 INEQUALITIES = {
     "unequal_tokens": "unequal tokens",
     "schedule_stages": "unequal learning rate schedules",
@@ -86,7 +89,8 @@ class Finding(NamedTuple):
     claim: one sentence that says which side is ahead, or that the comparison is inconclusive
     details: the numbers of the table as a line for each pair of sides, and then the notes
     basis: the seeds, and what the intervals mean
-    caveats: one for each code that the claim and the table do not state already
+    caveats: one for each code that the claim and the table do not state already; those on failed runs, skipped
+        merges and failed parts are shown before the claim
     leading: the best side, and then those against which it is inconclusive
     behind: the sides that the best one is ahead of, beyond seed noise
     not_comparable: code of the caveat for which there is no winner; "" if the sides compare
@@ -114,13 +118,14 @@ class Finding(NamedTuple):
 
     @property
     def first_caveats(self) -> tuple[Caveat, ...]:
-        """The caveats to show before the claim."""
-        return tuple(caveat for caveat in self.caveats if caveat.code in self.unfair)
+        """The caveats to show before the claim: failures, and then what was unfair."""
+        failures = [caveat for code in FAILURE_HEADS for caveat in self.caveats if caveat.code == code]
+        return (*failures, *(caveat for caveat in self.caveats if caveat.code in self.unfair))
 
     @property
     def last_caveats(self) -> tuple[Caveat, ...]:
         """The caveats to show after the table."""
-        return tuple(caveat for caveat in self.caveats if caveat.code not in self.unfair)
+        return tuple(caveat for caveat in self.caveats if caveat not in self.first_caveats)
 
     @property
     def warned_claim(self) -> str:
@@ -143,7 +148,7 @@ class Finding(NamedTuple):
     def __str__(self) -> str:
         table = ["", *format_table(self.table), ""] if self.table.rows else []
         remarks = filter(None, (*self.notes, self.basis))
-        warnings = (f"{UNFAIR}: {caveat.text}" for caveat in self.first_caveats)
+        warnings = (f"{head_of(caveat)}: {caveat.text}" for caveat in self.first_caveats)
         caveats = (f"caveat: {caveat.text}" for caveat in self.last_caveats)
         return "\n".join(map(printable, [*warnings, self.claim, *table, *remarks, *caveats])).rstrip()
 
@@ -154,6 +159,11 @@ class Finding(NamedTuple):
             "tokens_saved": [curve.to_json() for curve in self.tokens_saved],
             "table": self.table.to_json(),
         }
+
+
+def head_of(caveat: Caveat) -> str:
+    """Return the words before one of the `Finding.first_caveats`."""
+    return FAILURE_HEADS.get(caveat.code, UNFAIR)
 
 
 def without_repeats(findings: list[Finding]) -> list[Finding]:

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import xarray as xr
 
+from workbench.algorithms.part_tracebacks import find_traceback, identify_failure, read_tracebacks
 from workbench.analysis.run_sets.figures import number
 from workbench.analysis.run_sets.sweep_files import (
     SWEEP,
@@ -23,6 +24,7 @@ from workbench.analysis.run_sets.sweep_files import (
 )
 from workbench.config.script_trust import require_trusted
 from workbench.errors import ConfigError
+from workbench.health.failure_warnings import FailureWarner
 from workbench.protocol.divergence import DIVERGED
 from workbench.sweeps.duration import workload_text
 from workbench.sweeps.outdated import OUTDATED_BY, outdated_by, stored_runs
@@ -48,6 +50,7 @@ from workbench.sweeps.tuning import (
 )
 from workbench.tape.run_folder import free_name
 from workbench.utils.files import typed, write_private
+from workbench.utils.formatting import plural
 from workbench.utils.logs import NO_PREFIX
 from workbench.utils.ownership import foreign_files
 from workbench.utils.paths import local_path
@@ -135,7 +138,15 @@ class SweepPlan(NamedTuple):
             self._write_study_file(folder)
 
         made_trials: set[Hashable] = set()  # those of custom models, which no round of tuning repeats
-        train_trials = partial(_train_trials, out=Path(out, TUNING), progress=progress, on=on, made_trials=made_trials)
+        trial_runs: TrainedCells = {}
+        train_trials = partial(
+            _train_trials,
+            out=Path(out, TUNING),
+            progress=progress,
+            on=on,
+            made_trials=made_trials,
+            trial_runs=trial_runs,
+        )
         tuned = tune_sides(self.searches, train_trials)
         if tuned is None:  # Ctrl-C during tuning
             return self._build_dataset(runs={}, tuned=None).assign_attrs(interrupted=1)
@@ -144,6 +155,7 @@ class SweepPlan(NamedTuple):
         runs, is_interrupted = train_all(cells, out, progress, on=on, needs_loss=needs_loss, made_trials=made_trials)
         _log_failures(runs)
         self._store_swept_values(runs, tuned)
+        _warn_of_failed_parts(runs, trial_runs)
         return self._build_dataset(runs, tuned).assign_attrs(interrupted=int(is_interrupted))
 
     def read_results(self, out: Path) -> xr.Dataset:
@@ -270,11 +282,20 @@ def _refuse_run_folder(out: Path) -> None:
 
 
 def _train_trials(
-    trials: list[SweepCell], out: Path, progress: ProgressCallback | None, on: str, made_trials: set[Hashable]
+    trials: list[SweepCell],
+    out: Path,
+    progress: ProgressCallback | None,
+    on: str,
+    made_trials: set[Hashable],
+    trial_runs: TrainedCells,
 ) -> dict[SweepCell, float] | None:
-    """Train tuning trials in ``out``, and return their validation losses; None if Ctrl-C left any unfinished."""
+    """Train tuning trials in ``out``, and return their validation losses; None if Ctrl-C left any unfinished.
+
+    They are added to ``trial_runs``.
+    """
     runs, _is_interrupted = train_all(trials, out, progress, on=on, needs_loss=True, made_trials=made_trials)
     _log_failures(runs, expected_outcome=DIVERGED)  # a search does try learning rates that are too high
+    trial_runs.update(runs)
     return _collect_losses(runs)
 
 
@@ -301,3 +322,21 @@ def _log_failures(runs: TrainedCells, expected_outcome: str | None = None) -> No
             continue
         if outcome_of(result) != expected_outcome:
             logger.warning("%s, seed %s: %s", cell.name, cell.config.seed, result["lost"], extra=NO_PREFIX)
+
+
+def _warn_of_failed_parts(runs: TrainedCells, trial_runs: TrainedCells) -> None:
+    """Warn once of each distinct failure of a part in a sweep's runs and tuning trials, whether new or cached."""
+    failures_by_id: dict[str, list[tuple[str, Path]]] = {}
+    for run_spec, result in (*runs.values(), *trial_runs.values()):
+        if result is None:
+            continue
+        folder = Path(run_spec.folder)
+        lines = list(read_tracebacks(folder)) or result.get("part_failures", "").splitlines()  # if its log is gone
+        for line in lines:
+            failures_by_id.setdefault(identify_failure(line), []).append((line, folder))
+
+    warner = FailureWarner()
+    for failures in failures_by_id.values():
+        line, folder = failures[0]
+        extent = f"It failed in {plural(len(failures), 'run')} of the sweep, first in {folder}"
+        warner.warn_of_part(line, extent, partial(find_traceback, line, folder))

@@ -100,6 +100,7 @@ def _describe_run(
         "too_short": _explain_too_short(config, result),
         "part_failures": redactor.text(result.get("part_failures", "")),
         "exclusions": result.get("exclusions", ""),
+        "skipped_merges": result.get("skipped_merges", ""),
     }
 
 

@@ -46,5 +46,6 @@ class SweepRunResult(TypedDict, total=False):
     validation_set: str
     part_failures: str
     exclusions: str
+    skipped_merges: str
     logged: dict[str, LoggedMetric]  # without curves
     too_short: str

@@ -597,6 +597,8 @@ def result_from(record: RunRecord) -> SweepRunResult:
         result["part_failures"] = record.part_failures
     if record.exclusions:
         result["exclusions"] = record.exclusions
+    if record.skipped_merges:
+        result["skipped_merges"] = record.skipped_merges
     if record.logged:
         result["logged"] = without_curves(record.logged)
     result["too_short"] = record.too_short  # even if empty, since its absence marks a result of an earlier release

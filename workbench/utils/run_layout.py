@@ -123,7 +123,7 @@ START_LAYOUT: FolderLayout = {
     "memory": MEMORY_LAYOUT,
     "logs": {
         rf"({_PROCESSES})\.log": OnlyIf(signatures.is_real_run, FILE),
-        **_files(rf"(script-({_COPIES}|final)|(part|data)_warnings)\.log"),
+        **_files(rf"(script-({_COPIES}|final)|(part|data)_warnings|part_errors)\.log"),
     },
     "parts": {**_files(rf"\w+-{_DIGEST}\.py"), "arrays": _files(rf"{_DIGEST}\.npy")},
     "tensorboard": {**EVENTS_LAYOUT, **_files(r"\.progress\.json")},

@@ -18,6 +18,7 @@ from workbench.analysis.compare.standings import report_comparison
 from workbench.analysis.merge_reasons import Why
 from workbench.analysis.metrics import goodput, participation, validation
 from workbench.analysis.metrics.contribution_staleness import summarize_learners
+from workbench.analysis.metrics.failures import find_failures
 from workbench.analysis.metrics.faults import fault_effects
 from workbench.analysis.run_summary import FINISHED, RUNNING, RunFacts, facts, processes_started, step_times
 from workbench.analysis.tables import Tables, tables_of
@@ -290,7 +291,9 @@ def tape_card(tape: xr.DataTree) -> str:
     ended = str(run["state"]) + (f" ({reason})" if reason not in ("", "rounds", run["state"]) else "")
     if run["state"] == RUNNING:
         ended = "open: still running, or cut off"
+    failures = incident_text.label_failures(find_failures(tape))
     parts = [
+        *(markup.verdict("✕", VERMILLION, f"{name}: {line}" if name else line) for name, line in failures),
         markup.verdict(sign, colour, f"{ended}, {run['duration_s']:.1f} s of {run['clock'] or 'unknown'} time"),
         markup.bar(share, describe_progress(run), GREEN),
         markup.facts(_lines(tape, run)),

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from workbench.faults.kinds import COUNTED_KINDS, LASTING_KINDS
+from workbench.health.failure_text import describe_nonfinite_losses, describe_skipped_merges
 from workbench.health.text import HealthNote, describe_short_start, health_notes, learners_text
 from workbench.protocol.records import EVALUATOR, RENEWED, label_of
 from workbench.protocol.syncer.checkpoint_notices import checkpoint_name
@@ -15,6 +16,7 @@ from workbench.views import outage_text, tape_text
 
 if TYPE_CHECKING:
     from workbench.analysis.epochs import UnreadData
+    from workbench.analysis.metrics.failures import RunFailures
     from workbench.analysis.metrics.faults import FaultOutcome, UninjectedFault
     from workbench.analysis.metrics.incident_rows import (
         ChangedSettings,
@@ -148,6 +150,29 @@ def describe_unread_data(shares: UnreadData | None) -> Iterator[tuple[str, str]]
     yield "unread data", f"{unread} of the training set was never read, and {repeated} more than once: {cause}"
 
 
+def label_failures(failures: RunFailures, rest: str = "") -> Iterator[tuple[str, str]]:
+    """Yield labelled lines on the failures of a run, which stand before all else; ``rest`` is as in `sentences`."""
+    if failures["nonfinite_losses"]:
+        yield "loss not finite", describe_nonfinite_losses(failures["nonfinite_losses"])
+    if failures["skipped_merges"]:
+        yield "skipped merges", describe_skipped_merges(failures["skipped_merges"])
+    yield from _some([("function failed", _failed(row)) for row in failures["failed_parts"]], rest)
+
+
+def state_failures(failures: RunFailures) -> str | None:
+    """Return the failures of a run as sentences, which quote no error; None if it had none."""
+    clauses = []
+    if failures["nonfinite_losses"]:
+        clauses.append(describe_nonfinite_losses(failures["nonfinite_losses"]))
+    if failures["skipped_merges"]:
+        clauses.append(describe_skipped_merges(failures["skipped_merges"]))
+    if failures["failed_parts"]:
+        first, *others = failures["failed_parts"]
+        more = f" and {formatting.plural(len(others), 'other place')}" if others else ""
+        clauses.append(f"a part failed in {first['place']}{more}")
+    return " ".join(f"{clause[0].upper()}{clause[1:]}." for clause in clauses) or None
+
+
 def sentences(incidents: RunIncidents, rest: str = "") -> Iterator[tuple[str, str]]:
     """Yield the syncer's incidents, by kind; ``rest`` says where those are that are not shown."""
     yield from _some(outage_text.label_lines(incidents.get("outages", ())), rest)
@@ -177,8 +202,6 @@ def sentences(incidents: RunIncidents, rest: str = "") -> Iterator[tuple[str, st
     evaluator_ends = [row for row in incidents["own_ends"] if row["process"] == label_of(EVALUATOR)]
     yield from _some([("unplanned exit", _own_end(row)) for row in evaluator_ends], rest)
     yield from _some([("hung", _hung(row)) for row in incidents.get("hung_services", ())], rest)
-    failed = [("function failed", _failed(row)) for row in incidents.get("functions_failed", ())]
-    yield from _some(failed, rest)
     yield from _some([("settings", _changed(row)) for row in incidents["settings_changed"]], rest)
 
 
@@ -195,6 +218,7 @@ def _describe_late_learners(rows: list[LateLearner]) -> str:
 
 def beside_interventions(report: OverviewReport, rest: str = "") -> Iterator[tuple[str, str]]:
     """Yield the incidents of an overview that a timeline's list of interventions lacks."""
+    yield from label_failures(report["failures"], rest)
     if not report["ledger"]["balanced"]:
         yield "token accounting", f"does not balance: {report['ledger']['fault']}"
     unasked = [row for row in report["incidents"]["settings_changed"] if not row["values"]]

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from markupsafe import Markup
 
 from workbench.reporting.caveat import Caveat
-from workbench.reporting.finding import UNFAIR, Finding
+from workbench.reporting.finding import Finding, head_of
 from workbench.reporting.forest import Forest, ForestMark, fit_forest
 from workbench.reporting.result_table import WORD_COLUMNS, ResultRow, ResultTable
 from workbench.views.markup import FAINT, LINE, html, join
@@ -38,7 +38,7 @@ def result_html(finding: Finding, figure: str = "") -> Markup:
         row_style = "display:flex;flex-wrap:wrap;gap:8px 32px;align-items:center"
         numbers = html('<div style="{}">{}{}</div>', row_style, figure, numbers)
     claim_style = "font-size:16px;font-weight:600;line-height:1.4;margin:4px 0;overflow-wrap:break-word"
-    parts = [caveat_html(caveat, UNFAIR) for caveat in finding.first_caveats]
+    parts = [caveat_html(caveat, head_of(caveat)) for caveat in finding.first_caveats]
     parts += [html('<p class="answer" style="{}">{}</p>', claim_style, finding.claim), numbers]
     parts += [html('<p style="{}">{}</p>', NOTE_STYLE, note) for note in finding.notes]
     if finding.basis:

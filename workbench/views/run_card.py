@@ -5,16 +5,19 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from workbench.analysis.metrics.failures import find_failures
 from workbench.config.length.text import merges_and_progress_text
 from workbench.engine.run import Run
 from workbench.engine.run_files import CONTROL_FILE
-from workbench.errors import ConfigError
+from workbench.errors import ConfigError, TapeError
 from workbench.supervisor.status import LearnerProcessStatus, RunStatus, read_progress
 from workbench.utils import formatting
 from workbench.views import markup
 from workbench.views import status as states
+from workbench.views.incident_text import label_failures
 from workbench.views.palette import GREEN, VERMILLION
 
 if TYPE_CHECKING:
@@ -105,7 +108,11 @@ def _learner(learner: LearnerProcessStatus) -> markup.TableRow:
 def _over(run: Run) -> list[str]:
     code, line = run.outcome()
     message = f"over: {line or 'ended normally'} (exit code {code})"
+    failures: list[tuple[str, str]] = []
+    with suppress(TapeError):  # it may have ended before its first event
+        failures += label_failures(find_failures(run.tape))
     return [
+        *(markup.verdict("✕", VERMILLION, f"{name}: {text}" if name else text) for name, text in failures),
         markup.verdict("✕", VERMILLION, message) if code else markup.verdict("✓", GREEN, message),
         markup.note(f'its tape: run.tape, or wb.open_tape("{run.path}")'),
     ]

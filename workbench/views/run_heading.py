@@ -58,11 +58,16 @@ def heading_of(report: OverviewReport) -> RunHeading:
     sentence += _outages(report["incidents"]) + _changes(report["incidents"])
     if end := describe_end(run):
         sentence += f" The run {end}."
+    failures = incident_text.state_failures(report["failures"])
     if run["state_reason"] in FAILED:
-        failure = f"The run {run['state_reason']} after {plural(run['merges'], 'merge')}{_faults(report['faults'])}."
-        return RunHeading(run["state_reason"], failure, figures, "bad")
+        ending = f"The run {run['state_reason']} after {plural(run['merges'], 'merge')}{_faults(report['faults'])}."
+        return RunHeading(run["state_reason"], " ".join(filter(None, (ending, failures))), figures, "bad")
+
+    state = run["state"].replace("_", " ")
+    if failures is not None:
+        return RunHeading(state, f"{failures} {sentence}", figures, "bad")
     tones: dict[str, StateTone] = {"running": "live", "cut_off": "bad"}
-    return RunHeading(run["state"].replace("_", " "), sentence, figures, tones.get(run["state"], ""))
+    return RunHeading(state, sentence, figures, tones.get(run["state"], ""))
 
 
 def imported_heading(report: ImportedReport) -> RunHeading:

@@ -6,6 +6,7 @@ import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from workbench.health.failure_text import describe_skipped_merges
 from workbench.health.text import describe_short_start, health_notes, learners_text
 from workbench.protocol.records import label_of
 from workbench.protocol.syncer.fresh_opt_states import fresh_opt_state_line
@@ -90,9 +91,13 @@ def describe_start(status: RunStatus) -> str | None:
 
 def troubles(status: RunStatus) -> list[tuple[str, str]]:
     """Return what holds a run up, by name."""
-    candidates = [("in no merge", left_out(status)), ("syncer", syncer_silence(status))]
+    skipped_merges = status.get("skipped_merges")
+    candidates = [("skipped merges", describe_skipped_merges(skipped_merges))] if skipped_merges else []
+    part_errors = status.get("part_errors") or [status.get("rule_failed", "")]  # which outlasts a syncer's restart
+    candidates += [("custom part", "; ".join(part_errors))]
+    candidates += [("in no merge", left_out(status)), ("syncer", syncer_silence(status))]
     candidates += [("hung", describe_hangs(status)), ("start", describe_start(status) or "")]
-    candidates += [("storage", status.get("storage_full", "")), ("custom part", status.get("rule_failed", ""))]
+    candidates += [("storage", status.get("storage_full", ""))]
     candidates += [("mirror", mirror_lag(status)), ("evaluation", status.get("evaluation_failed", ""))]
     candidates += [(label, note.line) for label, note in health_notes(status)]
     return [(name, text) for name, text in candidates if text]

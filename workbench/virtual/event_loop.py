@@ -10,6 +10,7 @@ from contextlib import suppress
 from functools import partial
 
 from workbench.algorithms.part_errors import keep_last_error
+from workbench.algorithms.part_tracebacks import find_traceback, write_tracebacks
 from workbench.config.capabilities import steps_in_process
 from workbench.config.custom_code.loading import changed_variables
 from workbench.config.length import RunLength, Spent
@@ -86,6 +87,8 @@ def run_world(
     except BaseException:
         writer.release()
         raise
+    finally:
+        write_tracebacks(writer.folder.path, writer.monitor.failures.part_errors)
     writer.close()
 
     run = TrainedRun(
@@ -100,7 +103,10 @@ def run_world(
     if world.finished == INTERRUPTED:
         raise KeyboardInterrupt
     if world.finished in (*FAILED, SAME_DATA):
-        raise RunFailed(run, outcome=world.finished, cause=stop_cause)
+        failure = RunFailed(run, outcome=world.finished, cause=stop_cause)
+        for line in writer.monitor.failures.part_errors:  # a warning that is an error would hide the failure
+            failure.add_note("\n".join(filter(None, (f"A part failed: {line}", find_traceback(line, run.path)))))
+        raise failure
 
     if world.finished in budget.REACHED and isinstance(world.arithmetic, JaxBackend):
         with suppress(OSError):
@@ -260,11 +266,8 @@ def _name_learners(learners: Iterable[int]) -> str:
 
 
 def _log_problems(run: TrainedRun, world: World, monitor: RecordMonitor) -> None:
-    """Warn, after a run's end, of custom parts that changed variables or failed, and of a failed checkpoint."""
+    """Warn, after a run's end, of custom parts that changed variables, and of a failed checkpoint."""
     if isinstance(world.arithmetic, JaxBackend):
         log_notes(logger, changed_variables(), logging.WARNING)
-    if monitor.failure_count:
-        calls = plural(monitor.failure_count, "call")  # a lower bound: a policy's repeated failure is recorded once
-        logger.warning("at least %s of a custom part failed; first error: %s", calls, monitor.first_failure)
     if monitor.has_lost_checkpoint:
         log_notes(logger, [last_checkpoint_failure(run.tape)], logging.WARNING)

@@ -12,6 +12,7 @@ from typing import Any
 
 from workbench.algorithms.logged.entries import LogChecker
 from workbench.protocol.divergence import DivergenceDetector
+from workbench.protocol.failures import FailureTally
 from workbench.protocol.learner.input_log import InputRow
 from workbench.protocol.records import Kind, Record, failure_of, learner_of
 from workbench.protocol.same_data import SameDataDetector
@@ -39,10 +40,8 @@ class RecordMonitor:
         Tells whether training has diverged.
     same_data : SameDataDetector or None
         Tells whether the copies of a script train on the same batches; None without a script.
-    first_failure : str or None
-        Message of the first error of a custom part.
-    failure_count : int
-        Errors of custom parts that were recorded.
+    failures : FailureTally
+        Skipped merges, and the errors of custom parts.
     failures_since_merge : list of str
         Messages of such errors since the last merge.
     has_lost_checkpoint : bool
@@ -52,8 +51,7 @@ class RecordMonitor:
     def __init__(self, has_script: bool) -> None:
         self.divergence = DivergenceDetector()
         self.same_data = SameDataDetector() if has_script else None
-        self.first_failure: str | None = None
-        self.failure_count = 0
+        self.failures = FailureTally()
         self.failures_since_merge: list[str] = []
         self.has_lost_checkpoint = False
 
@@ -88,9 +86,10 @@ class RecordMonitor:
 
             self._warn_of_fresh_opt_state(record)
 
+            self.failures.note(record)
             part_failure = failure_of(record)
             if part_failure:
-                self._count_failure(part_failure)
+                self.failures_since_merge.append(part_failure)
 
         if self.failures_since_merge and any(record.kind == Kind.MERGED for record in records):
             self.failures_since_merge.clear()
@@ -108,13 +107,6 @@ class RecordMonitor:
         if starts_fresh:
             learner = learner_of(record.process)
             logger.warning("%s", fresh_opt_state_line(learner))
-
-    def _count_failure(self, message: str) -> None:
-        """Count an error of a custom part, and keep its message."""
-        if self.first_failure is None:
-            self.first_failure = message
-        self.failure_count += 1
-        self.failures_since_merge.append(message)
 
 
 class TapeWriter:

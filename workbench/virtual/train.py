@@ -34,6 +34,7 @@ from workbench.faults.counts import check_fault_counts
 from workbench.faults.kinds import NO_FAULTS, FaultPlan
 from workbench.faults.plan import REAL, facts_of, numbered, plan_clock
 from workbench.faults.scenario import FaultPlanLike, plan_of
+from workbench.health.failure_warnings import FailureWarner
 from workbench.health.forecast import narrow_link_notes
 from workbench.host.claims import Tenant
 from workbench.protocol.details import Detail
@@ -118,6 +119,13 @@ def train_virtual(
         After Ctrl-C, or a SIGTERM for which the program has no handler. The run has ended with a checkpoint; after a
         second Ctrl-C the tape was closed at once.
 
+    Warns
+    -----
+    PartFailedWarning
+        A custom part failed, and the run went on.
+    NonFiniteLossWarning
+        The last training or validation loss is NaN or infinite.
+
     Examples
     --------
     >>> killed = [{"kind": "kill", "learner": 1, "at_s": 4.0, "down_s": 2.0}]
@@ -186,9 +194,11 @@ def train_under(
 
 
 def report_incidents(run: TrainedRun) -> None:
-    """Log the unexpected incidents of a finished run, such as lost work or a fault that was never injected."""
-    log_notes(logger, display.incident_notes(run.tape))
-    log_notes(logger, display.unread_data_notes(run.tape), logging.WARNING)
+    """Log the unexpected incidents of a finished run, such as lost work, and warn of its failures."""
+    tape = run.tape
+    log_notes(logger, display.incident_notes(tape))
+    log_notes(logger, display.unread_data_notes(tape), logging.WARNING)
+    FailureWarner().warn_of_tape(tape, run.path, since_resume=True)
 
 
 @call_scope()

@@ -11,7 +11,7 @@ from workbench.analysis.compare.caveats import select_caveats
 from workbench.analysis.metrics.logged_series import LoggedSeries, logged_series
 from workbench.analysis.tables import tables_of
 from workbench.reporting.caveat import OF_WHAT_IFS
-from workbench.reporting.finding import Finding
+from workbench.reporting.finding import FAILURE_HEADS, Finding
 from workbench.utils.formatting import listed
 
 NAMED_MAX = 5
@@ -45,7 +45,7 @@ def add_probes(
         return Finding(
             claim="The weights equal the parent's after every merge, bit for bit.",
             details=(note,),
-            caveats=tuple(select_caveats(finding.caveats, *OF_WHAT_IFS, "part_failed", "guard_excluded")),
+            caveats=tuple(select_caveats(finding.caveats, *OF_WHAT_IFS, *FAILURE_HEADS, "guard_excluded")),
             notes=(note,),
         )
     note += " Its weights differ from the parent's, so these values describe another run."

@@ -26,7 +26,16 @@ from workbench.reporting.caveat import Caveat
 from workbench.utils.formatting import listed
 
 SIDE_CODES = frozenset(
-    {"failed_seeds", "missing_seeds", "unfinished", "part_failed", "guard_excluded", "emulated", "too_short"}
+    {
+        "failed_seeds",
+        "missing_seeds",
+        "unfinished",
+        "merges_skipped",
+        "part_failed",
+        "guard_excluded",
+        "emulated",
+        "too_short",
+    }
 )
 """Codes of the caveats that `check_sides` words for any number of sides."""
 
@@ -42,6 +51,7 @@ class _SideFlaw(NamedTuple):
 def check_sides(sides: SideTables, variable: str) -> Iterator[Caveat]:
     """Yield the caveats that the runs of two or more sides show in a comparison of ``variable``."""
     yield from _report_flaws(sides, partial(_find_incomplete_runs, variable=variable))
+    yield from _check_skipped_merges(sides)
     yield from _check_part_failures(sides)
     yield from _check_exclusions(sides)
     yield from _report_flaws(sides, _find_emulation)
@@ -121,6 +131,16 @@ def _find_affected_sides(sides: SideTables, variable: str) -> dict[str, set[str]
         elif affected_count:
             texts_by_side[f"{name} ({affected_count} of {seed_count} seeds)"] = texts
     return texts_by_side
+
+
+def _check_skipped_merges(sides: SideTables) -> Iterator[Caveat]:
+    """Yield a caveat for the sides that went on although merges were skipped, with the count of one run of each."""
+    clauses = []
+    for name, texts in _find_affected_sides(sides, "skipped_merges").items():
+        which_run = " in one run" if len(texts) > 1 else ""
+        clauses.append(f"{name}: {max(texts)}{which_run}")
+    if clauses:
+        yield Caveat.from_clauses("merges_skipped", *clauses)
 
 
 def _check_part_failures(sides: SideTables) -> Iterator[Caveat]:

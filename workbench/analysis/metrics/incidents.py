@@ -42,6 +42,7 @@ from workbench.analysis.tables import NS, Tables
 from workbench.config.registry import list_custom_names
 from workbench.faults.kinds import ENDING_KINDS
 from workbench.protocol.details import Detail, PassedOverCheckpoint
+from workbench.protocol.failures import LINE_KINDS, STEP_ERRORS, split_error
 from workbench.protocol.records import EVALUATOR, FOLD_ERROR, RENEWED, SYNCER, Kind, label_of, learner_of, process_of
 from workbench.protocol.syncer.checkpoint_notices import fallback_line, why_given_up, why_without
 from workbench.protocol.syncer.guards import BAD_CONTENT_REASONS
@@ -231,29 +232,45 @@ def hung_services(tables: Tables) -> list[HungService]:
     ]
 
 
-def functions_failed(tables: Tables) -> list[FailedFunction]:
-    """Return where functions of the user failed (name and line), how often, and the last ``error`` there."""
+def functions_failed(tables: Tables, first_event: int = 0) -> list[FailedFunction]:
+    """Return where functions of the user failed (name and line), how often, and the last ``error`` there.
+
+    Failures before ``first_event`` are left out.
+    """
+    errors = [
+        (event.event, str(event.detail["line"])) for event in _events(tables, *LINE_KINDS) if "line" in event.detail
+    ]
+    errors = [(event, line) for event, line in errors if event >= first_event]
+    # The syncer repeats the error of a trigger's summary when it skips a round for it, unless a later summary came.
+    repeated_places = {split_error(line)[0] for _event, line in errors}
+    for event, measure, line in _list_step_errors(tables):
+        is_repeated = measure != FOLD_ERROR and split_error(line)[0] in repeated_places
+        if event >= first_event and not is_repeated:
+            errors.append((event, line))
+
     by_place: dict[str, FailedFunction] = {}
-    refusals = _events(tables, Kind.ROUND_SKIPPED, Kind.PULL_REFUSED, Kind.FRAGMENT_DROPPED, Kind.SETTING_REFUSED)
-    failures = [(event.time_s, str(event.detail["line"])) for event in refusals if "line" in event.detail]
-    for time_s, line in (*failures, *_failed_folds(tables)):
-        place, _, error = line.partition(": ")
-        row = by_place.setdefault(place, {"place": place, "first_s": time_s, "times": 0, "error": ""})
-        row["times"] += 1
-        row["error"] = error
+    for event, line in sorted(errors):
+        place, error = split_error(line)
+        if place not in by_place:
+            first_s = float(tables.since_began(tables.events["time_ns"][event]))
+            by_place[place] = {"place": place, "first_s": first_s, "times": 0, "error": ""}
+        by_place[place]["times"] += 1
+        by_place[place]["error"] = error
     return list(by_place.values())
 
 
-def _failed_folds(tables: Tables) -> list[tuple[float, str]]:
-    """Return the time [s] and the error of each step that follows a failed fold."""
+def _list_step_errors(tables: Tables) -> list[tuple[int, str, str]]:
+    """Return the event, the measure and the line of each error of a part that a step reports."""
     changes = tables.details_of(Kind.SETTING_CHANGED).values()
     folds = [tables.config.fold, *(detail.get("values", {}).get("fold", "") for detail in changes)]
-    if not any(list_custom_names(str(fold)) for fold in folds):  # it saves reading the details of all steps
+    parts = [*folds, tables.config.trigger]
+    if not any(list_custom_names(str(part)) for part in parts):  # it saves reading the details of all steps
         return []
     return [
-        (float(tables.since_began(tables.events["time_ns"][event])), str(metrics[FOLD_ERROR]))
+        (event, measure, str(metrics[measure]))
         for event, metrics in tables.details_with(Kind.STEP_ENDED, "measures")
-        if FOLD_ERROR in metrics
+        for measure in STEP_ERRORS
+        if measure in metrics
     ]
 
 

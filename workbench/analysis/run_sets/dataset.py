@@ -305,6 +305,7 @@ def describe_outcome_and_flaws(record: RunRecord, place: SweepPlace | None, vari
         "too_short": record.too_short,
         "part_failures": record.part_failures,
         "exclusions": record.exclusions,
+        "skipped_merges": record.skipped_merges,
     }
 
 

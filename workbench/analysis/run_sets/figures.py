@@ -61,6 +61,7 @@ TEXTS = {
     "untuned": "learning rates that were not tuned",
     "at_edge": "tuned keys whose best value is at the edge of the grid",
     "too_short": "why the run is too short for a verdict on its loss",
+    "skipped_merges": "how many merges were skipped, and why",
     "part_failures": "where and how often a merge rule or another part failed, a line each",
     "exclusions": "which guard excluded which learner, a line each",
     "incomparable": "how its corpus, tokenizer or validation set differ from those of most runs",

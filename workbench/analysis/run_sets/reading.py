@@ -67,8 +67,9 @@ def _kept_by_sweep(folder: Path) -> RunRecord | None:
     if content is None or (folder / run_files.FILE).exists():
         return None
     journal_bytes = content.pop("journal_bytes", None)
-    content.setdefault("part_failures", "")  # these three are stored only if there are any
+    content.setdefault("part_failures", "")  # these four are stored only if there are any
     content.setdefault("exclusions", "")
+    content.setdefault("skipped_merges", "")
     content.setdefault("logged", {})
     if content.keys() != set(RunRecord._fields) or (journal.exists() and journal.stat().st_size != journal_bytes):
         return None
@@ -86,7 +87,7 @@ def _kept_by_sweep(folder: Path) -> RunRecord | None:
 def to_keep(record: RunRecord, folder: Path) -> dict[str, Any]:
     """Return the content of a run's `RECORD`."""
     content = record._asdict()
-    for name in ("part_failures", "exclusions", "logged"):
+    for name in ("part_failures", "exclusions", "skipped_merges", "logged"):
         if not content[name]:
             del content[name]
     return {**content, "journal_bytes": RunFolder(folder).journal.stat().st_size}

@@ -13,7 +13,7 @@ import xarray as xr
 from workbench.algorithms.digest import digest
 from workbench.analysis.compare.settings import read_run_settings
 from workbench.analysis.metrics.exclusions import list_exclusions
-from workbench.analysis.metrics.incidents import functions_failed
+from workbench.analysis.metrics.failures import RunFailures, find_failures
 from workbench.analysis.metrics.loss_curves import read_loss_and_costs
 from workbench.analysis.run_sets.figures import VARIABLES, numbers_of
 from workbench.analysis.run_sets.logged import LoggedMetric, metrics_of
@@ -27,6 +27,7 @@ from workbench.config.capabilities import opens_corpus
 from workbench.config.emulation import emulated
 from workbench.config.learning_rates import needed_tuning
 from workbench.datasets.batches import tokenizes_in_step
+from workbench.health.failure_text import describe_nonfinite_losses, describe_skipped_merges
 from workbench.protocol.divergence import DIVERGED, FAILED
 from workbench.protocol.syncer.budget import REACHED
 
@@ -53,6 +54,7 @@ class RunRecord(NamedTuple):
     part_failures: where and how often a merge rule or another part failed, a line each
     logged: what parts, loss or script have logged; empty if the run failed
     exclusions: which guard excluded which learner, a line each
+    skipped_merges: how many merges were skipped, and why
     """
 
     outcome: str
@@ -69,6 +71,7 @@ class RunRecord(NamedTuple):
     part_failures: str = ""
     logged: Mapping[str, LoggedMetric] = {}
     exclusions: str = ""
+    skipped_merges: str = ""
 
     def failed(self, outcome: str, failure: str) -> RunRecord:
         """Return the record without its numbers."""
@@ -78,12 +81,13 @@ class RunRecord(NamedTuple):
 def record_of(tape: xr.DataTree, tables: Tables | None = None) -> RunRecord:
     """Return the record of a run. With its ``tables``, only the attributes of the tape are read."""
     numbers = numbers_of(tape if tables is None else tables)
+    failures = find_failures(tape if tables is None else tables)
     tables = tables_of(tape) if tables is None else tables
     efficiency = read_loss_and_costs(tables)
     order = np.argsort(efficiency["merges"], kind="stable")
     curve = {name: np.asarray(efficiency[name], float)[order] for name in CURVE}
     validation_set = read_validation_set(tape)
-    outcome, failure = _ending(tape, tables, numbers)
+    outcome, failure = _ending(tape, tables, numbers, failures)
     figures = {name: numbers[variable.source] for name, variable in VARIABLES.items()}
     received = measure_received(tables, is_imported=bool(tape.attrs.get("imported")))
     record = RunRecord(
@@ -94,10 +98,12 @@ def record_of(tape: xr.DataTree, tables: Tables | None = None) -> RunRecord:
         unit=unit_of(tape if tape.attrs.get("imported") else tables),
         validation_set=validation_set.digest if validation_set else "",
         too_short=still_falling(curve["tokens_processed"], curve["loss"]),
-        part_failures="\n".join(f"{row['place']}: {row['times']:,}" for row in functions_failed(tables)),
+        part_failures="\n".join(f"{row['place']}: {row['times']:,}" for row in failures["failed_parts"]),
         logged=metrics_of(tables),
         exclusions="\n".join(list_exclusions(tables)),
     )
+    if failures["skipped_merges"]:
+        record = record._replace(skipped_merges=describe_skipped_merges(failures["skipped_merges"]))
     if (settings := read_run_settings(tape, tables.config, tables)) is not None:
         config = tables.config
         steps = int(tables["steps"]["g"].max(initial=0))
@@ -123,7 +129,7 @@ def has_loss_exploded(first: float | None, last: float) -> bool:
     return last - first > (LOSS_GROWTH_MAX - 1) * abs(first)
 
 
-def _ending(tape: xr.DataTree, tables: Tables, numbers: dict[str, Any]) -> tuple[str, str]:
+def _ending(tape: xr.DataTree, tables: Tables, numbers: dict[str, Any], failures: RunFailures) -> tuple[str, str]:
     """Return the outcome of a run, and the reason unless it finished."""
     reason = tables.end_reason
     merges = numbers["merges"]
@@ -136,6 +142,8 @@ def _ending(tape: xr.DataTree, tables: Tables, numbers: dict[str, Any]) -> tuple
         return DIVERGED, f"{DIVERGED}: the loss is NaN or infinite from step {min(steps.values()):,} on"
     if last is not None and (not math.isfinite(last) or has_loss_exploded(first, last)):
         return DIVERGED, f"{DIVERGED} by merge {merges}: the validation loss rose to {last:.3g}"
+    if failures["nonfinite_losses"] and not imported:
+        return DIVERGED, f"{DIVERGED} by merge {merges}: {describe_nonfinite_losses(failures['nonfinite_losses'])}"
     if reason in REACHED or imported:
         return FINISHED, ""
     if reason or tape.attrs.get("closed"):

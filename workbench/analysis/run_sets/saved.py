@@ -24,7 +24,8 @@ ZARR_ROOTS = ("zarr.json", ".zgroup")
 SHOWN = ("val_loss", "outcome", "failure")
 """Variables without which no page can show a study."""
 JUDGED_NUMBERS = ("tokens", "time", "merged_share")
-JUDGED = (*JUDGED_NUMBERS, *(name for name in TEXTS if name not in (RUN, "failure", "incomparable")))
+_OPTIONAL_TEXTS = (RUN, "failure", "incomparable", "skipped_merges")  # the last is in no study from before 0.22
+JUDGED = (*JUDGED_NUMBERS, *(name for name in TEXTS if name not in _OPTIONAL_TEXTS))
 """Variables from which a verdict takes caveats and costs."""
 NAMING = (RUN_RECORD, "val_loss", "outcome")
 """Variables by which a study is told from other data."""

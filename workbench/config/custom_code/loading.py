@@ -135,10 +135,17 @@ def place_of(name: str, digest: str) -> str:
     return f"<{name}@{digest}>"
 
 
+def split_place(filename: str) -> tuple[str, str] | None:
+    """Return the name and the digest in a `place_of` a part; None for any other file name."""
+    place = re.fullmatch(r"<(.+)@([0-9a-f]{16})>", filename)
+    return None if place is None else (place[1], place[2])
+
+
 @functools.lru_cache(maxsize=1024)
 def part_line_at(filename: str, number: int) -> str | None:
     """Return the part and its original line for a line of a frame; None unless the file is a `place_of` a part."""
-    place = re.fullmatch(r"<(.+)@([0-9a-f]{16})>", filename)
-    if place is None:
+    part = split_place(filename)
+    if part is None:
         return None
-    return f"{place[1]}, line {line_of(place[2], number)}"
+    name, digest = part
+    return f"{name}, line {line_of(digest, number)}"

@@ -20,6 +20,7 @@ FOLDER = "parts"
 LATE_BYTES_MAX = 16 << 20
 """Most bytes in the arrays of a part that a mirrored run gains; the thread that renews its lease uploads them."""
 _DIGEST = re.compile(r"@([0-9a-f]{16})\b")
+_ORIGIN_LINE = re.compile(rf"{ORIGIN}(.*), line (\d+)")
 _sources: dict[str, str] = {}
 
 
@@ -120,11 +121,37 @@ def has_sources(value: str) -> bool:
 
 def line_of(digest: str, number: int) -> int:
     """Return the line in the original file or notebook cell for a line of a stored source."""
-    lines = _sources[digest].splitlines()
-    for index, line in reversed(list(enumerate(lines[:number]))):
-        if line.startswith(ORIGIN):  # it has the original number of the next line, which is ``index + 2`` here
-            return int(line.rpartition(" ")[2]) + number - (index + 2)
-    return number
+    _file, original_number = origin_of(digest, number)
+    return original_number
+
+
+def origin_of(digest: str, number: int) -> tuple[str | None, int]:
+    """Return the original file or cell and the line in it for a line of a stored source, as `list_origins` does."""
+    origins = list_origins(_sources.get(digest, "").splitlines())
+    if 1 <= number <= len(origins):
+        return origins[number - 1]
+    return None, number
+
+
+def list_origins(source_lines: Iterable[str]) -> list[tuple[str | None, int]]:
+    """Return for each line of a stored source its original file or cell, and its number there.
+
+    A line that the workbench has added, such as an import, has None and its own number.
+
+    >>> list_origins(["import numpy", "# from rules.py, line 7", "def mean(v, w):", "    return w @ v"])
+    [(None, 1), (None, 2), ('rules.py', 7), ('rules.py', 8)]
+    """
+    origins: list[tuple[str | None, int]] = []
+    file = None
+    offset = 0
+    for number, line in enumerate(source_lines, start=1):
+        if origin := _ORIGIN_LINE.fullmatch(line):  # it has the original number of the next line
+            file = origin[1]
+            offset = int(origin[2]) - (number + 1)
+            origins.append((None, number))
+        else:
+            origins.append((file, number + offset))
+    return origins
 
 
 def changed_files(texts: Iterable[str]) -> list[str]:

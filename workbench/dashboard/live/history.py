@@ -19,6 +19,7 @@ from workbench.dashboard.live.merge_log import MergeLog, MergeStats, summarize_m
 from workbench.dashboard.live.spans import FaultSpanTracker
 from workbench.dashboard.live.staleness_log import StalenessLog
 from workbench.effects.findings import identify_change
+from workbench.protocol.failures import FailureTally
 from workbench.protocol.records import DECLINED, Kind, Record, learner_of
 from workbench.views import tape_text
 from workbench.views.timeline.model import SettingChange
@@ -62,6 +63,7 @@ class RunHistory:
         self.faults = FaultSpanTracker(config or RunConfig())
         self.goodput = GoodputTracker()
         self.logged = RecentValues()
+        self.failures = FailureTally()
         self.events: deque[Record] = deque(maxlen=EVENTS_KEPT)
         self.merge_events: deque[Record] = deque(maxlen=EVENTS_KEPT)
         self.changes: deque[SettingChange] = deque(maxlen=CHANGES_KEPT)
@@ -90,6 +92,7 @@ class RunHistory:
         self.goodput.note(record)
         self.staleness.note(record)
         self.logged.add(record, time_s)
+        self.failures.note(record)
         if record.kind == Kind.STEP_ENDED:
             self._on_step(record)
         elif record.kind == Kind.MERGED:

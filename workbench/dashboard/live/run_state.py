@@ -12,11 +12,14 @@ from workbench.analysis.reports import overview
 from workbench.analysis.run_summary import CUT_OFF, FINISHED, STOPPED
 from workbench.engine.run_files import PLAN_FILE
 from workbench.errors import ConfigError
+from workbench.health.failure_text import describe_skipped_merges
 from workbench.protocol.divergence import DIVERGED
+from workbench.protocol.failures import FailureTally
 from workbench.supervisor.status import MirrorStatus, RunStatus
 from workbench.tape import TapeError, open_tape
 from workbench.tape.run_folder import RunFolder, read_outcome
 from workbench.utils.formatting import plural
+from workbench.views.incident_text import state_failures
 from workbench.views.markup import html
 from workbench.views.status import Alert, describe_hangs, syncer_silence
 from workbench.views.tape_text import describe_end, describe_progress, labels, word
@@ -59,10 +62,15 @@ def run_banner(watcher: RunWatcher, silent_s: float, tape: str, runs: str) -> Ru
     if watcher.outcome is not None:
         exit_code, _ = watcher.outcome
         is_gone = _is_folder_gone(watcher.final_results)
+        failures = None
+        if watcher.final_results is not None and watcher.final_results.report is not None:
+            failures = state_failures(watcher.final_results.report["failures"])
+        outcome = describe_outcome(watcher.outcome, watcher.final_results)
+        sentences = (outcome, failures) if exit_code else (failures, outcome)
         return RunBanner(
             phase="○ over",
-            bad=exit_code != 0 or is_gone,
-            message=describe_outcome(watcher.outcome, watcher.final_results),
+            bad=exit_code != 0 or is_gone or failures is not None,
+            message=" ".join(filter(None, sentences)),
             next_step=next_steps_html(watcher.run.path, watcher.final_results, tape, runs),
             has_tape=not is_gone,
         )
@@ -82,7 +90,19 @@ def run_banner(watcher: RunWatcher, silent_s: float, tape: str, runs: str) -> Ru
         return _describe_standby(mirror)
     if status["phase"] != "running":
         return _describe_other_phase(status)
-    return _describe_running(status, watcher.alerts)
+    return _add_failures(_describe_running(status, watcher.alerts), status, watcher.history.failures)
+
+
+def _add_failures(banner: RunBanner, status: RunStatus, failures: FailureTally) -> RunBanner:
+    """Put the skipped merges and the failed parts before a running run's message. They stay after the next merge."""
+    sentences = []
+    if failures.skipped_merges:
+        sentences.append(f"{describe_skipped_merges(failures.skipped_merges)}.")
+    if failures.part_errors and not status.get("rule_failed"):  # a part that still fails has the banner's own message
+        sentences.append(f"A custom part failed earlier: {'; '.join(failures.part_errors)}.")
+    if not sentences:
+        return banner
+    return banner._replace(bad=True, message=" ".join(filter(None, (*sentences, banner.message))))
 
 
 def _describe_standby(mirror: MirrorStatus) -> RunBanner:

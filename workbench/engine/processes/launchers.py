@@ -22,6 +22,7 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import NamedTuple
 
+from workbench.algorithms.part_tracebacks import log_tracebacks_to
 from workbench.config import RunConfig
 from workbench.config.capabilities import opens_corpus, steps_in_process
 from workbench.datasets.corpus import keep_corpus, open_text
@@ -165,6 +166,7 @@ def live(order: ProcessSpec, link: ProcessLink, board: work_marks.ProgressBoard 
     apply_variables(order.environment)
     if role.executes_code:
         trust_run(Path(order.arguments["run"]))  # anew: it may have gained parts since its supervisor started
+        log_tracebacks_to(Path(order.arguments["run"]))
     try:
         code: int = import_module(role.module).main(link, order.arguments)
     finally:

@@ -36,6 +36,7 @@ from workbench.protocol import actions as act
 from workbench.protocol import events as ev
 from workbench.protocol.details import CheckpointCut
 from workbench.protocol.divergence import DIVERGED, DivergenceDetector
+from workbench.protocol.failures import FailureTally
 from workbench.protocol.learner import input_log
 from workbench.protocol.messages import CopyCancelled, Fragment, LoggedInput, Update
 from workbench.protocol.records import SYNCER, Record
@@ -173,6 +174,7 @@ class SyncerDriver:
         self.arithmetic = arithmetic
         self.journal = journal
         self.book = book
+        self.failures = FailureTally()  # for the live status; unlike the book, no checkpoint stores it
         self.origin_ns = origin_ns
         self.no_room = no_room
 
@@ -473,6 +475,8 @@ class SyncerDriver:
         self.book.storage_full = ""
 
         self.book.note(records)  # for the live status
+        for record in records:
+            self.failures.note(record)
         self.divergence.observe(records)
         if self.machine.state.fixed.scripted:  # a user's training script might give all learners the same data
             self.same_data.observe(records)

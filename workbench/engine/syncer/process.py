@@ -585,6 +585,8 @@ class SyncerProcess:
                 status["learners"][str(learner)]["link"] |= link_stats
         autosave_s = autosave_interval_s(self.config)
         checkpoint = self.book.checkpoint_status(self.driver.machine.state, self.driver.now(), autosave_s)
+        status["part_errors"] = self.driver.failures.part_errors
+        status["skipped_merges"] = dict(self.driver.failures.skipped_merges)
         return {**status, "checkpoint": checkpoint, "refused": dict(self.wire.refused)}
 
     def _no_room(self, line: str) -> None:

@@ -21,6 +21,7 @@ from workbench.errors import ConfigError
 from workbench.faults.counts import check_fault_counts
 from workbench.faults.kinds import Fault
 from workbench.faults.scenario import FaultPlanLike, faults_from
+from workbench.health.failure_warnings import FailureWarner
 from workbench.replay.environment import admit_parts, check_room_for
 from workbench.replay.stored_checkpoints import UnusableCheckpoint
 from workbench.replay.what_if.answer import answer
@@ -28,6 +29,7 @@ from workbench.replay.what_if.parent import open_parent
 from workbench.replay.what_if.plan import Planner, WhatIfPlan, WhatIfQuestion
 from workbench.replay.what_if.recompute import MissingInputs
 from workbench.replay.what_if.result import WhatIf, answering, remove_begun
+from workbench.tape import open_tape
 from workbench.tape.run_files import describe_changed_parts
 from workbench.tape.run_folder import check_free, reserved_folder
 from workbench.utils.call_scope import call_scope
@@ -170,6 +172,9 @@ def what_if(
     log_notes(
         logger, describe_changed_parts(tape.attrs, from_toml(tape.attrs["config"]), question.values), logging.WARNING
     )
+    warner = FailureWarner()
+    for child in result.runs:
+        warner.warn_of_tape(open_tape(child), child)
     return replace(result, start=result.start._replace(passed_over=passed_over))
 
 

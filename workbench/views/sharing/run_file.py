@@ -12,7 +12,7 @@ import xarray as xr
 from markupsafe import Markup
 
 from workbench import views
-from workbench.analysis.report_types import ImportedReport, OverviewReport, RunIncidents
+from workbench.analysis.report_types import ImportedReport, OverviewReport
 from workbench.analysis.reports import imported, overview
 from workbench.analysis.run_summary import RunFacts
 from workbench.analysis.tables import tables_of
@@ -100,7 +100,7 @@ def run_file(
         heading = imported_heading(imported_report)
         details = [_curves(tape), _render_unsupported(imported_report)]
     else:
-        report = overview(tape, written=folder is not None and being_written(folder))
+        report = _without_messages(overview(tape, written=folder is not None and being_written(folder)))
         story = document.columns(_result(report), _incidents(report))
         staleness = document.card("Staleness by learner", staleness_html(report["staleness"]["learners"]))
         heading = heading_of(report)
@@ -182,21 +182,27 @@ def _result(report: OverviewReport) -> Markup:
 
 
 def _incidents(report: OverviewReport) -> Markup:
-    lines = list(incident_text.beside_interventions({**report, "incidents": _without_messages(report["incidents"])}))
+    lines = list(incident_text.beside_interventions(report))
     return document.card("Incidents", document.definitions(lines)) if lines else Markup()
 
 
-def _without_messages(incidents: RunIncidents) -> RunIncidents:
-    """Return the incidents with the type of each error in place of its message, and without who changed a setting."""
+def _without_messages(report: OverviewReport) -> OverviewReport:
+    """Return a report with the type of each error in place of its message, and without who changed a setting."""
+    incidents = report["incidents"]
+    failed_parts = [
+        row | {"place": _place(row["place"]), "error": error_type(row["error"]) or "an error"}
+        for row in report["failures"]["failed_parts"]
+    ]
     return {
-        **incidents,
-        "outages": [row | {"line": error_type(row["line"])} for row in incidents["outages"]],
-        "own_ends": [row | {"line": error_type(row["line"])} for row in incidents["own_ends"]],
-        "functions_failed": [
-            row | {"place": _place(row["place"]), "error": error_type(row["error"]) or "an error"}
-            for row in incidents["functions_failed"]
-        ],
-        "settings_changed": [row | {"who": ""} for row in incidents["settings_changed"]],
+        **report,
+        "failures": {**report["failures"], "failed_parts": failed_parts},
+        "incidents": {
+            **incidents,
+            "outages": [row | {"line": error_type(row["line"])} for row in incidents["outages"]],
+            "own_ends": [row | {"line": error_type(row["line"])} for row in incidents["own_ends"]],
+            "functions_failed": failed_parts,
+            "settings_changed": [row | {"who": ""} for row in incidents["settings_changed"]],
+        },
     }
 
 
