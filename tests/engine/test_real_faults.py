@@ -121,10 +121,15 @@ def test_bad_numbers_are_the_learners_own_records_and_do_what_they_are_for(recor
         "what was sent, and the learner's own"
     )
     assert [kind for learner, kind in applied if learner == 1] == ["scale"]
-    rounds = {r.reason: r.detail["round"] for r in of_kind(records, Kind.FAULT_APPLIED) if r.process == process_of(0)}
-    dropped = {r.round: r.reason for r in of_kind(records, Kind.FRAGMENT_DROPPED) if r.peer == process_of(0)}
+
+    # A learner that is pulled early can answer twice for one round, so only its capture identifies a contribution.
+    faults = {r.reason: r for r in applied_faults(records, 0)}
+    captures = [r for r in of_kind(records, Kind.FRAGMENT_CAPTURED) if r.process == process_of(0)]
     for kind, reason in (("nan", "nonfinite"), ("corrupt", "shape"), ("shape", "shape")):
-        assert dropped[rounds[kind]] in (reason, "late", "pull_limit", "stale"), kind
+        capture = next(r for r in captures if r.seq > faults[kind].seq)
+        assert capture.round == faults[kind].detail["round"]
+        (dropped,) = [r for r in of_kind(records, Kind.FRAGMENT_DROPPED) if r.cause == (capture.process, capture.seq)]
+        assert dropped.reason in (reason, "late", "pull_limit", "stale"), kind
 
 
 def test_faults_may_wait_for_a_merge_or_a_round(records: list[Record]) -> None:
