@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from workbench.config.combinations import check_combinations
 from workbench.config.declaration import Setting
 from workbench.config.keys import CHOICES, SETTINGS, convert
-from workbench.config.registry import least_quorum
+from workbench.config.registry import min_contributions
 from workbench.config.schema import RunConfig
 from workbench.config.toml_text import restore_config
 from workbench.errors import ConfigError
@@ -80,7 +80,9 @@ def configs(draw: st.DrawFn) -> RunConfig:
         flat |= {"pace": "steps", "lead": 0, "fold": "overwrite", "correct": "none"}
         flat |= {"fragments": 1, "machine.syncers": 1}
     flat["quorum"] = draw(st.integers(1, flat["learners"]))
-    flat["merge"] = draw(st.sampled_from([name for name in CHOICES["merge"] if least_quorum(name) <= flat["quorum"]]))
+    flat["merge"] = draw(
+        st.sampled_from([name for name in CHOICES["merge"] if min_contributions(name) <= flat["quorum"]])
+    )
     micro = flat["learners"] * draw(st.integers(0, flat["accumulation_max"]))
     flat["global_batch"] = flat["inner.batch"] * micro if flat["inner.batch"] * micro <= 10**9 else 0
     flat["heartbeat_limit_s"] = draw(st.floats(max(2 * flat["heartbeat_s"], 0.05), 3600))

@@ -180,11 +180,12 @@ class Talk:
         """A puppet sends the fragment it was asked for."""
         self.says(learner, self.puppets[learner].fragment(t, p), after, **seen)
 
-    def merged(self, finite: bool = True, after: int = MS) -> act.Merge:
+    def merged(self, finite: bool = True, after: int = MS, cosines: list[float] | None = None) -> act.Merge:
         """The arithmetic is through with the last order."""
         order: act.Merge = next(o for o in reversed(self.orders) if isinstance(o, act.Merge))
         ones = [1.0] * len(order.learners)
-        self.give(ev.MergeDone(order.round, order.fragment, finite, 1, 2, 1.0, ones, ones, [1] * len(ones)), after)
+        done = ev.MergeDone(order.round, order.fragment, finite, 1, 2, 1.0, ones, cosines or ones, [1] * len(ones))
+        self.give(done, after)
         return order
 
     def committed(self, after: int = MS) -> act.Commit:

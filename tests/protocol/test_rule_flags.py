@@ -68,6 +68,7 @@ INTRODUCED = {
     25: {"ignores_unset_target_loss"},
     26: {"awaits_loading_learners"},
     27: {"refuses_unused_rate"},
+    28: {"gates_merges"},
 }
 """Flags by the revision that sets them. Journals store these numbers, so a row never changes."""
 

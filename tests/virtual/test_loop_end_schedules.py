@@ -6,11 +6,10 @@ import pytest
 from workbench.config import ScriptConfig
 from workbench.protocol.records import LOOP_END
 from workbench.virtual.fuzz import fuzzer
-from workbench.virtual.fuzz.random_schedules import draw
+from workbench.virtual.fuzz.random_schedules import Schedule, draw
 
 
-@pytest.mark.parametrize("seed", [*range(12), 163])
-def test_no_round_waits_for_a_step_that_will_not_come(seed, monkeypatch):
+def end_loops(seed, monkeypatch):
     steps = 5 + seed % 23
     breaks = seed % 2
 
@@ -23,6 +22,22 @@ def test_no_round_waits_for_a_step_that_will_not_come(seed, monkeypatch):
             return output._replace(measures={LOOP_END: 1.0}) if is_last else output
 
     monkeypatch.setattr(fuzzer, "SymbolicBackend", EndingBackend)
+
+
+@pytest.mark.parametrize("seed", [*range(12), 163])
+def test_no_round_waits_for_a_step_that_will_not_come(seed, monkeypatch):
+    end_loops(seed, monkeypatch)
     schedule = draw(seed, without=["spoilt"])  # no fault can act on a script's gradients
     config = schedule.config | {"script": ScriptConfig(command=("python",))}
     assert not fuzzer.run(msgspec.structs.replace(schedule, config=config)).failure
+
+
+@pytest.mark.parametrize("pace", ["steps", "arrivals", "any_step"])
+def test_work_that_is_too_little_for_the_merge_rule_does_not_keep_the_run_going(pace, monkeypatch):
+    end_loops(13, monkeypatch)  # each learner breaks out of its loop at another step
+    config = {"learners": 4, "rounds": 400, "period": 2, "fragments": 2, "overlap": 1, "lead": None, "pace": pace}
+    config |= {"merge": "median", "quorum": 3, "script": ScriptConfig(command=("python",))}
+    schedule = Schedule(13, config, {"step_s": 0.1, "slow": [1.0, 1.3, 1.7, 2.0]}, faults=())
+    world, _ = fuzzer.build(schedule)
+    assert not fuzzer.play(world, schedule)
+    assert world.finished == "script"

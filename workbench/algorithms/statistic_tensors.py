@@ -18,7 +18,7 @@ from workbench.algorithms.companions import is_companion
 from workbench.algorithms.context import TensorContext
 from workbench.algorithms.fragments import STATISTIC, FragmentLayout, TensorSpec
 from workbench.config.groups import CUSTOM_NUMERICS, NUMERICS_WITH_SOUND_STATISTICS
-from workbench.config.registry import least_quorum, read_part
+from workbench.config.registry import min_contributions, read_part
 
 ContextT = TypeVar("ContextT", bound=TensorContext)
 
@@ -60,7 +60,7 @@ def drop_statistics(ctx: ContextT) -> ContextT:
 def is_robust_rule(merge: str) -> bool:
     """Return whether a value of ``merge`` is a built-in rule that outvotes learners, and so needs several."""
     rule = read_part(merge)
-    return not rule.digest and least_quorum(rule.name) > 1
+    return not rule.digest and min_contributions(merge) > 1
 
 
 def merge_statistics(rows: Sequence[np.ndarray], shares: np.ndarray, is_robust: bool) -> np.ndarray:

@@ -142,9 +142,28 @@ def members(folder: str) -> Mapping[str, dict[str, Any]]:
     return {path.stem: _read_options(_index_functions(path).get(path.stem)) for path in paths}
 
 
+def min_contributions(merge: str) -> int:
+    """Return the fewest contributions that a value of ``merge`` can merge; a custom rule declares them as an option.
+
+    >>> min_contributions("mean"), min_contributions("trimmed_mean(trim=0.25)")
+    (1, 3)
+    >>> min_contributions("krum(min_contributions=5)@3f2a90bc12345678")
+    5
+    """
+    rule = read_part(merge)
+    if not rule.digest:
+        return _read_quorum_line(rule.name)
+
+    declared = rule.options.get("min_contributions", 1)
+    if type(declared) is not int or declared < 1:
+        line = f"{rule.name}: min_contributions = {declared!r:.60}; allowed: a whole number of at least 1"
+        raise ConfigError(line, code="conflict", key="merge")
+    return declared
+
+
 @functools.cache
-def least_quorum(name: str) -> int:
-    """Return the fewest contributions that a built-in merge rule can merge: ``QUORUM`` in its file, else 1."""
+def _read_quorum_line(name: str) -> int:
+    """Return ``QUORUM`` in the file of a built-in merge rule, else 1."""
     for statement in _read_statements(_PACKAGE_FOLDER / f"aggregators/{name}.py"):
         match statement:
             case ast.Assign(targets=[ast.Name(id="QUORUM")], value=quorum):

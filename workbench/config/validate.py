@@ -10,7 +10,7 @@ from workbench.config.examples import SPLIT_KEY, names_examples, names_split
 from workbench.config.groups import DataConfig, VirtualConfig
 from workbench.config.keys import flatten
 from workbench.config.methods.demo import check_chunks as check_chunks
-from workbench.config.registry import least_quorum, read_part
+from workbench.config.registry import min_contributions, read_part
 from workbench.config.requirements import Requirements, conflict, require
 from workbench.config.schema import RunConfig
 from workbench.config.script_limits import check_script
@@ -34,20 +34,28 @@ def check(config: RunConfig) -> None:
 
 
 def check_merge(merge: str, quorum: int, learners: int) -> None:
-    """Raise `ConfigError` if a robust merge rule cannot work with the smallest number of contributions.
+    """Raise `ConfigError` if a merge rule cannot work with the smallest number of contributions.
 
     Parameters
     ----------
     merge : str
-        The merge rule, as a configuration holds it. A custom one passes.
+        The merge rule, as a configuration holds it.
     quorum : int
         The smallest number of contributions in a merge.
     learners : int
         The number of learners, which decides the advice.
     """
-    part = read_part(merge)
-    if part.digest or quorum >= (quorum_min := least_quorum(part.name)):
+    quorum_min = min_contributions(merge)
+    if quorum >= quorum_min:
         return
+
+    part = read_part(merge)
+    if part.digest:
+        raise conflict(
+            "merge",
+            f"merge = {part.name} has min_contributions = {quorum_min}, but quorum is {quorum} of {learners} learners "
+            f"(try quorum={quorum_min} learners={max(learners, quorum_min)})",
+        )
 
     advice = "mean"
     if learners >= quorum_min:

@@ -57,9 +57,9 @@ class GuardDetail(TypedDict, total=False):
 
     guard: str  # norm or cosine
     norm: float
-    others: float  # median norm of the round's other contributions
+    others: float  # median norm of the round's other contributions; for a lone one, of the others' last merged ones
     own: float  # median norm of the learner's earlier ones, if it has any
-    cosine: float  # to the mean of the others
+    cosine: float  # to the mean of the others, if the round had enough of them
     rounds: int  # in a row in which it was against the others
 
 

@@ -143,11 +143,10 @@ class Kind(IntEnum):
     MERGE_COMMITTED = 49  # round, fragment, version
     # peer, fragment, version, round (that made it), value=1 if anew; of differences: base_version, detail: bytes
     UPDATE_SENT = 50
-    ROUND_SKIPPED = (
-        51  # round, fragment, reason=backlog|weights_zero|nonfinite|guard|codec|declined|rule (detail: line)
-    )
+    # round, fragment, reason=backlog|weights_zero|too_few|nonfinite|guard|codec|declined|rule (detail: line)
+    ROUND_SKIPPED = 51
     ROUND_RESTARTED = 52  # round, fragment: found open in the journal after a restart
-    ROUND_ABORTED = 53  # round, fragment, reason
+    ROUND_ABORTED = 53  # round, fragment, reason=run_ended|replaced|rolled_back|too_few
     # as FRAGMENT_ARRIVED, with the round of its PULL. FRAGMENT_ARRIVED follows when a round takes it, or
     # FRAGMENT_DROPPED with reason=stale|gone|quarantined|pulled_again|restart|run_ended
     FRAGMENT_BUFFERED = 54
@@ -279,6 +278,8 @@ LOOP_END = "loop_ended"
 """Measure of the step with which a script's loop ends. If that step has no tokens, the loop ended before its update."""
 DECLINED = "declined"
 """Reason of a skipped round: the trigger saw no need for a merge."""
+TOO_FEW = "too_few"
+"""Reason of a round without a merge: fewer contributions were left than its merge rule needs."""
 STEERED = "steered"
 """Reason of a change of settings that a work policy made, and no person."""
 POLICY_AUTHOR = "work"

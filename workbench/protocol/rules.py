@@ -48,7 +48,8 @@ WAITING_DONORS = 24
 NEGATIVE_LOSSES = 25
 REAL_FAILURES = 26
 OWN_RATES = 27
-NEWEST = OWN_RATES
+ONE_GATE = 28
+NEWEST = ONE_GATE
 """Revision of new runs."""
 
 
@@ -202,6 +203,9 @@ class RuleFlags:
 
         self.refuses_unused_rate: Final = revision >= OWN_RATES
         """``inner.learning_rate`` cannot change if the optimiser or the schedule has a learning rate of its own."""
+
+        self.gates_merges: Final = revision >= ONE_GATE
+        """No merge has fewer contributions than its rule needs, and guards also judge a round that was thinned out."""
 
 
 def check_rules(revision: object, where: str) -> None:

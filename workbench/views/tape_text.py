@@ -45,6 +45,7 @@ REASONS = {
     "backlog": "merging had fallen behind the learners",
     "declined": "the trigger saw no need for a merge",
     "weights_zero": "all weights were 0",
+    "too_few": "fewer contributions were left than the merge rule needs",
     "rule": "a merge rule, outer optimiser, weight, topology or trigger failed",
     "rolled_back": "the run went back to a checkpoint",
     "run_ended": "the run ended",

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from docs.make.reference.markdown import MADE, sentence
 from workbench.config.keys import SETTINGS
-from workbench.config.registry import PACKAGE, least_quorum, members
+from workbench.config.registry import PACKAGE, members, min_contributions
 
 SLOTS = {
     "merge": "Merge rules",
@@ -35,7 +35,7 @@ topologies, triggers and work policies can be changed during a run."""
         yield f"\n## {title}: `{key}`\n\n| | | options |{more}\n|---|---|---|{'---|' if more else ''}"
         for name, options in members(SETTINGS[key].slot).items():
             listed = ", ".join(f"`{option}` = {value}" for option, value in options.items())
-            least = f" {least_quorum(name)} |" if more else ""
+            least = f" {min_contributions(name)} |" if more else ""
             yield f"| `{name}` | {_about(SETTINGS[key].slot, name)} | {listed} |{least}"
 
 

@@ -198,3 +198,17 @@ def test_planted_bug_is_found(name: str) -> None:
     assert seed >= 0, f"{name}: not found in {SEEDS} seeds"
     print(f"{name}: seed {seed}: {failure[:100]}")
     assert run_seed(seed).failure == "", "the seed fails without the bug too"
+
+
+@pytest.mark.parametrize(
+    ("module", "condition", "seed", "invariant"),
+    [
+        (merging, "not gate.has_enough_contributions(state, round_, weights)", 4, 23),
+        (guards, "len(contributions) == 1 and gate.guards_by_history(core.state, round_)", 198, 24),
+    ],
+    ids=["too few for the rule", "a lone norm passes"],
+)
+def test_a_hole_in_the_gate_breaks_its_invariant(module, condition, seed, invariant):
+    with planted(module, f"    if {condition}:\n", "    if False:\n"):
+        assert fuzzer.run_seed(seed).failure.startswith(f"InvariantBroken: {invariant}:")
+    assert fuzzer.run_seed(seed).failure == ""

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import cache, partial
+from functools import partial
 from typing import Any, NamedTuple
 
 from workbench.config import RunConfig
-from workbench.config.registry import least_quorum
+from workbench.config.registry import min_contributions
 from workbench.dashboard.components import style
 from workbench.dashboard.components.select import labelled, select
 from workbench.dashboard.jobs import page_words
@@ -184,12 +184,12 @@ def merge_options(settings: Mapping[str, Any], learners: int = 1, first_quorum: 
     present_rule = settings["merge"]
     present_quorum = settings.get("quorum", 1)
     preferred_quorum = present_quorum
-    if present_rule in MERGE_RULES and present_quorum == _least_quorum(present_rule):
+    if present_rule in MERGE_RULES and present_quorum == min_contributions(present_rule):
         preferred_quorum = min(present_quorum, first_quorum)
 
     options: dict[str, SettingValues] = {}
     for rule in MERGE_RULES:
-        quorum = max(preferred_quorum, _least_quorum(rule))
+        quorum = max(preferred_quorum, min_contributions(rule))
         if quorum == present_quorum:
             options[rule] = {"merge": rule}
         elif quorum <= learners:
@@ -204,12 +204,6 @@ def rule_html(settings: Mapping[str, Any]) -> str:
     """Return the quorum in force, which no menu shows, and what the merge rule does."""
     meaning = MERGE_RULES.get(settings.get("merge", ""), "")
     return html('<p class="quiet small rule">Quorum {}. {}</p>', settings.get("quorum", 1), meaning)
-
-
-@cache
-def _least_quorum(rule: str) -> int:
-    """Read a rule's file once, and not at every tick of a page."""
-    return least_quorum(rule)
 
 
 class SettingSelect:

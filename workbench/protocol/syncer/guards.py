@@ -8,8 +8,9 @@ than K learners, the report of a missing quorum is here too.
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from statistics import median
+from typing import NamedTuple
 
 from workbench.protocol.actions import Release
 from workbench.protocol.details import Detail
@@ -17,7 +18,7 @@ from workbench.protocol.events import MergeDone, QuarantineRequested
 from workbench.protocol.messages import Join, Message, Metadata
 from workbench.protocol.records import CODEC, UNSET, Kind, label_of, process_of
 from workbench.protocol.settings import SECOND
-from workbench.protocol.syncer import updates
+from workbench.protocol.syncer import gate, updates
 from workbench.protocol.syncer.state import (
     Contribution,
     Member,
@@ -53,6 +54,13 @@ HEALED = "it has replaced its state"
 """Reason for which the guard releases a learner."""
 WRONG_FRAGMENT_COUNT = "fragments"
 """Reason of the END for a process that has another number of fragments than the run."""
+
+
+class _Norm(NamedTuple):
+    """The norm of a contribution, and the local steps in it."""
+
+    norm: float
+    steps: int
 
 
 def on_fragment_dropped(core: SyncerCore, member: Member, round_: Round | None, fragment: int, reason: str) -> None:
@@ -104,31 +112,44 @@ def refuse_large_norms(core: SyncerCore, round_: Round) -> None:
     A norm is that of the contribution's difference to the current version.
     """
     factor = core.state.book.policy.guard_norm
-    if not factor or len(round_.contributions) < 2:  # the guard is off, or has nothing to compare with
+    if not factor or not round_.contributions:  # the guard is off, or has nothing to judge
         return
 
-    # This is a copy, so that a refusal does not change what the remaining contributions are compared with.
+    # These are taken first, so that a refusal does not change what the remaining contributions are compared with.
     contributions = dict(sorted(round_.contributions.items()))
-    smallest_norm = min(contribution.norm for contribution in contributions.values())
+    references = {learner: _Norm(c.norm, c.steps) for learner, c in contributions.items()}
+    if len(contributions) == 1 and gate.guards_by_history(core.state, round_):
+        references = _find_last_merged_norms(core.state, round_.p) | references
+
+    smallest_norm = min(reference.norm for reference in references.values())
     for learner, contribution in contributions.items():
         if contribution.norm <= factor * smallest_norm:  # a shortcut, with which a healthy round computes no medians
             continue
-        evidence = _detect_norm_outlier(core.state, round_.p, learner, contributions)
+        others = [reference for sender, reference in references.items() if sender != learner]
+        evidence = _detect_norm_outlier(core.state, round_.p, learner, contribution, others)
         if evidence is not None:
             _refuse_contribution(core, round_, learner, evidence)
 
 
+def _find_last_merged_norms(state: SyncerState, fragment: int) -> dict[int, _Norm]:
+    """Return the norm of each learner's last merged contribution to a fragment, if it has one."""
+    last_norms = {}
+    for learner, member in state.members.items():
+        if member.norms.get(fragment):
+            last_norms[learner] = _Norm(member.norms[fragment][-1], member.norm_steps[fragment][-1])
+    return last_norms
+
+
 def _detect_norm_outlier(
-    state: SyncerState, fragment: int, learner: int, contributions: Mapping[int, Contribution]
+    state: SyncerState, fragment: int, learner: int, contribution: Contribution, others: Sequence[_Norm]
 ) -> Detail | None:
     """Return the norms that show a learner's contribution to be far too large, or None if it passes.
 
     It must exceed ``guard_norm`` times both the median of the learner's earlier norms, if it has any, and the median of
-    the round's other ``contributions``. So a learner whose norms are always larger passes, as does a jump of them all.
+    the other learners' norms, ``others``. So a learner whose norms are always larger passes, as does a jump of all.
     """
     factor = state.book.policy.guard_norm
     member = state.members[learner]
-    contribution = contributions[learner]
 
     earlier_norms = member.norms.get(fragment, [])
     if len(earlier_norms) < NORMS_NEEDED and not state.flags.guards_first_norms:
@@ -138,7 +159,6 @@ def _detect_norm_outlier(
         if not _exceeds_norm_limit(contribution, factor * median(earlier_norms), earlier_steps):
             return None
 
-    others = [other for sender, other in contributions.items() if sender != learner]
     if not earlier_norms:
         # A norm of 0, as from a learner whose first gradients are still delayed, is no scale to judge by alone.
         others = [other for other in others if other.norm > 0.0]
@@ -194,6 +214,20 @@ def refuse_most_opposed(core: SyncerCore, round_: Round, result: MergeDone) -> b
     evidence: Detail = {"guard": "cosine", "cosine": cosine, "rounds": members[learner].opposed}
     _refuse_contribution(core, round_, learner, evidence)
     return True
+
+
+def refuse_flagged(core: SyncerCore, round_: Round) -> None:
+    """Remove the contributions of flagged learners from a round that has too few to judge their cosines again."""
+    state = core.state
+    can_judge_cosines = len(round_.contributions) > OTHERS_NEEDED
+    if not state.book.policy.guard_cosine or can_judge_cosines or not gate.guards_by_history(state, round_):
+        return
+
+    for learner in sorted(round_.contributions):
+        member = state.members[learner]
+        if member.opposed >= OPPOSED_ROUNDS_TO_FLAG:
+            member.opposed += 1
+            _refuse_contribution(core, round_, learner, {"guard": "cosine", "rounds": member.opposed})
 
 
 def _find_opposed(learners: Sequence[int], cosines: Sequence[float]) -> dict[int, float]:

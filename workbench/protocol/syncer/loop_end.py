@@ -7,6 +7,7 @@ work that there is.
 from __future__ import annotations
 
 from workbench.protocol.records import FOREVER, LOOP_END, Record
+from workbench.protocol.syncer import gate
 from workbench.protocol.syncer.state import Member, Round, RoundState, SyncerState
 
 
@@ -67,7 +68,15 @@ def is_over(state: SyncerState) -> bool:
         return False
     if state.fixed.pace == "steps":
         return is_last_round(state, state.closed_below - state.fixed.sync_interval)
-    # Other rounds have no step. A learner that is more than an empty step beyond the end has not left its loop.
+    # Other rounds have no step.
     members = [member for member in state.members.values() if member.connected]
-    ending = [member for member in members if member.g <= state.loop_end + 1]
-    return bool(members) and all(has_no_work_left(state, m, p) for m in ending for p in range(state.fixed.fragments))
+    return bool(members) and not any(_needs_merge(state, members, p) for p in range(state.fixed.fragments))
+
+
+def _needs_merge(state: SyncerState, members: list[Member], p: int) -> bool:
+    """Return whether fragment ``p`` has work up to the loop's end at the connected ``members``, and can merge it."""
+    with_work = [member for member in members if not has_no_work_left(state, member, p)]
+    if len(with_work) < gate.required_contributions(state, state.book.merge.merge):
+        return False
+    # A learner that is more than an empty step beyond the end has not left its loop.
+    return any(member.g <= last_step(state) + 1 for member in with_work)

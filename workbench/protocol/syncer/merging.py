@@ -2,7 +2,7 @@
 
 The machine holds no arrays, so it takes turns with its driver:
 
-1. `start_merge` weighs the contributions, and asks the driver for a `Merge`.
+1. `start_merge` guards and weighs the contributions, and asks the driver for a `Merge` if enough are left.
 2. `on_merge_done` queues the result's record for the journal. The machine then asks for a `Commit`.
 3. `on_commit_done` makes the new version current, and sends it to the learners.
 
@@ -24,9 +24,10 @@ from workbench.config.schema import WITH_MOMENTUM
 from workbench.protocol.actions import Merge, Release
 from workbench.protocol.details import Detail, MergeDetail
 from workbench.protocol.events import CommitDone, MergeDone
-from workbench.protocol.records import CODEC, DECLINED, RULE, UNSET, Kind
+from workbench.protocol.records import CODEC, DECLINED, RULE, TOO_FEW, UNSET, Kind
 from workbench.protocol.syncer import (
     early_pulls,
+    gate,
     guards,
     late_contributions,
     logged_values,
@@ -43,7 +44,7 @@ from workbench.protocol.syncer.state import Contribution, LastStep, Round, Round
 
 
 def start_merge(core: SyncerCore, round_: Round) -> None:
-    """Ask the driver to merge a round's contributions, except those that the guard on norms refuses."""
+    """Ask the driver to merge a round's contributions, except those that a guard refuses. Every merge begins here."""
     guards.refuse_large_norms(core, round_)
     _request_merge_or_skip(core, round_)
 
@@ -57,12 +58,13 @@ def _request_merge_or_skip(core: SyncerCore, round_: Round) -> None:
 
 
 def _request_merge(core: SyncerCore, round_: Round) -> None:
-    """Weigh a round's contributions and ask the driver to merge them; skip the round if none has any weight.
+    """Weigh a round's contributions and ask the driver to merge them; close the round if too few have any weight.
 
     The round keeps the contributors, weights and options for its record. A weight rule, learning rate schedule or
     topology that fails raises `RuleFailed`.
     """
     state = core.state
+    guards.refuse_flagged(core, round_)
     if not round_.contributions:  # the quorum arrived, but all of it was refused
         skip_round(core, round_, reason=_find_last_refusal(round_))
         return
@@ -72,6 +74,9 @@ def _request_merge(core: SyncerCore, round_: Round) -> None:
     if sum(weights) <= 0.0:
         # The rule's state still advances. Otherwise a rule that begins with weights of 0 would never get further.
         skip_round(core, round_, reason="weights_zero", next_states=next_states)
+        return
+    if not gate.has_enough_contributions(state, round_, weights):
+        _close_short_round(core, round_, next_states)
         return
 
     if round_.state != RoundState.MERGING:  # it is already if the guard on cosines has the merge repeated
@@ -104,6 +109,14 @@ def _request_merge(core: SyncerCore, round_: Round) -> None:
         gathers=updates.is_all_gather(state),
     )
     core.out.append(merge)
+
+
+def _close_short_round(core: SyncerCore, round_: Round, next_states: Mapping[str, bytes]) -> None:
+    """Close a round with fewer contributions than its merge rule needs. At the end of a run that is no failure."""
+    if gate.is_in_last_rounds(core.state):
+        abort_round(core, round_, reason=TOO_FEW)
+    else:
+        skip_round(core, round_, reason=TOO_FEW, next_states=next_states)
 
 
 def _find_last_refusal(round_: Round) -> str:
@@ -515,7 +528,8 @@ def abort_round(core: SyncerCore, round_: Round, reason: str) -> None:
     Parameters
     ----------
     reason
-        The code for the record: ``run_ended``, or ``replaced`` if the round's settings were.
+        The code for the record: ``run_ended``, ``too_few`` if the end has left too little work for the merge rule, or
+        ``replaced`` if the round's settings were.
     """
     core.record(Kind.ROUND_ABORTED, round=round_.t, fragment=round_.p, reason=reason)
     logged_values.attach_to_last_record(core, round_)

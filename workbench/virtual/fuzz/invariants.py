@@ -21,6 +21,7 @@ from workbench.virtual.backend import SymbolicBackend, SymbolicContribution, Sym
 from workbench.virtual.fuzz.checkpoint_age import CheckpointAgeChecker
 from workbench.virtual.fuzz.hung_steps import HangChecker
 from workbench.virtual.fuzz.journal_checks import JournalChecks, LivenessChecker, broken
+from workbench.virtual.fuzz.merge_gate import GateChecker
 from workbench.virtual.fuzz.transfer_limits import TransferChecker
 from workbench.virtual.world import World
 
@@ -49,6 +50,7 @@ class InvariantChecker:
         self.checkpoint_age = CheckpointAgeChecker()
         self.transfers = TransferChecker()
         self.hangs = HangChecker()
+        self.gate = GateChecker()
         self.merged_rounds: dict[tuple[int, int], int] = {}  # by fragment and version
         self.joined_late: set[tuple[int, int]] = set()  # (learner, process) that only ever joined after a merge
         self.joined: set[tuple[int, int]] = set()
@@ -147,6 +149,7 @@ class InvariantChecker:
             self.journal.take(world, record)
             self.checkpoint_age.note(world, record)
             self.transfers.note(world, record)
+            self.gate.check(world, record)
             if record.kind == Kind.MERGED:
                 self.liveness.merged()
                 self.merged_rounds[record.fragment, record.version] = record.round

@@ -100,11 +100,13 @@ def draw_in_regime(seed: int) -> Schedule:
     """Return the schedule that the explorer runs for a seed.
 
     Every third one has the timing of `LongRoundRegime`, every seventh one a budget, and every fifth one hangs. Another
-    fifth has a preemption.
+    fifth has a preemption. Half of the budgets, and every eleventh schedule, meet a corrupt learner and a robust rule.
     """
     schedule = with_faults_in_grace(draw(seed))
     if seed % 7 == 2:
         schedule = with_budget(schedule)
+    if seed % 14 == 2 or seed % 11 == 4:
+        schedule = with_defences(schedule)
     if seed % 5 == 1:
         schedule = with_hangs(schedule)
     elif seed % 5 == 3:
@@ -147,6 +149,25 @@ def with_budget(schedule: Schedule) -> Schedule:
     if rng.random() < 0.3:
         until = {"seconds": steps * config.virtual.step_s}
     return msgspec.structs.replace(schedule, until=until)
+
+
+def with_defences(schedule: Schedule) -> Schedule:
+    """Return a schedule with guards and a corrupt learner; with three learners or more, usually with a robust rule."""
+    rng = random.Random(f"defences {schedule.seed}")
+    config = schedule.config | {"guard_norm": 10.0, "guard_cosine": True}
+    if config["learners"] >= 3 and rng.random() < 0.7:
+        config |= {"merge": "median", "quorum": max(config["quorum"], 3)}
+
+    horizon_s = ROUNDS / config["fragments"] * config["period"] * schedule.virtual["step_s"]
+    corruption = Fault(
+        kind=rng.choice(("scale", "scale", "flip")),
+        at_ns=_time(rng, horizon_s / 2),
+        learner=rng.randrange(config["learners"]),
+        factor=1000.0,
+        count=ROUNDS // 2,
+    )
+    ordered = tuple(sorted((*schedule.faults, corruption), key=lambda fault: fault.at_ns))
+    return msgspec.structs.replace(schedule, config=config, faults=ordered)
 
 
 def with_hangs(schedule: Schedule) -> Schedule:

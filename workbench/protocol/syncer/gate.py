@@ -1,0 +1,41 @@
+"""The gate before every merge (docs/design/protocol.md, "The gate before a merge").
+
+The quorum counts arrivals. A round can still reach its merge with fewer contributions: guards and codecs refuse some,
+a weight can be 0, and the last rounds of a run need no quorum. What a merge needs is therefore checked here, once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from workbench.config.registry import min_contributions
+from workbench.protocol.syncer.state import Round, SyncerState
+
+
+def required_contributions(state: SyncerState, merge: str) -> int:
+    """Return the fewest contributions with a weight above 0 that the rule ``merge`` may be given."""
+    if not state.flags.gates_merges:
+        return 1
+    return min_contributions(merge)
+
+
+def has_enough_contributions(state: SyncerState, round_: Round, weights: Sequence[float]) -> bool:
+    """Return whether a round's merge rule would get what it needs; one with weight 0 never reaches the rule."""
+    num_weighted = sum(weight > 0.0 for weight in weights)
+    return num_weighted >= required_contributions(state, round_.settings.merge)
+
+
+def is_in_last_rounds(state: SyncerState) -> bool:
+    """Return whether the budget is spent or a script's loop has ended, so that rounds do with the work that is left."""
+    return bool(state.closing) or isinstance(state.loop_end, int)
+
+
+def guards_by_history(state: SyncerState, round_: Round) -> bool:
+    """Return whether guards judge by earlier merges where a round has too few contributions to compare.
+
+    That holds if refusals or the end of the run have thinned the round out. It does not in a run that merges single
+    contributions by design: after a jump of all norms, such a run would refuse each of them.
+    """
+    if not state.flags.gates_merges:
+        return False
+    return is_in_last_rounds(state) or bool(round_.guarded)
