@@ -69,6 +69,9 @@ def test_datasets_carry_units_and_names(tape: xr.DataTree) -> None:
 def test_summary_has_the_keys_of_train(tape: xr.DataTree) -> None:
     metrics = summary(tape)
     assert list(metrics) == [
+        "nonfinite_losses",
+        "skipped_merges",
+        "failed_parts",
         "rounds",
         "merges",
         "tokens_processed",

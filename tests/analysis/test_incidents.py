@@ -2,9 +2,9 @@ from __future__ import annotations
 
 from tests.analysis.runs import began, ended, fault, healed, joined, lost, rec
 from tests.messages import assert_mentions
+from workbench.analysis.metrics.failures import find_failures
 from workbench.analysis.metrics.faults import fault_effects
 from workbench.analysis.metrics.incidents import (
-    functions_failed,
     left_by_hand,
     own_ends,
     quarantines,
@@ -13,7 +13,7 @@ from workbench.analysis.metrics.incidents import (
 )
 from workbench.analysis.tables import tables_of_records
 from workbench.protocol.records import SUPERVISOR, SYNCER, Kind, Record, process_of
-from workbench.views.incident_text import sentences
+from workbench.views.incident_text import label_failures, sentences
 
 NOTHING: dict[str, list[object]] = {name: [] for name in ("starved", "stalled", "quorums_lost", "own_stops")}
 
@@ -131,13 +131,9 @@ def test_failed_functions_are_reported_by_place() -> None:
         failed(5, "mine, line 3: IndexError: 8"),
         failed(6, "", reason="guard"),
     ]
-    rows = functions_failed(tables_of_records(run(*skipped, refused_)))
-    lines = [
-        line
-        for _, line in sentences(
-            {**NOTHING, "syncer_restarts": 0, "own_ends": [], "functions_failed": rows, "settings_changed": []}
-        )
-    ]
+    failures = find_failures(tables_of_records(run(*skipped, refused_)))
+    assert failures["skipped_merges"] == {"rule": 2, "guard": 1}
+    _skips, *lines = (line for _, line in label_failures(failures))
     assert lines == [
         "mine, line 3, 2 times from 3 s on: IndexError: 8",
         "coarse, once from 4 s on: its bound is 4",

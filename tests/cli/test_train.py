@@ -50,6 +50,7 @@ def calls(stand_in: Put) -> list[dict[str, Any]]:
     stand_in("workbench.virtual.train", train_config=train)
     stand_in("workbench.analysis.reports", overview=lambda tape: empty)
     stand_in("workbench.analysis.run_summary", summary=summary)
+    stand_in("workbench.analysis.metrics.failures", find_failures=lambda tape, since_resume: empty["failures"])
     stand_in("workbench.tape.checkpoints.last_failure", last_checkpoint_failure=lambda tape: "")
     stand_in("workbench.tape", open_tape=lambda path: SimpleNamespace(attrs={}))
     return seen

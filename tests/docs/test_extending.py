@@ -111,12 +111,11 @@ def test_primal_averaging_is_judged_at_its_average(names: dict[str, Any]) -> Non
     assert np.allclose(eval_params, 0.7 * -0.6 + 0.3 * -4) and np.allclose(theta, (eval_params - 4) / 2)
 
 
-def test_the_count_of_a_policys_failures_is_a_lower_bound(
-    names: dict[str, Any], tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_the_count_of_a_policys_failures_is_a_lower_bound(names: dict[str, Any], tmp_path: Path) -> None:
     def too_many(ctx):
         return {"quorum": 9}
 
     small = {"learners": 3, "rounds": 4, "period": 4, "fragments": 1, "eval_every": 0}
-    wb.train_virtual(out=tmp_path / "run", model=names["net"], data=names["waves"], work=too_many, **small)
-    assert caplog.text.count("at least 1 call") == 1
+    with pytest.warns(wb.PartFailedWarning, match="at least 1 time") as warned:
+        wb.train_virtual(out=tmp_path / "run", model=names["net"], data=names["waves"], work=too_many, **small)
+    assert len(warned) == 1

@@ -20,6 +20,7 @@ from workbench.cli.live import _end
 from workbench.config import ConfigError, to_toml
 from workbench.engine.launch import Run
 from workbench.engine.supervisor.process import _error_message
+from workbench.errors import PartFailedWarning
 from workbench.tape.run_folder import OUTCOME_FILE, FileLock, RunFolder, create_run_folder, holder
 from workbench.utils.interrupts import Terminated
 
@@ -100,18 +101,18 @@ def test_sigterm_in_wait_stops_a_run_that_would_end_with_the_program(folder: Run
     assert signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
 
 
-def test_waiting_says_once_that_a_rule_fails(folder: RunFolder, capsys: pytest.CaptureFixture[str]) -> None:
+def test_waiting_says_once_that_a_rule_fails(folder: RunFolder) -> None:
     class Failing(Run):
         running = True
         merges = 0
 
         def status(self) -> dict[str, Any]:
             self.merges += 1
-            return {"merges": self.merges, "rule_failed": f"mine, line 3: ValueError: {self.merges}"}
+            return {"merges": self.merges, "part_errors": [f"mine, line 3: ValueError: {self.merges}"]}
 
-    assert Failing(folder, None).wait(rounds=3) == 3
-    expected = "workbench: mine, line 3: ValueError: 1; the run goes on with the last merged weights\n"
-    assert capsys.readouterr().err == expected
+    with pytest.warns(PartFailedWarning, match="^mine, line 3: ValueError: 1") as warned:
+        assert Failing(folder, None).wait(rounds=3) == 3
+    assert len(warned) == 1
 
 
 def test_a_full_disk_is_reported_with_its_place() -> None:

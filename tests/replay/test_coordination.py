@@ -97,7 +97,8 @@ def fails_later(ctx):
 
 @pytest.mark.slow
 def test_a_work_policy_that_fails_is_named_once_and_the_run_goes_on(corpus_path, tmp_path):
-    run = wb.train_virtual(config_of(corpus_path), tmp_path / "run", work=fails_later)
+    with pytest.warns(wb.PartFailedWarning, match="in fails_later"):
+        run = wb.train_virtual(config_of(corpus_path), tmp_path / "run", work=fails_later)
     (failure,) = overview(run.tape)["incidents"]["functions_failed"]
     assert (failure["times"], failure["error"], run.merges) == (1, "RuntimeError: no plan", 24)
 
@@ -114,7 +115,8 @@ def fails_on_a_model():
 @pytest.mark.slow
 def test_a_summary_that_fails_is_named_and_crashes_no_learner(corpus_path, tmp_path):
     config = config_of(corpus_path).set(method="fda").set({"trigger": fails_on_a_model, "until.seconds": 0.5})
-    run = wb.train_virtual(config, tmp_path / "run")
+    with pytest.warns(wb.PartFailedWarning, match="in summarize"):
+        run = wb.train_virtual(config, tmp_path / "run")
     (failure,) = overview(run.tape)["incidents"]["functions_failed"]
     assert (failure["error"], run.merges) == ("RuntimeError: too long", 1)  # the last round asks no trigger
     assert wb.replay(run.path, trust=True).bit_exact

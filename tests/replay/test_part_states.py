@@ -234,7 +234,8 @@ def test_a_failed_fold_overwrites_and_a_what_if_mends_it(config, tmp_path):
         return update[1:]
 
     short = config.set(rounds=8)
-    run = wb.train_virtual(short, tmp_path / "run", fold=too_short)
+    with pytest.warns(wb.PartFailedWarning, match="too_short"):
+        run = wb.train_virtual(short, tmp_path / "run", fold=too_short)
     (failure,) = functions_failed(tables_of(run.tape))
     assert failure["place"].startswith("too_short, line ") and run.digest == live(short).digest
     assert wb.replay(run.path).report.bit_exact

@@ -53,7 +53,8 @@ def small(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
 
 def test_each_run_has_its_own_outcome(small: dict[str, Any]) -> None:
     rules = ["rules.py:dies", "rules.py:raises", "rules.py:explodes", "mean"]
-    results = wb.sweep({"merge": rules}, **small).isel(seed=0)
+    with pytest.warns(wb.PartFailedWarning, match="rules.py.*, in raises"):
+        results = wb.sweep({"merge": rules}, **small).isel(seed=0)
     assert results["outcome"].values.tolist() == ["crashed", "crashed", "diverged", "finished"]
     assert results["val_loss"].notnull().values.tolist() == [False, False, False, True]
     assert wb.open_tape(results["run"].sel(merge="explodes").item()).wb.closed

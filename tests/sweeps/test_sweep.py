@@ -61,7 +61,7 @@ def test_the_stored_result_of_a_run_fits_its_type(trained: tuple[Path, xr.Datase
     _, results = trained
     result = stored_result(Path(results["run"].sel(merge="mean", seed=1).item()))
     assert mismatches(result, SweepRunResult) == []
-    occasional_keys = {"outcome", "lost", "part_failures", "exclusions", "logged"}
+    occasional_keys = {"outcome", "lost", "part_failures", "exclusions", "skipped_merges", "logged"}
     assert SweepRunResult.__annotations__.keys() - result.keys() <= occasional_keys
 
 

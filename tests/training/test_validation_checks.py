@@ -101,7 +101,10 @@ def test_a_data_function_with_a_bad_later_batch_trains_with_a_warning_and_can_be
     def data(seed, learner, n):
         return X[:4] * np.float32("nan" if (learner, n) == (-1, 2) else 1), Y[:4]
 
-    run = wb.train_virtual(out=tmp_path / "run", model=classifier, data=data, eval_batches=3, eval_every=1, **SETTINGS)
+    with pytest.warns(wb.NonFiniteLossWarning):
+        run = wb.train_virtual(
+            out=tmp_path / "run", model=classifier, data=data, eval_batches=3, eval_every=1, **SETTINGS
+        )
     assert sum("batch 2 of 3" in message for message in caplog.messages) == 1
     assert np.isnan(run.tape["evals"]["loss"].values).all()
     assert main(["inspect", str(run.path)]) == 0

@@ -204,7 +204,8 @@ def test_a_policy_is_held_to_the_memory_of_the_machine_that_trained(tmp_path, mo
     config = small(learners=4, work=lambda ctx: {"max_staleness": 1 + ctx.merges // 4}, checkpoint_every=4)
     with monkeypatch.context() as patch:
         patch.setattr(buffer_size, "physical_memory", lambda: buffer_size.buffer_bytes(2, learners=4, params=8))
-        run = wb.train_virtual(config, tmp_path / "run", FAULTS)
+        with pytest.warns(wb.PartFailedWarning, match="max_staleness"):
+            run = wb.train_virtual(config, tmp_path / "run", FAULTS)
     records = list(run.tape.wb.records())
     assert [r.detail["values"] for r in records if r.kind == Kind.SETTING_CHANGED][-1] == {"max_staleness": 2}
     assert len(list(filter(failure_of, records))) == 1
@@ -320,7 +321,8 @@ def failing(v, w, ctx):
 
 @pytest.mark.slow
 def test_a_skipped_merge_keeps_its_values(tmp_path):
-    run = wb.train_virtual(small(merge=failing), out=tmp_path / "run")
+    with pytest.warns(wb.PartFailedWarning, match="not finite"):
+        run = wb.train_virtual(small(merge=failing), out=tmp_path / "run")
     assert run.tape.wb.logged(per="round")["tried"].values.tolist() == [4]
 
 

@@ -39,12 +39,13 @@ def test_a_run_that_a_part_has_ended_has_the_frame_of_that_part(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_run_that_survives_reports_the_failures_and_leaves_the_last_frame(tmp_path, monkeypatch, caplog):
+def test_a_run_that_survives_reports_the_failures_and_leaves_the_last_frame(tmp_path, monkeypatch):
     for name in ("ps1", "last_exc", "last_type", "last_value", "last_traceback"):
         monkeypatch.setattr(sys, name, None, raising=False)
-    wb.train_virtual(tiny(2, rounds=8).set(merge=failing), tmp_path / "run")
+    with pytest.warns(wb.PartFailedWarning, match="ArithmeticError") as warned:
+        wb.train_virtual(tiny(2, rounds=8).set(merge=failing), tmp_path / "run")
     assert innermost_variables(sys.last_traceback)["culprit"] % 3 == 0
-    assert sum("ArithmeticError" in message for message in caplog.messages) == 1
+    assert len(warned) == 1
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""What went wrong in a run without ending it: a last loss that is not finite, skipped merges, and failed parts."""
+"""Failures that need not end a run: a last loss that is not finite, skipped merges, and failed parts."""
 
 from __future__ import annotations
 

@@ -237,10 +237,8 @@ def functions_failed(tables: Tables, first_event: int = 0) -> list[FailedFunctio
 
     Failures before ``first_event`` are left out.
     """
-    errors = [
-        (event.event, str(event.detail["line"])) for event in _events(tables, *LINE_KINDS) if "line" in event.detail
-    ]
-    errors = [(event, line) for event, line in errors if event >= first_event]
+    refusals = [row for row in _events(tables, *LINE_KINDS) if "line" in row.detail]
+    errors = [(row.event, str(row.detail["line"])) for row in refusals if row.event >= first_event]
     # The syncer repeats the error of a trigger's summary when it skips a round for it, unless a later summary came.
     repeated_places = {split_error(line)[0] for _event, line in errors}
     for event, measure, line in _list_step_errors(tables):

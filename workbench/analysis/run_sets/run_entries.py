@@ -90,13 +90,17 @@ def encode_entry(entry: RunEntry) -> str:
     """Return the text of an entry; "" for a run that could not be read."""
     if entry.record.outcome in (MISSING, UNREADABLE):
         return ""
+    record = entry.record._asdict()
+    skipped_merges = record.pop("skipped_merges")  # apart, since earlier releases refuse a record with further fields
     content = {
         "format": FORMAT,
-        "record": entry.record._asdict(),
+        "record": record,
         "header": entry.header,
         "fold_marks": entry.fold_marks,
         "pasts": dict(sorted(entry.pasts.items())),
     }
+    if skipped_merges:
+        content["skipped_merges"] = skipped_merges
     return json.dumps(content, separators=(",", ":"))
 
 
@@ -112,7 +116,7 @@ def decode_entry(text: Any) -> RunEntry | None:
 
 
 def _convert_entry(content: Mapping[str, Any]) -> RunEntry:
-    record = RunRecord(**content["record"])
+    record = RunRecord(**content["record"], skipped_merges=content.get("skipped_merges", ""))
     msgspec.convert(list(record), RunRecord)  # only a check: its result has floats in place of counts
     _list_evaluations(record)  # raises if the columns differ in length
     return RunEntry(
