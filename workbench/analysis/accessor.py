@@ -18,6 +18,7 @@ from workbench.analysis.metrics.faults import fault_costs
 from workbench.analysis.metrics.geometry import geometry, router_load
 from workbench.analysis.metrics.goodput import goodput, goodput_over_time, uptime
 from workbench.analysis.metrics.ledger import ledger, merged_share, token_fates, token_fates_by_round, tokens_by_reason
+from workbench.analysis.metrics.left_out import left_out_share
 from workbench.analysis.metrics.logged import logged
 from workbench.analysis.metrics.outages import outages
 from workbench.analysis.metrics.participation import participation
@@ -136,6 +137,7 @@ class TapeAnalyses(TapeAccessor):
     goodput = _metric(goodput)
     goodput_over_time = _metric(goodput_over_time)
     ledger = _metric(ledger)
+    left_out_share = _metric(left_out_share)
     logged = _metric(logged)
     merge_availability = _metric(merge_availability)
     merged_share = _metric(merged_share)

@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+import functools
 from typing import Any, NamedTuple
 
 import numpy as np
 import xarray as xr
 
 from workbench import display
+from workbench.algorithms.statistic_tensors import is_robust_rule
 from workbench.analysis.fault_times import all_faults
 from workbench.analysis.merge_round import MergeRound, merge_round
-from workbench.analysis.tables import NS, tables_of
+from workbench.analysis.tables import NS, or_none, tables_of
+from workbench.config.registry import read_part
 from workbench.faults.kinds import ENDING_KINDS
 from workbench.protocol.merged_work import ZERO_WEIGHT
 from workbench.protocol.records import SYNCER, Kind, process_of
 from workbench.tape.causality.state_at import LearnerStanding, TapeStateIndex, index_tape_states
 from workbench.tape.outage_table import DEATH, HANG, PARTITION, PREEMPTION, SILENCE, SUSPENSION
+from workbench.tape.slices.merged_work import read_rule_weights
 
 NAN = float("nan")
 LATE = ("late", "pull_limit")
@@ -281,7 +285,8 @@ class Taken(NamedTuple):
 
     Its contribution was captured after own step ``step``, at the event ``captured`` (-1 if not recorded), and holds
     ``steps`` and ``tokens`` since ``base_version``. The weights of a merge add up to 1. ``lag_s`` is merge - capture.
-    ``heard`` is its clock entry at the merge.
+    ``heard`` is its clock entry at the merge. ``weight`` is what the merge rule was given, and ``rule_weight`` what it
+    has reported: 0 if it left the contribution out, None without a report.
     """
 
     learner: int
@@ -293,10 +298,15 @@ class Taken(NamedTuple):
     lag_s: float
     heard: int
     captured: int
+    rule_weight: float | None = None
 
 
 class Why(NamedTuple):
-    """Explanation of a merge, which is a row of /merges: the learners that are in it, and those that are not."""
+    """Explanation of a merge, which is a row of /merges: the learners that are in it, and those that are not.
+
+    ``taken`` has all whose contributions reached the merge rule, also those that it `left_out`. If ``is_rule_silent``,
+    the rule may have left some out without reporting it.
+    """
 
     merge: int
     event: int
@@ -305,19 +315,32 @@ class Why(NamedTuple):
     version: int
     taken: tuple[Taken, ...]
     missed: tuple[Missed, ...]
+    is_rule_silent: bool = False
+
+    @property
+    def left_out(self) -> tuple[Taken, ...]:
+        """The contributions that arrived, and to which the merge rule reported a weight of 0."""
+        return tuple(contribution for contribution in self.taken if contribution.rule_weight == 0)
 
     @property
     def sentence(self) -> str:
         """The reason for each absence, and then the contributors, each with its last local step."""
-        contributors = [f"L{contribution.learner} (step {contribution.step})" for contribution in self.taken]
-        names = _listed(contributors) or "no learner"
-        summary = f"Merge {self.merge} (global step {self.round}, fragment {self.fragment}) includes {names}"
-        if not self.missed:
-            return f"{summary}; no learner is missing."
-
         faulty_first = sorted(self.missed, key=lambda absence: not absence.cause)
         explanations = [_sentence(absence, self.merge) for absence in faulty_first]
-        return " ".join([*explanations, f"{summary}."])
+        if self.left_out:
+            left_out = _listed([f"L{contribution.learner}" for contribution in self.left_out])
+            explanations.append(f"{left_out} arrived in time, but the merge rule left {_pronoun(self.left_out)} out.")
+
+        used = [contribution for contribution in self.taken if contribution.rule_weight != 0]
+        names = _listed([_describe_contribution(contribution) for contribution in used]) or "no learner"
+        subject = f"Merge {self.merge} (global step {self.round}, fragment {self.fragment})"
+        if self.is_rule_silent:
+            summary = f"{subject} passed {names} to a merge rule that did not report whom it used."
+        elif explanations:
+            summary = f"{subject} includes {names}."
+        else:
+            summary = f"{subject} includes {names}; no learner is missing."
+        return " ".join([*explanations, summary])
 
     def sentence_of(self, missed: Missed) -> str:
         """Return the part of the sentence about one absent learner."""
@@ -325,7 +348,7 @@ class Why(NamedTuple):
 
     def to_dict(self) -> dict[str, Any]:
         """Return everything as plain values."""
-        rows = {name: [row._asdict() for row in getattr(self, name)] for name in ("taken", "missed")}
+        rows = {name: [row._asdict() for row in getattr(self, name)] for name in ("taken", "missed", "left_out")}
         return {**self._asdict(), **rows, "sentence": self.sentence}
 
     def __str__(self) -> str:
@@ -335,8 +358,36 @@ class Why(NamedTuple):
         return display.html(self)
 
 
+def _pronoun(contributions: tuple[Taken, ...]) -> str:
+    return "it" if len(contributions) == 1 else "them"
+
+
+def _describe_contribution(contribution: Taken) -> str:
+    """Return a contributor with its last local step, and with its weight if the merge rule has reported one."""
+    facts = f"step {contribution.step}"
+    if contribution.rule_weight is not None:
+        facts += f", weight {contribution.rule_weight:.2g}"
+    return f"L{contribution.learner} ({facts})"
+
+
+@functools.lru_cache(maxsize=256)  # a live page asks at every merge
+def may_leave_out(rule: str) -> bool:
+    """Return whether a merge rule, as the record of a merge names it, may ignore a contribution that it is given.
+
+    >>> may_leave_out("rda"), may_leave_out("median"), may_leave_out("krum@3f2a90bc12345678")
+    (False, True, True)
+    """
+    try:
+        is_custom = bool(read_part(rule).digest)
+    except ValueError:  # an imported log may name no rule
+        return False
+    return is_custom or is_robust_rule(rule)
+
+
 def why(tape: xr.DataTree, merge: int) -> Why:
     """Explain a merge: what each learner contributed, or why and by how much it missed the merge.
+
+    If the merge rule reports its weights, the result also says whom it left out.
 
     Parameters
     ----------
@@ -365,7 +416,23 @@ def why(tape: xr.DataTree, merge: int) -> Why:
         for m in others
     ]
     absences = sorted([*absences, *weightless], key=lambda absence: absence.learner)
-    return Why(merged.merge, merged.event, merged.round, merged.fragment, merged.version, taken, tuple(absences))
+    has_report = any(contribution.rule_weight is not None for contribution in taken)
+    return Why(
+        merge=merged.merge,
+        event=merged.event,
+        round=merged.round,
+        fragment=merged.fragment,
+        version=merged.version,
+        taken=taken,
+        missed=tuple(absences),
+        is_rule_silent=not has_report and may_leave_out(_read_rule(merged)),
+    )
+
+
+def _read_rule(merged: MergeRound) -> str:
+    """Return the rule of a merge with its options, which may be too long for the tape's vocabulary."""
+    long_reasons = merged.tape.details.read_long_reasons(np.array([merged.event]))
+    return long_reasons.get(merged.event, merged.reason(merged.event))
 
 
 def _explain_zero_weight(merged: MergeRound, contribution: Taken) -> Missed:
@@ -386,6 +453,7 @@ def _list_contributions(merged: MergeRound) -> tuple[Taken, ...]:
     merge_rows = merge_rows[np.argsort(rows["learner"][merge_rows], kind="stable")]
     names = ("learner", "step", "c_steps", "c_tokens", "base_version", "weight", "event", "captured_ns")
     columns = [rows[name][merge_rows] for name in names]
+    columns.append(read_rule_weights(merged.tape, merge_rows))
     total_weight = float(columns[names.index("weight")].sum()) or 1.0
     merged_ns = merged.time_ns(merged.event)
     causes = merged.tape_events["cause"]
@@ -400,8 +468,9 @@ def _list_contributions(merged: MergeRound) -> tuple[Taken, ...]:
             (merged_ns - captured_ns) * NS if captured_ns >= 0 else float("nan"),
             merged.clock_entry(merged.event, learner),
             int(causes[event]) if event != merged.event else -1,
+            or_none(rule_weight),
         )
-        for learner, step, steps, tokens, base, weight, event, captured_ns in zip(
+        for learner, step, steps, tokens, base, weight, event, captured_ns, rule_weight in zip(
             *(column.tolist() for column in columns), strict=True
         )
     )

@@ -70,6 +70,7 @@ class LearnerOverview(TypedDict):
     step_s: median duration of its steps
     processes: how often its process was started
     tokens: processed ones
+    left_out_share: the part of ``merged_share`` that the merge rule left out; None if it reports no weights
     participation: attendance, which is the share of its expected contributions that were merged
     participation_of_possible: share of all merges that include it
     alive, contributed: merges during which it was running, and merges that include it
@@ -81,6 +82,7 @@ class LearnerOverview(TypedDict):
     processes: int
     tokens: float
     merged_share: float | None
+    left_out_share: float | None
     participation: float | None
     participation_of_possible: float | None
     goodput: float | None
@@ -93,6 +95,7 @@ class OverviewReport(TypedDict):
 
     epochs: passes over the training set
     unread_share, repeated_share: of the training set, never read and read more than once
+    left_out_share: the part of the merged share that the merge rule left out; None if it reports no weights
     faults_unstruck: planned faults that the run ended before; empty while it goes on
     """
 
@@ -102,6 +105,7 @@ class OverviewReport(TypedDict):
     unread_share: float | None
     repeated_share: float | None
     ledger: LedgerSummary
+    left_out_share: float | None
     participation: ParticipationSummary
     staleness: StalenessSummary
     goodput: GoodputSummary

@@ -29,6 +29,7 @@ from workbench.analysis.metrics.faults import UninjectedFault, fault_effects, un
 from workbench.analysis.metrics.geometry import cancelled
 from workbench.analysis.metrics.goodput import time_shares
 from workbench.analysis.metrics.incident_rows import StarvedLearner
+from workbench.analysis.metrics.left_out import left_out_by_learner, left_out_share
 from workbench.analysis.metrics.lost_work import long_rounds, lost_work
 from workbench.analysis.metrics.outages import list_outages
 from workbench.analysis.metrics.participation import advice_for, participation_of, standings
@@ -94,6 +95,7 @@ def overview(source: TableSource, *, written: bool = False) -> OverviewReport:
         "unread_share": coverage["unread_share"],
         "repeated_share": coverage["repeated_share"],
         "ledger": _summarize(ledger_report, ledger.LedgerSummary),
+        "left_out_share": left_out_share(tables),
         "participation": _summarize(participation_report, participation.ParticipationSummary),
         "staleness": _summarize(staleness.report(source), staleness.StalenessSummary),
         "goodput": _summarize(goodput_report, goodput.GoodputSummary),
@@ -195,6 +197,7 @@ def _learners(
         goodput_report["by_learner"],
         step_times(tables),
         processes_started(tables),
+        left_out_by_learner(tables),
         strict=True,
     )
     return [
@@ -205,13 +208,14 @@ def _learners(
             "processes": processes,
             "tokens": tokens["processed"],
             "merged_share": tokens["merged_share"],
+            "left_out_share": left_out,
             "participation": part["participation"],
             "participation_of_possible": part["of_possible"],
             "goodput": time["goodput"],
             "alive": part["alive"],
             "contributed": part["contributed"],
         }
-        for tokens, part, time, times, processes in rows
+        for tokens, part, time, times, processes, left_out in rows
     ]
 
 

@@ -19,6 +19,7 @@ from workbench.analysis.metrics.failures import find_failures
 from workbench.analysis.metrics.goodput import shares_within, time_shares, uptime_of
 from workbench.analysis.metrics.incidents import settings_changed
 from workbench.analysis.metrics.ledger import ledger_of, merged_share
+from workbench.analysis.metrics.left_out import left_out_share
 from workbench.analysis.metrics.participation import participation_of
 from workbench.analysis.presence import presences
 from workbench.analysis.statistics import SummaryStatistics, spread
@@ -216,6 +217,7 @@ def summary(source: TableSource, config: RunConfig | None = None, sizes: Sequenc
         of which ``unread_share`` was never read and ``repeated_share`` more than once.
         ``ended_by`` names the limit that ended the run: ``rounds``, ``tokens`` (also for epochs), ``seconds``,
         ``loss``, or ``script`` for the end of its loop; None if it has reached none.
+        ``left_out_share`` is the part of ``merged_share`` that the merge rule left out, if it reports its weights.
         ``validation_NAME`` is the last value of each scalar metric of a custom loss or a script.
         A value is None if it is unknown, for example because an imported log lacks it.
     """
@@ -260,6 +262,9 @@ def _compute_numbers(source: TableSource, tables: Tables) -> dict[str, Any]:
         **{name: or_none(value) for name, value in numbers.items()},
         "time_s": (closed - began) * NS,
     }
+    left_out = left_out_share(tables)
+    if left_out is not None:
+        figures["left_out_share"] = left_out
     unsupported = source.wb.unsupported if isinstance(source, xr.DataTree) else {}
     unknown = {*unsupported, *(name for name in figures if "ledger" in unsupported and name.startswith("tokens_"))}
     return {name: None if name in unknown else value for name, value in figures.items()}

@@ -110,6 +110,7 @@ def overview(report: OverviewReport, width: int) -> Iterator[Any]:
         (">step", "step_s", seconds),
         (">tokens", "tokens", compact),
         (">merged", "merged_share", percent),
+        *([(">left out", "left_out_share", percent)] if report["left_out_share"] else []),
         (">part.", "participation_of_possible", percent),
         (">goodput", "goodput", percent),
         (">alive", "alive", count),

@@ -2,6 +2,8 @@
 
 The record lists every contribution that its round took, and the protocol acknowledges them all. But the arithmetic
 leaves out those of weight 0, so whatever reports merged work must leave them out too.
+
+All others enter the merge. Whether the merge rule then used them is known only if it has reported its weights.
 """
 
 from __future__ import annotations
@@ -46,3 +48,10 @@ def weightless_work(detail: Detail) -> list[ListedWork]:
 def weightless_tokens(detail: Detail) -> int:
     """Return the part of a MERGED record's ``tokens`` that has weight 0."""
     return sum(work.tokens for work in weightless_work(detail))
+
+
+def rule_weight_by_learner(detail: Detail) -> dict[int, float]:
+    """Return the weight that the merge rule reported for each learner that reached it; empty without a report."""
+    weightless = weightless_learners(detail)
+    weights = zip(detail.get("learners", ()), detail.get("rule_weights", ()), strict=False)
+    return {learner: weight for learner, weight in weights if learner not in weightless}

@@ -139,7 +139,7 @@ class TapeAccessor:
         -------
         xarray.Dataset
             ``included`` (bool), ``weight``, ``c_steps``, ``c_tokens``, ``base_version``, ``step``,
-            ``norm``, ``cosine``, ``captured_ns``, ``arrival_ns``; NaN (floats) or -1 (whole numbers)
+            ``norm``, ``cosine``, ``captured_ns``, ``arrival_ns``, ``rule_weight``; NaN (floats) or -1 (whole numbers)
             where a learner is not in a merge.
         """
         merges = self._tree["merges"].dataset
@@ -150,6 +150,8 @@ class TapeAccessor:
         shape = (merges.sizes["merge"], max(len(self.learners), int(learner[inside].max(initial=-1)) + 1))
         data: dict[str, Any] = {"included": (("merge", "learner"), merges["included"].values.astype(bool), {})}
         for name in _DENSE:
+            if name not in rows:  # a NetCDF export that is older than the column
+                continue
             column = rows[name]
             fill = np.nan if column.dtype.kind == "f" else -1
             dense = np.full(shape, fill, column.dtype)
@@ -192,7 +194,18 @@ def _accessor(tree: xr.DataTree) -> TapeAccessor:
     return TapeAnalyses(tree)
 
 
-_DENSE = ("weight", "c_steps", "c_tokens", "base_version", "step", "norm", "cosine", "captured_ns", "arrival_ns")
+_DENSE = (
+    "weight",
+    "c_steps",
+    "c_tokens",
+    "base_version",
+    "step",
+    "norm",
+    "cosine",
+    "captured_ns",
+    "arrival_ns",
+    "rule_weight",
+)
 
 
 def _kind(kind: KindLike) -> int:

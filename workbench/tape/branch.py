@@ -41,7 +41,7 @@ OF_MILESTONES = {
     "snapshots": ("event",),
 }
 """Small tables that the milestones alone determine, with their columns that name events."""
-DECIDED_LATER = ("fate_event", "reason", "merge", "weight", "norm", "cosine", "decoded_digest")
+DECIDED_LATER = ("fate_event", "reason", "merge", "weight", "rule_weight", "norm", "cosine", "decoded_digest")
 """Columns of a contribution that are filled with its fate."""
 
 

@@ -244,6 +244,13 @@ CONTRIBUTIONS = GroupSpec(
         _int("merge", "row of /merges, -1 if not merged"),
         _int("fate_event", "event that decided its outcome"),
         _small("epoch", "protocol epoch, which increases when the run rolls back to a checkpoint", fill=0),
+        VariableSpec(
+            "rule_weight",
+            "float64",
+            "share in the merge according to the merge rule: 0 if it was left out, NaN if the rule reports none",
+            fill=float("nan"),
+            added=True,
+        ),
     ),
     mutable=True,
 )

@@ -27,6 +27,14 @@ class RunHeading(NamedTuple):
     tone: StateTone = ""
 
 
+def describe_processed(tokens: float, left_out_share: float | None) -> str:
+    """Return the caption of the merged share: the processed tokens, and the share of them that the rule left out."""
+    caption = f"of {tokens:,.0f}"
+    if left_out_share:
+        caption += f"; the rule left out {percent(left_out_share)}"
+    return caption
+
+
 def heading_of(report: OverviewReport) -> RunHeading:
     """Return the heading from a result of `workbench.analysis.reports.overview`."""
     run = report["run"]
@@ -50,7 +58,7 @@ def heading_of(report: OverviewReport) -> RunHeading:
         KeyFigure(
             "tokens merged",
             percent(ledger["shares"]["merged"]),
-            f"of {ledger['processed']:,.0f}",
+            describe_processed(ledger["processed"], report["left_out_share"]),
             quantity("merged_share").help,
         ),
     )

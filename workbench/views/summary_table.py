@@ -72,7 +72,13 @@ QUANTITIES = {
     "merged_share": Quantity(
         "merged share",
         "Share of all processed tokens that went into a merge. "
-        "Work that a blend or a custom fold carries over to a later merge is not counted.",
+        "Work that a blend or a custom fold carries over to a later merge is not counted. "
+        "Work that the merge rule left out is counted, and named beside it if the rule reports its weights.",
+        ".1%",
+    ),
+    "left_out_share": Quantity(
+        "left out by the rule",
+        "Share of all processed tokens that went into a merge, and to which the merge rule gave a weight of 0.",
         ".1%",
     ),
     "goodput": Quantity(
@@ -205,7 +211,7 @@ def summary_rows(report: OverviewReport) -> dict[str, SummaryRow]:
     rows = [
         *_training(report),
         _merges(report["run"]),
-        _merged_share(report["ledger"], report["learners"]),
+        _merged_share(report["ledger"], report["learners"], report["left_out_share"]),
         _goodput(report["goodput"]),
         SummaryRow("uptime", percent(report["goodput"]["uptime"]), "of the time, at least one learner made progress"),
         _merge_availability(report),
@@ -251,13 +257,16 @@ def _merges(run: RunFacts) -> SummaryRow:
     return SummaryRow("merges", value)
 
 
-def _merged_share(ledger: LedgerSummary, learners: Sequence[LearnerOverview]) -> SummaryRow:
-    """Return the merged share of the run, with that of the learner that has the lowest."""
+def _merged_share(ledger: LedgerSummary, learners: Sequence[LearnerOverview], left_out: float | None) -> SummaryRow:
+    """Return the merged share of the run, with that of the learner that has the lowest, and what the rule left out."""
     shares = [(row["merged_share"], row["learner"]) for row in learners if row["merged_share"] is not None]
     details: tuple[str, ...] = ()
     if len(shares) > 1:
         share, learner = min(shares)
         details = (f"lowest: {label(learner)} with {percent(share)}",)
+    if left_out:
+        most = max(learners, key=lambda row: row["left_out_share"] or 0.0)
+        details += (f"the merge rule left out {percent(left_out)} of all tokens, most of {label(most['learner'])}",)
     if unknown := sum(row["share"] or 0.0 for row in ledger["reasons"] if row["reason"] == CUSTOM_FOLD):
         details += (f"the custom fold may have kept {percent(unknown)} more",)
     return SummaryRow("merged_share", percent(ledger["shares"]["merged"]), "of the tokens processed", details)

@@ -24,8 +24,8 @@ class Timeline(Component):
       ``logged`` (the name of the value whose line is needed)
     data: a `TimelineData`; replacing it keeps cursor and zoom
     effects: each an `EffectTrack`, which replaces the one that the data have for its incident
-    merged_shares: as in `TimelineData`, which a server sends without them
-    shares_are_recent: whether those are of the last few sync intervals, and not of the whole run
+    merged_shares, left_out_shares: as in `TimelineData`, which a server sends without them
+    shares_are_recent: whether the merged shares are of the last few sync intervals, and not of the whole run
     focus: what the server knows of one place of the cursor: ``cursor_s``, ``event``, ``merge``, ``cone``, ``held``
     axis: a `TrackLine` with a ``name``, whose values label the axis in place of time; None for time
     cone: whether past and future are shown
@@ -39,6 +39,7 @@ class Timeline(Component):
     data_json = param.String(default="null")
     effects = param.List(default=[])
     merged_shares = param.List(default=None)
+    left_out_shares = param.List(default=None)
     shares_are_recent = param.Boolean(default=False)
     focus = param.Dict(default=None)
     axis = param.Dict(default=None)

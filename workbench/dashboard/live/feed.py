@@ -177,6 +177,7 @@ class LiveTimelineFeed:
             recent_shares = read_recent_shares(watcher.status)
         self.timeline.shares_are_recent = recent_shares is not None
         self.timeline.merged_shares = recent_shares or watcher.history.merged_shares(watcher.journal.fragment_sizes)
+        self.timeline.left_out_shares = watcher.history.left_out_shares(watcher.journal.fragment_sizes)
 
     def _update_effects(self) -> None:
         """Show new answers, and keep the subject of a question in sight while it is computed."""

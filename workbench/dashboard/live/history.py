@@ -68,9 +68,10 @@ class RunHistory:
         self.merge_events: deque[Record] = deque(maxlen=EVENTS_KEPT)
         self.changes: deque[SettingChange] = deque(maxlen=CHANGES_KEPT)
 
-        # Both begin again at a return to a checkpoint.
+        # These begin again at a return to a checkpoint.
         self._learner_tokens = Counter[int]()
         self._merged_tokens = Counter[tuple[int, int]]()  # by learner and fragment
+        self._left_out_tokens = Counter[tuple[int, int]]()  # those of them that the merge rule left out
 
     @property
     def origin_s(self) -> float:
@@ -128,9 +129,12 @@ class RunHistory:
         self.end_s = max(self.end_s, time_s)
         merge = self.merges.add(record, self.faults.open)
         self.faults.on_merge(merge.learners, merge.time_s)
+        left_out = merge.left_out
         for learner, tokens in zip(record.detail["learners"], record.detail.get("c_tokens", ()), strict=False):
             if learner in merge.learners:  # the record also lists contributions of weight 0
                 self._merged_tokens[learner, record.fragment] += tokens
+            if learner in left_out:
+                self._left_out_tokens[learner, record.fragment] += tokens
 
     def _on_notable_event(self, record: Record, time_s: float) -> None:
         self.events.append(record)
@@ -144,6 +148,7 @@ class RunHistory:
         elif record.kind == Kind.SYNCER_STARTED and record.detail.get("cut"):  # it starts from a checkpoint
             self._learner_tokens.clear()
             self._merged_tokens.clear()
+            self._left_out_tokens.clear()
 
     def _on_change(self, record: Record, time_s: float) -> None:
         values = record.detail.get("values") or {}
@@ -158,15 +163,30 @@ class RunHistory:
         As in the token ledger, fragments p are weighted by their ``sizes`` [parameters]:
         ``share = sum_p size_p * merged_p / (sum_p size_p * processed)``, at most 1. It is None before a first step.
         """
-        learner_count = max(self._learner_tokens, default=-1) + 1
-        return [self._measure_merged_share(learner, sizes) for learner in range(learner_count)]
+        return self._measure_shares(self._merged_tokens, sizes)
 
-    def _measure_merged_share(self, learner: int, sizes: Sequence[int]) -> float | None:
-        processed = sum(sizes) * self._learner_tokens[learner]
-        if not processed:
+    def left_out_shares(self, sizes: Sequence[int]) -> list[float | None] | None:
+        """Return the part of `merged_shares` that the merge rule left out; None if it has reported no such work."""
+        if not self._left_out_tokens:
             return None
-        merged = sum(size * self._merged_tokens[learner, fragment] for fragment, size in enumerate(sizes))
-        return round(min(merged / processed, 1.0), 4)
+        return self._measure_shares(self._left_out_tokens, sizes)
+
+    def left_out_share(self, sizes: Sequence[int]) -> float | None:
+        """Return the same for the tokens of all learners together."""
+        processed = sum(sizes) * self._learner_tokens.total()
+        if not self._left_out_tokens or not processed:
+            return None
+        left_out = sum(sizes[fragment] * tokens for (_learner, fragment), tokens in self._left_out_tokens.items())
+        return left_out / processed
+
+    def _measure_shares(self, tokens: Counter[tuple[int, int]], sizes: Sequence[int]) -> list[float | None]:
+        """Return by learner the share of its processed tokens that ``tokens``, by learner and fragment, make up."""
+        shares: list[float | None] = []
+        for learner in range(max(self._learner_tokens, default=-1) + 1):
+            processed = sum(sizes) * self._learner_tokens[learner]
+            counted = sum(size * tokens[learner, fragment] for fragment, size in enumerate(sizes))
+            shares.append(round(min(counted / processed, 1.0), 4) if processed else None)
+        return shares
 
     def summarize_staleness(self, now_s: float) -> list[LearnerStaleness]:
         """Return each member's staleness in the last `WINDOW_S` seconds, or the last versions of a slow run."""

@@ -10,8 +10,9 @@ from itertools import islice
 from statistics import fmean, median
 from typing import Any, NamedTuple
 
+from workbench.analysis.merge_reasons import may_leave_out
 from workbench.dashboard.live.spans import LiveFaultSpan
-from workbench.protocol.merged_work import ZERO_WEIGHT, merged_learners, weightless_learners
+from workbench.protocol.merged_work import ZERO_WEIGHT, merged_learners, rule_weight_by_learner, weightless_learners
 from workbench.protocol.records import Kind, Record, learner_of
 from workbench.views.timeline.explanation import NOT_CONNECTED, cause_text
 from workbench.views.timeline.model import Window
@@ -41,6 +42,8 @@ class LiveMerge(NamedTuple):
     captured_s: when each of ``learners`` captured its contribution; NaN if that was not recorded
     staleness: of each of those contributions [versions]
     grace_s: length of its grace window
+    reported: learner, weight and local steps of each contribution, if the merge rule has reported its weights
+    is_rule_silent: whether the rule may have left contributions out without reporting it
     """
 
     row: int
@@ -54,6 +57,13 @@ class LiveMerge(NamedTuple):
     staleness: tuple[int, ...]
     absences: tuple[Absence, ...]
     grace_s: float
+    reported: tuple[tuple[int, float, int], ...] = ()
+    is_rule_silent: bool = False
+
+    @property
+    def left_out(self) -> list[int]:
+        """The contributors to which the merge rule reported a weight of 0."""
+        return [learner for learner, weight, _steps in self.reported if weight == 0]
 
 
 class MergeStats(NamedTuple):
@@ -202,6 +212,8 @@ class MergeLog:
             its_faults = tuple(span for span in faults if learner_of(span.process) == learner)
             absences.append(Absence(learner=learner, reason=reason, faults=its_faults))
 
+        rule_weights = rule_weight_by_learner(detail)
+        steps = dict(zip(detail["learners"], detail.get("c_steps", ()), strict=False))
         merge = LiveMerge(
             row=self.count,
             time_s=detail.get("merge_ns", record.time_ns) / 1e9,
@@ -214,6 +226,8 @@ class MergeLog:
             staleness=_measure_staleness(record, learners),
             absences=tuple(absences),
             grace_s=(detail.get("grace_ns", 0) - detail.get("quorum_ns", 0)) / 1e9,
+            reported=tuple((learner, weight, steps[learner]) for learner, weight in rule_weights.items()),
+            is_rule_silent=not rule_weights and may_leave_out(record.reason),
         )
         self.merges.append(merge)
         self.count += 1

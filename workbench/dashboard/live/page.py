@@ -345,6 +345,7 @@ class LiveView:
             shares=history.goodput.shares(clock_s, history.began_s, watcher.learner_statuses, history.faults.stops),
             merges=history.summarize_recent_merges(clock_s),
             tokens_processed=history.tokens_processed,
+            left_out_share=history.left_out_share(watcher.journal.fragment_sizes),
         )
 
     def _describe_state(self, silent_s: float) -> RunBanner:

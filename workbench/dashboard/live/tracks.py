@@ -25,7 +25,7 @@ from workbench.views.timeline.builder import (
     choose_bin_width_s,
     describe_thinning,
 )
-from workbench.views.timeline.explanation import cause_lines
+from workbench.views.timeline.explanation import add_rule_weights, cause_lines
 from workbench.views.timeline.logged import logged_lines
 from workbench.views.timeline.model import (
     HEAT_MAP_FROM,
@@ -166,7 +166,7 @@ def _describe_merges(merges: Sequence[LiveMerge], origin_s: float, explained: in
     reasons: list[MergeExplanation | None] = [None] * len(drawn)
     for index in range(max(len(drawn) - explained, 0), len(drawn)):
         reasons[index] = explain_absences(drawn[index], origin_s)
-    return {
+    track: MergeTrack = {
         "number": [merge.row for merge in drawn],
         "t": [round(merge.time_s - origin_s, TIME_DECIMALS) for merge in drawn],
         "quorum": [round(merge.quorum_s - origin_s, 3) for merge in drawn],
@@ -176,6 +176,10 @@ def _describe_merges(merges: Sequence[LiveMerge], origin_s: float, explained: in
         "missing": [[absence.learner for absence in merge.absences] for merge in drawn],
         "why": reasons,
     }
+    left_out = [merge.left_out for merge in drawn]
+    if any(left_out):
+        track["left_out"] = left_out
+    return track
 
 
 def explain_absences(merge: LiveMerge, origin_s: float) -> MergeExplanation:
@@ -188,7 +192,9 @@ def explain_absences(merge: LiveMerge, origin_s: float) -> MergeExplanation:
             faults[absence.learner] = " and ".join(phrases)
         else:
             other_causes[absence.learner] = absence.reason
-    return {"lines": cause_lines(faults | other_causes)}
+    explanation: MergeExplanation = {"lines": cause_lines(faults | other_causes)}
+    add_rule_weights(explanation, merge.reported, merge.is_rule_silent)
+    return explanation
 
 
 def _describe_fault(span: LiveFaultSpan, origin_s: float) -> str:

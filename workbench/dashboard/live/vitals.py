@@ -19,6 +19,7 @@ from workbench.utils import formatting
 from workbench.views import tape_text
 from workbench.views.markup import html, join, table_cell, table_row
 from workbench.views.page_parts import KeyFigure
+from workbench.views.run_heading import describe_processed
 from workbench.views.staleness_text import staleness_html
 from workbench.views.status import LearnerCell, kept_out, losses, mirror_lag, quorum_of, state_of, troubled
 from workbench.views.summary_table import quantity
@@ -51,6 +52,7 @@ class RecentMetrics(NamedTuple):
     shares: WindowGoodput
     merges: MergeStats | None = None
     tokens_processed: int | None = None
+    left_out_share: float | None = None  # of the whole run too: what the merge rule has left out, if anything
 
 
 def silent_learners_note(unheard: dict[int, float]) -> str | None:
@@ -172,7 +174,7 @@ def key_figures(status: RunStatus, now: RecentMetrics) -> list[KeyFigure]:
     return [
         _make_loss_figure(status),
         _make_goodput_figure(status, now.shares),
-        _make_merged_figure(status.get("tokens_merged"), now.tokens_processed),
+        _make_merged_figure(status.get("tokens_merged"), now.tokens_processed, now.left_out_share),
     ]
 
 
@@ -229,14 +231,16 @@ def _describe_lost_time(status: RunStatus, shares: WindowGoodput) -> str:
     return f"{LAST}; L{learner} is {state}"
 
 
-def _make_merged_figure(tokens_merged: float | None, tokens_processed: int | None) -> KeyFigure:
+def _make_merged_figure(
+    tokens_merged: float | None, tokens_processed: int | None, left_out_share: float | None
+) -> KeyFigure:
     help_text = quantity("merged_share").help
     if not tokens_processed:
         return KeyFigure("tokens merged", NO_NUMBER, "", help_text)
     share = NO_NUMBER
     if tokens_merged is not None:
         share = formatting.percent(tokens_merged / tokens_processed)
-    return KeyFigure("tokens merged", share, f"of {tokens_processed:,}", help_text)
+    return KeyFigure("tokens merged", share, describe_processed(tokens_processed, left_out_share), help_text)
 
 
 def _make_figure(name: str, value: str, detail: str) -> KeyFigure:

@@ -60,7 +60,14 @@ def _clock(why: Why) -> str:
     rows = []
     for taken in why.taken:
         lag = f"{taken.steps:,} steps since version {taken.base_version}, captured {taken.lag_s * 1e3:,.0f} ms earlier"
-        rows.append((f"✓ L{taken.learner}", table_cell(f"{taken.heard:,}"), f"weight {taken.weight:.0%}: {lag}"))
+        sign = "✓"
+        weight = f"weight {taken.weight:.0%}"
+        if taken.rule_weight == 0:
+            sign = "–"
+            weight += ", left out by the rule"
+        elif taken.rule_weight is not None:
+            weight += f", {taken.rule_weight:.1%} in the rule"
+        rows.append((f"{sign} L{taken.learner}", table_cell(f"{taken.heard:,}"), f"{weight}: {lag}"))
     for other in why.missed:
         explanation = word(other.reason)
         if other.came_seq > other.heard:

@@ -65,6 +65,7 @@ class _Contents(NamedTuple):
     sums: str = ""
     remedies: str = ""
     merged_shares: list[float | None] | None = None
+    left_out_shares: list[float | None] | None = None
 
 
 class ResultPanel:
@@ -105,6 +106,7 @@ class ResultPanel:
             self.story.object = contents.story
             self.remedies.object = contents.remedies
             self._timeline.merged_shares = contents.merged_shares
+            self._timeline.left_out_shares = contents.left_out_shares
 
     def _heading_html(self, heading: RunHeading) -> str:
         name = self._session.address.run
@@ -118,8 +120,9 @@ class ResultPanel:
             return _Contents(imported_heading(imported_report), imported_html(imported_report))
         report = overview(tape, written=self._is_running)
         shares = [row["merged_share"] for row in report["learners"]]
+        left_out = [row["left_out_share"] for row in report["learners"]]
         remedies = remedies_html(report, asks=asks)
-        return _Contents(heading_of(report), incidents_html(report), sums_html(report), remedies, shares)
+        return _Contents(heading_of(report), incidents_html(report), sums_html(report), remedies, shares, left_out)
 
 
 def sums_html(report: OverviewReport) -> str:

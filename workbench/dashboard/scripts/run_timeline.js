@@ -1,5 +1,5 @@
 // Connects a timeline (views/timeline) to its Panel model.
-const FED = ["effects", "merged_shares", "shares_are_recent", "focus", "axis", "learner", "selection", "cone", "live", "can_ask"];
+const FED = ["effects", "merged_shares", "left_out_shares", "shares_are_recent", "focus", "axis", "learner", "selection", "cone", "live", "can_ask"];
 
 export function render({ model, el }) {
   const timeline = createTimeline(el, { report: message => model.send_msg(message), pageKeys: model.page_keys });

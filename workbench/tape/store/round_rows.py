@@ -203,6 +203,8 @@ class RoundRows:
         for key, name in LIST_COLUMNS.items():
             if self._store_list(rows, name, record.detail.get(key)):
                 stored_keys.append(key)
+        # This list also stays in the detail, where the readers of earlier releases find all that they do not know.
+        self._store_list(rows, "rule_weight", record.detail.get("rule_weights"))
 
         # A reader rebuilds the lists in ascending order of learners. In any other order, they stay in the detail.
         if learners != sorted(learners):

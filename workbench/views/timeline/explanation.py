@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import numpy as np
@@ -67,7 +67,25 @@ def explain_merge(tape: xr.DataTree, merge: int, first: int = -1) -> MergeExplan
     lines = cause_lines({missed.learner: missed.cause or cause_text(missed.reason, settings) for missed in absent})
     # The logs of another trainer give no weights.
     taken = [(row.learner, round(row.weight, 3), row.steps) for row in reasons.taken if np.isfinite(row.weight)]
-    return {"lines": lines, "taken": taken, "cone": cone_of(tape, reasons.event)}
+    explanation: MergeExplanation = {"lines": lines, "taken": taken, "cone": cone_of(tape, reasons.event)}
+    reported = [(row.learner, row.rule_weight, row.steps) for row in reasons.taken if row.rule_weight is not None]
+    add_rule_weights(explanation, reported, reasons.is_rule_silent)
+    return explanation
+
+
+def add_rule_weights(
+    explanation: MergeExplanation, reported: Sequence[tuple[int, float, int]], is_rule_silent: bool
+) -> None:
+    """Make an explanation show the weights that the merge rule has reported, or say that it reported none.
+
+    ``reported`` has learner, weight and local steps of each contribution, and is empty without a report.
+    """
+    if reported:
+        explanation["rule"] = "reported"
+        # Rounded to digits, not decimals, so that only a learner that was left out has 0.
+        explanation["taken"] = [(learner, float(f"{weight:.3g}"), steps) for learner, weight, steps in reported]
+    elif is_rule_silent:
+        explanation["rule"] = "silent"
 
 
 def cone_of(tape: xr.DataTree, event: int, depth: int = 0) -> EventCone:

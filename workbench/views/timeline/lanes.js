@@ -1,5 +1,6 @@
 // The lanes of the syncer and of the learners.
 const MARKS_FROM = 7;  // least distance between merges at which each gets a dot or a cross [pixels]
+const MARK_PRECISION_S = 0.001;  // to which a live run rounds the times of its marks
 const STEPS_APART_FROM = 6;  // least width of a usual step at which the steps of all lanes get gaps [pixels]
 const FUTURE_ALPHA = { light: 0.42, dark: 0.52 };
 
@@ -75,7 +76,7 @@ const drawCausalSteps = (paint, { data, palette, cone }, lane, bar, colour) => {
 const drawCross = (paint, x, y, colour, size = 3) =>
   paint.line([[x - size, y - size], [x + size, y + size], null, [x - size, y + size], [x + size, y - size]], colour, { width: 1.6 });
 
-// For each merge a dot if the learner is in it, and a cross if it is not.
+// For each merge a dot if the learner is in it, a cross if it is not, and a dash if the merge rule left it out.
 const drawMarks = (paint, { data, palette, layout, view }, lane, bar, colour) => {
   const { t, missing } = data.merges, shown = indicesIn(t, view), spacing = mergeSpacing(paint, shown);
   for (const at of shown.filter(at => missing[at]?.includes(lane.learner))) {
@@ -84,11 +85,18 @@ const drawMarks = (paint, { data, palette, layout, view }, lane, bar, colour) =>
     else if (spacing >= MARKS_FROM) drawCross(paint, x, bar.marks, palette.fault);
     else paint.box(x - 0.5, bar.marks - 3, 1, 6, palette.fault);
   }
+  const leftOut = shown.filter(at => data.merges.left_out?.[at].includes(lane.learner)).map(at => paint.x(t[at]));
+  for (const x of leftOut) {
+    const width = clamp(spacing - 1, 1, 8);
+    if (layout.heatMap) paint.box(x - width / 2, bar.top, width, bar.height, palette.fault, 0.45);
+    else paint.box(x - width / 2, bar.marks - 1.5, width, 3, palette.fault);
+  }
   if (layout.heatMap || spacing < MARKS_FROM) return;
+  const samePlace = Math.max(1, paint.scale * MARK_PRECISION_S);
   for (const at of indicesIn(lane.merged ?? [], view)) {
     const x = paint.x(lane.merged[at]);
     if (lane.sent) paint.line([[paint.x(lane.sent[at]), bar.top], [x, bar.marks]], colour, { alpha: 0.6 });
-    paint.dot(x, bar.marks, 2.5, colour);
+    if (!leftOut.some(dash => Math.abs(dash - x) <= samePlace)) paint.dot(x, bar.marks, 2.5, colour);
   }
   for (const at of indicesIn(lane.dropped ?? [], view)) {
     paint.dot(paint.x(lane.dropped[at]), bar.marks, 3.2, palette.fault);

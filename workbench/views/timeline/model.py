@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, NotRequired, TypedDict
+from typing import Any, Literal, NotRequired, TypedDict
 
 import numpy as np
 
@@ -53,9 +53,11 @@ class MergeExplanation(TypedDict):
 
     lines: one for each cause, faults first
     taken: learner, its weight (0 to 1) and its local steps, for each contribution
+    rule: ``reported`` if those weights are the merge rule's own; ``silent`` if it may have used others
     """
 
     lines: list[AbsenceText]
+    rule: NotRequired[Literal["reported", "silent"]]
     taken: NotRequired[list[tuple[int, float, int]]]
     cone: NotRequired[EventCone]
 
@@ -67,6 +69,7 @@ class MergeTrack(TypedDict):
     event: its number on the tape
     opened, quorum, grace_end: when its round was opened, and when its grace window began and ended
     count, missing: how many learners are in it, and which are not
+    left_out: those in it to which the merge rule reported a weight of 0; absent if no merge has any
     staleness: the highest of its contributions [versions]
     staleness_max, count_mean, missing_mean: if merges are thinned, of all the neighbours for which each one stands
     group_t: the time of the first of those neighbours
@@ -80,6 +83,7 @@ class MergeTrack(TypedDict):
     quorum: NotRequired[list[float | None]]
     grace_end: NotRequired[list[float | None]]
     missing: NotRequired[list[list[int]]]
+    left_out: NotRequired[list[list[int]]]
     staleness: NotRequired[list[float | None]]
     staleness_max: NotRequired[list[float | None]]
     count_mean: NotRequired[list[float]]
@@ -95,6 +99,7 @@ class MergeFacts(TypedDict):
     t: float
     count: int
     missing: list[int]
+    left_out: NotRequired[list[int]]
 
 
 class StalenessMarks(TrackLine):
@@ -203,6 +208,7 @@ class TimelineData(TypedDict):
     loss, validation: training and validation loss
     logged: each value that the run logged, in the order of the menu
     merged_shares: by learner, the share of its tokens that were merged in the whole run; None before its first step
+    left_out_shares: by learner, the part of that share which the merge rule left out; absent if it left out nothing
     thinned: how the window was thinned; "" if it is complete
     why_unexplained: why this tape cannot explain merges; "" if it can
     """
@@ -220,6 +226,7 @@ class TimelineData(TypedDict):
     changes: NotRequired[list[SettingChange]]
     effects: NotRequired[list[EffectTrack]]
     merged_shares: NotRequired[list[float | None]]
+    left_out_shares: NotRequired[list[float | None]]
     thinned: NotRequired[str]
     why_unexplained: NotRequired[str]
 

@@ -11,7 +11,7 @@ from workbench.analysis.metrics.participation import first_opened_ns
 from workbench.analysis.presence import presences
 from workbench.analysis.tables import Array, Tables
 from workbench.protocol.records import Kind
-from workbench.tape.slices.merged_work import has_entered_merge, read_included
+from workbench.tape.slices.merged_work import find_left_out_rows, has_entered_merge, read_included
 from workbench.views.timeline.builder import MergeSeries
 from workbench.views.timeline.model import TIME_DECIMALS, MergeTrack, Window, round_for_json
 
@@ -36,7 +36,7 @@ class TapeMerges:
         tables = self._tables
         merges = tables.sliced["merges"]
         rows = self._rows[indices]
-        return {
+        track: MergeTrack = {
             "number": rows.tolist(),
             "event": merges["event"][rows].tolist(),
             "t": round_for_json(self.series.time_s[indices], TIME_DECIMALS),
@@ -47,6 +47,10 @@ class TapeMerges:
             "staleness": round_for_json(self.series.staleness[indices]),
             "missing": [np.flatnonzero(is_missing).tolist() for is_missing in self._is_missing[indices]],
         }
+        left_out = _read_left_out(tables, rows)
+        if any(left_out):
+            track["left_out"] = left_out
+        return track
 
 
 def find_merge_rows(tables: Tables, window: Window) -> tuple[int, int]:
@@ -110,6 +114,16 @@ def read_participants(tables: Tables, rows: Array) -> Array:
     recorded = read_included(tables.sliced, rows)[:, : tables.learners]
     is_included[:, : recorded.shape[1]] = recorded
     return is_included
+
+
+def _read_left_out(tables: Tables, rows: Array) -> list[list[int]]:
+    """Return the learners that the merge rule left out of each of some merges."""
+    table = tables.sliced["contributions"]
+    contributions = find_left_out_rows(tables.sliced, rows)
+    learners_by_merge: dict[int, list[int]] = {row: [] for row in rows.tolist()}
+    for merge, learner in zip(table["merge"][contributions], table["learner"][contributions], strict=True):
+        learners_by_merge[int(merge)].append(int(learner))
+    return [sorted(learners_by_merge[row]) for row in rows.tolist()]
 
 
 def _read_recorded_ns(tables: Tables, rows: Array) -> Array:

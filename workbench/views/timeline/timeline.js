@@ -9,7 +9,7 @@ function createTimeline(host, { report = null, pageKeys = false } = {}) {
   const state = {
     data: null, cursor_s: null, view: null, learner: -1, selection: null, playing: false, speed: 1, focus: null, axis: null,
     what_ifs: [], effects: [], subjects: [], subject: "", logged: "", can_ask: false, live: false, following: true, cone: true,
-    merged_shares: null, shares_are_recent: false, room: Infinity,
+    merged_shares: null, left_out_shares: null, shares_are_recent: false, room: Infinity,
   };
   const timeline = { state }, parts = buildElements(host, timeline);
   const bounds = () => report ? state.data.span : state.data.window;
@@ -255,11 +255,11 @@ function showScene(parts, scene) {
   parts.root.classList.toggle("tl-live", scene.live);
   const numbered = merge.number !== undefined;
   fill("title", merge.number, () => [numbered ? "Why merge " + numberText(merge.number, 0) : "Why"]);
-  fill("subtitle", merge, () => numbered ? [`${merge.count} of ${plural(merge.count + merge.missing.length, "learner")} at ${secondsText(merge.t, 1).replace(" ", "\u00a0")}`] : []);
+  fill("subtitle", merge, () => numbered ? [`${merge.count - merge.left_out.length} of ${plural(merge.count + merge.missing.length, "learner")} at ${secondsText(merge.t, 1).replace(" ", "\u00a0")}`] : []);
   fill("reasons", [merge, scene.learner], () => reasonsOf(scene));
   fill("shares", [merge, scene.learner], () => sharesOf(scene));
   fill("answer", whatIf && [whatIf.name, whatIf.verdict], () => whatIf ? answerOf(whatIf) : []);
-  fill("legend", [!scene.cone, data.thinned, data.faults.length, data.lanes.map(lane => !lane.dropped?.length)], () => legendOf(scene));
+  fill("legend", [!scene.cone, data.thinned, data.faults.length, !data.merges.left_out, data.lanes.map(lane => !lane.dropped?.length)], () => legendOf(scene));
   parts.interventions.show(scene);
   showLoggedMenu(parts, scene, fill);
   const [sign, word] = scene.playing ? ["❚❚", "pause"] : ["▶", "play"];

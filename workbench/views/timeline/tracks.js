@@ -160,6 +160,18 @@ const drawMergedShares = (paint, { data, palette, layout, merged_shares, shares_
   }
 };
 
+// At the end of a lane, the share of the learner's tokens that the merge rule left out. It is a part of the merged share.
+const drawLeftOutShares = (paint, { data, palette, layout, left_out_shares }) => {
+  const shares = left_out_shares ?? data.left_out_shares ?? [];
+  for (const { learner } of layout.heatMap ? [] : data.lanes) {
+    if (!(shares[learner] >= 0.005)) continue;
+    const bar = barOf(layout.lanes.get(learner), false), middle = bar.top + bar.height / 2, height = clamp(bar.height - 2, 12, 16);
+    const text = `${Math.round(100 * shares[learner])} % left out by the rule`, width = paint.measure(text, 11, 600) + 8;
+    paint.box(paint.right - width - 4, middle - height / 2, width, height, palette.ground, 0.92);
+    paint.text(text, paint.right - 8, middle + 0.5, palette.fault, { weight: 600, align: "right" });
+  }
+};
+
 // What runs through all tracks behind them: faults and the selection.
 const drawBands = (paint, { data, palette, layout, selection }) => paint.clipped(AXIS_HEIGHT, layout.height, () => {
   const height = layout.lanes.get(SYNCER).top - AXIS_HEIGHT;
@@ -203,5 +215,5 @@ const drawTracks = (canvas, scene) => {
   const paint = painterOf(canvas, scene.layout.height, scene.view, GUTTER, RIGHT);
   paint.box(0, 0, paint.width, scene.layout.height, scene.palette.ground);  // a saved image has no page behind it
   const layers = [drawAxis, drawBands, drawLoss, drawEffect, drawLogged, drawStaleness, drawCount, drawSyncer, drawLanes, drawFaults, drawArrows];
-  for (const draw of [...layers, drawMergedShares, drawChanges, drawCursor]) draw(paint, scene);
+  for (const draw of [...layers, drawMergedShares, drawLeftOutShares, drawChanges, drawCursor]) draw(paint, scene);
 };

@@ -13,6 +13,7 @@ from workbench.analysis.metrics.evaluations import locate_evaluations
 from workbench.analysis.metrics.faults import fault_spans
 from workbench.analysis.metrics.incidents import settings_changed
 from workbench.analysis.metrics.ledger import by_learner, ledger_of
+from workbench.analysis.metrics.left_out import left_out_by_learner, left_out_share
 from workbench.analysis.metrics.logged_series import logged_series
 from workbench.analysis.metrics.outages import describe_outage
 from workbench.analysis.tables import NS, Tables, once, tables_of
@@ -144,6 +145,8 @@ def timeline_data(
     add_staleness(lanes, work, merges_s, fragments=len(tables.sizes), marks_max=2 * merges_max)
     if with_shares and "merged_share" not in tape.wb.unsupported:
         data["merged_shares"] = round_for_json([row["merged_share"] for row in by_learner(ledger_of(tables))])
+        if left_out_share(tables):
+            data["left_out_shares"] = round_for_json(left_out_by_learner(tables))
     if series := logged_series(tables):
         data["logged"] = logged_lines(list(series), series.__getitem__, window, logged)
     return data
@@ -187,7 +190,10 @@ def merge_facts(tape: xr.DataTree, merge: int) -> MergeFacts:
     """Return the time and the learners of one row of /merges."""
     merges = tape_merges.TapeMerges(tables_of(tape), np.array([merge]))
     track = merges.describe(np.array([0]))
-    return MergeFacts(number=track["number"][0], t=track["t"][0], count=track["count"][0], missing=track["missing"][0])
+    facts = MergeFacts(number=track["number"][0], t=track["t"][0], count=track["count"][0], missing=track["missing"][0])
+    if "left_out" in track:
+        facts["left_out"] = track["left_out"][0]
+    return facts
 
 
 def run_span(tables: Tables) -> Window:
