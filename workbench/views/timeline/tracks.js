@@ -161,12 +161,13 @@ const drawMergedShares = (paint, { data, palette, layout, merged_shares, shares_
 };
 
 // At the end of a lane, the share of the learner's tokens that the merge rule left out. It is a part of the merged share.
-const drawLeftOutShares = (paint, { data, palette, layout, left_out_shares }) => {
+const drawLeftOutShares = (paint, { data, palette, layout, left_out_shares, shares_are_recent }) => {
   const shares = left_out_shares ?? data.left_out_shares ?? [];
   for (const { learner } of layout.heatMap ? [] : data.lanes) {
     if (!(shares[learner] >= 0.005)) continue;
     const bar = barOf(layout.lanes.get(learner), false), middle = bar.top + bar.height / 2, height = clamp(bar.height - 2, 12, 16);
-    const text = `${Math.round(100 * shares[learner])} % left out by the rule`, width = paint.measure(text, 11, 600) + 8;
+    const text = `${Math.round(100 * shares[learner])} % left out by the rule${shares_are_recent ? " overall" : ""}`;
+    const width = paint.measure(text, 11, 600) + 8;
     paint.box(paint.right - width - 4, middle - height / 2, width, height, palette.ground, 0.92);
     paint.text(text, paint.right - 8, middle + 0.5, palette.fault, { weight: 600, align: "right" });
   }
