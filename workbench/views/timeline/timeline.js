@@ -258,6 +258,7 @@ function showScene(parts, scene) {
   fill("subtitle", merge, () => numbered ? [`${merge.count - merge.left_out.length} of ${plural(merge.count + merge.missing.length, "learner")} at ${secondsText(merge.t, 1).replace(" ", "\u00a0")}`] : []);
   fill("reasons", [merge, scene.learner], () => reasonsOf(scene));
   fill("shares", [merge, scene.learner], () => sharesOf(scene));
+  parts.shares.classList.toggle("tl-reported", merge.why?.rule === "reported");
   fill("answer", whatIf && [whatIf.name, whatIf.verdict], () => whatIf ? answerOf(whatIf) : []);
   fill("legend", [!scene.cone, data.thinned, data.faults.length, !data.merges.left_out, data.lanes.map(lane => !lane.dropped?.length)], () => legendOf(scene));
   parts.interventions.show(scene);
