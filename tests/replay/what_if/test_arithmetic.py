@@ -229,7 +229,9 @@ def test_a_decision_that_arithmetic_from_a_round_on_takes_otherwise_changes_the_
     quiet: ParentRun, tmp_path: Path
 ) -> None:
     """Outer steps that make a model diverge give updates that are not finite: refused, where nothing was before."""
-    result = wb.what_if(quiet.tape, {"outer_rate": 100.0, "inner.rate": 1000.0}, from_round=12, out=tmp_path / "child")
+    too_fast = {"outer_rate": 100.0, "inner.rate": 1000.0}
+    with pytest.warns(wb.NonFiniteLossWarning):
+        result = wb.what_if(quiet.tape, too_fast, from_round=12, out=tmp_path / "child")
     assert (result.asked, result.kind) == ("arithmetic", "schedule")
     change = next(r for r in check(result, quiet) if r.kind == Kind.SETTING_CHANGED)
     assert change.round >= 12 and result.branch_event is not None
