@@ -94,6 +94,7 @@ def add_api(app: Sphinx, name: str, source: list[str]) -> None:
         "`wb`": [functions.get(public) or getattr(wb, public) for public in wb.__all__],
         "`tape.wb`": [TapeAnalyses],
         "`wb.views`": [getattr(wb.views, public) for public in wb.views.__all__],
+        "`wb.testing`": [getattr(wb.testing, public) for public in wb.testing.__all__],
         "`wl`": [getattr(wl, public) for public in wl.__all__],
     }
     for title, members in sections.items():

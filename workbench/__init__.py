@@ -19,7 +19,7 @@ from workbench import _compat
 from workbench.utils.logs import install_handler as _install_log_handler
 
 if TYPE_CHECKING:
-    from workbench import views
+    from workbench import testing, views
     from workbench.algorithms.custom_parts import merge_rule
     from workbench.algorithms.logged.collector import log
     from workbench.algorithms.rule_weights import report_weights
@@ -107,6 +107,7 @@ __all__ = [
     "simulate_tape",
     "study_inputs",
     "sweep",
+    "testing",
     "train_virtual",
     "verdict",
     "views",
@@ -159,7 +160,7 @@ _HOMES = {
     "verdict": "workbench.sweeps.verdicts",
     "what_if": "workbench.replay.what_if.api",
 }
-_MODULES = ("views",)
+_MODULES = ("testing", "views")
 """Public names that are modules."""
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import linecache
 from pathlib import Path
 from typing import Any
@@ -119,3 +120,42 @@ def test_the_count_of_a_policys_failures_is_a_lower_bound(names: dict[str, Any],
     with pytest.warns(wb.PartFailedWarning, match="at least 1 time") as warned:
         wb.train_virtual(out=tmp_path / "run", model=names["net"], data=names["waves"], work=too_many, **small)
     assert len(warned) == 1
+
+
+PARTS_OF_THE_PAGE = {
+    "trimmed": "merge",
+    "heavy": "outer",
+    "adam": "outer",
+    "primal_averaging": "outer",
+    "decayed": "correct",
+    "recent": "weights",
+    "signs": "codec",
+    "sparta": "fold",
+    "keep_steps": "fold",
+    "lazy_ring": "topology",
+    "growing_interval": "trigger",
+    "largest_change": "trigger",
+    "adacomm": "trigger",
+    "cautious": "work",
+    "growing": "work",
+}
+
+
+@pytest.mark.slow_except("adacomm", "cautious", "lazy_ring", "sparta")
+@pytest.mark.parametrize("name", PARTS_OF_THE_PAGE)
+def test_an_example_passes_the_checks_of_its_kind(names: dict[str, Any], name: str) -> None:
+    assert "checkpoint" in wb.testing.check_part(PARTS_OF_THE_PAGE[name], names[name])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("page", ["start/tutorial.md", "extend/logging.md", "analyse/sweeps.md"])
+def test_the_merge_rules_and_corrections_of_other_pages_pass_too(page: str, tmp_path: Path) -> None:
+    sources = [block.text for block in blocks(ROOT / "docs" / page) if block.kind in ("python", "py")]
+    functions = [node for source in sources for node in ast.parse(source).body if isinstance(node, ast.FunctionDef)]
+    parts = [node for node in functions if node.args.args and node.args.args[0].arg == "v"]
+    assert parts
+    for index, node in enumerate(parts):
+        file = tmp_path / f"part_{index}.py"
+        file.write_text(f"import numpy as np\nimport workbench as wb\n{ast.unparse(node)}\n", encoding="utf-8")
+        setting = "merge" if node.args.args[1].arg == "w" else "correct"
+        assert "checkpoint" in wb.testing.check_part(setting, f"{file}:{node.name}")

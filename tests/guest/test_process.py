@@ -73,7 +73,8 @@ def forbidden_changes(folder):
 
 
 def test_every_public_function_is_called():
-    functions = {f"wb.{name}" for name in wb.__all__ if name[0].islower() and name != "views"}
+    functions = {f"wb.{name}" for name in wb.__all__ if name[0].islower() and name not in ("testing", "views")}
+    functions |= {f"wb.testing.{name}" for name in wb.testing.__all__ if name[0].islower()}
     figures = {f"wb.views.{name}" for name in wb.views.__all__ if name[0].islower()}
     called = set(re.findall(r"(?<![.\w])(wb\.[\w.]+)\(", "\n".join(LINES)))
     assert (functions | figures) - called == set()

@@ -160,9 +160,13 @@ def names(tape: Any) -> dict[str, Any]:
             value = wb.__getattr__(name)
         exported[name] = arguments_of(value) if callable(value) and not _is_error(value) else {}
     figures = {name: getattr(wb.views, name) for name in wb.views.__all__}
+    checks = {name: getattr(wb.testing, name) for name in wb.testing.__all__}
     return {
         "workbench": exported,
         "workbench.views": {name: arguments_of(value) if callable(value) else {} for name, value in figures.items()},
+        "workbench.testing": {
+            name: {} if isinstance(value, type) else arguments_of(value) for name, value in checks.items()
+        },
         "Run": members_of(wb.Run),
         "RunConfig": {name: {} for name in members_of(wb.RunConfig())},
         "tape.wb": members_of(tape.wb),

@@ -15,6 +15,7 @@ REFERENCE = "".join((ROOT / "docs/reference" / page).read_text(encoding="utf-8")
 PREFIXES = {
     "workbench": "wb.",
     "workbench.views": "wb.views.",
+    "workbench.testing": "wb.testing.",
     "Run": "run.",
     "RunConfig": "config.",
     "tape.wb": "",
@@ -39,7 +40,7 @@ def test_every_new_name_of_the_package_is_in_the_reference():
     released = LAST_WITH_ALL_PATHS["surface"]["names"]
     names = surface.names(wb.open_tape(DEMO))
     names["RunConfig"] = names["RunConfig"].keys() - vars(wb.RunConfig()).keys()  # settings have a page of their own
-    added = [(owner, name) for owner in names for name in names[owner] if name not in released[owner]]
+    added = [(owner, name) for owner in names for name in names[owner] if name not in released.get(owner, ())]
     assert [pair for pair in added if not is_listed(*pair)] == []
 
 

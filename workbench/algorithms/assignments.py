@@ -112,6 +112,10 @@ class LiveSettings(Mapping[str, Any]):
     def __repr__(self) -> str:
         return repr(dict(self))
 
+    def changed(self, by_stored_key: Mapping[str, Any]) -> LiveSettings:
+        """Return a copy with other values."""
+        return LiveSettings({**self._values, **by_stored_key})
+
 
 @dataclass(frozen=True, kw_only=True)
 class WorkContext(SteeringContext):

@@ -102,7 +102,7 @@ def _try_topology(settings: Mapping[str, Any]) -> None:
 def _try_trigger(settings: Mapping[str, Any]) -> None:
     value = settings["trigger"]
     common = trial_context(DRIFT_SIZE)
-    steering = SteeringContext(**vars(common), settings=_live_settings(settings), loss=1.0)
+    steering = SteeringContext(**vars(common), settings=collect_live_settings(settings), loss=1.0)
     if not reads_drift(value):
         decision_of(value, [], steering, decision_of(value, [], steering)[1])
         return
@@ -122,7 +122,8 @@ def _try_trigger(settings: Mapping[str, Any]) -> None:
         )
 
 
-def _live_settings(settings: Mapping[str, Any]) -> LiveSettings:
+def collect_live_settings(settings: Mapping[str, Any]) -> LiveSettings:
+    """Return the live ones of all settings, with the options of their parts, as a part's ``ctx.settings``."""
     live = {key: settings[key] for key in live_keys()}
     for slot in [key for key in live if SETTINGS[key].slot]:
         live |= options_of(slot, live[slot])
@@ -131,27 +132,32 @@ def _live_settings(settings: Mapping[str, Any]) -> LiveSettings:
 
 def try_work(settings: Mapping[str, Any]) -> dict[str, Any]:
     """Try learners before their first step, and after it; return the settings that the policy begins with."""
+    ctx = trial_work_context(settings)
+    call_policy(settings["work"], ctx)
+    measured = replace(ctx, step_s=(1.0,) * len(ctx.learners))
+    return call_policy(settings["work"], measured).settings
+
+
+def trial_work_context(settings: Mapping[str, Any]) -> WorkContext:
+    """Return the context of a work policy when all learners have joined, before their first step."""
     count = settings["learners"]
-    for step_s in (math.nan, 1.0):
-        ctx = WorkContext(
-            **vars(TensorContext((), (), ())),
-            fragment=-1,
-            seed=0,
-            learners=tuple(range(count)),
-            assignments=(Assignment(settings["inner.batch"], settings["inner.accumulation"]),) * count,
-            step_s=(step_s,) * count,
-            batch=settings["inner.batch"],
-            batch_unit=batch_unit(settings),
-            layers=settings["model.layers"],
-            gradient_delay=settings["inner.gradient_delay"],
-            allows_deadlines=allows_deadlines(settings["period"], settings["merge"]),
-            merges=0,
-            elapsed=0.0,
-            time_s=0.0,
-            last_merge=None,
-            rounds=settings["rounds"],
-            scripted=bool(settings["script.command"]),
-            settings=_live_settings(settings),
-        )
-        result = call_policy(settings["work"], ctx)
-    return result.settings
+    return WorkContext(
+        **vars(TensorContext((), (), ())),
+        fragment=-1,
+        seed=0,
+        learners=tuple(range(count)),
+        assignments=(Assignment(settings["inner.batch"], settings["inner.accumulation"]),) * count,
+        step_s=(math.nan,) * count,
+        batch=settings["inner.batch"],
+        batch_unit=batch_unit(settings),
+        layers=settings["model.layers"],
+        gradient_delay=settings["inner.gradient_delay"],
+        allows_deadlines=allows_deadlines(settings["period"], settings["merge"]),
+        merges=0,
+        elapsed=0.0,
+        time_s=0.0,
+        last_merge=None,
+        rounds=settings["rounds"],
+        scripted=bool(settings["script.command"]),
+        settings=collect_live_settings(settings),
+    )

@@ -20,13 +20,14 @@ import xxhash
 
 from workbench.algorithms.aggregators import AGGREGATORS
 from workbench.algorithms.context import MergeContext
-from workbench.algorithms.custom_parts import apply_correction, apply_rule, outer_step
+from workbench.algorithms.custom_parts import apply_correction, apply_rule, outer_step, unpack_part_state
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import outer_digest
 from workbench.algorithms.fragments import STATISTIC, FragmentLayout
 from workbench.algorithms.interfaces import Aggregator, AggregatorInputs, GeometrySums, OuterGradient, OuterStep
 from workbench.algorithms.jit import addresses, flush_to_zero
 from workbench.algorithms.kernels import BLOCK, average_geometry
+from workbench.algorithms.logged.collector import LogCollector
 from workbench.algorithms.merge_geometry import FragmentGeometry, cosines
 from workbench.algorithms.outer import OUTER_OPTIMIZERS
 from workbench.algorithms.packed_states import WITH_CORRECTION, join_states, pack, split_states, unpack
@@ -359,6 +360,54 @@ def _merge_whole_fragment(job: MergeJob, shares: np.ndarray, totals: _MergeTotal
     merge_states = join_states(rule_state, correction_state, WITH_CORRECTION)
     info = totals.build_info(memory=join_states(merge_states, outer_state))
     return info._replace(eval_params=copy_statistics(job, eval_params))
+
+
+class RuleCall(NamedTuple):
+    """Inputs and results of the merge rule in one merge."""
+
+    v: np.ndarray  # float32 (learner, size): the outer gradients, after any correction
+    w: np.ndarray  # float32 (learner,): their shares
+    state: Any  # the rule's state before the merge, or None
+    ctx: MergeContext
+    delta: np.ndarray  # float32 (size,): the rule's result, before a discount for staleness
+    norm: float  # as in `MergeInfo`
+    rule_weights: tuple[float, ...] | None  # likewise
+
+
+def call_merge_rule(job: MergeJob) -> RuleCall:
+    """Call a job's correction and merge rule as `merge_fragment` does, but write and log nothing.
+
+    The result shares no memory with the job, so later merges leave it as it is. Raises as `merge_fragment` does.
+    """
+    job = job._replace(
+        anchors=tuple(read_only(anchor.copy()) for anchor in job.anchors),
+        values=tuple(values.copy() for values in job.values),
+        theta=read_only(job.theta.copy()),
+        state=job.state.copy(),
+    )
+    merge_states, _outer_state = split_states(job.memory)
+    rule_state, correction_state = split_states(merge_states, WITH_CORRECTION)
+    shares = normalize_weights(job.weights)
+    totals = _MergeTotals(job, shares, with_digests=False)
+
+    with flush_to_zero(), np.errstate(all="ignore"), LogCollector():
+        anchors, values, _correction_state = _correct_outer_grads(job, correction_state)
+        outer_grads = np.stack([anchor - value for anchor, value in zip(anchors, values, strict=True)])
+        if job.settings.merge in AGGREGATORS:
+            delta = _merge_by_compiled_rule(job, anchors, values, shares, totals)
+        else:
+            delta, _rule_state = _merge_by_function(job, anchors, values, shares, totals, rule_state)
+
+    info = totals.build_info()
+    return RuleCall(
+        v=outer_grads,
+        w=shares.astype(np.float32),
+        state=unpack_part_state(read_part(job.settings.merge), rule_state),
+        ctx=make_merge_context(job, "merge"),
+        delta=delta.copy(),  # a rule may write to its result again
+        norm=info.norm,
+        rule_weights=info.rule_weights,
+    )
 
 
 def _correct_outer_grads(

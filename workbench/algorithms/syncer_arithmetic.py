@@ -16,7 +16,7 @@ that have begun, which read the versions that it replaces.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cached_property
 from typing import Any, NamedTuple
 
@@ -161,6 +161,8 @@ class SyncerArithmetic:
     ) -> None:
         self.has_rows = has_rows
         self.update_codec = update_codec
+        self.before_job: Callable[[MergeJob], None] | None = None
+        """Observer of each merge's inputs, which must write to none of the job's arrays."""
         self._threads = threads
         self._protects_statistics = protects_statistics
         self._inner_step = inner_step
@@ -380,6 +382,8 @@ class SyncerArithmetic:
         free_slot = slots.choose_free(self._get_current_slot(fragment))
         part_states, codec_state = split_memory(self._view_training_memory(fragment, current_version))
         job = self._build_job(fragment, new_version, rows, settings, free_slot, part_states)
+        if self.before_job is not None:
+            self.before_job(job)
 
         slots.header[free_slot, VERSION] = UNPUBLISHED  # so that no reader trusts the slot while it is written
         fence()

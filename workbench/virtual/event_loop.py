@@ -32,7 +32,7 @@ from workbench.utils.ownership import remove_own
 from workbench.utils.run_layout import AUTOSAVE_LAYOUT
 from workbench.virtual.autosave import autosaving
 from workbench.virtual.jax_backend import JaxBackend
-from workbench.virtual.results import RunFailed, RunLost, TrainedRun, TrainingProgress
+from workbench.virtual.results import PartsKeepFailing, RunFailed, RunLost, TrainedRun, TrainingProgress
 from workbench.virtual.stalls import StallDetector
 from workbench.virtual.tape_writer import RecordMonitor, TapeWriter
 from workbench.virtual.world import World
@@ -205,7 +205,7 @@ def _check_part_failures(world: World, failures: list[str], part_errors: Sequenc
     part_traceback = None
     if part_errors:
         part_traceback = part_errors[0].__traceback__  # with it, a debugger opens in the part's own code
-    raise RunLost(f"merges keep failing: {failures[-1]}").with_traceback(part_traceback)
+    raise PartsKeepFailing(f"merges keep failing: {failures[-1]}").with_traceback(part_traceback)
 
 
 def _free_disk_space(folder: RunFolder, world: World) -> bool:

@@ -85,6 +85,10 @@ class RunLost(RuntimeError):
     """The run cannot continue: its state is invalid, no events are left, or a custom part keeps failing."""
 
 
+class PartsKeepFailing(RunLost):
+    """The run was given up, because custom parts have failed too often since its last merge."""
+
+
 class RunFailed(RunLost):
     """The run was stopped because further training was pointless. Its tape is closed.
 

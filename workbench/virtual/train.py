@@ -68,7 +68,7 @@ from workbench.virtual.first_merge import check_virtual_time_budget, check_virtu
 from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.results import TrainedRun, TrainingProgress
 from workbench.virtual.tape_writer import TapeWriter
-from workbench.virtual.world import World
+from workbench.virtual.world import Observer, World
 
 logger = logging.getLogger(__name__)
 
@@ -207,6 +207,7 @@ def train_config(
     out: str | Path | None,
     faults: FaultPlanLike,
     progress: Callable[[TrainingProgress], None] | None,
+    build_observer: Callable[[RunConfig], Observer] | None = None,
 ) -> TrainedRun:
     """Check a config, log its warnings and train it in virtual time. The caller reports the incidents.
 
@@ -220,6 +221,8 @@ def train_config(
         Tables of a scenario, or its file.
     progress : callable or None
         Called repeatedly with a `TrainingProgress`.
+    build_observer : callable, optional
+        Returns an observer of the run's world, given its final config.
     """
     started_s = time.monotonic()
 
@@ -231,7 +234,8 @@ def train_config(
     check_placeholders(program)
     _log_corpus_files(config, program)
     _log_start_warnings(program, fault_plan)
-    return train_program(program, out, fault_plan, progress, started_s)
+    observer = None if build_observer is None else build_observer(program.config)
+    return train_program(program, out, fault_plan, progress, started_s, observer=observer)
 
 
 def prepare_program(config: RunConfig, fits_fragments: bool = False, has_trial: bool = True) -> Program:
@@ -305,6 +309,7 @@ def train_program(
     began: float,
     autosaves: bool = True,
     logs_idle: bool = True,
+    observer: Observer | None = None,
 ) -> TrainedRun:
     """Create a run's folder, and train a program there in virtual time. Raises as `train_virtual` does.
 
@@ -324,6 +329,8 @@ def train_program(
         Whether to write autosaves. A run that nobody would resume needs none.
     logs_idle : bool
         Whether to log the settings that have no effect. A sweep does that once for all its runs.
+    observer : Observer, optional
+        Sees every event of the run.
     """
     config = program.config
     plan = plan_run(config, clock="virtual", faults=faults)
@@ -343,7 +350,9 @@ def train_program(
 
     backend = JaxBackend(config, program, folder.checkpoints, folder.slots)
     writer = TapeWriter(folder, header)
-    build_world = partial(build_training_world, backend, writer, header, faults=numbered(plan.faults))
+    build_world = partial(
+        build_training_world, backend, writer, header, faults=numbered(plan.faults), observer=observer
+    )
     with closing(program), hold_memory_claim(demand, folder):
         return run_world(build_world, backend.digest, writer, progress, started_s=began, autosaves=autosaves)
 
@@ -381,6 +390,7 @@ def build_training_world(
     header: dict[str, Any],
     faults: FaultPlan = NO_FAULTS,
     history: RunHistory | None = None,
+    observer: Observer | None = None,
 ) -> World:
     """Return the world of a run: its state machines, with a virtual clock and network.
 
@@ -396,6 +406,8 @@ def build_training_world(
         Numbered faults to inject.
     history : RunHistory, optional
         The past of a run that is resumed.
+    observer : Observer, optional
+        Sees every event of the run.
     """
     config = backend.config
     identity: Detail = {
@@ -416,6 +428,7 @@ def build_training_world(
         backend,
         faults,
         journal=writer.append,
+        observer=observer,
         sizes=backend.fragmentation.sizes,
         identity=identity,
         earlier=history,

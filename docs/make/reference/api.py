@@ -134,6 +134,11 @@ A name is [public](compatibility.md#what-is-public) if this page or [Tables](tab
     for name in wb.views.__all__:
         if callable(value := getattr(wb.views, name)):
             yield f"| `wb.views.{name}{signature(value)}` | {sentence(value)} |"
+    yield "\n## Tests\n\n| `wb.testing` | [guide](../extend/testing.md) |\n|---|---|"
+    for name in wb.testing.__all__:
+        value = getattr(wb.testing, name)
+        called = "" if isinstance(value, type) else signature(value)
+        yield f"| `wb.testing.{name}{called}` | {sentence(value)} |"
     yield "\n## In a training script\n\n| `import workbench_loop as wl` | |\n|---|---|"
     for name in workbench_loop.__all__:
         value = getattr(workbench_loop, name)

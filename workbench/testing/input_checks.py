@@ -1,0 +1,130 @@
+"""Checks that a part takes the inputs of a run with faults, and that a replay or a resume gets the same from it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import pairwise
+
+import numpy as np
+
+from workbench.testing.callers import RoundOutcome
+from workbench.testing.failures import CheckFailed
+from workbench.testing.inputs import STALENESS_MAX, PartUnderTest, TrialRound
+from workbench.testing.trials import Trial
+
+ROUNDS = 6
+
+
+def make_ordinary_rounds(part: PartUnderTest) -> list[TrialRound]:
+    return part.make_rounds([part.learners] * ROUNDS)
+
+
+def check_ordinary(trial: Trial) -> None:
+    """All learners contribute, with unequal weights."""
+    trial.run(make_ordinary_rounds(trial.part))
+
+
+def check_few_rows(trial: Trial) -> None:
+    """Each smaller number of learners contributes, from one, or from the merge rule's ``min_contributions``."""
+    part = trial.part
+    failures = {}
+    for count in range(part.fewest_rows, len(part.learners)):
+        try:
+            trial.run(part.make_rounds([part.learners[:count]] * 2))
+        except CheckFailed as error:
+            failures[count] = error
+    if not failures:
+        return
+
+    failure = failures[min(failures)]
+    if part.key == "merge":
+        needed = max(failures) + 1
+        failure.advice = f"if it needs {needed} contributions, give it the option `*, min_contributions={needed}`"
+    raise failure
+
+
+def check_missing_learners(trial: Trial) -> None:
+    """Learners drop out and come back, and one misses the first round."""
+    part = trial.part
+    everyone = part.learners
+    if len(everyone) == part.fewest_rows:
+        return
+    without_first = everyone[1:]
+    without_last = everyone[:-1]
+    last_ones = everyone[-part.fewest_rows :]
+    trial.run(part.make_rounds([everyone, without_first, without_last, last_ones, everyone]))
+    trial.run(part.make_rounds([without_first, everyone]))
+
+
+def check_zeros(trial: Trial) -> None:
+    """Outer gradients are zero: all of them, as at a learning rate of 0, or one learner's, or those of one tensor."""
+    part = trial.part
+    rounds = make_ordinary_rounds(part)
+    rounds[0].v[:] = 0
+    rounds[2].v[0] = 0
+    low, high = next(pairwise(part.layout.offsets))
+    rounds[3].v[:, low:high] = 0
+    rounds[4].v[:] = 0
+    trial.run(rounds)
+
+
+def check_zero_weights(trial: Trial) -> None:
+    """A contribution has the weight 0, which takes it out of the merge. Another outweighs the rest a million times."""
+    part = trial.part
+    rounds = make_ordinary_rounds(part)
+    first_weight, *other_weights = rounds[1].weights
+    rounds[1] = rounds[1]._replace(weights=(1e6 * first_weight, *other_weights))
+    if len(part.learners) > part.fewest_rows:
+        rounds[2] = rounds[2]._replace(weights=(0.0, *other_weights))
+    trial.run(rounds)
+
+
+def check_stale(trial: Trial) -> None:
+    """Some contributions are stale, and then all, unless the part has the option ``accepts_stale=False``."""
+    part = trial.part
+    if not part.spec.options.get("accepts_stale", True):
+        return
+    rounds = make_ordinary_rounds(part)
+    mixed_ages = tuple(learner % (STALENESS_MAX + 1) for learner in part.learners)
+    rounds[STALENESS_MAX] = rounds[STALENESS_MAX]._replace(ages=mixed_ages)
+    rounds[-2] = rounds[-2]._replace(ages=(1,) * len(part.learners))
+    trial.run(rounds)
+
+
+def check_same_bits(trial: Trial) -> None:
+    """Two runs get the same bits, as a replay needs."""
+    rounds = make_ordinary_rounds(trial.part)
+    index = _find_first_difference(trial.run(rounds), trial.run(rounds))
+    if index is not None:
+        raise trial.fail(
+            "it computes other bits from the same inputs, so no run with it would replay",
+            trial.describe(rounds, index),
+            "draw random numbers only from ctx.key, and read the time only from ctx.time_s",
+        )
+
+
+def check_checkpoint(trial: Trial) -> None:
+    """A run that returns from a checkpoint gets the same bits as one that went on."""
+    rounds = make_ordinary_rounds(trial.part)
+    restart_before = ROUNDS // 2
+    index = _find_first_difference(trial.run(rounds), trial.run(rounds, restart_before))
+    if index is not None:
+        raise trial.fail(
+            "it computes other bits in a new process, so it remembers something outside its state",
+            f"{trial.describe(rounds, index)}; a checkpoint was restored before round {restart_before + 1}",
+            "keep all that a call changes in the argument `state`, and return that",
+        )
+
+
+def _find_first_difference(outcomes: Sequence[RoundOutcome], others: Sequence[RoundOutcome]) -> int | None:
+    """Return the index of the first round whose results or states differ in any bit; None if none does."""
+    for index, (outcome, other) in enumerate(zip(outcomes, others, strict=True)):
+        if outcome.states != other.states or _to_bytes(outcome.result) != _to_bytes(other.result):
+            return index
+    return None
+
+
+def _to_bytes(result: object) -> bytes:
+    if isinstance(result, np.ndarray):
+        return result.tobytes()
+    return repr(result).encode()  # the text of a float tells all of its bits

@@ -1,0 +1,188 @@
+"""`check_part`, and the table of its checks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping
+from dataclasses import replace
+from typing import Any, NamedTuple
+
+from workbench.algorithms.codecs import load_codec
+from workbench.algorithms.fragments import Fragmentation
+from workbench.algorithms.logged.collector import LogCollector
+from workbench.config import RunConfig
+from workbench.config.aliases import documented_key, documented_keys, known_key, nearest
+from workbench.config.arguments import ConfigLike
+from workbench.config.capabilities import builds_model
+from workbench.config.custom_code.loading import discard_instances
+from workbench.config.given_keys import given_keys
+from workbench.config.keys import SETTINGS, flatten, with_options
+from workbench.config.registry import min_contributions
+from workbench.config.typed_settings import read_settings
+from workbench.errors import ConfigError
+from workbench.testing import input_checks, result_checks
+from workbench.testing.callers import CALLERS
+from workbench.testing.failures import CheckFailed
+from workbench.testing.inputs import PartUnderTest
+from workbench.testing.tiny import build_tiny_config
+from workbench.testing.trials import Trial
+from workbench.training.default_fragments import fit_fragments
+from workbench.training.initial_weights import fragmentation_of
+from workbench.utils.call_scope import call_scope
+
+CODECS = ("codec", "update_codec")
+LARGE_SHAPE = (315, 315)
+"""Shape of a further fragment for codecs: no 16-bit index reaches its end, and its size is odd."""
+
+
+class Check(NamedTuple):
+    """A check, and the stored keys of the settings whose parts it is for."""
+
+    run: Callable[[Trial], None]
+    keys: Collection[str]
+
+
+_ALL = tuple(CALLERS)
+_WITH_LEARNERS = tuple(key for key in CALLERS if key != "outer_rate")
+_WITH_STATE = tuple(key for key in _WITH_LEARNERS if key != "update_codec")
+_WITH_ARRAYS = ("trigger", "codec", "correct", "merge", "outer", "update_codec", "work", "fold")
+
+CHECKS = {
+    "ordinary": Check(input_checks.check_ordinary, _ALL),
+    "few_rows": Check(input_checks.check_few_rows, _WITH_LEARNERS),
+    "missing_learners": Check(input_checks.check_missing_learners, _WITH_LEARNERS),
+    "zeros": Check(input_checks.check_zeros, _WITH_ARRAYS),
+    "zero_weights": Check(input_checks.check_zero_weights, ("correct", "merge", "outer", "work")),
+    "stale": Check(input_checks.check_stale, ("weights", "correct", "merge", "outer", "work")),
+    "same_bits": Check(input_checks.check_same_bits, _ALL),
+    "checkpoint": Check(input_checks.check_checkpoint, _ALL),
+    "returns_state": Check(result_checks.check_returns_state, _WITH_STATE),
+    "state_by_learner": Check(result_checks.check_state_by_learner, ("merge",)),
+    "direction": Check(result_checks.check_direction, ("merge", "outer")),
+    "scale": Check(result_checks.check_scale, ("merge",)),
+    "reported_weights": Check(result_checks.check_reported_weights, ("merge",)),
+    "round_trip": Check(result_checks.check_round_trip, CODECS),
+    "error_feedback": Check(result_checks.check_error_feedback, ("codec",)),
+}
+"""The checks by name, in the order in which they run."""
+
+
+@call_scope()
+def check_part(
+    setting: str, part: Any, config: ConfigLike | None = None, *, skip: Collection[str] = (), **settings: Any
+) -> list[str]:
+    """Check a part on the inputs that it will meet in a run with faults; nothing is trained.
+
+    The part is stored and called as in a run, on made-up outer gradients. The first check that fails raises.
+    docs/extend/testing.md lists the checks.
+
+    Parameters
+    ----------
+    setting : str
+        The kind of part: ``merge``, ``outer``, ``codec``, ``update_codec``, ``correct``, ``weights``, ``fold``,
+        ``topology``, ``trigger``, ``work``, or ``outer_learning_rate`` for a schedule.
+    part : object
+        Any value of that setting: a function, an optax optimiser or schedule, or the name of a built-in part.
+    config : RunConfig, str, path or mapping, optional
+        As for `train_tiny`. Its model gives the fragments, so use a small one.
+    skip : collection of str
+        Names of checks that the part fails by design.
+    **settings
+        The part's options, such as ``merge.trim``, and other settings that it depends on, such as ``learners``.
+
+    Returns
+    -------
+    list of str
+        The names of the checks that it has passed.
+
+    Raises
+    ------
+    CheckFailed
+        The part fails a check. If it has raised an error, that is the ``__cause__``.
+    ConfigError
+        No run would accept the part, or a setting or the name of a check is wrong.
+
+    Examples
+    --------
+    >>> check_part("weights", "tokens")[:3]
+    ['ordinary', 'few_rows', 'missing_learners']
+    """
+    __tracebackhide__ = True
+    key = known_key(setting, SETTINGS)
+    if key not in CALLERS:
+        raise ConfigError(
+            f"{setting!r:.60} is no kind of part{nearest(setting, CALLERS)}; allowed: {documented_keys(CALLERS)}; "
+            "test a model or an inner optimiser with train_tiny",
+            code="unknown_key",
+        )
+    names = _select_checks(key, skip)
+    if isinstance(config, Mapping):
+        settings = {**config, **settings}
+        config = None
+
+    try:
+        subjects = list(_list_subjects(key, part, config, settings))
+        for name in names:
+            for subject in subjects:
+                with LogCollector():  # discards what the part logs
+                    CHECKS[name].run(Trial(subject, name))
+    except CheckFailed as failure:
+        raise failure.with_traceback(None) from failure.__cause__  # the frames that matter are those of the part
+    finally:
+        discard_instances()
+    return names
+
+
+def _select_checks(key: str, skip: Collection[str]) -> list[str]:
+    """Return the names of the checks for a kind of part, without those in ``skip``."""
+    skipped = [skip] if isinstance(skip, str) else list(skip)
+    for name in skipped:
+        if name not in CHECKS:
+            line = f"skip has {name!r:.60}, which is no check{nearest(name, CHECKS)}; allowed: {', '.join(CHECKS)}"
+            raise ConfigError(line, code="unknown_word")
+    return [name for name, check in CHECKS.items() if key in check.keys and name not in skipped]
+
+
+def _list_subjects(
+    key: str, part: Any, config: ConfigLike | None, settings: Mapping[str, Any]
+) -> Iterator[PartUnderTest]:
+    """Yield the part with each fragment on which it is checked."""
+    prefixes = (f"{key}.", f"{documented_key(key)}.")
+    options = {name: value for name, value in settings.items() if name.startswith(prefixes)}
+    others = {name: value for name, value in settings.items() if name not in options}
+    run_config = build_tiny_config(config, others)
+    if not builds_model(run_config):
+        raise ConfigError("check_part cannot read the tensors of a script; leave it out, or use train_tiny")
+    run_config = fit_fragments(run_config)
+
+    values = _choose_values(key, part, options, run_config)
+    if key in CODECS:
+        load_codec(values[key], key)
+
+    fragmentation = fragmentation_of(run_config)
+    subject = PartUnderTest(key, values, run_config, fragmentation, fragment=0)
+    for fragment in range(fragmentation.fragments):
+        yield replace(subject, fragment=fragment)
+
+    is_own_model = config is not None or any(name.startswith(("model", "preset")) for name in others)
+    if key in CODECS and not is_own_model:
+        matrix = next(spec for spec in fragmentation.tensors if spec.kind == "matrix")
+        large = Fragmentation(tensors=(matrix._replace(shape=LARGE_SHAPE),), assignment=(0,), fragments=1)
+        few_learners = {**values, "learners": subject.fewest_rows}  # more would only take longer
+        yield replace(subject, values=few_learners, fragmentation=large)
+
+
+def _choose_values(key: str, part: Any, options: Mapping[str, Any], config: RunConfig) -> dict[str, Any]:
+    """Return all settings by stored key, with the part and its options, and with enough learners for the merge rule."""
+    values = flatten(config)
+    changes = {key: part} | {f"{key}.{name.partition('.')[2]}": value for name, value in options.items()}
+    values |= with_options(read_settings(changes), values.__getitem__)
+    if not isinstance(values[key], str):
+        raise ConfigError(f"{documented_key(key)} = {part!r:.60} is no schedule", code="wrong_type", key=key)
+
+    fewest_rows = min_contributions(values["merge"])
+    if "learners" not in given_keys(config):
+        values["learners"] = max(config.learners, fewest_rows + 2)  # so that two can be missing
+    elif config.learners < fewest_rows:
+        line = f"the merge rule needs {fewest_rows} contributions, but learners = {config.learners}"
+        raise ConfigError(line, code="conflict", key="learners")
+    return values
