@@ -42,14 +42,19 @@ def has_no_work_left(state: SyncerState, member: Member, p: int) -> bool:
 
 
 def required_quorum(state: SyncerState, round_: Round) -> int:
-    """Return the contributions that a round needs: K, less the learners with no work left, and at least one."""
+    """Return the contributions that a round needs: K, less the learners with no work left, and at least one.
+
+    It still waits for as many as its merge rule needs, if so many can come.
+    """
     if not isinstance(state.loop_end, int):
         return state.book.policy.quorum
-    silent = (
-        m for m in state.members.values() if m.learner not in round_.contributions and m.learner not in round_.guarded
-    )
+
+    arrived = {*round_.contributions, *round_.guarded}
+    silent = [member for member in state.members.values() if member.learner not in arrived]
     num_without_work = sum(has_no_work_left(state, member, round_.p) for member in silent)
-    return max(state.book.policy.quorum - num_without_work, 1)
+    num_possible = len(arrived) + sum(member.connected for member in silent) - num_without_work
+    num_needed = gate.required_contributions(state, round_.settings.merge)
+    return max(state.book.policy.quorum - num_without_work, min(num_needed, num_possible), 1)
 
 
 def is_round_needless(state: SyncerState, round_: Round) -> bool:
