@@ -17,6 +17,7 @@ from workbench.config.custom_code.equivalence import first_difference
 from workbench.config.custom_code.inspection import ORIGIN
 from workbench.config.custom_code.named_files import names_code
 from workbench.config.custom_code.sources import digest_of, line_of, trusted
+from workbench.config.custom_code.submodules import import_submodules
 from workbench.errors import ConfigError
 from workbench.utils.part_imports import allow_part_imports
 from workbench.utils.paths import local_path
@@ -71,6 +72,7 @@ def execute(name: str, source: str) -> Callable[..., Any]:
     module = ModuleType(f"workbench_part_{digest}")
     sys.modules[module.__name__] = module  # a dataclass looks for its module there
     try:
+        import_submodules(source, place)
         exec(compile(source, place, "exec"), vars(module))
         function: Callable[..., Any] = getattr(module, name)
     except (Exception, SystemExit) as error:
