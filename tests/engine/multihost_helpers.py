@@ -71,6 +71,8 @@ class ByHand:
         Where the syncer listens.
     within : sequence of str
         Command that leads to the syncer's host.
+    parts : sequence of str
+        Custom parts for every command, as ``KEY=FILE.py:NAME``.
     **values
         Keys of the configuration beside those of a tiny run.
     """
@@ -81,9 +83,11 @@ class ByHand:
         keys: bool = True,
         listen: str = "tcp://127.0.0.1:0",
         within: Sequence[str] = (),
+        parts: Sequence[str] = (),
         **values: Any,
     ) -> None:
         self.place = place
+        self.with_parts = [word for part in parts for word in ("--set", part)]
         self.config = place / "config.toml"
         self.config.write_text(to_toml(tiny(**{"learners": 2, "recovery": "peer", **values})))
         self.keys = place / "keys"
@@ -95,7 +99,8 @@ class ByHand:
         until(lambda: bool(self.address) or self.syncer.process.poll() is not None, "the syncer listens")
 
     def _start(self, name: str, *words: str, within: Sequence[str] = ()) -> Command:
-        command = Command(self.place, name, *words, "--config", str(self.config), *self.with_keys, within=within)
+        options = ("--config", str(self.config), *self.with_keys, *self.with_parts)
+        command = Command(self.place, name, *words, *options, within=within)
         self.commands.append(command)
         return command
 
@@ -135,9 +140,9 @@ class ByHand:
         """Wait for ``more`` further merges."""
         self.run.wait(rounds=self.run.status()["merges"] + more, timeout_s=GUARD_S)
 
-    def replay(self) -> dict[str, Any]:
+    def replay(self, *words: str) -> dict[str, Any]:
         """Return the report of a replay in a new process: only there can XLA still make a mesh's CPU devices."""
-        command = Command(self.place, "replay", "replay", str(self.run_path), "--json")
+        command = Command(self.place, "replay", "replay", str(self.run_path), "--json", *words)
         self.commands.append(command)
         assert command.ended() == 0, command.out.read_text() + command.output
         return json.loads(command.out.read_text())

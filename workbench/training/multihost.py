@@ -187,12 +187,13 @@ class MultiHostProgram(TrainingProgram):
     def __init__(
         self, config: RunConfig, corpus: Corpus, hosts: int, send: Callable[[Mapping[int, HostCommand]], None]
     ) -> None:
-        super().__init__(config, corpus)
         self._others = range(1, hosts)
+        # First, since tracing a custom model starts JAX's backend, which waits until all hosts have started theirs.
+        send({host: InitHosts(host, hosts) for host in self._others})
+        super().__init__(config, corpus)
         self._send = send
         self._gathering = threading.Lock()  # all hosts must begin their collectives in one order
         self._digests: dict[str, int] = {}  # of the parameters that the hosts have got since the last step
-        send({host: InitHosts(host, hosts) for host in self._others})
         self._worker = HostWorker(config, InitHosts(0, hosts))
         self.step = self._together
 

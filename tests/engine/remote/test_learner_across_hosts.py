@@ -20,6 +20,24 @@ from workbench.engine.remote.multihost import FollowerHost, LeaderHost, host_cla
 
 SOON = NamedTimeout("connect_limit_s", 0.3)
 LATER = NamedTimeout("connect_limit_s", 60.0)
+CUSTOM_PARTS = """
+import jax
+import numpy as np
+
+
+def linear():
+    def init(key):
+        return {"kernel": jax.random.normal(key, (4, 2))}
+
+    def loss(params, batch):
+        return ((batch @ params["kernel"]) ** 2).mean()
+
+    return init, loss
+
+
+def points(seed, learner, n):
+    return np.random.default_rng([seed, learner + 1, n]).standard_normal((8, 4), np.float32)
+"""
 
 
 def test_hosts_agree_on_settings_and_versions_before_anything_starts(port: int, tmp_path: Path) -> None:
@@ -110,3 +128,20 @@ def test_a_learner_is_lost_with_one_of_its_hosts_and_the_others_train_on(port: i
     finally:
         hand.close()
     assert hand.replay()["bit_exact"]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("real_processes")
+def test_a_learner_with_a_custom_model_trains_across_hosts(port: int, tmp_path: Path) -> None:
+    (tmp_path / "own.py").write_text(CUSTOM_PARTS)
+    parts = ["model=own.py:linear", "data=own.py:points"]
+    hand = ByHand(tmp_path, learners=1, fragments=1, parts=parts, **{"inner.mesh": "data=2"})
+    over = ("--coordinator", f"tcp://127.0.0.1:{port}", "--host")
+    try:
+        hand.learner(0, "first", *over, "0/2")
+        hand.learner(0, "second", *over, "1/2")
+        hand.stepping(0, 1)
+        hand.merged(3)
+    finally:
+        hand.close()
+    assert hand.replay("--trust")["bit_exact"]
