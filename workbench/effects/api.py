@@ -12,6 +12,7 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.statistics import widened_level
+from workbench.config import from_toml
 from workbench.config.arguments import join_changes
 from workbench.config.completion import offer_keywords_of
 from workbench.config.keywords import WhatIfKeywords, collect_what_if_settings
@@ -30,8 +31,10 @@ from workbench.faults.scenario import FaultPlanLike
 from workbench.health.failure_warnings import FailureWarner
 from workbench.replay.what_if.api import question_of
 from workbench.replay.what_if.plan import AFTER_THE_END, Planner, WhatIfQuestion
+from workbench.tape.run_files import describe_changed_parts
 from workbench.utils.call_scope import call_scope
 from workbench.utils.limits import SEEDS_MAX
+from workbench.utils.logs import log_notes
 from workbench.utils.paths import PathArgument
 from workbench.utils.progress import QUIET_S, ProgressCallback, reporting
 
@@ -156,6 +159,9 @@ def effect(
         reads_stored_pairs = pairs == 0 and bool(comparisons[0].pairs)  # earlier releases stored them for any question
         if not reads_stored_pairs:
             require_change(planner, comparisons[0].plan)
+
+    header = planner.tape.attrs
+    log_notes(logger, describe_changed_parts(header, from_toml(header["config"]), question.values), logging.WARNING)
 
     with reporting("pairs", progress, QUIET_S) as report:
         PairTrainer(comparisons, pairs, on, report).train_missing_pairs()

@@ -13,6 +13,7 @@ import xarray as xr
 
 from workbench.algorithms.part_tracebacks import find_traceback, identify_failure, read_tracebacks
 from workbench.analysis.run_sets.figures import number
+from workbench.analysis.run_sets.run_entries import read_run_header
 from workbench.analysis.run_sets.sweep_files import (
     SWEEP,
     TUNING,
@@ -22,6 +23,7 @@ from workbench.analysis.run_sets.sweep_files import (
     outcome_of,
     write_place,
 )
+from workbench.config import flatten, from_toml
 from workbench.config.script_trust import require_trusted
 from workbench.errors import ConfigError
 from workbench.health.failure_warnings import FailureWarner
@@ -48,10 +50,11 @@ from workbench.sweeps.tuning import (
     tune_sides,
     with_tuned_values,
 )
+from workbench.tape.run_files import describe_changed_parts
 from workbench.tape.run_folder import free_name
 from workbench.utils.files import typed, write_private
 from workbench.utils.formatting import plural
-from workbench.utils.logs import NO_PREFIX
+from workbench.utils.logs import NO_PREFIX, log_notes
 from workbench.utils.ownership import foreign_files
 from workbench.utils.paths import local_path
 from workbench.utils.progress import ProgressCallback
@@ -154,6 +157,7 @@ class SweepPlan(NamedTuple):
         cells = with_tuned_values(self.cells, tuned)
         runs, is_interrupted = train_all(cells, out, progress, on=on, needs_loss=needs_loss, made_trials=made_trials)
         _log_failures(runs)
+        _log_bypassed_parts(runs)
         self._store_swept_values(runs, tuned)
         _warn_of_failed_parts(runs, trial_runs)
         return self._build_dataset(runs, tuned).assign_attrs(interrupted=int(is_interrupted))
@@ -340,3 +344,16 @@ def _warn_of_failed_parts(runs: TrainedCells, trial_runs: TrainedCells) -> None:
         line, folder = failures[0]
         extent = f"It failed in {plural(len(failures), 'run')} of the sweep, first in {folder}"
         warner.warn_of_part(line, extent, partial(find_traceback, line, folder))
+
+
+def _log_bypassed_parts(runs: TrainedCells) -> None:
+    """Warn once of each set of parts that the statistics of some run bypass. Only its header tells if it has any."""
+    warnings = []
+    for cell, (run_spec, result) in runs.items():
+        if result is None or not cell.has_first_seed:
+            continue
+        header = read_run_header(Path(run_spec.folder))
+        if "config" in header:  # its own, since a script's tensors decide the number of fragments
+            config = from_toml(header["config"])
+            warnings += describe_changed_parts(header, config, flatten(config))
+    log_notes(logger, dict.fromkeys(warnings), logging.WARNING)

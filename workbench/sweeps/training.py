@@ -493,7 +493,7 @@ def check_run(
         if config.virtual.trace:
             read_trace(config.virtual.trace)
         with tracking(sources), read_log():  # the runs of this worker will use the modules that are imported here
-            program = prepare_program(config, has_trial=has_trial)
+            program = prepare_program(config, has_trial=has_trial, warns_of_statistics=False)
             faults_of(program.config, order.chaos)
         if RunLength.of(program.config).is_endless:  # only now, since a script gives its own length
             line = "the runs of a sweep must end; give rounds, total_steps or a budget such as until.tokens"
@@ -553,7 +553,7 @@ def _trained(order: RunSpec, config: RunConfig) -> SweepRunResult:
     try:
         config, planned_faults = under_conditions(config, order.conditions)
         # Its config has the length that a script gives. `check_run` has made the trial.
-        program = prepare_program(config, has_trial=False)
+        program = prepare_program(config, has_trial=False, warns_of_statistics=False)
         random_faults = faults_of(program.config, order.chaos)
         run = train_program(  # without the warnings about the data, which the sweep has given once
             program,

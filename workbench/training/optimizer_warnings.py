@@ -13,10 +13,12 @@ from workbench.training.program import TrainingProgram
 from workbench.training.trainer import Program
 
 
-def optimizer_warnings(program: Program) -> list[str]:
+def optimizer_warnings(program: Program, with_statistics: bool = True) -> list[str]:
     """Return the warnings about a new run's model and optimiser; a script's client checks all but its statistics."""
     config = program.config
-    bypassed = describe_bypassed_parts(flatten(config), program.fragmentation.tensors, config.model.numerics)
+    bypassed = None
+    if with_statistics:
+        bypassed = describe_bypassed_parts(flatten(config), program.fragmentation.tensors, config.model.numerics)
     if not isinstance(program, TrainingProgram):
         return [bypassed] if bypassed else []
     warnings = [program.validation_note, program.trial_note, _muon_head_warning(program), bypassed]
@@ -43,8 +45,8 @@ def _warnings_of(config: RunConfig, traits: OptimizerTraits) -> list[str]:
     if traits.scales_updates and not has_own_learning_rate(config.inner.optimizer):
         warnings.append(
             "ignores its argument, so inner.learning_rate and inner.lr_schedule have no effect, and tuning them "
-            "changes nothing, while a live change scales its updates by the new value over the first; use the "
-            "argument, or remove it"
+            "changes nothing, while a work policy's value scales its updates by the new value over the first; use "
+            "the argument, or remove it"
         )
     if traits.unfollowed_counts:
         warnings.append(

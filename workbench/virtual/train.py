@@ -238,12 +238,15 @@ def train_config(
     return train_program(program, out, fault_plan, progress, started_s, observer=observer)
 
 
-def prepare_program(config: RunConfig, fits_fragments: bool = False, has_trial: bool = True) -> Program:
+def prepare_program(
+    config: RunConfig, fits_fragments: bool = False, has_trial: bool = True, warns_of_statistics: bool = True
+) -> Program:
     """Set this process up for a new run, and return its program: the model or script, with its corpus.
 
     The program's ``config`` also has the values that follow from a pretrained model, the corpus and the script.
     With ``fits_fragments``, so does a default of ``fragments``; a sweep has fitted that in its plan.
     Without ``has_trial`` a custom model is not compared with a plain loop, as in a sweep that has done so before.
+    Without ``warns_of_statistics`` it does not name the parts that statistics bypass; a sweep does that once for all.
 
     Raises
     ------
@@ -271,7 +274,7 @@ def prepare_program(config: RunConfig, fits_fragments: bool = False, has_trial: 
 
     if steps_in_process(config):
         log_notes(logger, [kernel_note(config.model)])
-    warnings = [*script_warnings(program), *optimizer_warnings(program)]
+    warnings = [*script_warnings(program), *optimizer_warnings(program, warns_of_statistics)]
     log_notes(logger, warnings, logging.WARNING)
     return program
 
