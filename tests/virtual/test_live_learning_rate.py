@@ -8,6 +8,8 @@ import pytest
 import workbench as wb
 from tests.engine.real_runs import tiny, until
 from tests.protocol.syncer_harness import config_of, fixed_of, settings_book_of
+from workbench.cli.main import main
+from workbench.dashboard.live.settings_form import SettingsForm
 from workbench.protocol import rules
 from workbench.protocol.settings import check_live_rate, fixed_settings_of
 
@@ -28,6 +30,10 @@ def zeros(seed, learner, n):
 
 def steer(ctx, *, key="inner.learning_rate", value=0.001):
     return {key: value} if ctx.merges >= 2 else None
+
+
+def ignoring(learning_rate):
+    return optax.sgd(0.1)
 
 
 def train(folder, settings):
@@ -67,6 +73,13 @@ def test_a_what_if_replaces_the_factor(from_round, first, finished, tmp_path):
 def test_a_what_if_from_a_round_refuses_the_value(learning_rate, finished, tmp_path):
     with pytest.raises(wb.ConfigError, match=r"inner\.lr_scale") as refusal:
         wb.what_if(finished, {"inner.learning_rate": learning_rate}, from_round=8, out=tmp_path / "if", trust=True)
+    assert (refusal.value.code, refusal.value.key) == ("conflict", "inner.rate")
+
+
+def test_an_optimiser_that_ignores_its_argument_refuses_the_value_too(tmp_path):
+    run = train(tmp_path, {"inner.optimizer": ignoring})
+    with pytest.raises(wb.ConfigError, match=r"inner\.lr_scale") as refusal:
+        wb.what_if(run, {"inner.learning_rate": 0.001}, from_round=8, out=tmp_path / "if", trust=True)
     assert (refusal.value.code, refusal.value.key) == ("conflict", "inner.rate")
 
 
@@ -149,3 +162,22 @@ def test_a_running_run_and_its_resume_refuse_the_value_and_take_the_factor(tmp_p
     assert wb.replay(run, trust=True).report.bit_exact
     with pytest.raises(wb.ConfigError, match=r"inner\.lr_scale"):
         wb.resume(run.path, trust=True, inner_learning_rate=0.001)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("real_processes")
+@pytest.mark.parametrize("optimizer", [optax.sgd(0.1), ignoring], ids=["finished", "ignoring"])
+def test_the_command_refuses_the_value_and_the_form_has_the_factor(optimizer, tmp_path, capsys):
+    settings = {"inner.optimizer": optimizer, "model": slope, "data": zeros, "fragments": 1, "sync_interval": 8}
+    with wb.launch(tiny(1), tmp_path / "run", **settings) as run:
+        until(lambda: run.status()["merges"] >= 1, "the first merge")
+        capsys.readouterr()
+        assert main(["control", str(run.path), "set", "inner.learning_rate=0.001"]) == 2
+        assert "inner.lr_scale=" in capsys.readouterr().err
+        assert main(["control", str(run.path), "set", "inner.lr_scale=0.01"]) == 0
+        status = run.status()
+        until(lambda: run.status()["merges"] >= status["merges"] + 3, "three more merges")
+        form = SettingsForm(run.status()["settings"], send=lambda command: None)
+
+    assert form.fields.values["inner.lr_scale"] == "0.01"
+    assert first_and_last_rate(wb.open_tape(run.path)) == rates(0.1, 0.001)

@@ -404,16 +404,17 @@ def refuse_inherited_state(outer: str, values: Mapping[str, Any], rules: int) ->
         raise ConfigError(line, code="conflict", key="outer.name")
 
 
-def check_live_rate(fixed: FixedSettings, values: Mapping[str, Any]) -> None:
+def check_live_rate(fixed: FixedSettings, values: Mapping[str, Any], header: Mapping[str, Any] | None = None) -> None:
     """Raise `ConfigError` for an ``inner.learning_rate`` among changed ``values`` that would not be the rate it says.
 
-    Older rules accept one, and the machine must repeat that on stored tapes. So whoever asks for a change checks too.
+    Older rules accept one, and the machine must repeat that on stored tapes. So whoever asks for a change checks too,
+    with the run's ``header``: only a trace shows that an optimiser ignores the learning rate that it takes.
     """
     if RATE not in values:
         return
     if fixed.scripted:
         check_script_rate(live_value(RATE, values[RATE]))
-    elif fixed.has_own_rate:
+    elif fixed.has_own_rate or (header or {}).get("ignores_learning_rate"):
         line = (
             "inner.learning_rate cannot change, because this run's optimiser or custom schedule has its own learning "
             "rate; set a factor on that, as in inner.lr_scale=0.1"

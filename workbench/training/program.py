@@ -24,6 +24,7 @@ from workbench.algorithms.logged.entries import LogEntry, average_validation_ent
 from workbench.algorithms.rng import sub_seed
 from workbench.config import InnerConfig, RunConfig, to_toml
 from workbench.config.examples import count_examples, names_split
+from workbench.config.inner_optimizers import has_own_learning_rate
 from workbench.config.length.conversions import has_guessed_horizon, horizon_of, step_tokens
 from workbench.config.toml_text import settings_toml
 from workbench.datasets import Corpus, DataLoader, identify_validation_set
@@ -47,6 +48,7 @@ from workbench.training.initial_weights import (
 from workbench.training.jax_trainer import JaxTrainer
 from workbench.training.mesh import mesh_of, places, reserve
 from workbench.training.optimizer_context import NO_POSITION, ZERO_INPUTS
+from workbench.training.optimizers import traits_of
 from workbench.training.packed_step import PackedStep, is_packable, packed_step_of
 from workbench.training.run_tensors import frozen_tensors_of
 from workbench.training.step import StepFn, TrainStep, get_train_step
@@ -140,6 +142,9 @@ class TrainingProgram:
             header["validation_by_seed"] = True
         if isinstance(self._loader, CustomLoader) and self._loader.examples is not None:
             header["training_examples"] = self._loader.examples.num_training_examples
+        traits = traits_of(config.model, config.inner, self.fragmentation.tensors)
+        if traits.scales_updates and not has_own_learning_rate(config.inner.optimizer):
+            header["ignores_learning_rate"] = True
         return header
 
     def trainer(self, learner: int, inner: InnerConfig) -> Trainer:

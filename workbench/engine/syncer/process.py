@@ -22,7 +22,6 @@ from workbench.algorithms.part_loading import load_parts
 from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.algorithms.time_limit import limit_calls
 from workbench.config import RunConfig, registry
-from workbench.config.capabilities import steps_in_process
 from workbench.config.checkpoint_schedule import autosave_interval_s
 from workbench.config.custom_limits import check_batch_change
 from workbench.config.idle_settings import idle_notes
@@ -443,13 +442,13 @@ class SyncerProcess:
         """Return why settings cannot be applied (a custom part or a script, too little memory, old rules)."""
         state = self.driver.machine.state
         try:
-            if not steps_in_process(self.config):
-                check_changes(read_header(self.folder.journal), values)
+            header = read_header(self.folder.journal)
+            check_changes(header, values)
             check_batch_change(self.config, values)
             registry.trust(registry.stored(self.folder.path))
             load_parts(values)
             refuse_inherited_state(state.book.merge.outer, values, state.rules)
-            check_live_rate(state.fixed, values)
+            check_live_rate(state.fixed, values, header)
             if "max_staleness" in values:
                 bound = live_value("max_staleness", values["max_staleness"])
                 check_buffer_fits(bound, len(expected_learners(state)), sum(self.sizes))
