@@ -4,6 +4,12 @@ Learners and the syncer run at their own pace, so the weights depend on who was 
 list of events, and computes everything else. Given the events of a tape, it returns the weights of the method
 ``decoupled_paper``; tests/virtual/test_paper_on_one_page.py reads them from a tape and compares.
 
+The paper's H, K and tau act only through the events. A fragment is due once in H steps. Its round waits for a quorum
+of K learners and a grace window, while they train on, so its result reaches them about tau steps after the pull.
+
+Two choices are not the paper's: a slow learner's learning rate schedule jumps to the syncer's step, and a restarted
+learner takes only its opt_state from a peer.
+
 Params are a dict of arrays by name, and a fragment is a list of names. No array is changed in place.
 """
 
