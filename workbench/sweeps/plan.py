@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import xarray as xr
 
+from workbench.algorithms.fragments import STATISTIC
 from workbench.algorithms.part_tracebacks import find_traceback, identify_failure, read_tracebacks
 from workbench.analysis.run_sets.figures import number
 from workbench.analysis.run_sets.run_entries import read_run_header
@@ -353,7 +354,8 @@ def _log_bypassed_parts(runs: TrainedCells) -> None:
         if result is None or not cell.has_first_seed:
             continue
         header = read_run_header(Path(run_spec.folder))
-        if "config" in header:  # its own, since a script's tensors decide the number of fragments
-            config = from_toml(header["config"])
+        tensors = (header.get("manifest") or {}).values()
+        if any(tensor["kind"] == STATISTIC for tensor in tensors):
+            config = from_toml(header["config"])  # its own, since a script's tensors decide the number of fragments
             warnings += describe_changed_parts(header, config, flatten(config))
     log_notes(logger, dict.fromkeys(warnings), logging.WARNING)
