@@ -22,6 +22,7 @@ GPT_LOOP = str(ROOT / "tests/benchmarks/loop_script.py")
 DILOCO = "--method diloco --set learners=2 --set sync_interval=5 --set rounds=6"
 OUTER = "--set outer_learning_rate=0.7 --set outer_momentum=0.9"
 KILL = '[[fault]]\nkind = "kill"\nlearner = 1\nat_merge = 6\ndown_s = 0.2\n'
+CORRUPT = '[[fault]]\nkind = "scale"\nfactor = -5\nlearner = 4\nat_s = 0\ncount = 1000\n'
 
 
 @pytest.fixture
@@ -121,3 +122,24 @@ def test_one_learner_of_local_sgd_is_the_bare_loop(workbench, forked_python):
     off = distance(exported(workbench, "run"), weights_of(forked_python, GPT_LOOP, "bare"))
     print(f"differs by {off:.1e}")
     assert off < 1e-6
+
+
+@pytest.mark.slow
+@needs_reference
+@pytest.mark.parametrize(
+    "settings",
+    [
+        pytest.param("--method sparseloco --set learners=2", id="sparse"),
+        pytest.param("--method local_sgd --set learners=5 --set merge=median --faults corrupt.toml", id="median"),
+    ],
+)
+def test_the_running_variance_of_a_batch_norm_stays_near_the_true_one(settings, workbench, forked_python, tmp_path):
+    (tmp_path / "corrupt.toml").write_text(CORRUPT)
+    length = "--set sync_interval=8 --set rounds=12 --set fragments=1"
+    workbench(f"train {settings} {length} --clock virtual --out run", forked_python, SCRIPTS / "torch_batch_norm.py")
+
+    weights = exported(workbench, "run")
+    ratios = weights["1.running_var"] / (0.3**2 * np.square(weights["0.weight"]).sum(1))
+    print(f"running over true variance: {ratios.min():.2f} to {ratios.max():.2f}")
+    assert ratios.min() > 0.5
+    assert ratios.max() < 2
