@@ -79,7 +79,7 @@ class ReplayDiffers(RuntimeError):
 
 
 class RunWarning(UserWarning):
-    """A run went on or ended although its result is in doubt. It is the base of the two warnings below."""
+    """A run went on or ended although its result is in doubt. It is the base of all such warnings."""
 
 
 class PartFailedWarning(RunWarning):

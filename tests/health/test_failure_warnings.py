@@ -106,29 +106,29 @@ def test_as_an_error_the_warning_leaves_a_whole_run_and_a_mended_resume_is_quiet
         wb.resume(tmp_path / "unmended", trust=True)
 
 
-def one(ctx):
+def one_or_error(ctx):
     """Return 1, except for a while in the middle of the run."""
     return 1 // (not 1.0 < ctx.time_s < 1.5)
 
 
 def failing_outer(theta, delta, ctx):
-    return theta - delta * one(ctx)
+    return theta - delta * one_or_error(ctx)
 
 
 def failing_correction(v, ctx):
-    return v * one(ctx)
+    return v * one_or_error(ctx)
 
 
 def failing_weights(steps, tokens, age, ctx):
-    return one(ctx)
+    return one_or_error(ctx)
 
 
 def failing_topology(ctx):
-    return np.eye(len(ctx.learners)) * one(ctx)
+    return np.eye(len(ctx.learners)) * one_or_error(ctx)
 
 
 def failing_trigger(ctx):
-    return bool(one(ctx))
+    return bool(one_or_error(ctx))
 
 
 def failing_fold(local, update, ctx):
@@ -140,12 +140,12 @@ def failing_work(ctx):
 
 
 def failing_schedule(count, ctx):
-    return 0.5 * one(ctx)
+    return 0.5 * one_or_error(ctx)
 
 
 def failing_codec():
     def encode(v, ctx):
-        return (v * one(ctx)).tobytes()
+        return (v * one_or_error(ctx)).tobytes()
 
     return encode, lambda data, n: data.view(np.float32)
 

@@ -1,5 +1,7 @@
 """A changed learning rate is the one that it says, or it is refused in favour of the factor ``inner.lr_scale``."""
 
+from contextlib import nullcontext
+
 import jax.numpy as jnp
 import numpy as np
 import optax
@@ -96,12 +98,12 @@ def test_an_optimiser_that_ignores_its_argument_refuses_the_value_too(tmp_path):
         pytest.param(BUILT_IN, "inner.lr_scale", 0.01, 0.001, id="ours-factor"),
     ],
 )
-def test_a_policy_gets_its_rate_or_a_refusal(settings, key, value, last, tmp_path, caplog):
-    run = train(tmp_path, settings | {"work": steer, "work.key": key, "work.value": value})
+def test_a_policy_gets_its_rate_or_a_refusal(settings, key, value, last, tmp_path):
     is_refused = last is None
+    with pytest.warns(wb.PartFailedWarning, match="inner.lr_scale=") if is_refused else nullcontext():
+        run = train(tmp_path, settings | {"work": steer, "work.key": key, "work.value": value})
 
     assert first_and_last_rate(run.tape) == rates(0.1, 0.1 if is_refused else last)
-    assert ("inner.lr_scale=" in caplog.text) == is_refused
     assert wb.replay(run, trust=True).report.bit_exact
 
 
