@@ -163,6 +163,13 @@ def langevin(theta, delta, ctx, *, learning_rate=0.1, noise=0.1, decay=0.1):
     return (1 - decay) * theta - learning_rate * delta + noise * np.random.default_rng(ctx.key).normal(size=theta.size)
 
 
+def carrying_what_it_clips(theta, delta, state, *, limit=0.1):
+    """Its state is zeros as long as nothing is clipped."""
+    wanted = delta if state is None else delta + state
+    step = np.clip(wanted, -limit, limit)
+    return theta - step, wanted - step
+
+
 def fresh_only(v, ctx, *, accepts_stale=False):
     assert not ctx.ages.any()
     return v
@@ -194,6 +201,7 @@ SOUND_PARTS = {
     "subtracting_its_error": ("codec", subtracting_its_error),
     "update_codec": ("update_codec", random_sparse),
     "langevin": ("outer", langevin),
+    "carrying_what_it_clips": ("outer", carrying_what_it_clips),
     "lion": ("outer", optax.lion(0.02)),
     "schedule_free": ("outer", optax.contrib.schedule_free_sgd(1.0)),
     "cosine_decay": ("outer_learning_rate", optax.cosine_decay_schedule(0.7, 600)),

@@ -77,6 +77,39 @@ def reporting_negative_weights(v, w):
     return w @ v
 
 
+def softmax_without_a_shift(v, w, *, temperature=0.01):
+    scores = np.exp(v @ (w @ v) / temperature)
+    return scores / scores.sum() @ v
+
+
+def keeping_the_old_weights(v, w):
+    norms = np.linalg.norm(v, axis=1)
+    keep = (norms < norms.max()) | (norms == norms.min())
+    return w[keep] @ v[keep]
+
+
+def adam_counting_from_zero(theta, delta, state):
+    mean, square, count = state or (0.0, 0.0, 0)
+    mean = 0.9 * mean + 0.1 * delta
+    square = 0.99 * square + 0.01 * delta**2
+    step = (mean / (1 - 0.9**count + 1e-8)) / (np.sqrt(square / (1 - 0.99**count + 1e-8)) + 1e-8)
+    return theta - 0.01 * step, (mean, square, count + 1)
+
+
+def returning_the_old_velocity(theta, delta, state):
+    state = np.zeros_like(delta) if state is None else state
+    velocity = 0.9 * state + delta
+    return theta - 0.7 * (delta + 0.9 * velocity), state
+
+
+def levels_up_to_128():
+    def encode(v):
+        step = np.float32(max(np.abs(v).max(), 1e-12) / 128)
+        return step.tobytes() + np.rint(v / step).astype(np.int32).astype(np.int8).tobytes()
+
+    return encode, lambda data, n: data[:4].view(np.float32) * data[4:].view(np.int8)
+
+
 def scale_in_a_closure():
     shared = {"scale": 1.0}
 
@@ -130,6 +163,11 @@ def falling_below_zero(count):
         ("merge", state_of_fixed_shape, "missing_learners"),
         ("merge", reporting_sorted_weights, "reported_weights"),
         ("merge", reporting_negative_weights, "ordinary"),
+        ("merge", softmax_without_a_shift, "large"),
+        ("merge", keeping_the_old_weights, "renormalized"),
+        ("outer", adam_counting_from_zero, "first_step"),
+        ("outer", returning_the_old_velocity, "updates_state"),
+        ("codec", levels_up_to_128, "extremes"),
         ("codec", scale_in_a_closure, "checkpoint"),
         ("codec", whole_bytes_only, "ordinary"),
         ("update_codec", whole_bytes_only, "ordinary"),

@@ -19,6 +19,12 @@ def make_ordinary_rounds(part: PartUnderTest) -> list[TrialRound]:
     return part.make_rounds([part.learners] * ROUNDS)
 
 
+def make_growing_rounds(part: PartUnderTest) -> list[TrialRound]:
+    """Return three rounds of all learners, whose outer gradients are 1, 10 and 100 times the usual size."""
+    rounds = part.make_rounds([part.learners] * 3)
+    return [trial_round._replace(v=trial_round.v * 10**power) for power, trial_round in enumerate(rounds)]
+
+
 def check_ordinary(trial: Trial) -> None:
     """All learners contribute, with unequal weights."""
     trial.run(make_ordinary_rounds(trial.part))
@@ -66,6 +72,15 @@ def check_zeros(trial: Trial) -> None:
     rounds[3].v[:, low:high] = 0
     rounds[4].v[:] = 0
     trial.run(rounds)
+
+
+def check_large(trial: Trial) -> None:
+    """Outer gradients grow to the norms of a large model or a corrupt learner."""
+    try:
+        trial.run(make_growing_rounds(trial.part))
+    except CheckFailed as failure:
+        failure.inputs += "; v is ten times larger in each round"
+        raise
 
 
 def check_zero_weights(trial: Trial) -> None:

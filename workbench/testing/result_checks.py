@@ -8,18 +8,19 @@ from __future__ import annotations
 
 import ast
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import numpy as np
 
 from workbench.algorithms.fragments import STATISTIC
+from workbench.algorithms.merging import RuleCall
 from workbench.algorithms.statistic_tensors import mask_statistics
 from workbench.config.calling import STATE
 from workbench.config.custom_code.inspection import definition_of, innermost
 from workbench.config.registry import function_of
 from workbench.testing.callers import Caller, CodecCaller
-from workbench.testing.input_checks import make_ordinary_rounds
+from workbench.testing.input_checks import make_growing_rounds, make_ordinary_rounds
 from workbench.testing.inputs import PartUnderTest, TrialRound
 from workbench.testing.trials import Trial
 
@@ -44,6 +45,25 @@ def check_returns_state(trial: Trial) -> None:
         )
 
 
+def check_updates_state(trial: Trial) -> None:
+    """A state with a value for each parameter does not stay at the zeros with which it began."""
+    part = trial.part
+    definition = _find_definition(part) if part.spec.digest else None
+    parameters = _list_parameters(definition)
+    if STATE not in parameters or "ctx" in parameters:  # by its context, it may wait for a later step
+        return
+    rounds = make_growing_rounds(part)  # what a clipping leaves over is zero only for small inputs
+    outcomes = trial.run(rounds)
+    (packed_state,) = outcomes[-1].states
+    zeros = np.zeros(part.layout.size, np.float32).tobytes()
+    if zeros in packed_state and all(outcome.states == outcomes[-1].states for outcome in outcomes):
+        raise trial.fail(
+            "the state that it returns is always zeros, so every call is like the first",
+            f"{len(rounds)} rounds, of which the last is {trial.describe(rounds, len(rounds) - 1)}",
+            "return the new state, not the one that it was given",
+        )
+
+
 def _find_definition(part: PartUnderTest) -> ast.AST | None:
     """Return the syntax tree of the function that gets a part's state; None if it has no source."""
     function: Any = function_of(part.folder, part.spec)
@@ -53,12 +73,16 @@ def _find_definition(part: PartUnderTest) -> ast.AST | None:
     return definition_of(function) if hasattr(function, "__code__") else None
 
 
+def _list_parameters(definition: ast.AST | None) -> list[str]:
+    """Return the names of a function's positional parameters; none for anything but a ``def``."""
+    if not isinstance(definition, ast.FunctionDef):
+        return []
+    return [parameter.arg for parameter in (*definition.args.posonlyargs, *definition.args.args)]
+
+
 def _drops_state(definition: ast.AST | None) -> bool:
     """Return whether a function computes with its parameter ``state``, and has no ``return a, b``."""
-    if not isinstance(definition, ast.FunctionDef):
-        return False
-    parameters = [*definition.args.posonlyargs, *definition.args.args]
-    if STATE not in [parameter.arg for parameter in parameters]:
+    if definition is None or STATE not in _list_parameters(definition):
         return False
 
     nodes = list(ast.walk(definition))
@@ -142,8 +166,56 @@ def check_scale(trial: Trial) -> None:
         )
 
 
+def check_first_step(trial: Trial) -> None:
+    """Under a steady outer gradient, an outer optimiser's first step does not dwarf the params and its next steps."""
+    part = trial.part
+    rounds = _make_steady_rounds(part, part.learners)
+    first, *later = (np.linalg.norm(_params_of(part, outcome.result)) for outcome in trial.run(rounds))
+    params_norm = np.linalg.norm(_params_of(part, part.make_params()))
+    if first > max(params_norm, 100 * max(later)):
+        raise trial.fail(
+            f"its first step has the norm {first:.3g}, for params of {params_norm:.3g} and later steps of at most "
+            f"{max(later):.3g}",
+            f"{len(rounds)} rounds in which all learners send the same outer gradient",
+            "look at its first state; a bias correction such as 1 - b1**count needs a count from 1",
+        )
+
+
+def check_renormalized(trial: Trial) -> None:
+    """A merge rule that leaves rows out of the weighted mean gives their weight to the others."""
+    for inputs, call, multiples in _decompose_results(trial):
+        is_kept = np.abs(multiples) > ROUNDING
+        if not is_kept.all() and np.allclose(multiples, call.w * is_kept, atol=ROUNDING) and multiples.sum() < 0.99:
+            raise trial.fail(
+                f"it leaves out the rows {np.flatnonzero(~is_kept).tolist()}, and the weights of the others have the "
+                f"sum {multiples.sum():.2f}, so its result shrinks",
+                inputs,
+                'use np.average(v[keep], axis=0, weights=w[keep]); if it is meant to shrink, skip=["renormalized"]',
+            )
+
+
 def check_reported_weights(trial: Trial) -> None:
     """If a merge rule's first result is a sum of multiples of the rows, it reports 0 for just those that it lacks."""
+    for inputs, call, multiples in _decompose_results(trial):
+        if call.rule_weights is None:
+            continue
+        used = np.abs(multiples) / np.abs(multiples).sum()
+        reported = np.array(call.rule_weights)
+        is_false = ((reported == 0) & (used > 0.01)) | ((reported > 0.01) & (used < ROUNDING / 10))
+        if is_false.any():
+            raise trial.fail(
+                f"it reports the weights {reported.round(3).tolist()}, but its result holds the rows in the shares "
+                f"{used.round(3).tolist()}, so the tape would misreport whom it left out",
+                inputs,
+                "report one weight for each row of v, in the order of v",
+            )
+
+
+def _decompose_results(trial: Trial) -> Iterator[tuple[str, RuleCall, np.ndarray]]:
+    """Yield the first calls of a merge rule whose result is a sum of multiples of the rows.
+
+    Each comes after its input in words, and before those multiples (learner,).
+    """
     part = trial.part
     (agreeing,) = part.make_rounds([part.learners])
     rows = np.arange(len(part.learners))
@@ -152,25 +224,13 @@ def check_reported_weights(trial: Trial) -> None:
     for factor in factors:
         rounds = [agreeing._replace(v=agreeing.v * factor[:, None].astype(np.float32))]
         call = trial.run(rounds)[0].rule_call
-        if call is None or call.rule_weights is None:
-            continue
+        if call is None or not call.delta.any():
+            continue  # it may hold the rows back in its state
         v = call.v.astype(np.float64)
         multiples, _residuals, rank, _singular_values = np.linalg.lstsq(v.T, call.delta, rcond=None)
         if rank == v.shape[1] or rank < len(v) or _relative_difference(multiples @ v, call.delta) > ROUNDING:
             continue  # as for a rule that decides for each parameter
-        if not call.delta.any():
-            continue  # it may hold the rows back in its state
-
-        used = np.abs(multiples) / np.abs(multiples).sum()
-        reported = np.array(call.rule_weights)
-        is_false = ((reported == 0) & (used > 0.01)) | ((reported > 0.01) & (used < ROUNDING / 10))
-        if is_false.any():
-            raise trial.fail(
-                f"it reports the weights {reported.round(3).tolist()}, but its result holds the rows in the shares "
-                f"{used.round(3).tolist()}, so the tape would misreport whom it left out",
-                f"{trial.describe(rounds, 0)}, times {factor.tolist()}",
-                "report one weight for each row of v, in the order of v",
-            )
+        yield f"{trial.describe(rounds, 0)}, times {factor.tolist()}", call, multiples
 
 
 def check_round_trip(trial: Trial) -> None:
@@ -193,6 +253,25 @@ def check_round_trip(trial: Trial) -> None:
                 f"what it decodes does not resemble what it has encoded (cosine {_cosine(decoded, outer_grad):.2f})",
                 trial.describe([trial_round], 0) + inputs,
                 "compare the types, the order and the signs in encode and decode; an index may have overflowed",
+            )
+
+
+def check_extremes(trial: Trial) -> None:
+    """A codec that is close on the whole does not flip the largest value, as a level beyond its integer type would."""
+    part = trial.part
+    (dense,) = part.make_rounds([part.learners[:1]])
+    for sign in (1, -1):
+        rounds = [dense._replace(v=sign * dense.v)]
+        outer_grad = _params_of(part, rounds[0].v[0])
+        if outer_grad.size < SAMPLE_MIN:
+            return
+        decoded = _params_of(part, trial.run(rounds, caller=CodecCaller)[0].result[0])
+        peak = np.abs(outer_grad).argmax()
+        if decoded[peak] / outer_grad[peak] < -0.5 and _relative_difference(decoded, outer_grad) < 0.5:
+            raise trial.fail(
+                f"it decodes the largest value, {outer_grad[peak]:.3g}, as {decoded[peak]:.3g}",
+                trial.describe(rounds, 0),
+                "a level may have overflowed: int8 ends at 127, and uint8 at 255",
             )
 
 
