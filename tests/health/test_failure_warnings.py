@@ -12,7 +12,10 @@ from workbench.algorithms import part_tracebacks
 from workbench.algorithms.part_tracebacks import LOG_FILE, find_traceback, read_tracebacks
 from workbench.cli.main import main
 from workbench.config import to_toml
+from workbench.dashboard.live.history import RunHistory
+from workbench.dashboard.start import run_list
 from workbench.replay.machines import rerun_machines
+from workbench.views.timeline import timeline_data
 
 
 def fourth(values):
@@ -58,6 +61,18 @@ def test_the_summary_begins_with_the_failures(trained):
     assert [row["times"] for row in summary["failed_parts"]] == [skips]
     card = run._repr_html_()
     assert card.index("IndexError") < card.index("finished")
+
+
+def test_the_pages_mark_the_run_and_each_skipped_merge(trained):
+    run, _warnings = trained
+    history = RunHistory(2)
+    for record in run.tape.wb.records():
+        history.note(record)
+    live_times_s = [time_s - history.origin_s for time_s in history.skipped_s]
+
+    assert len(live_times_s) == run.tape.wb.summary()["skipped_merges"]["rule"]
+    assert timeline_data(run.tape)["skipped"] == pytest.approx(live_times_s, abs=1e-3)
+    assert run_list.summary(run.path).state == run_list.FINISHED_WITH_ERRORS
 
 
 def test_the_traceback_is_in_the_log_and_in_no_record(trained):

@@ -38,6 +38,11 @@ def read_part_errors(record: Record) -> list[str]:
     return []
 
 
+def is_skipped_merge(record: Record) -> bool:
+    """Return whether a record is of a merge that was attempted, and skipped."""
+    return record.kind == Kind.ROUND_SKIPPED and record.reason not in ROUTINE_SKIPS
+
+
 class FailureTally:
     """The skipped merges and the failed parts in the records so far.
 
@@ -58,7 +63,7 @@ class FailureTally:
 
     def note(self, record: Record) -> None:
         """Take the next record."""
-        if record.kind == Kind.ROUND_SKIPPED and record.reason not in ROUTINE_SKIPS:
+        if is_skipped_merge(record):
             self.skipped_merges[record.reason] += 1
         for line in read_part_errors(record):
             place, _error = split_error(line)

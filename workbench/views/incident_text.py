@@ -168,8 +168,8 @@ def state_failures(failures: RunFailures) -> str | None:
         clauses.append(describe_skipped_merges(failures["skipped_merges"]))
     if failures["failed_parts"]:
         first, *others = failures["failed_parts"]
-        more = f" and {formatting.plural(len(others), 'other place')}" if others else ""
-        clauses.append(f"a part failed in {first['place']}{more}")
+        more = f", and {formatting.plural(len(others), 'other place')}" if others else ""
+        clauses.append(f"custom code had an error ({first['place']}{more})")
     return " ".join(f"{clause[0].upper()}{clause[1:]}." for clause in clauses) or None
 
 

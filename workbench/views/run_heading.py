@@ -31,7 +31,7 @@ def describe_processed(tokens: float, left_out_share: float | None) -> str:
     """Return the caption of the merged share: the processed tokens, and the share of them that the rule left out."""
     caption = f"of {tokens:,.0f}"
     if left_out_share:
-        caption += f"; the rule left out {percent(left_out_share)}"
+        caption += f"; {percent(left_out_share)} of all left out by the rule"
     return caption
 
 

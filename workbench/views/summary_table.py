@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from workbench.config.aliases import documented_key
 from workbench.config.length import RunProgress
 from workbench.protocol.divergence import FAILED
+from workbench.protocol.failures import ROUTINE_SKIPS
 from workbench.tape.ledger.book import CUSTOM_FOLD
 from workbench.utils import formatting
 from workbench.utils.formatting import median_p95_max, percent, plural, seconds
@@ -215,7 +216,7 @@ def summary_rows(report: OverviewReport) -> dict[str, SummaryRow]:
         _goodput(report["goodput"]),
         SummaryRow("uptime", percent(report["goodput"]["uptime"]), "of the time, at least one learner made progress"),
         _merge_availability(report),
-        participation_row(report["participation"]),
+        participation_row(report["participation"], sum(report["failures"]["skipped_merges"].values())),
         _sync_latency(report["rounds"]),
         staleness_row(report["staleness"]),
         dropped_staleness_row(report["staleness"]),
@@ -308,12 +309,16 @@ def not_due(report: Report) -> str:
     if not waited["count"] or waited["max"] <= UNLIKE * due_s:
         return ""
     due = seconds(due_s)
+    if report["skipped"].keys() - ROUTINE_SKIPS:
+        return f"merges were skipped, or no quorum was available; no round with a quorum waited longer than {due}"
     return f"no quorum was available; with a quorum, no wait exceeded {due}"
 
 
-def participation_row(participation: Report) -> SummaryRow:
+def participation_row(participation: Report, skipped_merges: int = 0) -> SummaryRow:
     counts = f"{participation['contributed']:,} of {participation['possible']:,}"
     details = []
+    if skipped_merges:
+        details.append(f"not counting {plural(skipped_merges, 'skipped merge')}")
     if excluded := [f"{word(reason)} {number:,}" for reason, number in participation["left_out"].items()]:
         details.append(f"excluded: {', '.join(excluded)}")
     return SummaryRow(

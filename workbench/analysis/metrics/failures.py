@@ -10,9 +10,9 @@ import xarray as xr
 
 from workbench.analysis.metrics.incident_rows import FailedFunction
 from workbench.analysis.metrics.incidents import functions_failed
-from workbench.analysis.tables import Tables, TableSource, has_kept_weights, tables_of
+from workbench.analysis.tables import Array, Tables, TableSource, has_kept_weights, once, tables_of
 from workbench.protocol.failures import ROUTINE_SKIPS
-from workbench.protocol.records import Kind
+from workbench.protocol.records import TOO_FEW, Kind
 
 
 class RunFailures(TypedDict):
@@ -31,8 +31,6 @@ class RunFailures(TypedDict):
 def find_failures(source: TableSource, *, since_resume: bool = False) -> RunFailures:
     """Return which parts failed in a run, which merges were skipped, and whether its last loss is not finite.
 
-    Rounds that a trigger declined, or that the syncer passed over to catch up, are no skipped merges.
-
     Parameters
     ----------
     source : tape or tables
@@ -43,9 +41,8 @@ def find_failures(source: TableSource, *, since_resume: bool = False) -> RunFail
     tables = tables_of(source)
     first_event = _find_last_resume(tables) if since_resume else 0
 
-    skips = tables.events_of(Kind.ROUND_SKIPPED)
-    reasons = tables.events["reason"][skips[skips >= first_event]].tolist()
-    skipped_merges = Counter(reason for reason in reasons if reason not in ROUTINE_SKIPS)
+    skips = find_skipped_merges(tables)
+    skipped_merges = Counter(tables.events["reason"][skips[skips >= first_event]].tolist())
 
     nonfinite_losses = []
     if _ends_with_nonfinite_validation_loss(tables):
@@ -59,6 +56,23 @@ def find_failures(source: TableSource, *, since_resume: bool = False) -> RunFail
         "skipped_merges": dict(skipped_merges.most_common()),
         "failed_parts": functions_failed(tables, first_event),
     }
+
+
+@once
+def find_skipped_merges(tables: Tables) -> Array:
+    """Return the events at which a merge was skipped, (skip,).
+
+    Rounds that a trigger declined, or that the syncer passed over to catch up, do not count. Nor do last rounds with
+    too few contributions, which unequal speeds often leave, unless the run has no merge at all.
+    """
+    reasons = tables.events["reason"]
+    skips = tables.events_of(Kind.ROUND_SKIPPED)
+    skips = skips[~np.isin(reasons[skips], ROUTINE_SKIPS)]
+    if tables.sliced["merges"].count:
+        return skips
+
+    aborts = tables.events_of(Kind.ROUND_ABORTED)
+    return np.union1d(skips, aborts[reasons[aborts] == TOO_FEW])
 
 
 def _find_last_resume(tables: Tables) -> int:

@@ -19,12 +19,13 @@ from workbench.dashboard.live.merge_log import MergeLog, MergeStats, summarize_m
 from workbench.dashboard.live.spans import FaultSpanTracker
 from workbench.dashboard.live.staleness_log import StalenessLog
 from workbench.effects.findings import identify_change
-from workbench.protocol.failures import FailureTally
+from workbench.protocol.failures import FailureTally, is_skipped_merge
 from workbench.protocol.records import DECLINED, Kind, Record, learner_of
 from workbench.views import tape_text
 from workbench.views.timeline.model import SettingChange
 
 EVENTS_KEPT = 40
+SKIPS_KEPT = 500
 CHANGES_KEPT = 100
 STALENESS_VERSIONS = 12
 """Fewest versions over which the staleness of learners is averaged: a far one contributes only to some."""
@@ -64,6 +65,7 @@ class RunHistory:
         self.goodput = GoodputTracker()
         self.logged = RecentValues()
         self.failures = FailureTally()
+        self.skipped_s: deque[float] = deque(maxlen=SKIPS_KEPT)  # times of the latest skipped merges
         self.events: deque[Record] = deque(maxlen=EVENTS_KEPT)
         self.merge_events: deque[Record] = deque(maxlen=EVENTS_KEPT)
         self.changes: deque[SettingChange] = deque(maxlen=CHANGES_KEPT)
@@ -94,6 +96,8 @@ class RunHistory:
         self.staleness.note(record)
         self.logged.add(record, time_s)
         self.failures.note(record)
+        if is_skipped_merge(record):
+            self.skipped_s.append(time_s)
         if record.kind == Kind.STEP_ENDED:
             self._on_step(record)
         elif record.kind == Kind.MERGED:

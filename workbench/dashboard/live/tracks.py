@@ -105,6 +105,7 @@ def live_tracks(
         "validation": builder.build_validation_line(*history.validation.read_since(start_s)),
         "logged": logged_lines(sorted_names(history.logged.points), read_logged_series, window, logged),
         "merges": track,
+        "skipped": [round(time_s - origin_s, 3) for time_s in history.skipped_s if start_s <= time_s <= end_s],
         "lanes": lanes,
         "thinned": describe_thinning(len(drawn_merges), len(merges)),
     }

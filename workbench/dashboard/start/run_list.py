@@ -13,6 +13,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from workbench.algorithms.part_tracebacks import LOG_FILE
 from workbench.analysis.compare.injected_faults import (
     ADDED,
     WITHOUT,
@@ -46,6 +47,7 @@ from workbench.views.fault_text import describe_faults
 RUNNING = "● running"
 STARTING = "… starting"
 FINISHED = "✓ finished"
+FINISHED_WITH_ERRORS = "! finished, but a part failed"
 KEPT_FILE = "runs-2.json"
 """File of cached results. Raise its number when the meaning of a result changes, so that old ones are dropped."""
 KEPT_MAX = 4000
@@ -109,10 +111,15 @@ def summary(path: Path) -> RunSummary:
     if settings:
         settings = {**settings, FAULTS: _read_faults(path, changed, seen.closed)}
     state = _state(path, seen, length)
+    share = None
+    if state != FINISHED:
+        share = _read_share(path, seen, length, changed)
+    elif (path / LOG_FILE).exists():  # far cheaper than to search the tape
+        state = FINISHED_WITH_ERRORS
     return RunSummary(
         state=state,
         merges=seen.merges,
-        share=None if state == FINISHED else _read_share(path, seen, length, changed),
+        share=share,
         losses=seen.losses,
         tokens=seen.tokens,
         changed_s=changed,

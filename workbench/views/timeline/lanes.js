@@ -16,7 +16,7 @@ const drawGraceWindow = (paint, palette, middle, [previous_s, quorum_s, end_s]) 
   else if (from - Math.max(paint.x(previous_s), paint.left) >= needed) paint.text("grace window", from - 4, middle, palette.quiet, options);
 };
 
-// A tick for each merge, after its grace window and the transfer. Several merges may lie between the two.
+// A tick for each merge, after its grace window and the transfer, between which others may lie. A cross for a skipped one.
 const drawSyncer = (paint, { data, palette, layout, view, merge }) => {
   const lane = layout.lanes.get(SYNCER), { t, opened, quorum, grace_end, missing } = data.merges, shown = indicesIn(t, view);
   const middle = lane.top + lane.height / 2, wide = mergeSpacing(paint, shown) >= MARKS_FROM;
@@ -31,6 +31,7 @@ const drawSyncer = (paint, { data, palette, layout, view, merge }) => {
       if (at === merge.at && opened[at]) paint.line([[paint.x(opened[at]), middle + 11], [x, middle + 11]], palette.quiet, { dash: [2, 2] });
       paint.box(x - (wide ? 1 : 0.5), middle - 9, wide ? 2 : 1, 18, colour);
     }
+    for (const at of indicesIn(data.skipped, view)) drawCross(paint, paint.x(data.skipped[at]), middle, palette.fault, 4);
     if (merge.at >= 0) paint.dot(paint.x(t[merge.at]), middle, 5, merge.missing.length ? palette.fault : palette.text);
   });
 };

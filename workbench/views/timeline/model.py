@@ -207,6 +207,7 @@ class TimelineData(TypedDict):
     window: the part that the other tracks cover
     loss, validation: training and validation loss
     logged: each value that the run logged, in the order of the menu
+    skipped: times of skipped merges in the window; of very many, only some
     merged_shares: by learner, the share of its tokens that were merged in the whole run; None before its first step
     left_out_shares: by learner, the part of that share which the merge rule left out; absent if it left out nothing
     thinned: how the window was thinned; "" if it is complete
@@ -222,6 +223,7 @@ class TimelineData(TypedDict):
     validation: NotRequired[TrackLine]
     logged: NotRequired[list[LoggedLine]]
     merges: NotRequired[MergeTrack]
+    skipped: NotRequired[list[float]]
     faults: NotRequired[list[FaultSpan]]
     changes: NotRequired[list[SettingChange]]
     effects: NotRequired[list[EffectTrack]]

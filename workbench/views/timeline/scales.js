@@ -47,7 +47,7 @@ const completed = data => {
   const lengths = data.lanes.flatMap(({ start = [], end }) => start.map((time, at) => end[at] - time)).sort((a, b) => a - b);
   return {
     stepSeconds: lengths[lengths.length >> 1] ?? 0,
-    window: data.span, overview: data.loss || none, loss: none, validation: none, faults: [], changes: [], effects: [], logged: [], ...data,
+    window: data.span, overview: data.loss || none, loss: none, validation: none, skipped: [], faults: [], changes: [], effects: [], logged: [], ...data,
     merges: { number: [], t: [], count: [], event: [], opened: [], quorum: [], grace_end: [], missing: [], staleness: [], why: [], ...data.merges },
   };
 };

@@ -7,6 +7,7 @@ import math
 import numpy as np
 
 from workbench.analysis.metrics.contribution_staleness import measure_staleness
+from workbench.analysis.metrics.failures import find_skipped_merges
 from workbench.analysis.metrics.participation import first_opened_ns
 from workbench.analysis.presence import presences
 from workbench.analysis.tables import Array, Tables
@@ -60,6 +61,13 @@ def find_merge_rows(tables: Tables, window: Window) -> tuple[int, int]:
     first = merges.count_until(start_s, "left", tables.since_began)
     stop = merges.count_until(end_s, "right", tables.since_began)
     return first, stop
+
+
+def read_skipped_s(tables: Tables, window: Window, count_max: int) -> Array:
+    """Return the times of at most ``count_max`` of the skipped merges in a window, (skip,)."""
+    start_s, end_s = window
+    times_s = tables.since_began(tables.events["time_ns"][find_skipped_merges(tables)])
+    return sample_evenly(times_s[(times_s >= start_s) & (times_s <= end_s)], count_max)
 
 
 def group_evenly(merge_count: int, groups_max: int) -> Array:

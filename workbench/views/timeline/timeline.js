@@ -260,7 +260,7 @@ function showScene(parts, scene) {
   fill("shares", [merge, scene.learner], () => sharesOf(scene));
   parts.shares.classList.toggle("tl-reported", merge.why?.rule === "reported");
   fill("answer", whatIf && [whatIf.name, whatIf.verdict], () => whatIf ? answerOf(whatIf) : []);
-  fill("legend", [!scene.cone, data.thinned, data.faults.length, !data.merges.left_out, data.lanes.map(lane => !lane.dropped?.length)], () => legendOf(scene));
+  fill("legend", [!scene.cone, data.thinned, data.faults.length, !data.merges.left_out, !data.skipped.length, data.lanes.map(lane => !lane.dropped?.length)], () => legendOf(scene));
   parts.interventions.show(scene);
   showLoggedMenu(parts, scene, fill);
   const [sign, word] = scene.playing ? ["❚❚", "pause"] : ["▶", "play"];

@@ -125,20 +125,32 @@ const drawLoss = (paint, { data, palette, layout, view, cursor_s, whatIf }) => {
   ]);
 };
 
+// From each skipped merge to the next merge, no learner was in one. Thinned data do not tell when the next one came.
+const skippedSpans = ({ skipped, merges, window }) => {
+  if (merges.group_t) return [];
+  return skipped.map(time => [time, merges.t[lastUpTo(merges.t, time) + 1] ?? window[1]]).filter(([, to], at, spans) => to !== spans[at - 1]?.[1]);
+};
+
 const drawCount = (paint, { data, palette, layout, view, merge, whatIf }) => {
   const track = layout.count, { merges } = data, most = Math.max(data.learners.length, 1);
-  const t = merges.group_t ?? merges.t, count = merges.count_mean ?? merges.count;
-  drawLabel(paint, palette, track, "in merges", merge.at < 0 ? "" : `${merge.count} of ${merge.count + merge.missing.length}`);
+  const t = merges.group_t ?? merges.t, arrived = merges.count_mean ?? merges.count;
+  const count = arrived.map((learners, at) => Math.max(learners - (merges.left_out?.[at].length ?? 0), 0));
+  drawLabel(paint, palette, track, "in merges", merge.at < 0 ? "" : `${merge.count - merge.left_out.length} of ${merge.count + merge.missing.length}`);
   const floor = track.bottom - 1, y = learners => floor - (track.height - 10) * learners / most;
   paint.text(String(most), paint.left - 6, y(most) + 2, palette.quiet, { size: 10, align: "right" });
   paint.clipped(track.top, track.height, () => {
     for (const at of indicesIn(t, view)) {
       const x = Math.round(paint.x(t[at])), width = Math.round(paint.x(t[at + 1] ?? data.window[1])) - x;
-      const possible = y(count[at] + (merges.missing_mean?.[at] ?? merges.missing[at]?.length ?? 0));
+      const possible = y(arrived[at] + (merges.missing_mean?.[at] ?? merges.missing[at]?.length ?? 0));
       paint.box(x, y(count[at]), width, floor - y(count[at]), palette.faint, 0.22);
       paint.box(x, possible, width, y(count[at]) - possible, palette.fault, 0.45);
     }
     paint.line(stairsOf(paint, t, count, y, data.window[1]), palette.quiet, { width: 1.25 });
+    for (const [from, to] of skippedSpans(data)) {
+      const x = paint.x(from), width = paint.x(to) - x;
+      paint.box(x, y(most) - 1, width, floor - y(most) + 1, palette.ground);
+      paint.box(x, y(most), width, floor - y(most), palette.fault, 0.45);
+    }
     const other = whatIf?.count;
     if (other) paint.line(stairsOf(paint, other.t, other.y, y, other.t.at(-1)), palette.whatIf, { width: 2, dash: [6, 4] });
   });
@@ -166,7 +178,7 @@ const drawLeftOutShares = (paint, { data, palette, layout, left_out_shares, shar
   for (const { learner } of layout.heatMap ? [] : data.lanes) {
     if (!(shares[learner] >= 0.005)) continue;
     const bar = barOf(layout.lanes.get(learner), false), middle = bar.top + bar.height / 2, height = clamp(bar.height - 2, 12, 16);
-    const text = `${Math.round(100 * shares[learner])} % left out by the rule${shares_are_recent ? " overall" : ""}`;
+    const text = `${Math.round(100 * shares[learner])} % of its tokens left out by the rule${shares_are_recent ? " overall" : ""}`;
     const width = paint.measure(text, 11, 600) + 8;
     paint.box(paint.right - width - 4, middle - height / 2, width, height, palette.ground, 0.92);
     paint.text(text, paint.right - 8, middle + 0.5, palette.fault, { weight: 600, align: "right" });

@@ -140,6 +140,10 @@ def timeline_data(
         "why_unexplained": why_unexplained,
     }
 
+    skipped_s = tape_merges.read_skipped_s(tables, window, merges_max)
+    if len(skipped_s):
+        data["skipped"] = round_for_json(skipped_s, TIME_DECIMALS)
+
     work = tape_lanes.read_window_work(tables, window, merge_rows, run_end_s=span[1])
     merges_s = tape_merges.read_merged_s(tables, np.arange(first, stop))
     add_staleness(lanes, work, merges_s, fragments=len(tables.sizes), marks_max=2 * merges_max)

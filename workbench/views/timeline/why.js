@@ -94,6 +94,7 @@ const legendOf = ({ data, palette, layout, cone }) => {
   return [
     ...(cone ? causal : [entry("box", colour, "steps")]),
     ...(layout.heatMap ? [entry("box", palette.fault, "missed a merge")] : marks),
+    ...(data.skipped.length ? [entry("cross", palette.fault, "at the syncer: merge skipped")] : []),
     entry("frame", palette.quiet, "grace window"),
     ...(data.faults.length ? [entry("frame", palette.fault, "fault, until merged again")] : []),
     ...(data.thinned ? [element("span", "tl-thinned", `${data.thinned}.`)] : []),
