@@ -107,6 +107,26 @@ def test_a_policy_gets_its_rate_or_a_refusal(settings, key, value, last, tmp_pat
     assert wb.replay(run, trust=True).report.bit_exact
 
 
+def outer_sgd(*, learning_rate=1.0):
+    return optax.sgd(learning_rate)
+
+
+def test_an_outer_optimiser_with_its_own_rate_refuses_another_and_takes_its_option(tmp_path):
+    settings = BUILT_IN | {"outer": outer_sgd, "work": steer, "work.key": "outer_learning_rate", "work.value": 0.25}
+    with pytest.warns(wb.PartFailedWarning, match="outer.learning_rate="):
+        run = train(tmp_path, settings)
+    assert run.tape["settings"].sizes["setting"] == 0
+    assert wb.replay(run, trust=True).report.bit_exact
+
+    with pytest.raises(wb.ConfigError) as refusal:
+        wb.what_if(run, outer_learning_rate=0.25, from_round=3, out=tmp_path / "child")
+    assert (refusal.value.code, refusal.value.key) == ("conflict", "outer_rate")
+
+    steered = train(tmp_path / "option", settings | {"work.key": "outer.learning_rate"})
+    assert steered.tape["settings"]["key"].size > 0
+    assert steered.digest != run.digest
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("scale_at", ["syncer", "learner"])
 def test_the_factor_acts_once_where_the_syncer_makes_the_step(scale_at, tmp_path):
@@ -142,9 +162,9 @@ def test_the_value_and_the_factor_are_kept_apart():
 
 def test_a_script_refuses_a_factor_that_looks_like_a_learning_rate():
     fixed = fixed_settings_of(wb.RunConfig().set(script=["python", "train.py"]))
-    check_live_rate(fixed, {"inner.rate": 0.5, "inner.lr_scale": 0.001})
+    check_live_rate(fixed, "nesterov", {"inner.rate": 0.5, "inner.lr_scale": 0.001})
     with pytest.raises(wb.ConfigError, match=r"inner\.lr_scale"):
-        check_live_rate(fixed, {"inner.rate": 0.001})
+        check_live_rate(fixed, "nesterov", {"inner.rate": 0.001})
 
 
 @pytest.mark.slow

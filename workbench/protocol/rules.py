@@ -202,7 +202,7 @@ class RuleFlags:
         """The first round waits beyond ``start_limit_s`` for learners that are known to be on their way."""
 
         self.refuses_unused_rate: Final = revision >= OWN_RATES
-        """``inner.learning_rate`` cannot change if the optimiser or the schedule has a learning rate of its own."""
+        """An inner or outer learning rate cannot change if the optimiser or the schedule has one of its own."""
 
         self.gates_merges: Final = revision >= ONE_GATE
         """No merge has fewer contributions than its rule needs, and guards also judge a round that was thinned out."""

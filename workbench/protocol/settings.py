@@ -13,6 +13,7 @@ from workbench.config import RunConfig, flatten
 from workbench.config.capabilities import plans_tokens, sets_lr_schedule, steps_in_process
 from workbench.config.checkpoint_schedule import late_checkpoints
 from workbench.config.combinations import ALWAYS, FIXED, STAR, WHOLE, batch_unit, check_combinations
+from workbench.config.declaration import holds
 from workbench.config.inner_optimizers import replaces_learning_rate
 from workbench.config.keys import (
     SETTINGS,
@@ -404,12 +405,23 @@ def refuse_inherited_state(outer: str, values: Mapping[str, Any], rules: int) ->
         raise ConfigError(line, code="conflict", key="outer.name")
 
 
-def check_live_rate(fixed: FixedSettings, values: Mapping[str, Any], header: Mapping[str, Any] | None = None) -> None:
-    """Raise `ConfigError` for an ``inner.learning_rate`` among changed ``values`` that would not be the rate it says.
+def check_live_rate(
+    fixed: FixedSettings, outer: str, values: Mapping[str, Any], header: Mapping[str, Any] | None = None
+) -> None:
+    """Raise `ConfigError` for a learning rate among changed ``values`` that would not be the rate it says.
 
-    Older rules accept one, and the machine must repeat that on stored tapes. So whoever asks for a change checks too,
-    with the run's ``header``: only a trace shows that an optimiser ignores the learning rate that it takes.
+    ``outer`` is the outer optimiser in force. Older rules accept such a change, and the machine must repeat that on
+    stored tapes. So whoever asks for one checks too, with the run's ``header``: only a trace shows that an inner
+    optimiser ignores the learning rate that it takes.
     """
+    keeps_outer = "outer" not in values
+    if "outer_rate" in values and keeps_outer and not holds(SETTINGS["outer_rate"].acts_with, {"outer": outer}):
+        line = (
+            "outer_learning_rate cannot change, because this run's outer optimiser does not use it; change an option "
+            "of the function that makes the optimiser, as in outer.learning_rate=0.1"
+        )
+        raise ConfigError(line, code="conflict", key="outer_rate")
+
     if RATE not in values:
         return
     if fixed.scripted:

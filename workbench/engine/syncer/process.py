@@ -448,7 +448,7 @@ class SyncerProcess:
             registry.trust(registry.stored(self.folder.path))
             load_parts(values)
             refuse_inherited_state(state.book.merge.outer, values, state.rules)
-            check_live_rate(state.fixed, values, header)
+            check_live_rate(state.fixed, state.book.merge.outer, values, header)
             if "max_staleness" in values:
                 bound = live_value("max_staleness", values["max_staleness"])
                 check_buffer_fits(bound, len(expected_learners(state)), sum(self.sizes))

@@ -139,10 +139,8 @@ def _changed(state: SyncerState, values: dict[str, Any]) -> dict[str, Any]:
     rate_ratio, _ = book.get_rate_factors()
     if "inner.rate" in changed and book.base_rate and values["inner.rate"] / book.base_rate == rate_ratio:
         changed.remove("inner.rate")
-    if (
-        state.fixed.has_own_rate and state.flags.refuses_unused_rate
-    ):  # no value is in force, not even the configured one
-        changed.add("inner.rate")
+    if state.fixed.has_own_rate and state.flags.refuses_unused_rate:
+        changed.add("inner.rate")  # no value is in force, not even the configured one
     return {key: value for key, value in values.items() if key in changed}
 
 

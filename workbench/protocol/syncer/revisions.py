@@ -42,7 +42,7 @@ def refusal_of(state: SyncerState, values: dict[str, Any]) -> ConfigError | None
     try:
         _check_rules(state, values)
         if state.flags.refuses_unused_rate:
-            check_live_rate(state.fixed, values)
+            check_live_rate(state.fixed, state.book.merge.outer, values)
         checked = state.book.check(values, state.fixed, len(guards.expected_learners(state)))
         if state.fixed.work != FIXED and not state.flags.policies_steer:  # every policy assigned batches then
             require({**state.book.in_force(), **checked, "work": state.fixed.work}, "work", ASSIGNED)

@@ -303,7 +303,7 @@ class Planner:
             changes = changes._replace(values=changes.values | {key: value_of(changes.config, key) for key in taken})
             check_live(changes.values, question.from_round, max((t for _, t in openings(parent.records)), default=-1))
             refuse_inherited_state(before.outer, changes.values, parent.rules)
-            check_live_rate(fixed_settings_of(before), question.values, parent.header)
+            check_live_rate(fixed_settings_of(before), before.outer, question.values, parent.header)
             if changes.values or faults.is_changed or not question.paired:
                 check_alone(changes.values, faults.is_changed, question.resimulate)
         if faults.added and not changes.values and (faults.cut_ns or 0) >= parent.ended_ns:

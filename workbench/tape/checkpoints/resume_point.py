@@ -213,7 +213,7 @@ def replacements(run: ResumableRun, cut: CheckpointCut | None, settings: Mapping
     check_changes(run.header, values)
     check_batch_change(run.config, values)
     refuse_inherited_state(state.book.merge.outer, values, state.rules)
-    check_live_rate(state.fixed, values, run.header)
+    check_live_rate(state.fixed, state.book.merge.outer, values, run.header)
     state.book.apply(values, state.fixed, learners)
     if _could_start(in_force):
         changed = in_force.change(values).build()  # the syncer would round a global batch that a new run refuses
