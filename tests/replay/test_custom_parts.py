@@ -12,6 +12,7 @@ from tests.messages import assert_mentions
 from tests.replay.runs import Changes, Live, config_of, live, replayed, tape_of
 from workbench.config import ConfigError, registry
 from workbench.config.custom_code.loading import discard_instances
+from workbench.errors import PartFailedWarning
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
 from workbench.replay.exact import replay
@@ -160,7 +161,8 @@ def test_a_source_that_was_changed_in_the_folder_is_refused(folder: Path, monkey
 
 @pytest.mark.slow
 def test_a_what_if_compares_it_with_rda(run: Live, folder: Path, tmp_path: Path) -> None:
-    result = what_if(folder, merge="rda", out=tmp_path / "rda")
+    with pytest.warns(PartFailedWarning):  # of the other parts, which it keeps
+        result = what_if(folder, merge="rda", out=tmp_path / "rda")
     assert result.asked == "arithmetic"  # though a round that the broken rule skipped is merged now
     assert replay(tmp_path / "rda").report.bit_exact
 

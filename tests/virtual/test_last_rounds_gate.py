@@ -5,9 +5,12 @@ import numpy as np
 import pytest
 
 import workbench as wb
-from workbench.config import ConfigError
-from workbench.protocol.records import Kind
+from workbench.algorithms.dry_run import part_notes
+from workbench.config import ConfigError, flatten
+from workbench.health.failure_text import SKIP_REASONS
+from workbench.protocol.records import TOO_FEW, Kind
 from workbench.replay.machines import rerun_machines
+from workbench.virtual.results import RunFailed
 
 CORRUPTION = {"kind": "scale", "learner": 3, "at_s": 0, "count": 10_000, "factor": -1000}
 
@@ -68,3 +71,26 @@ def test_a_custom_rule_is_refused_below_the_quorum_that_it_declares():
         with pytest.raises(ConfigError) as refusal:
             config.set(change)
         assert (refusal.value.code, refusal.value.key) == ("conflict", "merge")
+
+
+def test_a_run_that_the_gate_leaves_without_a_merge_says_why(tmp_path):
+    config = budget_config().set(learners=3, slow=[], merge="median")
+    kill = {"kind": "kill", "learner": 2, "at_s": 0.0, "down_s": 0}
+    run = wb.train_virtual(config.set(until_tokens=16 * 4), tmp_path / "short", faults=[kill])
+    assert run.merges == 0
+    assert list(run.tape.wb.summary()["skipped_merges"]) == [TOO_FEW]
+
+
+@pytest.mark.slow
+def test_a_run_that_stalls_at_the_gate_names_it(tmp_path):
+    config = budget_config().set(learners=3, slow=[], merge="median", until_tokens=0, rounds=20)
+    with pytest.raises(RunFailed, match=SKIP_REASONS[TOO_FEW]):
+        wb.train_virtual(config, tmp_path / "run", faults=[{"kind": "nan", "learner": 0, "at_s": 0, "count": 10_000}])
+
+
+def test_a_need_that_is_no_option_gets_a_note():
+    def unstarred(v, w, state, min_contributions=3):
+        return np.median(v, axis=0), state
+
+    notes = [part_notes(flatten(budget_config().set(merge=rule)), "virtual") for rule in (unstarred, custom_median)]
+    assert [sum("min_contributions" in note for note in lines) for lines in notes] == [1, 0]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -19,6 +19,8 @@ from workbench.algorithms.outer_schedule import fragment_schedule_note, schedule
 from workbench.algorithms.topology import TopologyContext, plan_exchange
 from workbench.algorithms.trigger import DriftContext, decision_of, lost_variable, reads_drift, summary_of
 from workbench.config.combinations import allows_deadlines, batch_unit
+from workbench.config.custom_code.inspection import signature_of
+from workbench.config.custom_code.loading import instance_of
 from workbench.config.idle_settings import idle_notes
 from workbench.config.keys import SETTINGS, live_keys, options_of
 from workbench.config.outer_schedule import is_schedule
@@ -59,7 +61,18 @@ def part_notes(settings: Mapping[str, Any], clock: str) -> list[str]:
     """Return notes on the parts of a new run that will not act as they seem to; its parts have passed their trials."""
     steered = try_work(settings)
     notes = [f"the work policy's {note}" for note in idle_notes({**settings, **steered}, steered, clock)]
-    return [*notes, *filter(None, [fragment_schedule_note(settings)])]
+    return [*notes, *filter(None, [fragment_schedule_note(settings)]), *_describe_unread_needs(settings["merge"])]
+
+
+def _describe_unread_needs(merge: str) -> Iterator[str]:
+    """Yield a note on each need that a custom merge rule declares as an ordinary parameter, which is no option."""
+    rule = read_part(merge)
+    if not rule.digest:
+        return
+    parameters = signature_of(instance_of(rule.name, rule.digest)).parameters
+    for need in ("min_contributions", "accepts_stale"):
+        if need in parameters and need not in rule.options:
+            yield f"{rule.name}: {need} has no effect on the run, since it is no option; write * before it"
 
 
 def _try_fold(settings: Mapping[str, Any]) -> None:

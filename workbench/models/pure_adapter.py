@@ -133,6 +133,11 @@ def _check_leaves(tree: Any, notes: set[str]) -> Any:
         is_param = params_key is None or keys[0] == params_key
         if isinstance(leaf, _ARRAYS) or (isinstance(leaf, int | float | complex) and not is_param):
             continue
+        if hasattr(leaf, "tree_flatten"):
+            raise model_refusal(
+                f"init returns a {type(leaf).__name__} ({name}), which JAX does not know as a pytree; register the "
+                "class with a decorator, since a separate statement is not stored with it"
+            )
         if not isinstance(leaf, float):
             others.append(name)
         elif path and isinstance(path[-1], jax.tree_util.GetAttrKey):

@@ -14,6 +14,7 @@ from workbench.algorithms.part_tracebacks import find_traceback, write_traceback
 from workbench.config.capabilities import steps_in_process
 from workbench.config.custom_code.loading import changed_variables
 from workbench.config.length import RunLength, Spent
+from workbench.health.failure_text import describe_skipped_merges
 from workbench.protocol.divergence import ADVICE, DIVERGED, FAILED, STALLED
 from workbench.protocol.events import StopRequested
 from workbench.protocol.records import FOREVER, UNSET
@@ -167,7 +168,7 @@ def _process_events(
                 stop_cause = SAME_DATA_ADVICE
                 world.give(world.syncer, StopRequested(SAME_DATA))
             elif is_check_due and stalls is not None and stalls.has_stalled():
-                stop_cause = _explain_stall(world)
+                stop_cause = _explain_stall(world, monitor)
                 world.give(world.syncer, StopRequested(STALLED))
 
         if monitor.failures_since_merge:
@@ -234,12 +235,14 @@ def _report_progress(world: World, progress: Callable[[TrainingProgress], None] 
     progress(current)
 
 
-def _explain_stall(world: World) -> str:
+def _explain_stall(world: World, monitor: RecordMonitor) -> str:
     """Return why a stalled run no longer merges, or else where the user can find out."""
     wait_reason = _explain_wait(world)
-    if wait_reason is None:
-        return "nothing is being merged; run workbench inspect to see why"
-    return wait_reason
+    if wait_reason is not None:
+        return wait_reason
+    if monitor.failures.skipped_merges:
+        return f"{describe_skipped_merges(monitor.failures.skipped_merges)}; run workbench inspect to see more"
+    return "nothing is being merged; run workbench inspect to see why"
 
 
 def _explain_wait(world: World) -> str | None:

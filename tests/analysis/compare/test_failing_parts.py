@@ -60,6 +60,11 @@ def test_a_sweep_and_its_folders_have_the_caveat(swept):
     assert "part_failed" not in codes(wb.compare(sound, sound))
 
 
+def test_a_failed_part_is_named_also_if_its_run_diverged(swept):
+    diverged = swept.assign(outcome=swept["outcome"].where(swept["part_failures"] == "", "diverged"))
+    assert "part_failed" in codes(wb.verdict(diverged))
+
+
 def test_a_what_if_and_an_effect_have_the_caveat(swept, tmp_path):
     sound = swept["run"].values.ravel()[0]
     with pytest.warns(wb.PartFailedWarning, match=FRAME):

@@ -112,8 +112,8 @@ def _find_emulation(table: xr.Dataset) -> Iterator[_SideFlaw]:
         yield _SideFlaw("emulated", f"ran emulated: {emulations[0]}", further_clauses=tuple(emulations[1:]))
 
 
-def _find_affected_sides(sides: SideTables, variable: str) -> dict[str, set[str]]:
-    """Return the texts in ``variable`` of each side in which a run has one without having failed.
+def _find_affected_sides(sides: SideTables, variable: str, with_failed: bool = False) -> dict[str, set[str]]:
+    """Return the texts in ``variable`` of each side in which a run has one; a failed run counts only ``with_failed``.
 
     A key is the side's name, with a count such as "(1 of 3 seeds)" unless all its seeds are affected.
     """
@@ -123,8 +123,9 @@ def _find_affected_sides(sides: SideTables, variable: str) -> dict[str, set[str]
         if not texts:
             continue
         has_text = table[variable].isin(sorted(texts))
-        has_failed = table["outcome"].isin(FAILURES)  # a failed run has a caveat of its own
-        affected_count = count_seeds(has_text & ~has_failed)
+        if not with_failed:
+            has_text &= ~table["outcome"].isin(FAILURES)  # a failed run has a caveat of its own
+        affected_count = count_seeds(has_text)
         seed_count = table.sizes["seed"]
         if affected_count == seed_count:
             texts_by_side[name] = texts
@@ -144,8 +145,8 @@ def _check_skipped_merges(sides: SideTables) -> Iterator[Caveat]:
 
 
 def _check_part_failures(sides: SideTables) -> Iterator[Caveat]:
-    """Yield a caveat for the sides that went on although their merge rule, or another part, failed at times."""
-    if names := list(_find_affected_sides(sides, "part_failures")):
+    """Yield a caveat for the sides whose merge rule, or another part, failed. That may be why one of them diverged."""
+    if names := list(_find_affected_sides(sides, "part_failures", with_failed=True)):
         yield Caveat.from_clauses(
             "part_failed",
             f"a merge rule or another part failed in {listed(names)}, which can skip rounds or contributions",

@@ -121,11 +121,14 @@ def line_about(error: BaseException) -> str:
 
     >>> line_about(ValueError("two\nlines"))
     'ValueError: two lines'
+    >>> print(line_about(OSError("caf\udce9")))
+    OSError: caf\udce9
     """
     try:
         text = f"{type(error).__name__}: {error}".removesuffix(": ")
     except Exception:  # the message is the user's code, too
         text = type(error).__name__
+    text = text.encode(errors="backslashreplace").decode()  # no record can hold the surrogates of an odd file name
     line = " ".join(text.split())
     if len(line) > ERROR_MAX:
         return f"{line[: ERROR_MAX - 1]}…"

@@ -155,14 +155,15 @@ def with_defences(schedule: Schedule) -> Schedule:
     """Return a schedule with guards and a corrupt learner; with three learners or more, usually with a robust rule."""
     rng = random.Random(f"defences {schedule.seed}")
     config = schedule.config | {"guard_norm": 10.0, "guard_cosine": True}
-    if config["learners"] >= 3 and rng.random() < 0.7:
+    learners: int = schedule.config["learners"]
+    if learners >= 3 and rng.random() < 0.7:
         config |= {"merge": "median", "quorum": max(config["quorum"], 3)}
 
     horizon_s = ROUNDS / config["fragments"] * config["period"] * schedule.virtual["step_s"]
     corruption = Fault(
         kind=rng.choice(("scale", "scale", "flip")),
         at_ns=_time(rng, horizon_s / 2),
-        learner=rng.randrange(config["learners"]),
+        learner=rng.randrange(learners),
         factor=1000.0,
         count=ROUNDS // 2,
     )
