@@ -96,6 +96,10 @@ def adam_counting_from_zero(theta, delta, state):
     return theta - 0.01 * step, (mean, square, count + 1)
 
 
+def returning_the_update(theta, delta):
+    return -0.01 * np.sign(delta)
+
+
 def returning_the_old_velocity(theta, delta, state):
     state = np.zeros_like(delta) if state is None else state
     velocity = 0.9 * state + delta
@@ -166,6 +170,7 @@ def falling_below_zero(count):
         ("merge", softmax_without_a_shift, "large"),
         ("merge", keeping_the_old_weights, "renormalized"),
         ("outer", adam_counting_from_zero, "first_step"),
+        ("outer", returning_the_update, "first_step"),
         ("outer", returning_the_old_velocity, "updates_state"),
         ("codec", levels_up_to_128, "extremes"),
         ("codec", scale_in_a_closure, "checkpoint"),
@@ -209,6 +214,7 @@ def test_a_check_can_be_skipped():
     ("arguments", "settings", "code"),
     [
         (("inner.optimizer", "adamw"), {}, "unknown_key"),
+        ((third_row, "merge"), {}, "wrong_type"),
         (("merge", "meen"), {}, "unknown_word"),
         (("merge", "mean"), {"skip": ["zero"]}, "unknown_word"),
         (("merge", "median"), {"learners": 2}, "conflict"),

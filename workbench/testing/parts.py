@@ -112,6 +112,9 @@ def check_part(
     ['ordinary', 'few_rows', 'missing_learners']
     """
     __tracebackhide__ = True
+    if not isinstance(setting, str):
+        line = f"the first argument is the kind of part, as in check_part('merge', rule), not {setting!r:.60}"
+        raise ConfigError(line, code="wrong_type")
     key = known_key(setting, SETTINGS)
     if key not in CALLERS:
         raise ConfigError(

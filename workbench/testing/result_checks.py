@@ -167,16 +167,22 @@ def check_scale(trial: Trial) -> None:
 
 
 def check_first_step(trial: Trial) -> None:
-    """Under a steady outer gradient, an outer optimiser's first step does not dwarf the params and its next steps."""
+    """An outer optimiser's first step neither cancels the params, nor dwarfs them and its next steps."""
     part = trial.part
     rounds = _make_steady_rounds(part, part.learners)
-    first, *later = (np.linalg.norm(_params_of(part, outcome.result)) for outcome in trial.run(rounds))
-    params_norm = np.linalg.norm(_params_of(part, part.make_params()))
-    if first > max(params_norm, 100 * max(later)):
+    inputs = f"{len(rounds)} rounds in which all learners send the same outer gradient"
+    params = _params_of(part, part.make_params())
+    steps = [_params_of(part, outcome.result) for outcome in trial.run(rounds)]
+    if _relative_difference(steps[0], params) < 0.5:
+        advice = "return the next params, theta + update, and not the update as optax does"
+        raise trial.fail("its result has lost the params", inputs, advice)
+
+    params_norm, first_norm, *later_norms = (math.sqrt(_dot(vector, vector)) for vector in (params, *steps))
+    if first_norm > max(params_norm, 100 * max(later_norms)):
         raise trial.fail(
-            f"its first step has the norm {first:.3g}, for params of {params_norm:.3g} and later steps of at most "
-            f"{max(later):.3g}",
-            f"{len(rounds)} rounds in which all learners send the same outer gradient",
+            f"its first step has the norm {first_norm:.3g}, for params of {params_norm:.3g} and later steps of at "
+            f"most {max(later_norms):.3g}",
+            inputs,
             "look at its first state; a bias correction such as 1 - b1**count needs a count from 1",
         )
 
