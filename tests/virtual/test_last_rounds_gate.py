@@ -65,6 +65,18 @@ def test_a_corrupt_learner_is_never_merged_alone(defence, tmp_path):
     assert wb.replay(run).verify().bit_exact and rerun_machines(run.path).equal
 
 
+def test_a_robust_rule_keeps_the_quorum_that_outvotes_two_corrupt_learners(tmp_path):
+    config = budget_config().set(merge="median", guard_norm=0, learners=7, quorum=5, slow=[1.1] * 4 + [1.03, 1, 1])
+    faults = [CORRUPTION | {"learner": learner} for learner in (5, 6)]
+    run = wb.train_virtual(config.set(until_tokens=16 * 355), tmp_path / "run", faults=faults)
+    records = run.tape.wb.records()
+
+    assert [3, 5, 6] in [r.detail["admitted"] for r in records if r.kind == Kind.GRACE_ENDED]
+    assert min(len(r.detail["learners"]) for r in records if r.kind == Kind.MERGED) >= 5
+    assert run.tape["evals"]["loss"].values[-1] < 0.2
+    assert rerun_machines(run.path).equal
+
+
 def test_a_custom_rule_is_refused_below_the_quorum_that_it_declares():
     config = wb.RunConfig().set(merge=custom_median, quorum=3)
     for change in ({"quorum": 2}, {"merge.min_contributions": 4}, {"merge.min_contributions": 0}):

@@ -32,11 +32,12 @@ def test_no_round_waits_for_a_step_that_will_not_come(seed, monkeypatch):
     assert not fuzzer.run(msgspec.structs.replace(schedule, config=config)).failure
 
 
+@pytest.mark.parametrize("quorum", [3, 4])
 @pytest.mark.parametrize("pace", ["steps", "arrivals", "any_step"])
-def test_work_that_is_too_little_for_the_merge_rule_does_not_keep_the_run_going(pace, monkeypatch):
+def test_work_that_is_too_little_for_the_merge_rule_does_not_keep_the_run_going(pace, quorum, monkeypatch):
     end_loops(4, monkeypatch)
     config = {"learners": 4, "rounds": 400, "period": 2, "fragments": 2, "overlap": 1, "lead": None, "pace": pace}
-    config |= {"merge": "median", "quorum": 3, "script": ScriptConfig(command=("python",))}
+    config |= {"merge": "median", "quorum": quorum, "script": ScriptConfig(command=("python",))}
     schedule = Schedule(4, config, {"step_s": 0.1, "slow": [1.0, 1.3, 1.7, 2.0]}, faults=())
     world, _ = fuzzer.build(schedule)
     assert not fuzzer.play(world, schedule)

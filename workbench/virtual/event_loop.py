@@ -102,12 +102,9 @@ def run_world(
     _log_problems(run, world, writer.monitor)
 
     if world.finished == INTERRUPTED:
-        raise KeyboardInterrupt
+        raise _with_part_errors(KeyboardInterrupt(), run, writer.monitor)
     if world.finished in (*FAILED, SAME_DATA):
-        failure = RunFailed(run, outcome=world.finished, cause=stop_cause)
-        for line in writer.monitor.failures.part_errors:  # a warning that is an error would hide the failure
-            failure.add_note("\n".join(filter(None, (f"A part failed: {line}", find_traceback(line, run.path)))))
-        raise failure
+        raise _with_part_errors(RunFailed(run, outcome=world.finished, cause=stop_cause), run, writer.monitor)
 
     if world.finished in budget.REACHED and isinstance(world.arithmetic, JaxBackend):
         with suppress(OSError):
@@ -116,6 +113,13 @@ def run_world(
     if not steps_in_process(world.config):
         log_notes(logger, final_warnings(run.path, run.tape), logging.WARNING)
     return run
+
+
+def _with_part_errors(error: BaseException, run: TrainedRun, monitor: RecordMonitor) -> BaseException:
+    """Return an error with a note on each part that has failed. A warning that is made an error would hide it."""
+    for line in monitor.failures.part_errors:
+        error.add_note("\n".join(filter(None, (f"A part failed: {line}", find_traceback(line, run.path)))))
+    return error
 
 
 def _process_events(

@@ -19,10 +19,26 @@ def required_contributions(state: SyncerState, merge: str) -> int:
     return min_contributions(merge)
 
 
+def required_arrivals(state: SyncerState, merge: str) -> int:
+    """Return the fewest contributions, refused ones included, with which one of a run's last rounds may merge.
+
+    A rule that needs several lets them outvote each other, and the quorum decides how many bad ones it withstands. So
+    it keeps its quorum to the end. Any other rule merges whatever work is left.
+    """
+    num_needed = required_contributions(state, merge)
+    if num_needed == 1:
+        return 1
+    return max(num_needed, state.book.policy.quorum)
+
+
 def has_enough_contributions(state: SyncerState, round_: Round, weights: Sequence[float]) -> bool:
     """Return whether a round's merge rule would get what it needs; one with weight 0 never reaches the rule."""
+    merge = round_.settings.merge
+    num_arrived = len({*round_.contributions, *round_.guarded})
+    if is_in_last_rounds(state) and num_arrived < required_arrivals(state, merge):
+        return False
     num_weighted = sum(weight > 0.0 for weight in weights)
-    return num_weighted >= required_contributions(state, round_.settings.merge)
+    return num_weighted >= required_contributions(state, merge)
 
 
 def is_in_last_rounds(state: SyncerState) -> bool:

@@ -53,7 +53,7 @@ def required_quorum(state: SyncerState, round_: Round) -> int:
     silent = [member for member in state.members.values() if member.learner not in arrived]
     num_without_work = sum(has_no_work_left(state, member, round_.p) for member in silent)
     num_possible = len(arrived) + sum(member.connected for member in silent) - num_without_work
-    num_needed = gate.required_contributions(state, round_.settings.merge)
+    num_needed = gate.required_arrivals(state, round_.settings.merge)
     return max(state.book.policy.quorum - num_without_work, min(num_needed, num_possible), 1)
 
 
@@ -81,7 +81,7 @@ def is_over(state: SyncerState) -> bool:
 def _needs_merge(state: SyncerState, members: list[Member], p: int) -> bool:
     """Return whether fragment ``p`` has work up to the loop's end at the connected ``members``, and can merge it."""
     with_work = [member for member in members if not has_no_work_left(state, member, p)]
-    if len(with_work) < gate.required_contributions(state, state.book.merge.merge):
+    if len(with_work) < gate.required_arrivals(state, state.book.merge.merge):
         return False
     # A learner that is more than an empty step beyond the end has not left its loop.
     return any(member.g <= last_step(state) + 1 for member in with_work)

@@ -21,13 +21,20 @@ class GateChecker:
         self.merged_norms: defaultdict[int, set[tuple[int, float]]] = defaultdict(set)  # with learners, by fragment
         self.flagged: set[int] = set()
         self.thinned_rounds: set[int] = set()  # by a refusal, or by the end of a budget
+        self.quorum_by_last_round: dict[int, int] = {}  # of those last rounds that have dropped no contribution
 
     def check(self, world: World, record: Record) -> None:
         """Take a record into the account; raise `InvariantBroken` for a merge that should not have been made."""
+        if record.kind == Kind.GRACE_ENDED and record.reason == "last_round":
+            self.quorum_by_last_round[record.round] = world.syncer.machine.state.book.policy.quorum
+        elif record.kind == Kind.FRAGMENT_DROPPED:
+            self.quorum_by_last_round.pop(record.round, None)
+
         if record.kind == Kind.SYNCER_STARTED:
             self.merged_norms.clear()
             self.flagged.clear()
             self.thinned_rounds.clear()
+            self.quorum_by_last_round.clear()
         elif _thins_out_round(record):
             self.thinned_rounds.add(record.round)
         elif record.kind == Kind.MERGED and world.syncer.machine.state.flags.gates_merges:
@@ -38,8 +45,12 @@ class GateChecker:
         policy = world.syncer.machine.state.book.policy
         learners = record.detail["learners"]
         num_weighted = sum(weight > 0 for weight in record.detail["weights"])
-        if num_weighted < min_contributions(record.reason):
+        num_needed = min_contributions(record.reason)
+        if num_weighted < num_needed:
             broken("23: fewer contributions than the merge rule needs", (record.reason, learners))
+        quorum = min(self.quorum_by_last_round.get(record.round, 1), policy.quorum)  # it may have changed meanwhile
+        if num_needed > 1 and len(learners) < quorum:
+            broken("23: a last round of a robust rule lacks its quorum", (quorum, learners))
 
         is_thinned = record.round in self.thinned_rounds
         if policy.guard_norm and (is_thinned or len(learners) > 1):
