@@ -119,7 +119,7 @@ def test_without_its_outage_a_run_is_the_calm_one(record, config, calm, name, tm
     assert_alike(answer, calm.records)
 
 
-@pytest.mark.slow_except("partition:1-2.0")
+@pytest.mark.slow_except("partition:1-2.0", "suspension:syncer-2.0")
 @pytest.mark.parametrize("fork_s", [None, 0.9, 1.4, 2.0])
 @pytest.mark.parametrize("name", FAULTS)
 def test_another_question_keeps_the_outage(record, config, name, fork_s, tmp_path):

@@ -156,7 +156,7 @@ def _add_syncer_end(parent: ParentRun, recorded: RecordedOutage) -> RecordedOuta
     """Return an outage of the syncer that lasts until the next one takes inputs, if its process ended."""
     outage = recorded.outage
     if outage.ended_ns is None:
-        return recorded
+        return _begin_after_last_input(parent, recorded)
 
     starts_ns = (parent.records[event].time_ns for event in parent.starts)
     again_ns = next((start_ns for start_ns in starts_ns if start_ns >= outage.until_ns(parent.ended_ns)), None)
@@ -168,9 +168,21 @@ def _add_syncer_end(parent: ParentRun, recorded: RecordedOutage) -> RecordedOuta
         return recorded
 
     # The learners notice a closed connection before the supervisor notices the death.
-    inputs_ns = (item.time_ns for item in reversed(parent.inputs[parent.first_input :]))
-    last_input_ns = next((time_ns for time_ns in inputs_ns if time_ns < outage.start_ns), outage.start_ns)
+    last_input_ns = _find_last_input_ns(parent, outage.start_ns)
     return recorded._replace(onset_ns=last_input_ns, ended_ns=last_input_ns)
+
+
+def _begin_after_last_input(parent: ParentRun, recorded: RecordedOutage) -> RecordedOutage:
+    """Return a pause of the syncer from its last input on. The table dates it later, from the timer that it missed."""
+    onset_ns = min(_find_last_input_ns(parent, recorded.onset_ns) + 1, recorded.onset_ns)
+    interruption, *_ = replace(recorded.outage, start_ns=onset_ns).as_faults()
+    return recorded._replace(onset_ns=onset_ns, interruption=interruption)
+
+
+def _find_last_input_ns(parent: ParentRun, before_ns: int) -> int:
+    """Return the time of the syncer's last input before a time, or that time if the tape has none."""
+    inputs_ns = (item.time_ns for item in reversed(parent.inputs[parent.first_input :]))
+    return next((time_ns for time_ns in inputs_ns if time_ns < before_ns), before_ns)
 
 
 def list_outage_faults(outages: Sequence[RecordedOutage]) -> list[Fault]:

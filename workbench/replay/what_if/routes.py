@@ -12,6 +12,7 @@ from workbench.protocol.events import SettingsRequested
 from workbench.replay.environment import check_data, prepare_replay
 from workbench.replay.what_if.changes import ARITHMETIC, plan_of
 from workbench.replay.what_if.durations import RecordedDurations, durations_for
+from workbench.replay.what_if.fault_spans import FaultSpans
 from workbench.replay.what_if.fork import assemble
 from workbench.replay.what_if.from_checkpoint import CheckpointReplay
 from workbench.replay.what_if.incident_check import check_incidents
@@ -145,7 +146,7 @@ def _follow_route(
         replay = _replay(plan, program, past, stop_ns=plan.fork_ns)
     else:
         asked = None if plan.turn is None else (plan.turn, plan.changes.values)
-        replay = _replay(plan, program, past, stop_ns=plan.faults.cut_ns, asked=asked)
+        replay = _replay(plan, program, past, stop_ns=_choose_stop_ns(plan), asked=asked)
     branch = replay.run(progress)
     if branch is None:
         reason = plan.reason if plan.kind == ARITHMETIC else "no decision comes out otherwise"
@@ -157,6 +158,18 @@ def _follow_route(
     fork = Fork(plan, replay, branch, measured or measure(plan.parent))
     offsets = fork.durations(plan, 0).measured.offsets
     return replace(fork, learners=learners_at(plan.parent, replay, branch, offsets))
+
+
+def _choose_stop_ns(plan: WhatIfPlan) -> int | None:
+    """Return the time at which a changed fault ends the replay; within a pause of the syncer, the start of that pause.
+
+    Learners connect anew to a syncer that stands still, and a fork cannot restore the order of their waiting joins.
+    """
+    cut_ns = plan.faults.cut_ns
+    if cut_ns is None:
+        return None
+    pauses = FaultSpans.of_parent(plan.parent).of(("stall_syncer",), -1)
+    return min((start_ns for start_ns, end_ns in pauses if start_ns < cut_ns < end_ns), default=cut_ns)
 
 
 def _renumbering(plan: WhatIfPlan) -> Renumbering:
