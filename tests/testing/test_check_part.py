@@ -72,6 +72,11 @@ def reporting_sorted_weights(v, w):
     return v[order[kept]].mean(axis=0)
 
 
+def reporting_a_mask_for_a_plain_mean(v, w):
+    wb.report_weights(np.ones(len(v), bool))
+    return v.mean(axis=0)
+
+
 def reporting_negative_weights(v, w):
     wb.report_weights(-w)
     return w @ v
@@ -166,6 +171,7 @@ def falling_below_zero(count):
     [
         ("merge", state_of_fixed_shape, "missing_learners"),
         ("merge", reporting_sorted_weights, "reported_weights"),
+        ("merge", reporting_a_mask_for_a_plain_mean, "reported_weights"),
         ("merge", reporting_negative_weights, "ordinary"),
         ("merge", softmax_without_a_shift, "large"),
         ("merge", keeping_the_old_weights, "renormalized"),

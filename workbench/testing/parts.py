@@ -142,7 +142,7 @@ def check_part(
 
 def _select_checks(key: str, skip: Collection[str]) -> list[str]:
     """Return the names of the checks for a kind of part, without those in ``skip``."""
-    skipped = [skip] if isinstance(skip, str) else list(skip)
+    skipped = [skip] if isinstance(skip, str) else list(skip or ())
     for name in skipped:
         if name not in CHECKS:
             line = f"skip has {name!r:.60}, which is no check{nearest(name, CHECKS)}; allowed: {', '.join(CHECKS)}"

@@ -201,7 +201,10 @@ def check_renormalized(trial: Trial) -> None:
 
 
 def check_reported_weights(trial: Trial) -> None:
-    """If a merge rule's first result is a sum of multiples of the rows, it reports 0 for just those that it lacks."""
+    """If a merge rule's first result is a sum of multiples of the rows, it reports 0 for just those that it lacks.
+
+    For a plain mean of some rows, it reports equal weights.
+    """
     for inputs, call, multiples in _decompose_results(trial):
         if call.rule_weights is None:
             continue
@@ -214,6 +217,15 @@ def check_reported_weights(trial: Trial) -> None:
                 f"{used.round(3).tolist()}, so the tape would misreport whom it left out",
                 inputs,
                 "report one weight for each row of v, in the order of v",
+            )
+
+        is_kept = reported > 0
+        is_plain_mean = is_kept.any() and np.ptp(used[is_kept]) < ROUNDING
+        if is_plain_mean and np.ptp(reported[is_kept]) > 0.01:
+            raise trial.fail(
+                f"it reports the weights {reported.round(3).tolist()}, but its result is the plain mean of those rows",
+                inputs,
+                "report mask.astype(float), since a boolean mask stands for w * mask",
             )
 
 

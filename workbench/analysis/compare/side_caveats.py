@@ -138,7 +138,7 @@ def _check_skipped_merges(sides: SideTables) -> Iterator[Caveat]:
     """Yield a caveat for the sides that went on although merges were skipped, with the count of one run of each."""
     clauses = []
     for name, texts in _find_affected_sides(sides, "skipped_merges").items():
-        which_run = " in one run" if len(texts) > 1 else ""
+        which_run = " in one run, and other numbers in others" if len(texts) > 1 else ""
         clauses.append(f"{name}: {max(texts)}{which_run}")
     if clauses:
         yield Caveat.from_clauses("merges_skipped", *clauses)
