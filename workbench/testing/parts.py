@@ -112,16 +112,7 @@ def check_part(
     ['ordinary', 'few_rows', 'missing_learners']
     """
     __tracebackhide__ = True
-    if not isinstance(setting, str):
-        line = f"the first argument is the kind of part, as in check_part('merge', rule), not {setting!r:.60}"
-        raise ConfigError(line, code="wrong_type")
-    key = known_key(setting, SETTINGS)
-    if key not in CALLERS:
-        raise ConfigError(
-            f"{setting!r:.60} is no kind of part{nearest(setting, CALLERS)}; allowed: {documented_keys(CALLERS)}; "
-            "test a model or an inner optimiser with train_tiny",
-            code="unknown_key",
-        )
+    key = _read_kind(setting)
     names = _select_checks(key, skip)
     if isinstance(config, Mapping):
         settings = {**config, **settings}
@@ -138,6 +129,21 @@ def check_part(
     finally:
         discard_instances()
     return names
+
+
+def _read_kind(setting: object) -> str:
+    """Return the stored key of the setting that takes a kind of part; `ConfigError` for anything else."""
+    if not isinstance(setting, str):
+        line = f"the first argument is the kind of part, as in check_part('merge', rule), not {setting!r:.60}"
+        raise ConfigError(line, code="wrong_type")
+    key = known_key(setting, SETTINGS)
+    if key not in CALLERS:
+        raise ConfigError(
+            f"{setting!r:.60} is no kind of part{nearest(setting, CALLERS)}; allowed: {documented_keys(CALLERS)}; "
+            "test a model or an inner optimiser with train_tiny",
+            code="unknown_key",
+        )
+    return key
 
 
 def _select_checks(key: str, skip: Collection[str]) -> list[str]:
