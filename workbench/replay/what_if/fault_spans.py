@@ -72,7 +72,9 @@ class FaultSpans:
 
     @classmethod
     def of_parent(cls, parent: ParentRun) -> FaultSpans:
-        return cls(parent.records, list_outage_faults([*list_outside_outages(parent), *list_forced_ends(parent)]))
+        # A lost run holds nothing up: its resume starts all processes anew, and their starts are measured.
+        outages = [recorded for recorded in list_outside_outages(parent) if not recorded.is_only_a_resume]
+        return cls(parent.records, list_outage_faults([*outages, *list_forced_ends(parent)]))
 
     def of(self, kinds: tuple[str, ...], learner: int) -> list[tuple[int, int]]:
         if kinds not in self._spans:

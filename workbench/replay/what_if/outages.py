@@ -60,6 +60,11 @@ class RecordedOutage(NamedTuple):
         return learner_of(self.outage.process)
 
     @property
+    def is_only_a_resume(self) -> bool:
+        """Whether it is just the time from the loss of the run to its resume, which a simulation repeats as such."""
+        return self.resume is not None and self.interruption is None
+
+    @property
     def name(self) -> IncidentName:
         return IncidentName.of_outage(self.outage.kind, self.learner, (self.outage.start_ns - self.began_ns) / SECOND)
 

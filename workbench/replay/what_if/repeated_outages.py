@@ -16,7 +16,7 @@ from workbench.virtual.world import World
 def plan_outages(world: World, outages: Sequence[RecordedOutage], past_ns: int) -> None:
     """Schedule the outages that begin after ``past_ns``, and continue those that last beyond it."""
     for recorded in outages:
-        if recorded.resume is not None and recorded.interruption is None:  # the resume itself is repeated
+        if recorded.is_only_a_resume:
             continue
         if recorded.onset_ns > past_ns:
             world.at(recorded.onset_ns, begin_outage, (world, recorded))
