@@ -9,7 +9,7 @@ import pytest
 import workbench as wb
 from tests.replay.runs import SECOND
 from tests.replay.what_if.conftest import train_parent
-from tests.replay.what_if.oracle.pairs import SETTING_CHOICES, RunAndChange, draw_pairs
+from tests.replay.what_if.oracle.pairs import REPEATED, SETTING_CHOICES, SUBJECTS, RunAndChange, draw_pairs
 from tests.replay.what_if.oracle.virtual import FIGURES, VirtualOracle, largest, meets_bound
 from tests.replay.what_if.real_parent import ARCHIVE
 from workbench.config import VirtualConfig
@@ -71,8 +71,9 @@ def test_all_drawn_pairs_agree_with_fresh_runs(oracle, drawn_pairs):
 @pytest.mark.parametrize(
     ("subject", "parent"), [("update_codec", "compressed"), ("period", "noisy"), ("cut", "compressed")]
 )
-def test_a_drawn_pair_agrees_with_a_fresh_run(oracle, drawn_pairs, subject, parent):
-    result = oracle.check(next(pair for pair in drawn_pairs if (pair.subject, pair.parent) == (subject, parent)))
+def test_a_drawn_pair_agrees_with_a_fresh_run(oracle, subject, parent):
+    pairs = draw_pairs(len(SUBJECTS) + 2 * len(REPEATED), seed=0)  # a new setting or fault then displaces none of these
+    result = oracle.check(next(pair for pair in pairs if (pair.subject, pair.parent) == (subject, parent)))
     assert result.is_within and not result.is_flagged and result.effect > 0.1
 
 
