@@ -8,6 +8,7 @@ import numpy as np
 import optax
 import pytest
 
+import workbench as wb
 from workbench.config import ConfigError, RunConfig, registry
 from workbench.config.custom_code.capture import capture_function, capture_optax
 from workbench.config.custom_code.loading import execute
@@ -96,3 +97,15 @@ def test_labels_in_a_copy_of_a_class_of_the_model_are_refused_with_a_remedy():
     config = RunConfig().set({"inner.optimizer": "lion"})
     with pytest.raises(ConfigError, match="function of the params"), naming_the_part(config):
         jax.tree.map(max, *trees)
+
+
+def test_a_pytree_whose_registration_was_not_stored_is_refused_by_name(tmp_path):
+    class Unregistered:
+        def tree_flatten(self):
+            return (), None
+
+    def net():
+        return (lambda key: {"table": Unregistered()}), lambda params, x: x.mean()
+
+    with pytest.raises(ConfigError, match=r"Unregistered.*decorator"):
+        wb.train_virtual(out=tmp_path / "run", model=net, data=np.ones((200, 2), np.float32), rounds=1)
