@@ -9,7 +9,6 @@ from __future__ import annotations
 import shlex
 import signal
 import sys
-import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -364,14 +363,6 @@ WRONG = 2
 INTERRUPTED = 130
 
 
-def _load() -> None:
-    """Load the modules for the summary of a run."""
-    import workbench.analysis.reports
-    import workbench.analysis.run_summary
-    import workbench.cli.overview
-    import workbench.tape  # noqa: F401
-
-
 def _end(run: Run) -> None:
     """Stop a run and wait for its end; a further Ctrl-C cancels it before it listens."""
     while True:
@@ -402,10 +393,7 @@ def see_through(run: Run, first: Callable[[], None] = lambda: None) -> tuple[int
         if isinstance(interrupt, Terminated):
             run.give_up()  # passes the signal on: the checkpoint must fit the notice, and a standby may take over
         print("stopping gracefully …", file=sys.stderr, flush=True)
-    loading = threading.Thread(target=_load, daemon=True)  # imports take a second, the end of a run too
-    loading.start()
     _end(run)
-    loading.join()
     code, line = run.outcome()
     if line:
         print(f"workbench: {line}", file=sys.stderr)
