@@ -346,6 +346,14 @@ def train_gated_merges(small):
     wb.train_virtual(config, "gated_merges", faults=[{"kind": "nan", "learner": 0, "at_merge": 3, "count": 2}])
 
 
+def train_direct_state(small):
+    """Fetch a killed learner's state from a peer, while UPDATEs wait for their fold, as from revision 31 on."""
+    import workbench as wb
+
+    config = wb.RunConfig().set(small).set(peer_listen="auto", fold_at="due", lead=1)
+    wb.train_virtual(config, "direct_state", faults=[{"kind": "kill", "learner": 1, "at_merge": 3, "down_s": 0.1}])
+
+
 def train_custom_model(small, out, model, numerics, **changes):
     """Train a custom model in which ``model.numerics`` 4, 5 and 6 differ.
 
@@ -377,6 +385,7 @@ SCENARIOS = {
     "waiting_donor": train_waiting_donor,
     "negative_loss": train_negative_loss,
     "gated_merges": train_gated_merges,
+    "direct_state": train_direct_state,
     "numerics_4": partial(train_custom_model, out="numerics_4", model="fixed_norm", numerics=4),
     "bare_state": partial(train_custom_model, out="bare_state", model="bare_state", numerics=4),
     "numerics_5": partial(train_custom_model, out="numerics_5", model="ready_norm", numerics=5),
