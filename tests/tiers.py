@@ -63,9 +63,9 @@ WITHOUT_CLUSTER = (
     "tests/test_installed.py",
     "tests/test_workbench.py",
     "tests/training/devices/test_environment.py",
-    "tests/training/test_mesh.py",
+    "tests/training/devices/test_mesh.py",
     "tests/training/devices/test_process_setup.py",
-    "tests/training/test_step.py",
+    "tests/training/inner_step/test_step.py",
     "tests/training/devices/test_threads.py",
     "tests/views/test_cards.py",
 )

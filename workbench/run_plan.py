@@ -25,8 +25,8 @@ from workbench.faults.plan import REAL
 from workbench.faults.scenario import FaultPlanLike, check_injectable, plan_of
 from workbench.tape.outages import SimulatedCluster, config_under, outages
 from workbench.tape.run_folder import RunFolder, create_run_folder, folder_for, reserved_folder, stem_of
+from workbench.training.batches.token_counts import estimate_seconds, has_nominal_tokens
 from workbench.training.script.length import awaits_length, with_steps
-from workbench.training.token_counts import estimate_seconds, has_nominal_tokens
 from workbench.utils.logs import log_notes
 from workbench.utils.paths import local_path
 

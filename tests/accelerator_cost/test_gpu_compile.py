@@ -19,7 +19,7 @@ from workbench.host.cores import size_of
 
 
 def lowered_steps():
-    """Return facts of the steps in bf16, cut to one layer; tests/training/test_lowering.py has those in float32."""
+    """Return facts of the steps in bf16, cut to one layer; `test_lowering` has those in float32."""
     jax.config.update("jax_num_cpu_devices", 4)
     fused_attention_stablehlo.check_cudnn_version = lambda: 91000
     steps = []

@@ -22,7 +22,7 @@ from tests.benchmarks.rows import Row, print_rows
 from tests.benchmarks.windows import spread_of
 from workbench.config import preset
 from workbench.training.devices.process_setup import process_variables
-from workbench.training.optimizer_context import OptimizerInputs
+from workbench.training.optim.optimizer_context import OptimizerInputs
 
 ADDED_MAX = 1.0
 """Most that a learner may add to a step [%]."""
@@ -57,8 +57,8 @@ def _measure(results: Any) -> None:
 
     from workbench.datasets import open_text
     from workbench.engine.learner.process import compiled_arithmetic
-    from workbench.training.initial_weights import all_tensors, initial_weights
     from workbench.training.program import TrainingProgram
+    from workbench.training.tensors.initial_weights import all_tensors, initial_weights
 
     device = jax.devices()[0]
     config = config if device.platform == "cpu" else config.set(LARGE)

@@ -22,8 +22,8 @@ from tests.benchmarks.rows import Row, print_rows
 from tests.benchmarks.windows import spread_of
 from workbench.engine.learner.process import compiled_arithmetic
 from workbench.engine.microbenchmarks import ReferenceWorkers, peak_bytes
-from workbench.training.initial_weights import fragmentation_of, initial_weights
-from workbench.training.step import get_train_step
+from workbench.training.inner_step.step import get_train_step
+from workbench.training.tensors.initial_weights import fragmentation_of, initial_weights
 from workbench.utils.environ import child_environment
 
 WIDE = {"layers": 6, "width": 512, "heads": 8, "kv_heads": 4, "mlp": 1600}

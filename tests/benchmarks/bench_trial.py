@@ -22,8 +22,8 @@ import workbench as wb
 from tests.benchmarks.rows import Row, print_rows
 from workbench.config import load
 from workbench.datasets import open_text
-from workbench.training.initial_weights import initial_weights
 from workbench.training.program import TrainingProgram
+from workbench.training.tensors.initial_weights import initial_weights
 from workbench.training.trial.verdict import make_trial
 
 BUDGET = 2.0

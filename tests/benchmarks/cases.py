@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 from workbench.config import PRESETS, RunConfig
 from workbench.datasets import Corpus, heldout, open_text
 from workbench.protocol.records import Kind
-from workbench.training.initial_weights import all_tensors, initial_weights
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram, scores
+from workbench.training.tensors.initial_weights import all_tensors, initial_weights
 from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.world import World
 

@@ -23,9 +23,9 @@ from tests.benchmarks.cases import CASES, STEPS, WIDE_BATCHES, Case, chosen, con
 from workbench.config import PRESETS, RunConfig
 from workbench.datasets import heldout, open_text
 from workbench.training.devices.environment import code_version, fingerprint
-from workbench.training.initial_weights import all_tensors, initial_weights
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram, scores
+from workbench.training.tensors.initial_weights import all_tensors, initial_weights
 
 RESULTS = Path(__file__).parent / "results"
 PACKAGES = ("jax", "jaxlib", "flax", "optax", "numpy")

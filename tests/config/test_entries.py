@@ -20,7 +20,7 @@ from workbench.protocol.syncer.machine import new_state
 from workbench.run_plan import build_run_config
 from workbench.sweeps.planning import plan_sweep
 from workbench.tape.checkpoints.resume_point import replacements
-from workbench.training.token_counts import resolve_epochs
+from workbench.training.batches.token_counts import resolve_epochs
 
 LIVE_CHANGES = [
     {"quorum": 3},

@@ -12,7 +12,7 @@ import workbench as wb
 from workbench.config import ConfigError, RunConfig, registry
 from workbench.config.custom_code.capture import capture_function, capture_optax
 from workbench.config.custom_code.loading import execute
-from workbench.training.custom_parts import naming_the_part
+from workbench.training.preflight.custom_parts import naming_the_part
 
 
 @jax.tree_util.register_pytree_node_class

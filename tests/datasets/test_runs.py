@@ -18,7 +18,7 @@ from workbench.config import ConfigError, load
 from workbench.config.derived import loss_unit
 from workbench.datasets import open_text, stdlib
 from workbench.datasets.prepare import prepare_data
-from workbench.training.token_counts import resolve_epochs
+from workbench.training.batches.token_counts import resolve_epochs
 
 SMALL = (
     "learners=2 period=4 fragments=2 eval_batches=1 inner.batch=4 model.layers=1 model.width=8 model.heads=2 "

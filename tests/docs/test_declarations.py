@@ -23,7 +23,7 @@ from workbench.faults.scenario import check_for_script, check_injectable
 from workbench.reporting.caveat import CODES
 from workbench.sweeps.conditions import Conditions, with_length
 from workbench.sweeps.duration import cpu_seconds
-from workbench.training.token_counts import TokenCounter, TokenSample, counting_tokens
+from workbench.training.batches.token_counts import TokenCounter, TokenSample, counting_tokens
 from workbench_loop.codes import REFUSALS, WARNINGS
 
 

@@ -96,7 +96,7 @@ HELD_WEIGHTS = """
 import os, sys, time
 
 if "workbench.engine.remote.standalone_learner" in sys.orig_argv:
-    import workbench.training.initial_weights as module
+    import workbench.training.tensors.initial_weights as module
 
     def make_when_released(config, make=module.initial_weights):
         while not os.path.exists("released"):

@@ -22,7 +22,7 @@ from workbench.protocol.actions import CopyState, Leave, StartStep
 from workbench.protocol.messages import Pull
 from workbench.protocol.records import Kind
 from workbench.protocol.rules import NEWEST, flags_of
-from workbench.training.fragment_copies import copy_incoming
+from workbench.training.learner.fragment_copies import copy_incoming
 
 
 def sleeper(*, step_s=3.0, compile_s=3.0):

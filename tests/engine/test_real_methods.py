@@ -17,8 +17,8 @@ from workbench.protocol.records import Kind
 from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
 from workbench.tape.checkpoints.weights import stored_weights
-from workbench.training.initial_weights import all_tensors, initial_weights
 from workbench.training.program import TrainingProgram
+from workbench.training.tensors.initial_weights import all_tensors, initial_weights
 from workbench.training.validation import compiled_loss
 from workbench.virtual.train import train_virtual
 

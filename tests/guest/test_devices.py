@@ -18,7 +18,7 @@ from tests import fake_accelerators
 from tests.engine.real_runs import tiny
 from workbench.analysis import evaluation
 from workbench.host.accelerators import CUDA, Accelerator
-from workbench.training.custom_data import CustomLoader
+from workbench.training.batches.custom_data import CustomLoader
 from workbench.training.devices import guest_setup, process_setup
 from workbench.training.devices.environment import DETERMINISTIC, fingerprint
 from workbench.utils.call_scope import call_scope, work_devices

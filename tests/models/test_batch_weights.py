@@ -15,7 +15,7 @@ from tests.training.test_custom_models import config_of, learner_of
 from tests.training.test_plain_loop import pure
 from workbench.algorithms.logged.entries import read_value
 from workbench.models.batch_weights import read_count
-from workbench.training.optimizer_warnings import optimizer_warnings
+from workbench.training.optim.optimizer_warnings import optimizer_warnings
 
 X = np.ones((2, 5), np.float32)
 KEEP = np.arange(5) < np.array([[2], [4]])

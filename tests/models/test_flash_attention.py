@@ -18,9 +18,9 @@ from jax._src.cudnn import fused_attention_stablehlo
 import workbench as wb
 from workbench.models import flash_attention
 from workbench.models.layers import attend, grouped_attention
-from workbench.training.optimizer_context import ZERO_INPUTS
-from workbench.training.run_tensors import trained_tensors
-from workbench.training.step import TrainStep
+from workbench.training.inner_step.step import TrainStep
+from workbench.training.optim.optimizer_context import ZERO_INPUTS
+from workbench.training.tensors.run_tensors import trained_tensors
 
 SMALL = {"layers": 1, "width": 16, "heads": 2, "kv_heads": 1, "head_dim": 64, "mlp": 16, "context": 128}
 SPLASH = wb.RunConfig().set(model=SMALL | {"attention": "splash"}).model
@@ -124,10 +124,10 @@ import workbench as wb
 from workbench.config.attention import DeviceFacts
 from workbench.models import flash_attention
 from workbench.models.building import initial_values
-from workbench.training import attention
-from workbench.training.optimizer_context import ZERO_INPUTS
-from workbench.training.step import TrainStep
-from workbench.training.run_tensors import trained_tensors
+from workbench.training.inner_step import attention
+from workbench.training.optim.optimizer_context import ZERO_INPUTS
+from workbench.training.inner_step.step import TrainStep
+from workbench.training.tensors.run_tensors import trained_tensors
 
 jax.config.update("jax_num_cpu_devices", 4)
 attention.device_here = lambda: DeviceFacts("TPU v6 lite")

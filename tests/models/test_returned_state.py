@@ -15,8 +15,8 @@ from tests.training.test_custom_models import config_of, learner_of
 from workbench.config import ConfigError
 from workbench.models.custom import custom_model
 from workbench.models.returned_state import split_state
-from workbench.training.initial_weights import fragmentation_of, frozen_values
-from workbench.training.optimizer_warnings import optimizer_warnings
+from workbench.training.optim.optimizer_warnings import optimizer_warnings
+from workbench.training.tensors.initial_weights import fragmentation_of, frozen_values
 
 LOSS = np.float32(1)
 ACCURACY = {"accuracy": np.float32(0.5)}

@@ -12,7 +12,7 @@ import workbench as wb
 from tests.training.test_custom_models import config_of
 from workbench.config import ConfigError
 from workbench.models.custom import custom_model
-from workbench.training.optimizer_warnings import optimizer_warnings
+from workbench.training.optim.optimizer_warnings import optimizer_warnings
 from workbench.virtual.train import prepare_program
 
 

@@ -22,7 +22,7 @@ from workbench.protocol.records import Kind
 from workbench.replay.environment import environment_differences
 from workbench.replay.exact import ReplayDiffers, replay
 from workbench.tape import TapeError, open_tape
-from workbench.training.initial_weights import fragmentation_of
+from workbench.training.tensors.initial_weights import fragmentation_of
 from workbench.virtual.results import TrainedRun
 from workbench.virtual.train import train_virtual
 

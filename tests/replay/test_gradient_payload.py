@@ -17,7 +17,7 @@ from workbench.config import ConfigError, RunConfig
 from workbench.datasets import open_text
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
-from workbench.training.gradients import PendingGradient, SyncerOptimizer
+from workbench.training.inner_step.gradients import PendingGradient, SyncerOptimizer
 from workbench.training.program import TrainingProgram
 from workbench.virtual.jax_backend import JaxBackend
 

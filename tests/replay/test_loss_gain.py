@@ -20,7 +20,7 @@ from workbench.replay import environment
 from workbench.replay.program import ProgramStep
 from workbench.replay.report import DifferenceLog, ReplayDiffers
 from workbench.tape import loss_gain_file
-from workbench.training.initial_weights import initial_weights
+from workbench.training.tensors.initial_weights import initial_weights
 from workbench.views.figure_style import rendered
 
 POISON = Fault("flip", 2 * SECOND, learner=1)

@@ -7,7 +7,7 @@ import pytest
 
 import workbench as wb
 from tests.loop_client.fake_run import write_script
-from tests.training.test_optax_conformance import adoptions, weights_of
+from tests.training.optim.test_optax_conformance import adoptions, weights_of
 from workbench.protocol.records import RENEWED
 from workbench.training.script.opt_state_check import describe_unsound_values, is_healthy
 from workbench.training.script.start import load_description

@@ -14,7 +14,7 @@ from workbench.run_plan import plan_run
 from workbench.sweeps.parameter_counts import ParameterCounter
 from workbench.sweeps.plan import SweepPlan
 from workbench.sweeps.planning import plan_sweep
-from workbench.training.token_counts import TokenCounter, TokenSample
+from workbench.training.batches.token_counts import TokenCounter, TokenSample
 
 pytestmark = pytest.mark.usefixtures("one_worker")
 

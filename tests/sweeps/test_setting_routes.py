@@ -15,7 +15,7 @@ from workbench.config.keys import SETTINGS, options_of, slot_of
 from workbench.dashboard.new.experiment import form_of, read
 from workbench.sweeps.planning import plan_sweep
 from workbench.sweeps.training import order_of
-from workbench.training.token_counts import resolve_epochs
+from workbench.training.batches.token_counts import resolve_epochs
 from workbench.utils.files import value_text
 
 FREE_TEXT = {"inner.mesh": "data=2", "machine.cores": "spread", "machine.devices": "share"}

@@ -22,7 +22,7 @@ from workbench.sweeps.training import axis_of, cells_of, check_run, order_of, st
 from workbench.training.devices import scheduler
 from workbench.training.devices.process_setup import FRACTION
 from workbench.training.devices.workload import DEVICE_SHARE, Workload
-from workbench.training.step import TrainStep
+from workbench.training.inner_step.step import TrainStep
 
 GUARD_S = 60
 GPUS = ("GPU-0abc", "GPU-1abc")
@@ -136,7 +136,7 @@ def test_runs_fit_on_the_device_and_on_the_host(host, monkeypatch, device_gb, on
 
 
 def test_the_check_of_a_run_reports_the_compilers_count(cells, monkeypatch, tmp_path):
-    monkeypatch.setattr("workbench.training.memory.device_memory", lambda: LIMIT)
+    monkeypatch.setattr("workbench.training.preflight.memory.device_memory", lambda: LIMIT)
     monkeypatch.setattr(TrainStep, "measure_memory", lambda *_: 2 * 10**9)
     monkeypatch.setattr("workbench.virtual.train.prepare_process", lambda *_: None)  # this process has its threads
     sizes, limit = check_run(order_of(cells[0], tmp_path, ""))

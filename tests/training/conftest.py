@@ -9,9 +9,9 @@ import pytest
 
 from workbench.config import DataConfig, InnerConfig, ModelConfig, RunConfig
 from workbench.datasets import Corpus, open_text
-from workbench.training.initial_weights import initial_weights
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram
+from workbench.training.tensors.initial_weights import initial_weights
 
 SMALL = ModelConfig(layers=1, width=16, heads=2, kv_heads=1, mlp=32, context=16)
 

@@ -18,8 +18,8 @@ from workbench.config.length.conversions import step_tokens
 from workbench.datasets import open_text
 from workbench.faults.kinds import Fault
 from workbench.models.building import manifest
-from workbench.training.checks import checked_weights
 from workbench.training.learner_arithmetic import LearnerArithmetic
+from workbench.training.preflight.checks import checked_weights
 from workbench.training.program import TrainingProgram
 
 FILE = Path(__file__).with_name("custom_models.py")

@@ -10,8 +10,8 @@ import pytest
 from tests.models.reference_modules import build, cross_entropy
 from workbench.config import RunConfig
 from workbench.datasets import Corpus, identify_validation_set
-from workbench.training.initial_weights import initial_weights
 from workbench.training.program import TrainingProgram, run_header
+from workbench.training.tensors.initial_weights import initial_weights
 from workbench.training.validation import _shared_loss, compiled_loss
 
 

@@ -17,10 +17,10 @@ from workbench.models.adapters import with_mode
 from workbench.models.building import initial_values, manifest, measured_loss
 from workbench.models.linen_adapter import from_linen
 from workbench.models.recognition import kind_of
-from workbench.training.custom_data import CustomLoader
-from workbench.training.optimizers import inner_optimizer, optimizer_of
-from workbench.training.schedules import schedule_of
-from workbench.training.written_tensors import written_names
+from workbench.training.batches.custom_data import CustomLoader
+from workbench.training.optim.optimizers import inner_optimizer, optimizer_of
+from workbench.training.optim.schedules import schedule_of
+from workbench.training.tensors.written_tensors import written_names
 
 TOKENS = np.arange(8, dtype=np.int32).reshape(2, 4)
 BUFFER = np.zeros((2, 4), np.int32)

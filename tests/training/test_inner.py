@@ -9,8 +9,8 @@ import pytest
 from workbench.config import InnerConfig, RunConfig
 from workbench.config.keys import CHOICES
 from workbench.config.methods import horizon_of
-from workbench.training.optimizers import INNER_OPTIMIZERS, inner_optimizer
-from workbench.training.schedules import learning_rate_factor
+from workbench.training.optim.optimizers import INNER_OPTIMIZERS, inner_optimizer
+from workbench.training.optim.schedules import learning_rate_factor
 
 
 @pytest.mark.parametrize(

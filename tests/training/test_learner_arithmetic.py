@@ -13,10 +13,10 @@ from workbench.config import RunConfig
 from workbench.datasets import Corpus
 from workbench.faults.active import GRADIENT, OPT_STATE, WEIGHTS
 from workbench.training.checkpoints.states import from_bytes, learner_arrays, learner_state
-from workbench.training.fragment_copies import HostCopy, copy_incoming
-from workbench.training.initial_weights import initial_weights
+from workbench.training.learner.fragment_copies import HostCopy, copy_incoming
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram
+from workbench.training.tensors.initial_weights import initial_weights
 
 
 def fragment_like(config: RunConfig, p: int, value: float) -> np.ndarray:

@@ -16,7 +16,7 @@ from tests.training.test_custom_models import config_of, learner_of
 from tests.training.test_plain_loop import fourier, linen_experts, router
 from workbench.config import ConfigError
 from workbench.models.variables import from_tensor, to_tensor
-from workbench.training.initial_weights import fragmentation_of, frozen_values
+from workbench.training.tensors.initial_weights import fragmentation_of, frozen_values
 
 
 def small(model, **settings):

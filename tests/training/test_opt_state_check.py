@@ -8,14 +8,14 @@ import numpy as np
 import optax
 import pytest
 
+from tests.training.optim.test_optax_conformance import KILL, adoptions, line, points, train, weights_of
 from tests.training.test_custom_models import config_of, learner_of
-from tests.training.test_optax_conformance import KILL, adoptions, line, points, train, weights_of
 from workbench.algorithms.corruption import Corruption
 from workbench.errors import ConfigError
 from workbench.faults.active import OPT_STATE
 from workbench.protocol.records import RENEWED
-from workbench.training.opt_state_check import SECOND_MOMENTS, OptStateCheck
-from workbench.training.unsupported_optimizers import FAILING_STATES, MISREADING_STATES
+from workbench.training.learner.opt_state_check import SECOND_MOMENTS, OptStateCheck
+from workbench.training.optim.unsupported_optimizers import FAILING_STATES, MISREADING_STATES
 
 
 class Extremes(NamedTuple):

@@ -14,9 +14,9 @@ from workbench.config import from_toml, load, to_toml
 from workbench.config.custom_code import array_files, sources
 from workbench.config.idle_settings import idle_in
 from workbench.datasets import corpus_of, identify_validation_set
-from workbench.training.custom_data import CustomLoader
+from workbench.training.batches.custom_data import CustomLoader
+from workbench.training.batches.token_counts import resolve_epochs
 from workbench.training.program import TrainingProgram
-from workbench.training.token_counts import resolve_epochs
 
 IDS = np.arange(100)
 SPLIT_IDS = np.arange(1000, 1803)

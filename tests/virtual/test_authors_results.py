@@ -31,8 +31,8 @@ from workbench.algorithms.work.norm_test import requested_batch, switch
 from workbench.algorithms.work.optimal_deadlines import DEPTH_MIN, planned_depths
 from workbench.config import InnerConfig
 from workbench.protocol.records import Kind
-from workbench.training.optimizer_context import OptimizerInputs
-from workbench.training.optimizers import optimizer_of
+from workbench.training.optim.optimizer_context import OptimizerInputs
+from workbench.training.optim.optimizers import optimizer_of
 
 THEIRS = tomllib.loads(Path(__file__).with_name("authors_results.toml").read_text(encoding="utf-8"))
 EQUAL = 1e-5

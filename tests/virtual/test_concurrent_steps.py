@@ -12,7 +12,7 @@ from tests.replay.runs import FAULTS, SECOND, config_of, live
 from workbench.datasets import open_text
 from workbench.faults.kinds import Fault
 from workbench.protocol.actions import StartStep
-from workbench.training import concurrency
+from workbench.training.devices import concurrency
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram
 from workbench.virtual.jax_backend import JaxBackend

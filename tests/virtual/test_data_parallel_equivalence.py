@@ -18,8 +18,8 @@ from workbench.datasets import batch, open_text
 from workbench.models.building import Parameters
 from workbench.protocol.records import Kind, process_of
 from workbench.protocol.rules import FIRST
-from workbench.training.initial_weights import all_tensors, flatten, fragmentation_of, initial_weights
 from workbench.training.program import TrainingProgram
+from workbench.training.tensors.initial_weights import all_tensors, flatten, fragmentation_of, initial_weights
 from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.world import World
 

@@ -16,8 +16,8 @@ from workbench.datasets import open_text
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
 from workbench.protocol.syncer.state import RoundState
-from workbench.training.initial_weights import initial_weights
 from workbench.training.program import TrainingProgram
+from workbench.training.tensors.initial_weights import initial_weights
 from workbench.virtual.jax_backend import JaxBackend
 
 MODEL = ModelConfig(layers=1, width=16, heads=2, kv_heads=1, mlp=32, context=16)

@@ -1,4 +1,4 @@
-"""The inner step of earlier releases, on top of `workbench.training.step`."""
+"""The inner step of earlier releases, on top of `workbench.training.inner_step.step`."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ import jax
 
 from workbench.config import InnerConfig, ModelConfig
 from workbench.models.building import Parameters
-from workbench.training.optimizer_context import OptimizerInputs
-from workbench.training.optimizers import delayed, optimizer_of
-from workbench.training.step import StepOutput, get_train_step
+from workbench.training.inner_step.step import StepOutput, get_train_step
+from workbench.training.optim.optimizer_context import OptimizerInputs
+from workbench.training.optim.optimizers import delayed, optimizer_of
 
 
 def get_step_fn(model: ModelConfig, inner: InnerConfig) -> Callable[..., StepOutput]:

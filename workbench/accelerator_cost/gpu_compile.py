@@ -18,13 +18,13 @@ from workbench.errors import ConfigError
 from workbench.host.accelerators import CUDA
 from workbench.host.cores import DATA, parse_mesh, size_of
 from workbench.host.jax_internals import assume_compute_capability, read_cudnn_version
-from workbench.training.attention import check_kernel
-from workbench.training.concurrency import device_bytes, state_bytes
+from workbench.training.devices.concurrency import device_bytes, state_bytes
 from workbench.training.devices.process_setup import MEMORY_SHARE
 from workbench.training.devices.scheduler import CONTEXT_BYTES
-from workbench.training.initial_weights import fragmentation_of
-from workbench.training.optimizer_context import ZERO_INPUTS
-from workbench.training.step import TrainStep, peak_bytes
+from workbench.training.inner_step.attention import check_kernel
+from workbench.training.inner_step.step import TrainStep, peak_bytes
+from workbench.training.optim.optimizer_context import ZERO_INPUTS
+from workbench.training.tensors.initial_weights import fragmentation_of
 
 WITHOUT_DEVICE = {
     "xla_gpu_autotune_level": 0,

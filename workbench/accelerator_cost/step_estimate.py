@@ -17,11 +17,11 @@ from workbench.errors import ConfigError
 from workbench.host.cores import DATA, MODEL, parse_mesh, size_of
 from workbench.models.flash_attention import causal_share
 from workbench.models.layers import DTYPES
-from workbench.training.attention import check_kernel
-from workbench.training.initial_weights import fragmentation_of
-from workbench.training.memory import nbytes_of
-from workbench.training.optimizer_context import ZERO_INPUTS
-from workbench.training.step import get_train_step
+from workbench.training.inner_step.attention import check_kernel
+from workbench.training.inner_step.step import get_train_step
+from workbench.training.optim.optimizer_context import ZERO_INPUTS
+from workbench.training.preflight.memory import nbytes_of
+from workbench.training.tensors.initial_weights import fragmentation_of
 
 GIB = 2**30
 TARGETS = {

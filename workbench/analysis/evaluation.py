@@ -43,8 +43,8 @@ from workbench.replay.execution import Progress
 from workbench.tape import TapeError, open_tape
 from workbench.tape.causality.rollbacks import is_undone
 from workbench.tape.run_files import EvaluationRow, add_evaluations, folder_of
-from workbench.training.initial_weights import initial_weights
 from workbench.training.programs import open_program
+from workbench.training.tensors.initial_weights import initial_weights
 from workbench.training.trainer import Program
 from workbench.utils.call_scope import call_scope
 from workbench.utils.paths import local_path

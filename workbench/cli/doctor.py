@@ -312,7 +312,7 @@ def need(config: RunConfig) -> Diagnostic:
     """Return the memory that a learner's step takes on its device, from the compiler."""
     import numpy as np
 
-    from workbench.training.step import get_train_step
+    from workbench.training.inner_step.step import get_train_step
 
     batch = np.zeros((config.inner.batch_size, config.model.seq_len + 1), np.uint8)
     taken = get_train_step(config.model, config.set({"inner.mesh": ""}).inner).measure_memory(batch)
@@ -357,7 +357,7 @@ def run_bench(arguments: argparse.Namespace) -> int:
     learners reaches the same, communication and merging cost it nothing. Measure
     while nothing else is running.
     """
-    from workbench.training.default_fragments import fit_fragments
+    from workbench.training.tensors.default_fragments import fit_fragments
 
     if not (math.isfinite(arguments.seconds) and 0 < arguments.seconds <= SECONDS_MAX):
         raise ConfigError(f"--seconds {arguments.seconds:g} is not possible; allowed: up to {SECONDS_MAX:g}")
@@ -383,7 +383,7 @@ def measure(config: RunConfig, seconds: float) -> dict[str, Any]:
     from workbench.algorithms.companions import is_companion
     from workbench.engine import microbenchmarks
     from workbench.training.devices.environment import fingerprint
-    from workbench.training.initial_weights import fragmentation_of
+    from workbench.training.tensors.initial_weights import fragmentation_of
 
     refuse_listed_layouts(config, "workbench bench")
     load = os.getloadavg()[0]

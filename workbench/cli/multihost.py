@@ -191,7 +191,7 @@ def run_learner(arguments: argparse.Namespace) -> int:
     from workbench.config import registry
     from workbench.config.custom_code.array_files import hand_over
     from workbench.engine.remote.standalone_learner import JoinSettings, exec_learner
-    from workbench.training.default_fragments import fit_fragments
+    from workbench.training.tensors.default_fragments import fit_fragments
 
     config = _build_learner_config(arguments)
     admit_command(config.script, arguments.trust)

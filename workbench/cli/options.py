@@ -170,7 +170,7 @@ def config_of(arguments: argparse.Namespace) -> RunConfig:
 def with_counted_epochs(config: RunConfig) -> RunConfig:
     if not config.until.epochs:
         return config
-    from workbench.training.token_counts import resolve_epochs
+    from workbench.training.batches.token_counts import resolve_epochs
 
     return resolve_epochs(config)
 
@@ -211,7 +211,7 @@ def faults_of(arguments: argparse.Namespace, config: RunConfig) -> FaultPlan:
     from workbench.faults.kinds import FaultPlan
     from workbench.faults.plan import virtual_chaos
     from workbench.faults.scenario import parse_chaos
-    from workbench.training.token_counts import estimate_seconds
+    from workbench.training.batches.token_counts import estimate_seconds
 
     plan = FaultPlan()
     if arguments.faults is not None:

@@ -26,9 +26,9 @@ from workbench.replay.exact import replay
 from workbench.tape import open_tape
 from workbench.tape.errors import first_line
 from workbench.tape.journal.file import read_journal
-from workbench.training.attention import kernel_here, kernel_note
 from workbench.training.devices.environment import fingerprint
 from workbench.training.devices.placement import group_of, groups_of, placement_line
+from workbench.training.inner_step.attention import kernel_here, kernel_note
 
 MEASURE_S = 8.0
 """Duration of each measurement of steps [s]."""

@@ -101,8 +101,8 @@ def run_train(arguments: argparse.Namespace) -> int:
     tape.
     """
     from workbench.tape.run_folder import check_free, reserved_folder, stem_of
-    from workbench.training.default_fragments import fit_fragments
     from workbench.training.devices.process_setup import stay_on_cpu
+    from workbench.training.tensors.default_fragments import fit_fragments
 
     if arguments.clock != "virtual":
         stay_on_cpu()

@@ -69,9 +69,9 @@ def main() -> None:
     from workbench.algorithms.syncer_arithmetic import warm_up
     from workbench.engine.processes.launchers import preload
     from workbench.training.devices.process_setup import REPLAY, prepare_process
-    from workbench.training.initial_weights import all_tensors, fragmentation_of, initial_weights
-    from workbench.training.optimizer_context import ZERO_INPUTS, OptimizerInputs
-    from workbench.training.step import get_train_step
+    from workbench.training.inner_step.step import get_train_step
+    from workbench.training.optim.optimizer_context import ZERO_INPUTS, OptimizerInputs
+    from workbench.training.tensors.initial_weights import all_tensors, fragmentation_of, initial_weights
 
     preload()
     config = RunConfig().set({"model": MODEL, "fragments": 1})

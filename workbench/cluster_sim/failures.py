@@ -16,7 +16,7 @@ from workbench.config import RunConfig
 from workbench.errors import ConfigError
 from workbench.faults.kinds import FaultPlan
 from workbench.faults.scenario import faults_of_tables, scenario_of
-from workbench.training.token_counts import estimate_seconds
+from workbench.training.batches.token_counts import estimate_seconds
 from workbench.utils.limits import DRAWN_FAULTS_MAX, check_total
 
 Array = np.ndarray[Any, np.dtype[Any]]

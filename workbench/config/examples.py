@@ -1,7 +1,7 @@
 """Examples in memory as the value of ``data``: arrays with a row for each example, or a random-access data set.
 
 They are stored as a part whose function returns them, and so is their validation split, the value of
-``data.validation``. `workbench.training.example_batches` makes the batches.
+``data.validation``. `workbench.training.batches.example_batches` makes the batches.
 """
 
 from __future__ import annotations

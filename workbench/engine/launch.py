@@ -30,10 +30,10 @@ from workbench.run_plan import RunPlan, build_run_config, plan_run, predict_fold
 from workbench.tape.checkpoints.warm_start import resolve_pretrained
 from workbench.tape.outages import read_cluster
 from workbench.tape.run_folder import RunFolder, check_free
-from workbench.training.default_fragments import fit_fragments
+from workbench.training.batches.token_counts import resolve_epochs
 from workbench.training.devices.room import Demand, refuse_oversized
 from workbench.training.devices.scheduler import preview_run
-from workbench.training.token_counts import resolve_epochs
+from workbench.training.tensors.default_fragments import fit_fragments
 from workbench.utils.interrupts import sigterm_as_interrupt
 from workbench.utils.logs import log_notes
 from workbench.utils.paths import PathArgument, local_path

@@ -291,7 +291,7 @@ def main(link: ProcessLink[FromReference, MeasureMessage], arguments: ProcessArg
 def _make(toml: str, learner: int) -> LearnerArithmetic:
     """Return a learner's arithmetic with its step compiled and every buffer touched."""
     from workbench.engine.learner.process import compiled_arithmetic  # JAX is for the measuring processes
-    from workbench.training.initial_weights import initial_weights
+    from workbench.training.tensors.initial_weights import initial_weights
 
     config = from_toml(toml)
     arithmetic = compiled_arithmetic(config, learner)

@@ -55,7 +55,7 @@ def horizon_s(config: RunConfig, step_tokens: float | None = None) -> float:
     """Return the expected length of a run in which nothing waits [s of virtual time].
 
     A budget of tokens needs the ``step_tokens`` of a joint step, which `estimate_seconds` of
-    `workbench.training.token_counts` counts. Without them the result is nominal, and wrong for custom data.
+    `workbench.training.batches.token_counts` counts. Without them the result is nominal, and wrong for custom data.
     """
     if _may_last_its_time(config):
         return config.until.seconds

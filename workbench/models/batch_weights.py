@@ -2,7 +2,7 @@
 
 With these weights the mean of several losses is the loss of all their batches together. The count is read from the
 traced loss, since only that knows whether it averages over tokens, over examples, or over tokens that are no padding.
-That is a guess, which `workbench.training.batch_splits` checks by numbers.
+That is a guess, which `workbench.training.batches.batch_splits` checks by numbers.
 """
 
 from __future__ import annotations

@@ -183,7 +183,7 @@ def grouped_attention(query: jax.Array, key: jax.Array, value: jax.Array, causal
 def attend(query: jax.Array, key: jax.Array, value: jax.Array, config: ModelConfig) -> jax.Array:
     """Return the result of `grouped_attention` by the kernel of ``model.attention``.
 
-    ``auto`` is XLA's kernel here; `workbench.training.attention` puts the device's in its place.
+    ``auto`` is XLA's kernel here; `workbench.training.inner_step.attention` puts the device's in its place.
     """
     causal = config.kind != "vit"
     if not numerics_of(config).uses_attention_kernel:

@@ -47,7 +47,7 @@ from workbench.tape.run_files import fragmentation_of_header
 from workbench.tape.store import to_records
 from workbench.tape.store.ranges import count_rows_below, find_rows_where
 from workbench.training.checkpoints.states import TAKEN, StateArrays, SyncerArrays
-from workbench.training.part_contexts import encode_context, find_protected_spans
+from workbench.training.learner.part_contexts import encode_context, find_protected_spans
 
 
 class StoredSyncer(NamedTuple):

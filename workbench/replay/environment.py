@@ -26,13 +26,13 @@ from workbench.tape.errors import TapeError
 from workbench.tape.newer_release import check_tape_is_known
 from workbench.tape.outages import SIMULATED
 from workbench.tape.recorded_meshes import RecordedMeshes
-from workbench.training.attention import kernel_here
 from workbench.training.devices.environment import DEVICE_ENTRIES, differing_entries, fingerprint, is_deterministic
+from workbench.training.devices.mesh import reserve
 from workbench.training.devices.placement import available
 from workbench.training.devices.process_setup import REPLAY, prepare_process
 from workbench.training.devices.room import Demand, check_room
 from workbench.training.devices.workload import Workload
-from workbench.training.mesh import reserve
+from workbench.training.inner_step.attention import kernel_here
 from workbench.training.script.start import changed_modules
 from workbench.utils.files import typed
 from workbench.utils.logs import log_notes

@@ -21,8 +21,8 @@ from workbench.replay.learners import ReplayedLearner
 from workbench.replay.program import Programs, ProgramStep
 from workbench.replay.report import DifferenceLog, UnreplayableStep
 from workbench.replay.syncer import ReplayedSyncer
-from workbench.training.initial_weights import fragmentation_of, frozen_values, initial_weights
 from workbench.training.programs import open_program
+from workbench.training.tensors.initial_weights import fragmentation_of, frozen_values, initial_weights
 from workbench.training.trainer import Program
 from workbench.utils.call_scope import call_scope
 

@@ -44,9 +44,9 @@ from workbench.training.devices.placement import groups_of
 from workbench.training.devices.process_setup import placed_devices, restricted_to, stay_on_cpu
 from workbench.training.devices.scheduler import PLACED
 from workbench.training.devices.workload import Workload
-from workbench.training.initial_weights import initial_weights
 from workbench.training.program import TrainingProgram
 from workbench.training.programs import open_program
+from workbench.training.tensors.initial_weights import initial_weights
 from workbench.utils.call_scope import work_environment
 from workbench.utils.environ import import_variables, user_environment
 from workbench.utils.interpreter import python_command

@@ -29,7 +29,7 @@ from workbench.replay.program import Programs, ProgramStep, RecordedContribution
 from workbench.replay.report import UNFIT, DifferenceLog
 from workbench.training.checkpoints.disk_arrays import move_to_disk
 from workbench.training.checkpoints.states import StateArrays, SyncerArrays, from_bytes, state_digest
-from workbench.training.gradients import inner_step_of
+from workbench.training.inner_step.gradients import inner_step_of
 
 if TYPE_CHECKING:
     from workbench.replay.checkpoint_start import CheckpointStart

@@ -23,7 +23,7 @@ from workbench.faults.scenario import check_for_script, plan_of
 from workbench.protocol.settings import budget_settings_of
 from workbench.sweeps.cluster_outages import cluster_outages
 from workbench.sweeps.scavenging import scavenging
-from workbench.training.token_counts import TokenCounter
+from workbench.training.batches.token_counts import TokenCounter
 
 TOKENS = "tokens"
 TIME = "time"

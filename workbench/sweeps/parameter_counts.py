@@ -8,7 +8,7 @@ from workbench.config.capabilities import builds_model, is_built_in_model
 from workbench.config.sizes import parameters_of
 from workbench.errors import ConfigError
 from workbench.host.worker_pool import WorkerDied, WorkerPool
-from workbench.training.cpu_worker import compute_on_cpu
+from workbench.training.preflight.cpu_worker import compute_on_cpu
 from workbench.utils.call_scope import call_scope
 
 

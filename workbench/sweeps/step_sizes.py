@@ -11,7 +11,12 @@ from workbench.config.capabilities import plans_tokens
 from workbench.config.length import RunLength
 from workbench.config.length.conversions import joint_sequences
 from workbench.errors import ConfigError
-from workbench.training.token_counts import TokenCounter, describe_token_source, has_data_function, has_nominal_tokens
+from workbench.training.batches.token_counts import (
+    TokenCounter,
+    describe_token_source,
+    has_data_function,
+    has_nominal_tokens,
+)
 
 
 class StepSize(NamedTuple):

@@ -71,12 +71,12 @@ from workbench.tape.errors import StorageFull
 from workbench.tape.journal.file import read_header
 from workbench.tape.run_folder import RunFolder, being_written
 from workbench.tape.validity import CONFIG, DATA, changed_inputs
-from workbench.training.default_fragments import FragmentFitter
+from workbench.training.batches.token_counts import TokenCounter, counting_tokens, estimate_seconds, has_nominal_tokens
 from workbench.training.devices.room import DiskTooSmall
 from workbench.training.devices.scheduler import PLACED
 from workbench.training.script.errors import FilesAtRisk
 from workbench.training.script.length import awaits_length, ending_after
-from workbench.training.token_counts import TokenCounter, counting_tokens, estimate_seconds, has_nominal_tokens
+from workbench.training.tensors.default_fragments import FragmentFitter
 from workbench.training.trainer import Program
 from workbench.utils.call_scope import call_scope
 from workbench.utils.files import write_private
@@ -520,7 +520,7 @@ def check_run(
 
 
 def _measured(program: Program) -> tuple[ModelSizes, int]:
-    from workbench.training.memory import device_memory, traced_sizes
+    from workbench.training.preflight.memory import device_memory, traced_sizes
     from workbench.training.program import TrainingProgram
 
     if not isinstance(program, TrainingProgram):

@@ -19,7 +19,7 @@ from workbench.faults.plan import REAL, plan_of
 from workbench.protocol.settings import SECOND
 from workbench.tape.newer_release import read_recorded_config
 from workbench.tape.simulated_cluster import SimulatedCluster
-from workbench.training.token_counts import estimate_seconds
+from workbench.training.batches.token_counts import estimate_seconds
 from workbench.utils.formatting import plural
 
 SIMULATED = "simulated"

@@ -26,7 +26,7 @@ from workbench.algorithms.trigger import DriftContext, decision_of, reads_drift,
 from workbench.config.custom_code.loading import discard_instances
 from workbench.config.length import is_limit
 from workbench.testing.inputs import STALENESS_MAX, PartUnderTest, TrialRound
-from workbench.training.part_contexts import encode_context, find_protected_spans
+from workbench.training.learner.part_contexts import encode_context, find_protected_spans
 
 STEP_S = 0.1
 ROUNDS_OF_A_BUDGET = 1000

@@ -25,8 +25,8 @@ from workbench.testing.failures import CheckFailed
 from workbench.testing.inputs import PartUnderTest
 from workbench.testing.tiny import build_tiny_config
 from workbench.testing.trials import Trial
-from workbench.training.default_fragments import fit_fragments
-from workbench.training.initial_weights import fragmentation_of
+from workbench.training.tensors.default_fragments import fit_fragments
+from workbench.training.tensors.initial_weights import fragmentation_of
 from workbench.utils.call_scope import call_scope
 
 CODECS = ("codec", "update_codec")

@@ -1,12 +1,18 @@
 """The inner step, evaluation, and the arithmetic of one learner.
 
-- `step` is the jitted train step, with `optimizers` and `schedules`.
-- `optax_optimizer` calls a custom optimiser as its `optimizer_traits` say.
-- `program` holds what the learners of a process share, such as `run_tensors` and `validation`.
-- `jax_trainer` holds one learner's params and opt_state.
-- `learner_arithmetic` makes its steps, and joins the jobs of the subpackage `learner`, such as captures and folds.
-- `mesh` and `multihost` shard a learner.
-- `checks` and `memory` refuse a run before it starts.
+The modules here are what a driver holds:
 
-The subpackage `devices` decides where work runs, `checkpoints` stores states, and `script` trains a user's script.
+- `trainer` has the interfaces, and `programs` chooses their implementation for a run.
+- `program` holds what the learners of a process share, such as compiled functions and `validation`.
+- `jax_trainer` holds one learner's params and opt_state.
+- `learner_arithmetic` makes its steps, and does the jobs between them.
+
+Each subpackage has one job:
+
+- `inner_step` is the jitted train step, and `optim` has its optimisers and schedules.
+- `batches` draws custom data and counts tokens, and `tensors` decides which tensors a run has.
+- `learner` captures, encodes and folds fragments.
+- `devices` decides where work runs, and `checkpoints` stores states.
+- `preflight` and `trial` refuse a run before it starts.
+- `script` trains a user's script.
 """

@@ -32,16 +32,16 @@ from workbench.models.layers import Metrics, as_numbers
 from workbench.models.loss_metrics import TOKENS
 from workbench.models.numerics import numerics_of
 from workbench.training.checkpoints.lending import Lender
-from workbench.training.mesh import mesh_of
-from workbench.training.opt_state_check import accepts_as_released
-from workbench.training.optimizer_context import NO_POSITION, ZERO_INPUTS, FoldState, OptimizerInputs, position_of
-from workbench.training.packed_step import PackedOptState, PackedOutput, PackedStep
-from workbench.training.schedules import schedule_of, uses_learning_rate
-from workbench.training.step import GRAD_NORM, StepOutput
+from workbench.training.devices.mesh import mesh_of
+from workbench.training.inner_step.packed_step import PackedOptState, PackedOutput, PackedStep
+from workbench.training.inner_step.step import GRAD_NORM, StepOutput
+from workbench.training.learner.opt_state_check import accepts_as_released
+from workbench.training.optim.optimizer_context import NO_POSITION, ZERO_INPUTS, FoldState, OptimizerInputs, position_of
+from workbench.training.optim.schedules import schedule_of, uses_learning_rate
 from workbench.training.trainer import StepResult
 
 if TYPE_CHECKING:
-    from workbench.training.device_groups import DeviceGroup
+    from workbench.training.devices.device_groups import DeviceGroup
     from workbench.training.program import TrainingProgram
 
 
@@ -373,7 +373,7 @@ class JaxTrainer:
         return jax.tree.unflatten(jax.tree.structure(opt_state_shapes), leaves)
 
     def accepts(self, leaves: list[np.ndarray]) -> bool:
-        """Return whether the leaves of an opt_state are healthy; see `workbench.training.opt_state_check`."""
+        """Return whether the leaves of an opt_state are healthy; see `workbench.training.learner.opt_state_check`."""
         try:
             opt_state = self._unflatten_opt_state(leaves)
         except ValueError:  # a pending gradient, which is kept in place of an opt_state, or one that is refused later

@@ -35,26 +35,26 @@ from workbench.host.compile_cache import jax_settings, keep_compiled, made_priva
 from workbench.host.cores import size_of
 from workbench.models.building import CustomBatch, Parameters
 from workbench.models.numerics import numerics_of
+from workbench.training.batches.custom_data import CustomLoader, count_tokens
 from workbench.training.checkpoints.checkpoint_files import save_initial
 from workbench.training.checkpoints.frozen_file import frozen_header, initial_digest, load_frozen, save_frozen
-from workbench.training.concurrency import concurrent_steps
-from workbench.training.custom_data import CustomLoader, count_tokens
-from workbench.training.device_groups import DeviceGroup, device_groups
+from workbench.training.devices.concurrency import concurrent_steps
+from workbench.training.devices.device_groups import DeviceGroup, device_groups
 from workbench.training.devices.environment import code_version, fingerprint
-from workbench.training.initial_weights import (
+from workbench.training.devices.mesh import mesh_of, places, reserve
+from workbench.training.inner_step.packed_step import PackedStep, is_packable, packed_step_of
+from workbench.training.inner_step.step import StepFn, TrainStep, get_train_step
+from workbench.training.jax_trainer import JaxTrainer
+from workbench.training.optim.optimizer_context import NO_POSITION, ZERO_INPUTS
+from workbench.training.optim.optimizers import traits_of
+from workbench.training.tensors.initial_weights import (
     all_tensors,
     fragmentation_of,
     frozen_values,
     initial_weights,
     starts_from_run,
 )
-from workbench.training.jax_trainer import JaxTrainer
-from workbench.training.mesh import mesh_of, places, reserve
-from workbench.training.optimizer_context import NO_POSITION, ZERO_INPUTS
-from workbench.training.optimizers import traits_of
-from workbench.training.packed_step import PackedStep, is_packable, packed_step_of
-from workbench.training.run_tensors import frozen_tensors_of
-from workbench.training.step import StepFn, TrainStep, get_train_step
+from workbench.training.tensors.run_tensors import frozen_tensors_of
 from workbench.training.trainer import Program, Trainer, ValidationScores
 from workbench.training.validation import evaluation_mesh, scores
 from workbench.utils import work_marks
@@ -195,7 +195,7 @@ class TrainingProgram:
 
     @cached_property
     def step(self) -> StepFn:
-        """`workbench.training.step.TrainStep.step`, with the frozen tensors on the devices."""
+        """`workbench.training.inner_step.step.TrainStep.step`, with the frozen tensors on the devices."""
         return partial(self.train_step.step, frozen=self._frozen_on_devices)
 
     @cached_property

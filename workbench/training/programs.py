@@ -11,10 +11,10 @@ from workbench.config.capabilities import steps_in_process
 from workbench.config.sizes import ModelSizes
 from workbench.datasets import Corpus
 from workbench.errors import ConfigError
-from workbench.training.checks import check_mixed_layers, checked_weights
 from workbench.training.devices.environment import thread_variable
 from workbench.training.devices.process_setup import threads_of
-from workbench.training.memory import traced_sizes
+from workbench.training.preflight.checks import check_mixed_layers, checked_weights
+from workbench.training.preflight.memory import traced_sizes
 from workbench.training.program import TrainingProgram
 from workbench.training.script.length import with_steps
 from workbench.training.script.program import ScriptProgram

@@ -21,9 +21,9 @@ from workbench.models.building import Parameters, measured_loss
 from workbench.models.layers import Metrics, matmul_precision
 from workbench.models.loss_metrics import TOKENS
 from workbench.models.numerics import numerics_of
-from workbench.training.attention import kernel_here, with_kernel
-from workbench.training.batch_splits import are_counts, are_proportional, count_rows, judge_weights, make_splits
-from workbench.training.mesh import mesh_of
+from workbench.training.batches.batch_splits import are_counts, are_proportional, count_rows, judge_weights, make_splits
+from workbench.training.devices.mesh import mesh_of
+from workbench.training.inner_step.attention import kernel_here, with_kernel
 from workbench.training.trainer import ValidationScores
 from workbench.utils import work_marks
 from workbench.utils.call_scope import jit_for_call, program_key, work_devices, work_platform

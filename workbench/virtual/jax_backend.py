@@ -46,8 +46,8 @@ from workbench.training.checkpoints.states import (
     state_digest,
     syncer_part,
 )
-from workbench.training.fragment_copies import IncomingFragment
-from workbench.training.gradients import inner_step_of
+from workbench.training.inner_step.gradients import inner_step_of
+from workbench.training.learner.fragment_copies import IncomingFragment
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.script.trainer import ScriptTrainer
 from workbench.training.trainer import Program, ValidationScores

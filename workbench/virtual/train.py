@@ -45,20 +45,20 @@ from workbench.tape.checkpoints.history import RunHistory
 from workbench.tape.checkpoints.warm_start import resolve_pretrained
 from workbench.tape.outages import read_cluster
 from workbench.tape.run_folder import RunFolder
-from workbench.training.attention import kernel_note
-from workbench.training.batch_tokens import count_largest_first_step
+from workbench.training.batches.batch_tokens import count_largest_first_step
+from workbench.training.batches.token_counts import resolve_epochs
 from workbench.training.checkpoints.frozen_file import save_frozen
-from workbench.training.default_fragments import FragmentFitter, fit_fragments
 from workbench.training.devices.environment import fingerprint
 from workbench.training.devices.process_setup import VIRTUAL, prepare_process
 from workbench.training.devices.room import Demand, check_room, refuse_oversized
 from workbench.training.devices.scheduler import PLACED, claim_memory
 from workbench.training.devices.workload import Workload
-from workbench.training.optimizer_warnings import optimizer_warnings
+from workbench.training.inner_step.attention import kernel_note
+from workbench.training.optim.optimizer_warnings import optimizer_warnings
 from workbench.training.program import TrainingProgram, run_header
 from workbench.training.programs import new_program, program_sizes, script_warnings
 from workbench.training.script.placeholder_trials import check_placeholders
-from workbench.training.token_counts import resolve_epochs
+from workbench.training.tensors.default_fragments import FragmentFitter, fit_fragments
 from workbench.training.trainer import Program
 from workbench.utils.call_scope import call_scope
 from workbench.utils.logs import log_notes

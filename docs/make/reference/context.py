@@ -11,7 +11,7 @@ from workbench.algorithms.context import MergeContext, PartContext, SteeringCont
 from workbench.algorithms.custom_folds import FoldContext
 from workbench.algorithms.topology import TopologyContext
 from workbench.algorithms.trigger import DriftContext
-from workbench.training.optimizer_context import OptimizerContext
+from workbench.training.optim.optimizer_context import OptimizerContext
 from workbench_loop import Learner
 
 SECTIONS: dict[str, tuple[type, ...]] = {

@@ -20,10 +20,10 @@ from workbench.config import RunConfig
 from workbench.config.idle_settings import idle_in
 from workbench.config.keys import flatten
 from workbench.datasets import open_text
-from workbench.training.initial_weights import all_tensors, initial_weights
-from workbench.training.optimizer_context import OptimizerInputs
+from workbench.training.optim.optimizer_context import OptimizerInputs
+from workbench.training.optim.schedules import schedule_of
 from workbench.training.program import TrainingProgram
-from workbench.training.schedules import schedule_of
+from workbench.training.tensors.initial_weights import all_tensors, initial_weights
 from workbench.virtual.train import train_virtual
 
 STEP_TOKENS = 3 * 2 * 16

@@ -9,7 +9,7 @@ import pytest
 
 import workbench as wb
 from workbench.config import RunConfig, load
-from workbench.training.custom_data import CustomLoader
+from workbench.training.batches.custom_data import CustomLoader
 from workbench.virtual.train import train_virtual
 
 SMALL = {"learners": 2, "rounds": 30, "period": 3, "fragments": 1, "eval_every": 30, "eval_batches": 2}

@@ -12,7 +12,7 @@ from tests.engine.real_runs import of_kind, records_of, until
 from tests.engine.remote.test_two_networks import ip
 from workbench.config import from_toml
 from workbench.protocol.records import Kind, Record, learner_of, process_of
-from workbench.training.initial_weights import fragmentation_of
+from workbench.training.tensors.initial_weights import fragmentation_of
 
 LEARNERS = 3
 JOINER = 1

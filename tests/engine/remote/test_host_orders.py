@@ -19,7 +19,7 @@ from workbench.engine.remote.auth import client_keys, make_key_folder
 from workbench.engine.remote.host_messages import FrameReader, HostExit, Ping, frames_of
 from workbench.engine.remote.multihost import FollowerHost, LeaderHost
 from workbench.engine.transport.transfers import PeerUnreachable
-from workbench.training.multihost import GatherOptState, InitOptState, StepInputs
+from workbench.training.devices.multihost import GatherOptState, InitOptState, StepInputs
 
 
 def order_of(nbytes, seed=0):

@@ -40,7 +40,7 @@ from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
 from workbench.tape import open_tape
 from workbench.tape.journal.file import read_header
-from workbench.training.initial_weights import fragmentation_of
+from workbench.training.tensors.initial_weights import fragmentation_of
 
 pytestmark = pytest.mark.usefixtures("real_processes")
 

@@ -13,7 +13,7 @@ from tests.engine.remote.test_two_networks import NEAR, hosts  # noqa: F401
 from workbench.config import RunConfig
 from workbench.protocol.records import Kind, process_of
 from workbench.protocol.settings import SECOND
-from workbench.training.initial_weights import fragmentation_of
+from workbench.training.tensors.initial_weights import fragmentation_of
 
 pytestmark = pytest.mark.slow
 

@@ -18,11 +18,11 @@ from tests.engine.multihost_helpers import ByHand, Command
 from tests.engine.real_runs import GUARD_S, of_kind, records_of, until
 from tests.engine.remote.test_two_networks import NEAR, hosts  # noqa: F401
 from tests.object_stores import FolderStore
-from tests.training.test_mesh import SOON
+from tests.training.devices.test_mesh import SOON
 from workbench.config import from_toml
 from workbench.protocol.records import Kind, process_of
 from workbench.training.checkpoints.checkpoint_files import write_checkpoint
-from workbench.training.initial_weights import fragmentation_of
+from workbench.training.tensors.initial_weights import fragmentation_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_processes")]
 

@@ -19,9 +19,9 @@ from workbench.engine.remote.handshake import NamedTimeout
 from workbench.engine.remote.jax_service import start_jax
 from workbench.engine.remote.multihost import FollowerHost, LeaderHost
 from workbench.training.checkpoints.checkpoint_files import read_part
-from workbench.training.initial_weights import initial_weights
+from workbench.training.devices.multihost import MultiHostProgram
 from workbench.training.learner_arithmetic import LearnerArithmetic
-from workbench.training.multihost import MultiHostProgram
+from workbench.training.tensors.initial_weights import initial_weights
 
 LIMIT = NamedTimeout("connect_limit_s", GUARD_S)
 CONFIG = tiny(1, **{"inner.mesh": "data=2,model=2", "model.kv_heads": 2, "inner.donate": "always"})

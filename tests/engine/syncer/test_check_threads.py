@@ -22,7 +22,7 @@ from workbench.engine.syncer import mergers
 from workbench.engine.syncer.mergers import MergeThread
 from workbench.protocol.actions import Merge
 from workbench.protocol.messages import Fragment
-from workbench.training.initial_weights import fragmentation_of
+from workbench.training.tensors.initial_weights import fragmentation_of
 
 SIZE = 640
 THETA, VALUES = vectors(0, 2, SIZE)

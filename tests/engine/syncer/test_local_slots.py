@@ -36,7 +36,7 @@ from workbench.tape.run_folder import FileLock, RunFolder
 from workbench.training.checkpoints import disk_arrays
 from workbench.training.checkpoints.checkpoint_files import list_checkpoints, save_initial
 from workbench.training.checkpoints.state_files import StateFile
-from workbench.training.initial_weights import initial_weights
+from workbench.training.tensors.initial_weights import initial_weights
 from workbench.utils.ownership import foreign_files
 from workbench.utils.run_layout import RUN_LAYOUT
 

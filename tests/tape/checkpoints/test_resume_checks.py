@@ -23,7 +23,7 @@ from workbench.tape.checkpoints.resume_point import checkpoint_numbers, choose_c
 from workbench.tape.journal.file import iter_record_frames
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoints.checkpoint_files import initial_path, save_initial
-from workbench.training.initial_weights import initial_weights
+from workbench.training.tensors.initial_weights import initial_weights
 from workbench.virtual.results import TrainingProgress
 from workbench.virtual.resume import resume_virtual
 from workbench.virtual.train import train_virtual

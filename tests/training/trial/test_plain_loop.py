@@ -21,8 +21,8 @@ from tests.training.trial.trials import trial_note
 from workbench.config import ConfigError
 from workbench.models import linen_adapter, linen_variables, nnx_adapter, nnx_state, pure_adapter, returned_state
 from workbench.models.custom import custom_model
+from workbench.training.tensors.written_tensors import written_names
 from workbench.training.trial import plain_loop, plain_models, subject
-from workbench.training.written_tensors import written_names
 
 ALONE = {
     "method": "local_sgd",

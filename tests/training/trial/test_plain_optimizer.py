@@ -18,10 +18,11 @@ from tests.training.test_plain_loop import partitioned, pure, pure_collections, 
 from tests.training.trial.trials import trial_note
 from workbench.config import ConfigError
 from workbench.datasets import open_text
-from workbench.training import optax_optimizer, optimizer_traits, optimizers, run_schedules, step
-from workbench.training.initial_weights import initial_weights
-from workbench.training.optax_optimizer import OptaxOptimizer, flat_form
+from workbench.training.inner_step import step
+from workbench.training.optim import optax_optimizer, optimizer_traits, optimizers, run_schedules
+from workbench.training.optim.optax_optimizer import OptaxOptimizer, flat_form
 from workbench.training.program import TrainingProgram
+from workbench.training.tensors.initial_weights import initial_weights
 from workbench.training.trial import plain_optimizer
 from workbench.training.trial.subject import TrialFindings, TrialSubject
 

@@ -19,7 +19,7 @@ from workbench.config import ConfigError
 from workbench.datasets import open_text
 from workbench.engine.run import RunEnded
 from workbench.sweeps import dispatch, tuning
-from workbench.training import checks
+from workbench.training.preflight import checks
 from workbench.training.programs import new_program
 
 VALIDATING = {"eval_every": 5, "eval_batches": 1}

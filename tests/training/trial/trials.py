@@ -5,8 +5,8 @@ from __future__ import annotations
 from tests.training.author_models import dense
 from tests.training.test_custom_models import config_of
 from workbench.datasets import open_text
-from workbench.training.initial_weights import initial_weights
 from workbench.training.program import TrainingProgram
+from workbench.training.tensors.initial_weights import initial_weights
 from workbench.training.trial.verdict import make_trial
 
 

@@ -23,7 +23,8 @@ def joint_sequences(config: RunConfig) -> int:
 def step_tokens(config: RunConfig) -> int:
     """Return the tokens of one step of all learners together, if each sequence has ``model.seq_len`` tokens.
 
-    That holds for built-in models with built-in data. `workbench.training.token_counts` counts them for any run.
+    That holds for built-in models with built-in data.
+    `workbench.training.batches.token_counts` counts them for any run.
     """
     return joint_sequences(config) * config.model.seq_len
 

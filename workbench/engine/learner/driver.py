@@ -63,7 +63,7 @@ from workbench.protocol.messages import (
     Welcome,
 )
 from workbench.protocol.settings import LIMITS_MAX
-from workbench.training.fragment_copies import IncomingFragment
+from workbench.training.learner.fragment_copies import IncomingFragment
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.script.trainer import ScriptTrainer
 from workbench.utils import work_marks

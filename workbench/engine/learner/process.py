@@ -50,12 +50,12 @@ from workbench.protocol.settings import LIMITS_MAX, fixed_settings_of, learner_s
 from workbench.protocol.syncer.budget import REACHED
 from workbench.supervisor.events import exit_code
 from workbench.supervisor.messages import FromLearner, ToLearner
-from workbench.training.attention import check_kernel, kernel_note
 from workbench.training.checkpoints.checkpoint_files import STATES, load_initial, read_manifest
 from workbench.training.devices.environment import MESH_ENTRY, fingerprint
+from workbench.training.devices.multihost import MultiHostProgram
+from workbench.training.inner_step.attention import check_kernel, kernel_note
 from workbench.training.learner_arithmetic import LearnerArithmetic
-from workbench.training.memory import check_learner_memory, device_memory
-from workbench.training.multihost import MultiHostProgram
+from workbench.training.preflight.memory import check_learner_memory, device_memory
 from workbench.training.program import TrainingProgram, compiling
 from workbench.training.programs import open_program
 from workbench.training.script.errors import ENDED, ScriptError

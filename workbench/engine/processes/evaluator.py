@@ -26,12 +26,12 @@ from workbench.tape.local_slots import working_folder
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoints.checkpoint_files import load_initial
 from workbench.training.devices.placement import available
-from workbench.training.initial_weights import fragmentation_of
 from workbench.training.program import TrainingProgram, enable_compile_cache
 from workbench.training.programs import open_program
 from workbench.training.script.devices import NO_DEVICES
 from workbench.training.script.errors import ScriptError
 from workbench.training.script.program import ScriptProgram
+from workbench.training.tensors.initial_weights import fragmentation_of
 from workbench.training.trainer import Program
 from workbench.utils import work_marks
 

@@ -39,7 +39,6 @@ from workbench.tape.journal.file import JournalWriter
 from workbench.tape.local_slots import release_local_folder
 from workbench.tape.run_files import fragmentation_of_header
 from workbench.tape.run_folder import RunFolder
-from workbench.training.attention import kernel_note
 from workbench.training.checkpoints.checkpoint_files import SYNCER as SYNCER_PART
 from workbench.training.checkpoints.checkpoint_files import (
     CheckpointDamaged,
@@ -53,7 +52,8 @@ from workbench.training.checkpoints.frozen_file import save_frozen
 from workbench.training.checkpoints.states import syncer_part
 from workbench.training.devices.environment import fingerprint
 from workbench.training.devices.room import Demand, check_room
-from workbench.training.optimizer_warnings import optimizer_warnings
+from workbench.training.inner_step.attention import kernel_note
+from workbench.training.optim.optimizer_warnings import optimizer_warnings
 from workbench.training.program import enable_compile_cache, run_header
 from workbench.training.programs import new_program, program_sizes, script_warnings
 from workbench.training.script.placeholder_trials import check_placeholders

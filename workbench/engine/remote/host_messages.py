@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from workbench.training.multihost import HostCommand
+from workbench.training.devices.multihost import HostCommand
 
 PIECE_BYTES = 256 << 10
 

@@ -52,7 +52,7 @@ from workbench.errors import ConfigError
 from workbench.host.compile_cache import compiled
 from workbench.protocol.records import label_of, process_of
 from workbench.training.devices.environment import fingerprint
-from workbench.training.multihost import HostCommand, HostWorker, InitHosts
+from workbench.training.devices.multihost import HostCommand, HostWorker, InitHosts
 from workbench.training.program import enable_compile_cache
 from workbench.utils import work_marks
 from workbench.utils.formatting import byte_size

@@ -322,9 +322,9 @@ class StandaloneLearner:
         """Return the learner with the run's initial weights, made here, and the claim of their digest."""
         from workbench.engine.learner.process import compiled_arithmetic
         from workbench.training.checkpoints.frozen_file import initial_digest
-        from workbench.training.initial_weights import initial_weights
-        from workbench.training.multihost import MultiHostProgram
+        from workbench.training.devices.multihost import MultiHostProgram
         from workbench.training.program import TrainingProgram
+        from workbench.training.tensors.initial_weights import initial_weights
 
         config = self.config
         learner = self.joining.learner

@@ -49,7 +49,7 @@ from workbench.protocol.messages import Fragment
 from workbench.tape.local_slots import working_folder
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoints.checkpoint_files import STATES, load_initial
-from workbench.training.gradients import inner_step_of
+from workbench.training.inner_step.gradients import inner_step_of
 from workbench.utils import work_marks
 
 COPY = "c-"

@@ -26,8 +26,8 @@ from workbench.replay.what_if.renumbering import InsertedRecords, Renumbering
 from workbench.replay.what_if.simulation import from_start, patience_of
 from workbench.replay.what_if.twin import at_recorded_times
 from workbench.tape.run_files import folder_of
+from workbench.training.batches.custom_data import check_global_batch
 from workbench.training.checkpoints.frozen_file import check_frozen
-from workbench.training.custom_data import check_global_batch
 from workbench.training.programs import open_program
 from workbench.training.trainer import Program
 from workbench.virtual.jax_backend import JaxBackend

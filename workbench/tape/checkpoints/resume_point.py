@@ -65,7 +65,7 @@ from workbench.training.checkpoints.checkpoint_files import (
     read_manifest,
     read_part,
 )
-from workbench.training.cpu_worker import compute_on_cpu, new_cpu_workers
+from workbench.training.preflight.cpu_worker import compute_on_cpu, new_cpu_workers
 from workbench.utils.call_scope import call_scope
 from workbench.utils.files import typed, write_private
 
@@ -241,7 +241,7 @@ def replacements(run: ResumableRun, cut: CheckpointCut | None, settings: Mapping
 
 @call_scope()
 def _check_global_batch(config: RunConfig) -> None:
-    from workbench.training.custom_data import check_global_batch  # loads JAX
+    from workbench.training.batches.custom_data import check_global_batch  # loads JAX
 
     check_global_batch(config)
 

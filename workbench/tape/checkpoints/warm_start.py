@@ -20,7 +20,7 @@ def resolve_pretrained(config: RunConfig) -> RunConfig:
         return config
     from workbench.models.building import manifest  # loads JAX, but no device
     from workbench.models.pretrained import check_pretrained
-    from workbench.training.run_tensors import frozen_tensors
+    from workbench.training.tensors.run_tensors import frozen_tensors
 
     config = _with_origin(_with_frozen_parent(config))
     # The code of a custom model may take a device from the learners; its tensors are checked when they are loaded.

@@ -101,7 +101,7 @@ def run_weights(
 def _recomputed_frozen(header: Mapping[str, Any]) -> dict[str, np.ndarray]:
     if "frozen" not in header:
         return {}
-    from workbench.training.initial_weights import frozen_values  # loads JAX
+    from workbench.training.tensors.initial_weights import frozen_values  # loads JAX
 
     frozen = frozen_values(from_toml(header["config"]))
     check_frozen(frozen, header)
@@ -348,7 +348,7 @@ def _initial_digests(
     """Return the digest of each fragment before its first merge; the header has only one for all together."""
     flats = _copy(_open_slots(folder, header, fragments), [0] * fragments) if folder.slots.exists() else None
     if flats is None:
-        from workbench.training.initial_weights import initial_weights  # loads JAX
+        from workbench.training.tensors.initial_weights import initial_weights  # loads JAX
 
         flats = initial_weights(from_toml(header["config"]), folder.path)
     if f"{initial_digest(flats, frozen):016x}" != header["initial_digest"]:

@@ -67,7 +67,7 @@ def fingerprint(*, device: bool = True, model: ModelConfig | None = None) -> dic
         "code": code_version(),
     }
     if model is not None and device_kind not in ("", "cpu"):
-        from workbench.training.attention import kernel_here  # loads JAX
+        from workbench.training.inner_step.attention import kernel_here  # loads JAX
 
         entries["attention"] = kernel_here(model)
     return entries

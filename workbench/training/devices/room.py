@@ -1,7 +1,7 @@
 """Whether work fits this machine's memory and disk: a refusal if it cannot, and a warning if it may not.
 
-The figures are those of `workbench.config.footprint`. Nothing here loads JAX; `workbench.training.memory` adds the
-compiler's count of a step.
+The figures are those of `workbench.config.footprint`. Nothing here loads JAX.
+`workbench.training.preflight.memory` adds the compiler's count of a step.
 
 Work is refused if the certain part exceeds the machine's memory, a container's limit, or the free disk space. It gets a
 warning if the whole estimate exceeds what is free.

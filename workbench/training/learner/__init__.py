@@ -2,9 +2,11 @@
 
 Each module uses only those before it:
 
+- `fragment_copies` has the records of fragments beside the params.
+- `opt_state_check` finds a corrupt opt_state.
 - `params` reads and writes the trainer's params as fragments.
 - `bases` keeps what the syncer sent last.
-- `contexts` makes the ``ctx`` of a part.
+- `part_contexts` and `contexts` make the ``ctx`` of a part.
 - `publisher` keeps the values that a pull may read.
 - `contributions` encodes these for the syncer.
 - `decoder` rebuilds the syncer's fragment from differences.

@@ -8,7 +8,7 @@ import numpy as np
 
 from workbench.config import RunConfig
 from workbench.config.combinations import ALWAYS
-from workbench.training.fragment_copies import copy_aligned
+from workbench.training.learner.fragment_copies import copy_aligned
 
 
 class FragmentBases:

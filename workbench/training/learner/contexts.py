@@ -6,7 +6,7 @@ from workbench.algorithms.context import EncodeContext, PartContext
 from workbench.algorithms.fragments import FragmentLayout
 from workbench.algorithms.rng import sub_seed
 from workbench.config import RunConfig
-from workbench.training.part_contexts import encode_context, learner_context
+from workbench.training.learner.part_contexts import encode_context, learner_context
 
 
 class PartContexts:

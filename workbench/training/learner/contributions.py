@@ -15,9 +15,9 @@ from workbench.config import RunConfig
 from workbench.config.capabilities import steps_in_process
 from workbench.config.requirements import ALL_GATHER, WHOLE
 from workbench.training.checkpoints.states import TAKEN
-from workbench.training.fragment_copies import CapturedPayload
 from workbench.training.learner.bases import FragmentBases
 from workbench.training.learner.contexts import PartContexts
+from workbench.training.learner.fragment_copies import CapturedPayload
 from workbench.training.learner.publisher import FragmentPublisher
 
 

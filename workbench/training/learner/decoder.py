@@ -12,9 +12,9 @@ from workbench.algorithms.update_coding import apply_differences, follow_differe
 from workbench.config import RunConfig
 from workbench.config.requirements import ALL_GATHER
 from workbench.models.numerics import numerics_of
-from workbench.training.fragment_copies import IncomingFragment, copy_incoming
-from workbench.training.gradients import SyncerOptimizer, inner_step_of
+from workbench.training.inner_step.gradients import SyncerOptimizer, inner_step_of
 from workbench.training.learner.contributions import ContributionEncoder
+from workbench.training.learner.fragment_copies import IncomingFragment, copy_incoming
 
 
 class UpdateDecoder:

@@ -12,10 +12,10 @@ from workbench.algorithms.logged.entries import LogEntry
 from workbench.algorithms.merging import read_only
 from workbench.algorithms.time_limit import TimeLimitExceeded
 from workbench.errors import ConfigError
-from workbench.training.fragment_copies import IncomingFragment, copy_aligned, copy_incoming
 from workbench.training.learner.bases import FragmentBases
 from workbench.training.learner.contexts import PartContexts
 from workbench.training.learner.contributions import ContributionEncoder
+from workbench.training.learner.fragment_copies import IncomingFragment, copy_aligned, copy_incoming
 from workbench.training.learner.params import LearnerParams
 from workbench.training.learner.publisher import FragmentPublisher
 

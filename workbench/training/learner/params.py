@@ -12,8 +12,8 @@ from workbench.algorithms.digest import digest
 from workbench.algorithms.flat_tensors import flatten, unflatten
 from workbench.algorithms.fragments import Fragmentation
 from workbench.config import RunConfig
-from workbench.training.gradients import PendingGradient
-from workbench.training.part_contexts import find_protected_spans
+from workbench.training.inner_step.gradients import PendingGradient
+from workbench.training.learner.part_contexts import find_protected_spans
 from workbench.training.trainer import Trainer
 
 

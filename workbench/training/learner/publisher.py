@@ -10,7 +10,7 @@ from workbench.algorithms.fragments import due_fragment, offsets
 from workbench.config import RunConfig
 from workbench.config.capabilities import steps_in_process
 from workbench.protocol.settings import captures_when_due
-from workbench.training.fragment_copies import HostCopy
+from workbench.training.learner.fragment_copies import HostCopy
 from workbench.training.learner.params import LearnerParams
 from workbench.training.script.buffers import RecycledBuffers
 

@@ -8,11 +8,11 @@ import numpy as np
 
 from workbench.algorithms.syncer_arithmetic import is_sound
 from workbench.training.checkpoints.states import OF_FOLD, OF_TRIGGER, StateArrays, StateReferences
-from workbench.training.fragment_copies import copy_aligned
 from workbench.training.learner.bases import FragmentBases
 from workbench.training.learner.contributions import ContributionEncoder
 from workbench.training.learner.drift import DriftSummarizer
 from workbench.training.learner.folds import FoldApplier
+from workbench.training.learner.fragment_copies import copy_aligned
 from workbench.training.learner.params import LearnerParams
 from workbench.training.learner.publisher import FragmentPublisher
 

@@ -8,7 +8,7 @@ from workbench.algorithms.rng import sub_seed
 from workbench.host.cores import free_memory
 from workbench.models.custom import custom_values
 from workbench.models.freezing import summarise_names
-from workbench.training.memory import nbytes_of
+from workbench.training.preflight.memory import nbytes_of
 from workbench.training.trial.subject import TrialFindings, TrialSubject, check_fits
 
 COPIES = 2

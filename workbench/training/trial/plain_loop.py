@@ -23,7 +23,7 @@ from workbench.models.dataflow import ancestors, depends_on, is_half_precision, 
 from workbench.models.freezing import summarise_names
 from workbench.models.numerics import numerics_of
 from workbench.models.variables import from_tensor, to_tensor
-from workbench.training.memory import nbytes_of
+from workbench.training.preflight.memory import nbytes_of
 from workbench.training.trial.equal_traces import Pairs, measure_deviations, unequal_pairs
 from workbench.training.trial.plain_models import LivingModel, PlainNnx, build_plain_model, like_of
 from workbench.training.trial.subject import TrialFindings, TrialSubject, check_fits, compile_if_fits, trial_key

@@ -25,10 +25,10 @@ from workbench.models.building import manifest
 from workbench.models.dataflow import ancestors, evaluate, is_half_precision, trace
 from workbench.models.freezing import summarise_names
 from workbench.models.name_trees import leaves_by_name
-from workbench.training.optimizer_context import OptimizerContext, OptimizerInputs, position_of
-from workbench.training.optimizer_traits import FLAT, NAMELESS_DEPTHS, nameless_form
-from workbench.training.schedules import schedule_of, uses_learning_rate
-from workbench.training.step import TrainStep
+from workbench.training.inner_step.step import TrainStep
+from workbench.training.optim.optimizer_context import OptimizerContext, OptimizerInputs, position_of
+from workbench.training.optim.optimizer_traits import FLAT, NAMELESS_DEPTHS, nameless_form
+from workbench.training.optim.schedules import schedule_of, uses_learning_rate
 from workbench.training.trial.equal_traces import Pairs, unequal_pairs, with_known_counts
 from workbench.training.trial.plain_loop import HALF_PRECISION_TOLERANCE, TOLERANCE
 from workbench.training.trial.subject import TrialFindings, TrialSubject, compile_if_fits

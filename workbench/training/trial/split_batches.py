@@ -1,4 +1,4 @@
-"""The trial's checks of the weights of micro-batches and validation batches, by `workbench.training.batch_splits`."""
+"""The trial's checks of the weights of micro-batches and validation batches, by `batch_splits`."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from workbench.models.building import measured_loss
 from workbench.models.layers import matmul_precision
 from workbench.models.loss_metrics import TOKENS
 from workbench.models.numerics import numerics_of
-from workbench.training import batch_splits
-from workbench.training.batch_splits import (
+from workbench.training.batches import batch_splits
+from workbench.training.batches.batch_splits import (
     BatchSplit,
     SplitVerdict,
     are_counts,
@@ -28,8 +28,8 @@ from workbench.training.batch_splits import (
     repeat_example,
     shapes_of,
 )
-from workbench.training.custom_data import count_tokens, has_doubtful_count
-from workbench.training.token_counts import has_data_function
+from workbench.training.batches.custom_data import count_tokens, has_doubtful_count
+from workbench.training.batches.token_counts import has_data_function
 from workbench.training.trial.subject import TrialFindings, TrialSubject, compile_if_fits, trial_key
 from workbench.training.validation import compiled_count, compiled_loss, count_batches
 

@@ -18,11 +18,11 @@ from workbench.algorithms.row_blocks import whole_name
 from workbench.host.cores import free_memory
 from workbench.models.adapters import Tensors
 from workbench.models.custom import custom_model
-from workbench.training.batch_splits import shapes_of
-from workbench.training.batch_tokens import split_step
+from workbench.training.batches.batch_splits import shapes_of
+from workbench.training.batches.batch_tokens import split_step
+from workbench.training.batches.token_counts import has_data_function
+from workbench.training.inner_step.step import peak_bytes
 from workbench.training.program import TrainingProgram
-from workbench.training.step import peak_bytes
-from workbench.training.token_counts import has_data_function
 from workbench.utils.call_scope import work_devices, work_platform
 from workbench.utils.formatting import byte_size
 

@@ -17,10 +17,10 @@ from workbench.models.dataflow import depends_on, trace
 from workbench.models.freezing import summarise_names
 from workbench.models.numerics import numerics_of
 from workbench.models.refusals import ModelProblems, model_name, model_refusal
-from workbench.training.coupled_statistics import find_split_groups
-from workbench.training.optimizers import INNER_OPTIMIZERS
+from workbench.training.optim.optimizers import INNER_OPTIMIZERS
 from workbench.training.program import TrainingProgram
-from workbench.training.run_tensors import count_filled_fragments, coupled_statistics_of
+from workbench.training.tensors.coupled_statistics import find_split_groups
+from workbench.training.tensors.run_tensors import count_filled_fragments, coupled_statistics_of
 from workbench.training.trial.initial_values import check_same_start
 from workbench.training.trial.plain_loop import compare_with_plain_loop
 from workbench.training.trial.plain_optimizer import compare_with_plain_optimizer

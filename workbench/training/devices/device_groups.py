@@ -1,0 +1,80 @@
+"""Groups of devices over which the learners of one process are spread; each holds one learner's mesh.
+
+Only devices of one kind are used. The bits equal those on one device; this was tested with several CPU devices, and on
+no accelerator.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+from typing import Any
+
+import jax
+import numpy as np
+from jax.sharding import Mesh
+
+from workbench.algorithms.fragments import TensorSpec
+from workbench.config import InnerConfig, ModelConfig
+from workbench.host.cores import size_of
+from workbench.models.building import Parameters
+from workbench.training.devices.mesh import mesh_of
+from workbench.training.inner_step.step import StepFn, get_train_step
+from workbench.training.optim.optimizer_context import NO_POSITION
+from workbench.utils.call_scope import work_devices
+
+
+def device_groups(mesh: str) -> list[list[Any]]:
+    """Return the devices of each group for ``inner.mesh``; the first group is that of `mesh_of`."""
+    size = size_of(mesh)
+    devices = work_devices()
+    # CPU devices that were made for the mesh of an earlier run add no memory.
+    is_reserved = devices[0].platform == "cpu" and jax.config.values["jax_num_cpu_devices"] > 0
+    if is_reserved or jax.process_count() > 1:
+        return [devices[:size]]
+    others = [devices[first : first + size] for first in range(size, len(devices) - size + 1, size)]
+    kinds = {devices[0].device_kind}  # another kind would compute other bits
+    return [devices[:size], *(group for group in others if {device.device_kind for device in group} == kinds)]
+
+
+class DeviceGroup:
+    """The step and the transfers of a `workbench.training.program.TrainingProgram`, on other devices than the first.
+
+    Arrays are committed to the ``devices``, so that their copies and all that is computed from them stay there.
+    """
+
+    in_host_memory = False
+    packed_step = None
+
+    def __init__(
+        self,
+        model: ModelConfig,
+        inner: InnerConfig,
+        tensors: tuple[TensorSpec, ...],
+        frozen: Mapping[str, np.ndarray],
+        devices: list[Any],
+    ) -> None:
+        mesh = mesh_of(inner.mesh)
+        if mesh is not None:
+            mesh = Mesh(np.array(devices).reshape(mesh.devices.shape), mesh.axis_names)
+        self._device = devices[0]
+        self.train_step = get_train_step(model, inner, tensors, mesh)
+        self.step: StepFn = partial(self.train_step.step, frozen=self._put(frozen, self.train_step.frozen_shardings))
+
+    def fresh_state(self, params: Parameters, position: np.ndarray = NO_POSITION) -> Any:
+        with jax.default_device(self._device):  # zeros depend on no input that could tell their device
+            return self._put(self.train_step.init(params, position), self.train_step.shardings[1])
+
+    def put_params(self, params: Mapping[str, np.ndarray]) -> Parameters:
+        return jax.device_put(params, self._device)
+
+    def put_opt_state(self, opt_state: Any) -> Any:
+        if self._device.platform == "cpu":  # it may use the numpy arrays in place
+            opt_state = jax.tree.map(np.array, opt_state)
+        return jax.block_until_ready(self._put(opt_state, self.train_step.shardings[1]))
+
+    def put_batch(self, batch: Any) -> Any:
+        return jax.device_put(batch, self._device) if self.train_step.mesh is None else self.train_step.put_batch(batch)
+
+    def _put(self, tree: Any, shardings: Any) -> Any:
+        return jax.device_put(tree, self._device if shardings is None else shardings)
