@@ -28,7 +28,7 @@ from workbench.dashboard.site import Site
 from workbench.dashboard.start import housekeeping
 from workbench.exporters.layouts import FOLDER_LAYOUTS
 from workbench.host.worker_pool import WorkerPool
-from workbench.replay.what_if.result import answering
+from workbench.replay.what_if.answer_folder import keep_only_complete_runs
 from workbench.sweeps.planning import plan_sweep
 from workbench.sweeps.training import clear
 from workbench.tape.notes import write_note
@@ -270,7 +270,7 @@ def test_force_replaces_an_event_file_without_our_mark(root):
 
 
 def test_an_interrupted_what_if_removes_only_its_answers(root, tmp_path):
-    with pytest.raises(KeyboardInterrupt), answering(root / "answers"):
+    with pytest.raises(KeyboardInterrupt), keep_only_complete_runs(root / "answers"):
         shutil.copytree("runs/run", "answers/seed-0")
         planted = plant(root / "answers", tmp_path / "elsewhere")
         raise KeyboardInterrupt

@@ -17,7 +17,7 @@ from workbench.analysis.compare.comparison import compare
 from workbench.cli.main import main
 from workbench.cli.what_if import _changed_again, all_moved
 from workbench.config import ConfigError
-from workbench.replay.what_if.result import RunWriter
+from workbench.replay.what_if.answer_folder import RunWriter
 from workbench.tape import open_tape
 from workbench.tape.run_folder import FileLock
 

@@ -16,7 +16,7 @@ from workbench.config.load import load
 from workbench.config.sources import ConfigSources
 from workbench.config.typed_settings import read_settings
 from workbench.faults.scenario import fault_of, parse_chaos
-from workbench.replay.what_if.changes import changes_of
+from workbench.replay.what_if.changes import resolve_changes
 from workbench.sweeps.planning import plan_sweep
 
 
@@ -77,7 +77,7 @@ def test_an_option_of_the_chosen_part_goes_before_a_setting(outer: str, option: 
     config = by_every_route({option: 0.02, "outer": outer}, tmp_path)
     assert options_of("outer", config.outer)[option] == 0.02
     assert config.set(outer="nesterov") == wb.RunConfig()
-    assert changes_of(load(outer=outer), {option: 0.02}).config == config
+    assert resolve_changes(load(outer=outer), {option: 0.02}).config == config
 
 
 def test_options_in_parentheses_are_one_value() -> None:

@@ -11,7 +11,7 @@ from workbench.config.aliases import documented_key
 from workbench.config.keys import SETTINGS
 from workbench.protocol.records import SYNCER, Kind, Record, first_unlike
 from workbench.protocol.settings import fixed_settings_of, settings_book_of
-from workbench.replay.what_if.changes import changes_of
+from workbench.replay.what_if.changes import resolve_changes
 from workbench.sweeps.planning import plan_sweep
 
 RENAMED = [key for key in SETTINGS if documented_key(key) != key]
@@ -34,7 +34,7 @@ def test_a_wrong_value_is_refused_under_the_documented_key(key):
     name = documented_key(key)
     for error in (refusal_of(load, sets=[f"{name}=-1"]), refusal_of(plan_sweep, {name: []})):
         assert str(error).startswith(name) and error.key == key
-    for error in (refusal_of(change_live, {key: -1}), refusal_of(changes_of, RunConfig(), {key: -1})):
+    for error in (refusal_of(change_live, {key: -1}), refusal_of(resolve_changes, RunConfig(), {key: -1})):
         assert name in str(error)
     assert name in str(refusal_of(load, sets=[f"{name}x=1"]))
 

@@ -10,7 +10,7 @@ from workbench.config.script_limits import check_abilities, check_changes
 from workbench.faults.plan import horizon_s
 from workbench.faults.scenario import parse_chaos
 from workbench.protocol.settings import fixed_settings_of, settings_book_of
-from workbench.replay.what_if.changes import changes_of
+from workbench.replay.what_if.changes import resolve_changes
 from workbench.run_plan import plan_run
 from workbench.sweeps.planning import plan_sweep
 
@@ -30,7 +30,7 @@ def test_a_method_trains_a_script_unless_it_needs_the_built_in_step(method):
     if method in NEED_OUR_STEP:
         assert refused_key(load, script=SCRIPT, method=method) == "method"
         assert refused_key(load(method=method).set, script=SCRIPT) == "method"
-        assert refused_key(changes_of, load(script=SCRIPT), {"method": method}) == "method"
+        assert refused_key(resolve_changes, load(script=SCRIPT), {"method": method}) == "method"
     else:
         assert load(script=SCRIPT, method=method).method == method
         assert load(script=SCRIPT).set(method=method).inner.rate == 1.0
@@ -80,7 +80,7 @@ def test_the_command_line_refuses_before_it_makes_a_folder(flags, tmp_path, caps
 
 def test_a_budget_sets_no_schedule():
     config = load(script=SCRIPT)
-    assert config.ending_at(tokens=1e6).inner == config.inner == changes_of(config, {"rounds": 400}).config.inner
+    assert config.ending_at(tokens=1e6).inner == config.inner == resolve_changes(config, {"rounds": 400}).config.inner
     assert horizon_s(config.ending_at(seconds=30)) == 30
     assert refused_key(horizon_s, config.ending_at(tokens=1e6)) == "until.tokens"
 
@@ -89,7 +89,7 @@ def test_a_budget_sets_no_schedule():
 def test_a_live_change_or_a_what_if_of_the_batch_is_refused(change):
     config = load(script=SCRIPT)
     assert refused_key(settings_book_of(config).apply, change, fixed_settings_of(config)) in change
-    assert refused_key(changes_of, config, change) in change
+    assert refused_key(resolve_changes, config, change) in change
 
 
 def test_a_learning_rate_in_place_of_the_factor_is_refused():

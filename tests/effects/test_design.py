@@ -16,7 +16,7 @@ LONGER_STALL = Fault("stall", 2 * SECOND, learner=0, for_ns=2 * SECOND)
 
 def key_of(parent, horizon=None, **arguments):
     question = WhatIfQuestion(**{"values": {"outer_rate": 0.3}} | arguments, paired=True)
-    return design_arms(open_planner(parent.path, trust=False).first(question), horizon).key
+    return design_arms(open_planner(parent.path, trust=False).choose_plan(question), horizon).key
 
 
 @pytest.mark.parametrize(

@@ -6,8 +6,8 @@ from workbench.analysis.compare.conditions import split_fault_label
 from workbench.analysis.run_sets.labels import text_of
 from workbench.faults.incident_name import IncidentName
 from workbench.faults.kinds import FAULTS, Fault
-from workbench.replay.what_if.changes import RecordedFault
-from workbench.replay.what_if.live_changes import RecordedChange
+from workbench.replay.what_if.incidents.faults import RecordedFault
+from workbench.replay.what_if.incidents.live_changes import RecordedChange
 
 
 def name_of(recorded_type, **fields):

@@ -20,7 +20,7 @@ from workbench.config import RunConfig
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind, failure_of, process_of
 from workbench.replay.machines import Rerun, rerun_machines
-from workbench.replay.what_if.changes import changes_of
+from workbench.replay.what_if.changes import resolve_changes
 from workbench.tape.ledger.incremental import Ledger
 
 ROUNDS = 24
@@ -157,7 +157,7 @@ def test_a_stale_contribution_is_discounted_and_counts_once(config):
 @pytest.mark.slow
 def test_a_longer_run_tells_its_parts_another_progress_from_the_start(config):
     parents = [config, config.set(merge=counting_rule)]
-    assert [changes_of(parent, {"rounds": 2 * ROUNDS}).from_start for parent in parents] == [False, True]
+    assert [resolve_changes(parent, {"rounds": 2 * ROUNDS}).from_start for parent in parents] == [False, True]
 
 
 @pytest.mark.slow

@@ -15,7 +15,7 @@ from workbench.config.idle_settings import idle_in
 from workbench.config.placeholders import BATCH_SCALE, STEPS, expanded_command
 from workbench.config.sync_interval import with_rare_hand_overs
 from workbench.engine.remote.handshake import claims_of, first_difference
-from workbench.replay.what_if.changes import changes_of
+from workbench.replay.what_if.changes import resolve_changes
 from workbench.sweeps.conditions import under_conditions
 from workbench.sweeps.planning import plan_sweep
 from workbench.training.script.environment import script_environment
@@ -55,7 +55,7 @@ def test_a_stored_command_of_an_earlier_release_stays_text():
 
 def test_steps_are_the_length_with_which_a_run_began():
     config = with_steps(load(script=COMMAND, rounds=10, **SMALL))
-    assert config.script.steps == changes_of(config, {"rounds": 40}).config.script.steps == 20
+    assert config.script.steps == resolve_changes(config, {"rounds": 40}).config.script.steps == 20
     assert refused_key(with_steps, load(script=COMMAND).ending_at(tokens=100)) == STEPS
     assert refused_key(load, script=SCRIPT, **{STEPS: 20}) == STEPS
     assert first_difference(claims_of(config), claims_of(config.set({STEPS: 21}))).startswith(STEPS)
@@ -69,7 +69,7 @@ def test_data_parallel_has_the_batch_of_all_learners():
     assert joint.set(learners=3).script.batch_scale == 3
     assert joint.set(method="decoupled") == config
     assert with_rare_hand_overs(joint)[0].period > 1
-    assert refused_key(changes_of, config, {"method": "data_parallel"}) == "method"
+    assert refused_key(resolve_changes, config, {"method": "data_parallel"}) == "method"
 
 
 @pytest.mark.slow

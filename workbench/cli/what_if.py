@@ -52,7 +52,7 @@ DURATIONS = {
     "state transfers": ("adopt", "copy", "state", "passed", "taken"),
     "checkpoints written": ("write",),
 }
-"""Durations with the kinds of `workbench.replay.what_if.durations` that they consist of."""
+"""Durations with the kinds of `workbench.replay.what_if.timing.durations` that they consist of."""
 
 
 def add_what_if(parser: options.Parser) -> None:
@@ -253,7 +253,7 @@ def _facts(answer: WhatIf) -> Iterator[tuple[str, Any]]:
 def _changed_again(answer: WhatIf) -> Iterator[str]:
     """Yield the live changes of the parent that replace what was asked for."""
     from workbench.protocol.records import POLICY_AUTHOR
-    from workbench.replay.what_if.recompute import WHO
+    from workbench.replay.what_if.plan import WHO
 
     child_settings = answer.tape["settings"].dataset
     rows = list(zip(*(child_settings[name].values.tolist() for name in ("key", "value", "who")), strict=True))

@@ -29,8 +29,9 @@ from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault
 from workbench.faults.scenario import FaultPlanLike
 from workbench.health.failure_warnings import FailureWarner
-from workbench.replay.what_if.api import question_of
-from workbench.replay.what_if.plan import AFTER_THE_END, Planner, WhatIfQuestion
+from workbench.replay.what_if.api import build_question
+from workbench.replay.what_if.plan import WhatIfQuestion
+from workbench.replay.what_if.planner import AFTER_THE_END, Planner
 from workbench.tape.run_files import describe_changed_parts
 from workbench.utils.call_scope import call_scope
 from workbench.utils.limits import SEEDS_MAX
@@ -150,7 +151,7 @@ def effect(
     _check_arguments(pairs, horizon, while_it_lasted, on)
     planner = open_planner(run, trust)
 
-    question = question_of(planner.tape, changes, from_round=from_round, without=without, moved=moved, added=added)
+    question = build_question(planner.tape, changes, from_round=from_round, without=without, moved=moved, added=added)
     question = replace(question, paired=True)
 
     leaves_out_each = EACH in question.without

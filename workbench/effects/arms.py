@@ -25,10 +25,11 @@ from workbench.protocol.settings import SECOND
 from workbench.replay.environment import device_differences, device_here, prepare_replay
 from workbench.replay.stored_checkpoints import UnusableCheckpoint
 from workbench.replay.what_if.parent import ParentRun
-from workbench.replay.what_if.plan import BRANCH, Planner, WhatIfPlan
+from workbench.replay.what_if.plan import BRANCH, WhatIfPlan
+from workbench.replay.what_if.planner import Planner
 from workbench.replay.what_if.restored_scripts import check_restored_copies
 from workbench.replay.what_if.routes import Fork, open_changed_program, reach_fork
-from workbench.replay.what_if.simulation import run_to_end
+from workbench.replay.what_if.simulation.world import run_to_end
 from workbench.tape import open_tape
 from workbench.tape.run_folder import RunFolder
 from workbench.training.script.errors import ScriptError
@@ -68,7 +69,7 @@ class ArmTrainer:
             return False
         if not self._forks_at_same_place(job):
             return False
-        plan = self._planner.first(job.question)
+        plan = self._planner.choose_plan(job.question)
         if plan.parent is not fork.plan.parent or _identify_way_to_fork(plan) != _identify_way_to_fork(fork.plan):
             return False
 
@@ -98,7 +99,7 @@ class ArmTrainer:
     def restore_script(self, draft: DraftWriter) -> str | None:
         """Try to keep a script's fork for all arms; return why they must go the whole way instead, or None."""
         try:
-            self._kept_fork, _unusable_checkpoints = self._planner.follow(
+            self._kept_fork, _unusable_checkpoints = self._planner.try_plans(
                 self.job.question, lambda plan: self._suspend_scripts_at_fork(plan, draft)
             )
         except (ReplayDiffers, ScriptError) as error:  # an arm raises it again, unless restoring was the cause
@@ -140,7 +141,7 @@ class ArmTrainer:
                 self._kept_fork = fork
             return self._simulate_arm(fork, pair_number, arm, draft)
 
-        curve, _unusable_checkpoints = self._planner.follow(self.job.question, attempt, from_start=self._has_script)
+        curve, _unusable_checkpoints = self._planner.try_plans(self.job.question, attempt, from_start=self._has_script)
         return curve
 
     def _suspend_scripts_at_fork(self, plan: WhatIfPlan, draft: DraftWriter) -> Fork:
@@ -149,7 +150,7 @@ class ArmTrainer:
         fork = self._recompute_fork(plan, draft, checks_beyond=False)
         if fork.replay is None or fork.branch is None:
             raise ReplayDiffers(fork.plan.reason)
-        fork.replay.numbers.suspend_scripts()
+        fork.replay.backend.suspend_scripts()
 
         if not self.job.is_restore_checked:
             horizon_ns = plan.parent.began_ns + round(self.job.design.last_merge_s * SECOND)
@@ -182,13 +183,13 @@ class ArmTrainer:
             plan = fork.plan
             spec = None  # no other question could share this arm
         else:
-            plan = fork.plan.unchanged()
+            plan = fork.plan.without_changes()
             spec = self.job.spec
 
         draws = PairDraws(fork, design, pair_number)
         world = self._build_world(fork, plan, pair_number, draws.fresh_data)
         start_digest = _digest_global_params(world)
-        observer = ArmObserver(world, design, fork.plan, plan.faults.list_resumes(plan.parent), draft)
+        observer = ArmObserver(world, design, fork.plan, plan.incidents.resumes, draft)
 
         def between_events() -> bool:
             draws.reseed_at_fork(world)
@@ -222,8 +223,8 @@ class ArmTrainer:
     def _build_world(self, fork: Fork, plan: WhatIfPlan, pair_number: int, fresh_data: FreshData | None) -> World:
         """Return the simulation of an arm with this ``plan``. It copies a kept fork, and uses any other up."""
         program = self._open_program(plan, fresh_data)
-        durations = fork.durations(plan, seed=pair_number)
-        world = fork.world(plan, program, durations, journal=None, is_last=fork is not self._kept_fork)
+        durations = fork.build_durations(plan, seed=pair_number)
+        world = fork.build_world(plan, program, durations, journal=None, is_last=fork is not self._kept_fork)
 
         # Nothing but a target loss and a custom policy reads the run's own evaluations.
         has_custom_policy = bool(registry.read_part(plan.config.work).digest)
@@ -265,7 +266,7 @@ def _stamp_journal(run: str) -> int:
 
 def _identify_way_to_fork(plan: WhatIfPlan) -> tuple[object, ...]:
     """Return all that decides how a plan's fork is reached from its parent."""
-    return plan.route, plan.config, plan.fork_ns, plan.changed_at, get_checkpoint_number(plan)
+    return plan.route, plan.config, plan.fork_ns, plan.unchanged_events, get_checkpoint_number(plan)
 
 
 def _list_device_differences(fork: Fork) -> list[str]:
@@ -289,7 +290,7 @@ def _drop_final_stop(world: World, parent: ParentRun) -> None:
 
     A stop after which the run was resumed stays in the world's queue.
     """
-    last_resume_ns = max((resume.again_ns for resume in parent.resumes), default=-math.inf)
+    last_resume_ns = max((resume.resumed_ns for resume in parent.resumes), default=-math.inf)
     remaining_events = []
     for event in world.heap:
         time_ns, _order, call, arguments = event

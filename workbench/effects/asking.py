@@ -28,8 +28,9 @@ from workbench.effects.waiting import ONGOING_HORIZON, await_merges
 from workbench.effects.workers import Background, estimate_workload, train_here
 from workbench.errors import UNKNOWN_INCIDENT, ConfigError, ReplayDiffers
 from workbench.replay.environment import check_room_for, process_setup_of
-from workbench.replay.what_if.api import question_of
-from workbench.replay.what_if.plan import Planner, WhatIfPlan, WhatIfQuestion
+from workbench.replay.what_if.api import build_question
+from workbench.replay.what_if.plan import WhatIfPlan, WhatIfQuestion
+from workbench.replay.what_if.planner import Planner
 from workbench.training.devices.placement import available
 
 # Largest model, longest way to the fork and longest tape for which workers are warmed up before anybody asks.
@@ -89,7 +90,7 @@ def answer(
     planner = open_planner(run, trust)
     has_finished = has_reached_planned_end(planner.outline)
     question = _build_question(planner, incident)
-    plan = planner.first(question)
+    plan = planner.choose_plan(question)
     if changes_steps_per_merge(plan):
         while_it_lasted = False
     horizon_max = horizon or _choose_default_horizon(plan, has_finished, while_it_lasted)
@@ -135,7 +136,7 @@ def _refuse_to_wait(reason: str) -> None:
 def _build_question(planner: Planner, incident: str | ProposedChange) -> WhatIfQuestion:
     """Return the question that makes a proposed change, or that leaves out the incident with a timeline's id."""
     if isinstance(incident, ProposedChange):
-        question = question_of(
+        question = build_question(
             planner.tape,
             incident.values,
             from_round=incident.from_round,

@@ -21,10 +21,11 @@ from workbench.effects.equivalents import CALIBRATION_PAIRS, Calibration
 from workbench.effects.incidents import list_incidents
 from workbench.effects.planning import plan_comparison
 from workbench.protocol.rules import NEWEST
+from workbench.replay.what_if.incidents.live_changes import read_live_changes
 from workbench.replay.what_if.length import follows_budget
-from workbench.replay.what_if.live_changes import live_changes_of
 from workbench.replay.what_if.parent import ParentRun
-from workbench.replay.what_if.plan import Planner, WhatIfQuestion
+from workbench.replay.what_if.plan import WhatIfQuestion
+from workbench.replay.what_if.planner import Planner
 from workbench.tape.run_folder import RunFolder
 from workbench.tape.validity import changed_inputs
 
@@ -122,7 +123,7 @@ def _build_calibration_question(parent: ParentRun) -> WhatIfQuestion | None:
     It is None if the run cannot be shortened, got another length while it trained, or returned to a checkpoint.
     """
     settings = shorten_settings(parent.config, parent.rules)
-    is_replanned = any(change.values.keys() & settings.keys() for change in live_changes_of(parent))
+    is_replanned = any(change.values.keys() & settings.keys() for change in read_live_changes(parent))
     has_rollback = any(resume.cut is not None for resume in parent.resumes)  # a cut is the checkpoint it returned to
     if not settings or is_replanned or has_rollback:
         return None

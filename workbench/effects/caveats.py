@@ -19,12 +19,12 @@ from workbench.health.failure_text import describe_skipped_merges
 from workbench.protocol.divergence import FAILED
 from workbench.protocol.records import Kind
 from workbench.protocol.syncer.budget import REACHED
-from workbench.replay.what_if.assumptions import assumptions
-from workbench.replay.what_if.live_changes import live_changes_of
-from workbench.replay.what_if.measured import MeasuredRun
+from workbench.replay.what_if.assumptions import find_policy_caveats, list_assumptions
+from workbench.replay.what_if.incidents.live_changes import read_live_changes
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.plan import SIMULATE, WhatIfPlan
 from workbench.replay.what_if.side_effects import side_effect_caveats
+from workbench.replay.what_if.timing.measured import MeasuredRun
 from workbench.reporting.caveat import Caveat
 from workbench.utils.formatting import plural
 
@@ -58,8 +58,8 @@ def find_caveats(
     if plan.is_changed:
         if pairs:
             yield from _check_horizon(plan, design)
-        yield from assumptions(measured, plan.parent, plan.changes, plan.faults, arms_end_s)
-        yield from plan.policy_caveats()
+        yield from list_assumptions(measured, plan.parent, plan.changes, plan.incidents, arms_end_s)
+        yield from find_policy_caveats(plan)
         yield from side_effect_caveats(plan)
 
     yield from _check_start_params(pairs)
@@ -217,8 +217,8 @@ def _check_overridden_settings(plan: WhatIfPlan, arms_end_ns: int) -> Iterator[C
     """Yield a caveat for the first live change of the run that sets a key of the question again, within the arms."""
     if plan.changes.is_twin:  # an arm with another method does not repeat the run's live changes
         return
-    for change in live_changes_of(plan.parent):
-        is_in_arms = change not in plan.faults.undone and plan.fork_ns <= change.time_ns < arms_end_ns
+    for change in read_live_changes(plan.parent):
+        is_in_arms = change not in plan.incidents.removed_changes and plan.fork_ns <= change.time_ns < arms_end_ns
         shared_keys = change.values.keys() & plan.changes.values.keys()
         if is_in_arms and shared_keys:
             yield Caveat("changed_again", f"the setting is later overridden by the run's own {change.name.stored}")
@@ -227,9 +227,9 @@ def _check_overridden_settings(plan: WhatIfPlan, arms_end_ns: int) -> Iterator[C
 
 def _check_unreached_incidents(plan: WhatIfPlan, arms_end_ns: int) -> Iterator[Caveat]:
     """Yield a caveat if the arms end before a fault or live change that the question adds or leaves out."""
-    times_ns = list(plan.faults.added_ns)
-    times_ns += [fault.time_ns for fault in plan.faults.removed]
-    times_ns += [change.time_ns for change in plan.faults.undone]
+    times_ns = list(plan.incidents.added_ns)
+    times_ns += [fault.time_ns for fault in plan.incidents.removed_faults]
+    times_ns += [change.time_ns for change in plan.incidents.removed_changes]
     count = sum(time_ns > arms_end_ns for time_ns in times_ns)
     if count:
         yield Caveat(
@@ -273,8 +273,8 @@ def _check_against_recording(parent: ParentRun, unchanged_arms: list[ArmCurve]) 
 
 def _convert_to_tape_ns(plan: WhatIfPlan, time_s: float) -> int:
     """Return a time of the arms [s from the start of training] on the tape's clock, plus downtime after the fork."""
-    later_resumes = [resume for resume in plan.parent.resumes if resume.again_ns > plan.fork_ns]
-    downtime_ns = sum(resume.again_ns - resume.at_ns for resume in later_resumes)
+    later_resumes = [resume for resume in plan.parent.resumes if resume.resumed_ns > plan.fork_ns]
+    downtime_ns = sum(resume.resumed_ns - resume.lost_ns for resume in later_resumes)
     return plan.parent.began_ns + int(time_s * 1e9) + downtime_ns
 
 

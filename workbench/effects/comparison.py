@@ -23,7 +23,7 @@ from workbench.effects.equivalents import Calibration, add_equivalents
 from workbench.effects.findings import CostBand, CostRow, EffectFinding, write_finding
 from workbench.effects.grammar import state_claim
 from workbench.effects.gravest_caveat import label_gravest_caveat
-from workbench.effects.incidents import changes_settings, identify_incident, list_left_out
+from workbench.effects.incidents import changes_settings, identify_incident
 from workbench.effects.job import EffectJob
 from workbench.effects.outer_steps import compare_outer_steps
 from workbench.effects.result import CAVEAT_PREFIX, Effect
@@ -42,10 +42,10 @@ from workbench.effects.wording import describe_change, summarize_cost
 from workbench.effects.workers import estimate_workload
 from workbench.health.failure_warnings import FailureWarner
 from workbench.protocol.records import Kind
-from workbench.replay.what_if.live_changes import RecordedChange
+from workbench.replay.what_if.incidents.live_changes import RecordedChange
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.plan import WhatIfPlan
-from workbench.replay.what_if.side_effects import changes_merge_rule, side_effects_of
+from workbench.replay.what_if.side_effects import changes_merge_rule, find_side_effects
 from workbench.reporting.caveat import join_caveats
 from workbench.reporting.result_table import ResultRow
 from workbench.sweeps.inputs import devices_of
@@ -147,7 +147,7 @@ class PairedComparison(NamedTuple):
         """Return the differences, equivalents and caveats of the first so many pairs, or with 0 of all."""
         pairs = self._select_pairs(pair_count)
         dataset = compute_differences(self.design, pairs, unit_of(self.plan.parent.tape))
-        dataset.coords["side_effects"] = side_effects_of(self.plan).describe(self._find_step_ratio(dataset))
+        dataset.coords["side_effects"] = find_side_effects(self.plan).describe(self._find_step_ratio(dataset))
         dataset.coords["only_faults"] = not changes_settings(self.plan)
         dataset = add_equivalents(dataset, pairs, self.calibration)
 
@@ -213,7 +213,7 @@ class PairedComparison(NamedTuple):
 
     def _find_step_ratio(self, effect: xr.Dataset) -> float | None:
         """Return the outer step's length with the subject over that without it; None unless the settings bear on it."""
-        if side_effects_of(self.plan).step_length or changes_merge_rule(self.plan):
+        if find_side_effects(self.plan).step_length or changes_merge_rule(self.plan):
             return compare_outer_steps(effect)
         return None
 
@@ -239,7 +239,7 @@ def _name_for_timeline(plan: WhatIfPlan) -> tuple[str, EffectSubject]:
     words.
     """
     subject = name_subject(plan)
-    left_out = list_left_out(plan)
+    left_out = plan.incidents.removed
     if not subject.happened or len(left_out) > 1:
         return subject.phrase, subject
     (incident,) = left_out

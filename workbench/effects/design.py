@@ -18,7 +18,8 @@ from workbench.protocol.syncer import restart
 from workbench.protocol.syncer.budget import REACHED
 from workbench.replay.machines import SyncerRerun
 from workbench.replay.what_if.parent import ParentRun
-from workbench.replay.what_if.plan import AFTER_THE_END, WhatIfPlan
+from workbench.replay.what_if.plan import WhatIfPlan
+from workbench.replay.what_if.planner import AFTER_THE_END
 from workbench.tape.validity import REVISION
 
 # Bounds on the evaluations of an arm; between them the run's own ``eval_every`` holds.
@@ -190,7 +191,7 @@ def _read_recorded_merges(plan: WhatIfPlan) -> _RecordedMerges:
 def _find_fork_event(plan: WhatIfPlan) -> int:
     """Return how many of the run's records precede the fork. A resume at the time of the fork precedes it."""
     for resume in plan.parent.resumes:
-        if resume.again_ns == plan.fork_ns:
+        if resume.resumed_ns == plan.fork_ns:
             return resume.event + 1
     for event, record in enumerate(plan.parent.records):
         if record.process == SYNCER and record.time_ns >= plan.fork_ns:
@@ -238,7 +239,7 @@ def _stop_with_subject(plan: WhatIfPlan, recorded: _RecordedMerges, horizon_merg
 
 def _check_end(plan: WhatIfPlan, recorded: _RecordedMerges, end: _ArmEnd, subject: str) -> None:
     """Raise `ConfigError` if the arms would stop before the change acts, or after unequal numbers of steps."""
-    changes_from_a_round = plan.turn is not None
+    changes_from_a_round = plan.change_point is not None
     if changes_from_a_round and end.last_merge - recorded.fork_merge <= recorded.open_rounds:
         message = f"the arms would end with the rounds that are open before {subject}; allowed: a longer horizon"
         raise ConfigError(message, code=AFTER_THE_END, key="horizon")
@@ -261,8 +262,8 @@ def _make_key(plan: WhatIfPlan, epoch: int, end: _ArmEnd, while_it_lasted: bool)
     """Return the name of the folder of a question's pairs: a digest of the run, the change, the fork and the end."""
     # The repr of these values is a format. Another order, or a list for a tuple, would orphan all stored pairs.
     settings = sorted(plan.changes.values.items())
-    added_faults = [_list_given_fields(fault) for fault in plan.faults.added]
-    change = (settings, plan.faults.gone, added_faults)
+    added_faults = [_list_given_fields(fault) for fault in plan.incidents.added_faults]
+    change = (settings, plan.incidents.removed_names, added_faults)
     identity = (REVISION, plan.parent.header["run_id"], epoch, change, plan.fork_ns, end.last_merge, end.to_the_end)
 
     key = f"{digest(repr(identity).encode()):016x}"

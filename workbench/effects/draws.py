@@ -9,8 +9,8 @@ from __future__ import annotations
 from workbench.algorithms.rng import sub_seed
 from workbench.datasets.sampling import FreshData
 from workbench.effects.design import Design
-from workbench.replay.what_if.durations import RecordedDurations
 from workbench.replay.what_if.routes import Fork
+from workbench.replay.what_if.timing.durations import RecordedDurations
 from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.network import modelled_times
 from workbench.virtual.world import World

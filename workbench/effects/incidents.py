@@ -6,13 +6,11 @@ from typing import NamedTuple
 
 from workbench.effects.findings import identify_change, identify_fault
 from workbench.faults.incident_name import CHANGE
-from workbench.replay.what_if.changes import ChildFaults, RecordedFault
-from workbench.replay.what_if.live_changes import RecordedChange, live_changes_of
-from workbench.replay.what_if.outages import RecordedOutage
+from workbench.replay.what_if.incidents.live_changes import RecordedChange, read_live_changes
+from workbench.replay.what_if.incidents.outages import RecordedOutage
+from workbench.replay.what_if.incidents.selection import Incident, plan_incidents
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.plan import WhatIfPlan
-
-IncidentOnTape = RecordedFault | RecordedOutage | RecordedChange
 
 
 class RecordedIncident(NamedTuple):
@@ -27,29 +25,24 @@ def list_incidents(parent: ParentRun) -> list[RecordedIncident]:
     """Return each fault that acted, then each outage from outside, and then each live change."""
     incidents = []
 
-    def add(recorded: IncidentOnTape, time_ns: int, without: str) -> None:
+    def add(recorded: Incident, time_ns: int, without: str) -> None:
         timeline_id = identify_incident(parent, recorded)
         incidents.append(RecordedIncident(time_ns=time_ns, without=without, timeline_id=timeline_id))
 
-    faults = ChildFaults.of(parent, without=(), moved={}, added=())
-    for fault in faults.kept:
-        if fault.effect:
+    on_tape = plan_incidents(parent)
+    for fault in on_tape.kept_faults:
+        if fault.had_effect:
             add(fault, fault.time_ns, without=str(fault.number))
 
-    for outage in faults.outages:
+    for outage in on_tape.kept_outages:
         add(outage, outage.onset_ns, without=outage.without)
 
-    for change in live_changes_of(parent):
+    for change in read_live_changes(parent):
         add(change, change.time_ns, without=f"{CHANGE}:{change.number}")
     return incidents
 
 
-def list_left_out(plan: WhatIfPlan) -> list[IncidentOnTape]:
-    """Return the incidents that the changed arm leaves out."""
-    return [*plan.faults.removed, *plan.faults.spared, *plan.faults.undone]
-
-
-def identify_incident(parent: ParentRun, recorded: IncidentOnTape) -> str:
+def identify_incident(parent: ParentRun, recorded: Incident) -> str:
     """Return the id by which a timeline knows an incident."""
     if isinstance(recorded, RecordedOutage):
         outage = recorded.outage
@@ -61,5 +54,5 @@ def identify_incident(parent: ParentRun, recorded: IncidentOnTape) -> str:
 
 
 def changes_settings(plan: WhatIfPlan) -> bool:
-    """Return whether the arms differ in settings, by new values or a live change left out, and not only in faults."""
-    return bool(plan.changes.values or plan.faults.undone)
+    """Return whether the arms differ in settings, by new values or a live change left out, and not only in on_tape."""
+    return bool(plan.changes.values or plan.incidents.removed_changes)

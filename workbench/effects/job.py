@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from workbench.effects.design import Design
 from workbench.effects.store import ARMS, CHANGED, ArmSpec, Pair
-from workbench.replay.what_if.measured import MeasuredRun
 from workbench.replay.what_if.plan import BRANCH, WhatIfQuestion
+from workbench.replay.what_if.timing.measured import MeasuredRun
 from workbench.sweeps.recording import UserFiles
 
 EARLY_FORK_SHARE = 0.25

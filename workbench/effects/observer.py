@@ -22,10 +22,10 @@ from workbench.protocol.records import Kind, Record, learner_of
 from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer.budget import REACHED
 from workbench.protocol.syncer.guards import expected_learners
-from workbench.replay.what_if.fault_spans import overlap
-from workbench.replay.what_if.parent import ParentRun, RecordedResume
-from workbench.replay.what_if.plan import WhatIfPlan
-from workbench.replay.what_if.recompute import WHO
+from workbench.replay.what_if.parent import ParentRun
+from workbench.replay.what_if.plan import WHO, WhatIfPlan
+from workbench.replay.what_if.processes import RecordedResume
+from workbench.replay.what_if.timing.fault_spans import measure_overlap
 from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.world import World
 
@@ -69,7 +69,7 @@ class ArmObserver:
         self._draft = draft
         self._fork_ns = plan.fork_ns
         self._first_recorded_loss = _find_first_loss(plan.parent)
-        self._downtimes_ns = [(resume.at_ns, resume.again_ns) for resume in resumes]
+        self._downtimes_ns = [(resume.lost_ns, resume.resumed_ns) for resume in resumes]
         self._last_rollback_ns = _find_last_rollback_ns(resumes, design.last_merge)
 
         self._records_read = 0
@@ -214,7 +214,7 @@ class ArmObserver:
         is_due = self._is_evaluation_due(merges)
 
         now_ns = self._world.now
-        downtime_ns = overlap(self._downtimes_ns, self._start_ns, now_ns)
+        downtime_ns = measure_overlap(self._downtimes_ns, self._start_ns, now_ns)
         time_s = (now_ns - self._start_ns - downtime_ns) / SECOND
         self.points.append(msgspec.structs.replace(self._sums, merges=merges, time_s=time_s))
         if is_due:
@@ -251,5 +251,5 @@ def _find_last_rollback_ns(resumes: Sequence[RecordedResume], last_merge: int) -
     rollbacks_ns = []
     for resume in resumes:
         if resume.cut is not None and sum(resume.cut["versions"]) < last_merge:
-            rollbacks_ns.append(resume.again_ns)
+            rollbacks_ns.append(resume.resumed_ns)
     return max(rollbacks_ns, default=0)

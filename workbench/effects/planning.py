@@ -19,11 +19,12 @@ from workbench.effects.job import EffectJob
 from workbench.effects.store import read_pairs
 from workbench.errors import ConfigError
 from workbench.replay.environment import admit_parts
-from workbench.replay.what_if.changes import ChildFaults
-from workbench.replay.what_if.measured import MeasuredRun
-from workbench.replay.what_if.measuring import measure
+from workbench.replay.what_if.incidents.selection import plan_incidents
 from workbench.replay.what_if.parent import ParentRun, open_parent
-from workbench.replay.what_if.plan import Planner, WhatIfPlan, WhatIfQuestion
+from workbench.replay.what_if.plan import WhatIfPlan, WhatIfQuestion
+from workbench.replay.what_if.planner import Planner
+from workbench.replay.what_if.timing.measured import MeasuredRun
+from workbench.replay.what_if.timing.measuring import measure_run
 from workbench.sweeps.inputs import named_files
 from workbench.sweeps.recording import UserFiles
 from workbench.tape.errors import TapeError
@@ -59,7 +60,7 @@ def plan_comparison(
     """Plan a question and read its stored pairs, without training. The last two arguments go to `design_arms`."""
     if horizon is not None:
         horizon = int(horizon)  # a NumPy integer has another repr, and would change the design's key
-    plan = planner.first(question)
+    plan = planner.choose_plan(question)
     design = design_arms(plan, horizon, while_it_lasted)
     job = EffectJob(
         ticket=uuid.uuid4().hex,
@@ -75,7 +76,7 @@ def plan_comparison(
         array_folders=registry.array_folders(),
     )
     pairs = read_pairs(Path(job.run), design.key)
-    if plan.faults.spared:  # in earlier releases, a learner that had died could train in both arms
+    if plan.incidents.removed_outages:  # in earlier releases, a learner that had died could train in both arms
         pairs = {number: pair for number, pair in pairs.items() if all(arm.is_checked for arm in pair.values())}
     return PairedComparison(plan=plan, job=job, pairs=pairs)
 
@@ -93,8 +94,9 @@ def require_change(planner: Planner, plan: WhatIfPlan) -> None:
 
 def _suggest_questions(parent: ParentRun) -> list[str]:
     """Return arguments of `workbench.effect` that would change something in this run, as a user types them."""
-    faults = ChildFaults.of(parent, without=(), moved={}, added=())
-    kinds = [recorded.fault.kind for recorded in faults.kept] + [recorded.outage.kind for recorded in faults.outages]
+    incidents = plan_incidents(parent)
+    kinds = [recorded.fault.kind for recorded in incidents.kept_faults]
+    kinds += [recorded.outage.kind for recorded in incidents.kept_outages]
     examples = [f'without="{kind}"' for kind in dict.fromkeys(kinds)]
     if list_incidents(parent):
         examples.append('without="each"')
@@ -126,7 +128,7 @@ def _measure_model_of_time(parent: ParentRun) -> MeasuredRun:
     read_part = parent.header["run_id"], parent.tape.attrs.get("journal_head"), parent.first_input, len(parent.records)
     measured = _latest_model_of_time.get(read_part)
     if measured is None:
-        measured = measure(parent)
+        measured = measure_run(parent)
         _latest_model_of_time.clear()
         _latest_model_of_time[read_part] = measured
     return measured

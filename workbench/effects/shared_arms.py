@@ -29,10 +29,10 @@ def specify_unchanged_arm(plan: WhatIfPlan, design: Design) -> ArmSpec:
     """Return what decides the unchanged arms of a question on this machine, beside their inputs."""
     parent = plan.parent
     # The model of time is measured on the part of the tape that was read, and both arms need the same model.
-    read_part = parent.header["run_id"], parent.omitted, parent.first_input, len(parent.records), parent.ended_ns
+    read_part = parent.header["run_id"], parent.omitted_events, parent.first_input, len(parent.records), parent.ended_ns
     left_out: list[str] = []
     if plan.question.calibrates:  # only then does the unchanged arm leave something out
-        left_out = plan.faults.gone
+        left_out = plan.incidents.removed_names
     identity = read_part, plan.fork_ns, plan.route, left_out, _list_rounding_causes()
     return ArmSpec(
         fork=f"{digest(repr(identity).encode()):016x}",

@@ -21,8 +21,8 @@ from workbench.faults.kinds import (
     target_of,
 )
 from workbench.protocol.records import FOREVER, Kind, Record
-from workbench.replay.what_if.changes import RecordedFault, end_record_of
-from workbench.replay.what_if.live_changes import live_changes_of
+from workbench.replay.what_if.incidents.faults import RecordedFault, find_end_record
+from workbench.replay.what_if.incidents.live_changes import read_live_changes
 from workbench.replay.what_if.plan import WhatIfPlan
 
 
@@ -64,25 +64,26 @@ def find_span_end(plan: WhatIfPlan) -> SpanEnd:
 
 def list_shared_interventions_ns(plan: WhatIfPlan) -> list[int]:
     """Return the times of the faults that acted, the outages from outside and the live changes that both arms have."""
-    faults = plan.faults
-    faults_ns = [recorded.time_ns for recorded in faults.kept if recorded.effect]
-    outages_ns = [outage.onset_ns for outage in faults.outages]
-    changes_ns = [change.time_ns for change in live_changes_of(plan.parent) if change not in faults.undone]
+    incidents = plan.incidents
+    faults_ns = [recorded.time_ns for recorded in incidents.kept_faults if recorded.had_effect]
+    outages_ns = [outage.onset_ns for outage in incidents.kept_outages]
+    live_changes = read_live_changes(plan.parent)
+    changes_ns = [change.time_ns for change in live_changes if change not in incidents.removed_changes]
     return faults_ns + outages_ns + changes_ns
 
 
 def _find_subject_spans(plan: WhatIfPlan) -> Iterator[_SubjectSpan]:
     """Yield a span for each thing in which the arms differ. Settings hold for ever."""
-    faults = plan.faults
+    incidents = plan.incidents
     records = plan.parent.records
-    for recorded in faults.removed:
+    for recorded in incidents.removed_faults:
         yield _SubjectSpan(start_ns=recorded.time_ns, end_ns=_find_recorded_end_ns(recorded, records))
-    for fault, start_ns in zip(faults.added, faults.added_ns, strict=True):
+    for fault, start_ns in zip(incidents.added_faults, incidents.added_ns, strict=True):
         yield _predict_span(fault, start_ns, records)
-    for spared in faults.spared:
-        end_ns = spared.outage.until_ns(FOREVER) if spared.again_ns is None else spared.again_ns
-        yield _SubjectSpan(start_ns=spared.onset_ns, end_ns=end_ns)
-    for change in faults.undone:
+    for removed in incidents.removed_outages:
+        end_ns = removed.outage.until_ns(FOREVER) if removed.restarted_ns is None else removed.restarted_ns
+        yield _SubjectSpan(start_ns=removed.onset_ns, end_ns=end_ns)
+    for change in incidents.removed_changes:
         yield _SubjectSpan(start_ns=change.time_ns)
     if plan.changes.values:
         yield _SubjectSpan(start_ns=plan.fork_ns)
@@ -96,7 +97,7 @@ def _find_recorded_end_ns(recorded: RecordedFault, records: Sequence[Record]) ->
         return recorded.time_ns + fault.for_ns
 
     # A fault that acts on some contributions or messages ends when it is used up.
-    end_record = end_record_of(records, recorded.event, recorded.number)
+    end_record = find_end_record(records, recorded.event, recorded.number)
     if end_record is None:
         return recorded.time_ns + fault.for_ns if has_duration else FOREVER
     return end_record.time_ns

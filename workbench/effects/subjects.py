@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from workbench.effects.codes import ARTICLE, NO_CHANGE
 from workbench.effects.findings import identify_new_settings
-from workbench.replay.what_if.changes import fault_words
+from workbench.replay.what_if.incidents.faults import describe_fault
 from workbench.replay.what_if.plan import WhatIfPlan
 
 NAMED_MAX = 3
@@ -30,8 +30,8 @@ class EffectSubject(NamedTuple):
 
 def name_subject(plan: WhatIfPlan) -> EffectSubject:
     """Return the subject of a question: the incidents that it leaves out if that is all, else all that it does."""
-    left_out = plan.faults.gone
-    adds_something = bool(plan.changes.values or plan.faults.added)
+    left_out = plan.incidents.removed_names
+    adds_something = bool(plan.changes.values or plan.incidents.added_faults)
     if not left_out and not adds_something:
         return EffectSubject(name=NO_CHANGE, happened=False)
     if not adds_something:
@@ -40,7 +40,7 @@ def name_subject(plan: WhatIfPlan) -> EffectSubject:
     actions = []
     if left_out:
         actions.append(f"leaving out the {_join_incident_names(left_out)}")
-    if plan.faults.added:
+    if plan.incidents.added_faults:
         actions.append(_describe_added_faults(plan))
     if plan.changes.values:
         actions.append(_describe_new_settings(plan))
@@ -55,10 +55,10 @@ def _join_incident_names(names: Sequence[str]) -> str:
 
 
 def _describe_added_faults(plan: WhatIfPlan) -> str:
-    faults = plan.faults.added
+    faults = plan.incidents.added_faults
     if len(faults) > NAMED_MAX:
         return f"adding {len(faults)} faults"
-    return " and ".join(f"adding the {fault_words(fault, plan.parent.began_ns)}" for fault in faults)
+    return " and ".join(f"adding the {describe_fault(fault, plan.parent.began_ns)}" for fault in faults)
 
 
 def _describe_new_settings(plan: WhatIfPlan) -> str:

@@ -89,7 +89,7 @@ class JaxBackend(PayloadStore):
     """Whether learners repeat the merges of an all-gather, as real ones do. In one process they would only compute the
     syncer's bits again, once for each learner."""
     is_parked = False
-    """Whether its arrays lie on disk, for `workbench.replay.what_if.fork_copies`."""
+    """Whether its arrays lie on disk, for `workbench.replay.what_if.recompute.backend_copies`."""
 
     def __init__(
         self,

@@ -14,8 +14,8 @@ from workbench.config import from_toml
 from workbench.faults.kinds import Fault
 from workbench.replay.machines import rerun_machines
 from workbench.replay.what_if import routes
-from workbench.replay.what_if.measuring import measure
 from workbench.replay.what_if.parent import read_parent
+from workbench.replay.what_if.timing.measuring import measure_run
 from workbench.tape.checkpoints import machine_states
 from workbench.tape.recorder import Recorder, rebuild_tape
 from workbench.tape.run_folder import RunFolder
@@ -63,8 +63,8 @@ QUESTIONS = {
 @pytest.mark.slow_except("schedule")
 @pytest.mark.parametrize("name", QUESTIONS)
 def test_the_answer_is_that_from_the_whole_tape(name, eventful, tmp_path, monkeypatch):
-    whole = measure(read_parent(eventful))
-    monkeypatch.setattr(routes, "measure", lambda parent: whole)  # else they draw from other durations
+    whole = measure_run(read_parent(eventful))
+    monkeypatch.setattr(routes, "measure_run", lambda parent: whole)  # else they draw from other durations
     branch = wb.what_if(eventful, out=tmp_path / "branch", **QUESTIONS[name])
     monkeypatch.setattr(machine_states, "LEAD_MERGES", 1000)
     reference = wb.what_if(eventful, out=tmp_path / "whole", **QUESTIONS[name])
@@ -104,9 +104,9 @@ def test_a_branch_links_its_past_and_outlives_its_parent(eventful, tmp_path):
 @pytest.mark.slow
 def test_the_tail_yields_the_durations_that_the_whole_tape_has_for_it(eventful):
     tail = read_parent(eventful, after_merges=36)
-    assert tail.omitted > len(tail.records) / 2
-    part = measure(tail).by_epoch[-1]
-    whole = measure(read_parent(eventful)).by_epoch[-1]
+    assert tail.omitted_events > len(tail.records) / 2
+    part = measure_run(tail).by_epoch[-1]
+    whole = measure_run(read_parent(eventful)).by_epoch[-1]
     for kind in ("step", "up", "down", "update", "merge", "start"):
         assert part.tables[kind] and part.tables[kind].items() <= whole.tables[kind].items(), kind
 

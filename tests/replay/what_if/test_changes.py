@@ -13,7 +13,7 @@ from tests.replay.what_if.conftest import ParentRun
 from workbench.config import ConfigError, RunConfig
 from workbench.config.aliases import documented_key
 from workbench.faults.kinds import Fault
-from workbench.replay.what_if.changes import changes_of
+from workbench.replay.what_if.changes import resolve_changes
 
 REFUSED: dict[str, Any] = {
     "model.width": 32,
@@ -88,7 +88,7 @@ def test_a_folder_that_holds_something_is_refused_before_anything_is_computed(qu
 def test_changes_are_classed_as_arithmetic_or_schedule() -> None:
     config = RunConfig()
     kinds = {
-        key: changes_of(config, {key: value})
+        key: resolve_changes(config, {key: value})
         for key, value in (
             ("merge", "mean"),
             ("outer_rate", 0.1),
@@ -109,6 +109,6 @@ def test_changes_are_classed_as_arithmetic_or_schedule() -> None:
     assert [key for key, made in kinds.items() if made.from_start] == ["lead"]
     recorded_share, new_share = kinds["codec"].contribution_shares
     assert new_share / recorded_share == 0.5
-    assert changes_of(config, {"merge": "mean", "quorum": 2}).kind == "schedule"
-    assert changes_of(config, {"merge": config.merge}).values == {}
+    assert resolve_changes(config, {"merge": "mean", "quorum": 2}).kind == "schedule"
+    assert resolve_changes(config, {"merge": config.merge}).values == {}
     assert kinds["rounds"].config.inner.horizon == 200, "the learning rates of the tape"

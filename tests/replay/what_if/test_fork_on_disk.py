@@ -5,7 +5,8 @@ import shutil
 import pytest
 
 import workbench as wb
-from workbench.replay.what_if import fork, fork_copies
+from workbench.replay.what_if.recompute import backend_copies
+from workbench.replay.what_if.simulation import from_branch
 from workbench.training.checkpoints import disk_arrays
 
 pytestmark = pytest.mark.slow
@@ -16,17 +17,17 @@ def test_a_fork_on_disk_gives_the_bits_of_one_in_memory(late_run, tmp_path, monk
     run = shutil.copytree(late_run, tmp_path / "run")
     backends = []
 
-    def assemble_and_note(builder):
-        backends.append((builder.replay.numbers, builder.numbers))
-        return build(builder)
+    def restore_and_note(context):
+        backends.append((context.replay.backend, context.backend))
+        restore_world(context)
 
-    build = fork._WorldBuilder.build
-    monkeypatch.setattr(fork._WorldBuilder, "build", assemble_and_note)
+    restore_world = from_branch._restore_world
+    monkeypatch.setattr(from_branch, "_restore_world", restore_and_note)
     wb.what_if(run, quorum=3, from_round=from_round, seeds=2, out=tmp_path / "in-memory")
     monkeypatch.setattr(disk_arrays, "ON_DISK_FROM", 1)
     wb.what_if(run, quorum=3, from_round=from_round, seeds=2, out=tmp_path / "on-disk")
     assert [at_fork.is_parked for at_fork, _ in backends] == [False, False, True, True]
     digests = [continued.digest() for _, continued in backends]
     assert digests[:2] == digests[2:]
-    parked = list(fork_copies._arrays_in(backends[-1][0]))
+    parked = list(backend_copies._find_arrays(backends[-1][0]))
     assert parked and all(map(disk_arrays.is_on_disk, parked))

@@ -12,7 +12,7 @@ from tests.replay import checkpointed
 from tests.replay.runs import SECOND
 from workbench.faults.kinds import Fault
 from workbench.replay.checkpoint_start import lacks
-from workbench.replay.what_if.from_checkpoint import CheckpointBackend
+from workbench.replay.what_if.recompute.from_checkpoint import CheckpointBackend
 from workbench.replay.what_if.result import WhatIf
 
 

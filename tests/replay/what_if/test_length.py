@@ -16,8 +16,8 @@ from workbench.errors import ConfigError
 from workbench.protocol.records import Kind
 from workbench.protocol.rules import EQUAL_PARTS, NEWEST
 from workbench.replay.machines import rerun_machines
-from workbench.replay.what_if.changes import changes_of
-from workbench.replay.what_if.length import rules_of_twin
+from workbench.replay.what_if.changes import resolve_changes
+from workbench.replay.what_if.length import choose_twin_rules
 
 
 def stored(**settings):
@@ -31,34 +31,37 @@ def count_tokens(tape):
 @pytest.mark.parametrize("rules", [EQUAL_PARTS, NEWEST])
 def test_a_budget_joins_the_rounds_of_a_preset(rules):
     parent = stored()
-    config = changes_of(parent, {"until.tokens": 5000}, rules).config
+    config = resolve_changes(parent, {"until.tokens": 5000}, rules).config
     assert RunLength.of(config) == RunLength(rounds=parent.rounds, tokens=5000)
     assert config.inner.horizon == 0
-    twin = changes_of(parent, {"method": "diloco", "until.tokens": 5000}, rules).config
+    twin = resolve_changes(parent, {"method": "diloco", "until.tokens": 5000}, rules).config
     assert twin.rounds == parent.set(method="diloco").rounds
 
 
 def test_other_rounds_refit_a_schedule_only_if_it_follows_a_budget():
     parent = stored(rounds=100, until_tokens=5000)
-    refitted = changes_of(parent, {"rounds": 10})
+    refitted = resolve_changes(parent, {"rounds": 10})
     assert (refitted.config.inner.horizon, refitted.from_start) == (0, True)
-    released = changes_of(parent, {"rounds": 10}, EQUAL_PARTS)
+    released = resolve_changes(parent, {"rounds": 10}, EQUAL_PARTS)
     assert (released.config.inner.horizon, released.from_start) == (300, False)
-    assert changes_of(stored(until_tokens=5000), {"rounds": 10, "until.tokens": 0}).config.inner.horizon == 0
+    assert resolve_changes(stored(until_tokens=5000), {"rounds": 10, "until.tokens": 0}).config.inner.horizon == 0
 
 
 def test_an_answer_without_any_length_is_refused():
     with pytest.raises(ConfigError) as refusal:
-        changes_of(stored(until_tokens=5000), {"until.tokens": 0})
+        resolve_changes(stored(until_tokens=5000), {"until.tokens": 0})
     assert (refusal.value.code, refusal.value.key) == ("conflict", "rounds")
 
 
 def test_a_released_run_keeps_its_rule_for_budgets():
     parent = stored(until_tokens=5000, inner_schedule_by="tokens")
-    assert [changes_of(parent, {"merge": "mean"}, rules).from_start for rules in (EQUAL_PARTS, NEWEST)] == [True, False]
-    assert [rules_of_twin(config, EQUAL_PARTS) for config in (parent, stored())] == [EQUAL_PARTS, NEWEST]
+    assert [resolve_changes(parent, {"merge": "mean"}, rules).from_start for rules in (EQUAL_PARTS, NEWEST)] == [
+        True,
+        False,
+    ]
+    assert [choose_twin_rules(config, EQUAL_PARTS) for config in (parent, stored())] == [EQUAL_PARTS, NEWEST]
     with pytest.raises(ConfigError) as refusal:
-        changes_of(parent, {"method": "async_local_sgd"}, EQUAL_PARTS)
+        resolve_changes(parent, {"method": "async_local_sgd"}, EQUAL_PARTS)
     assert refusal.value.key == "inner.schedule_by"
 
 

@@ -7,9 +7,9 @@ import pytest
 from workbench.faults.active import TO_LEARNER, TO_SYNCER
 from workbench.protocol.messages import BULK, CONTROL
 from workbench.protocol.records import SYNCER, Kind, Record, process_of
-from workbench.replay.what_if.fault_spans import FaultSpans
-from workbench.replay.what_if.links import TimedMessage, estimate_link
-from workbench.replay.what_if.messages import clock_offsets
+from workbench.replay.what_if.timing.fault_spans import FaultSpans
+from workbench.replay.what_if.timing.links import TimedMessage, estimate_link
+from workbench.replay.what_if.timing.messages import estimate_clock_offsets
 from workbench.virtual.network import Durations, Network
 
 MS = 1_000_000
@@ -62,7 +62,7 @@ def test_a_link_without_fragments_has_no_known_bandwidth():
 def test_distance_is_told_from_another_clock(latency_ms, offset_ms):
     up = TimedMessage(0, TO_SYNCER, CONTROL, -offset_ms * MS, latency_ms * MS)
     down = TimedMessage(0, TO_LEARNER, CONTROL, 0, (latency_ms - offset_ms) * MS)
-    assert clock_offsets([up, down])[0] == offset_ms * MS
+    assert estimate_clock_offsets([up, down])[0] == offset_ms * MS
 
 
 @pytest.mark.parametrize("from_ns", [0, 2000 * MS])

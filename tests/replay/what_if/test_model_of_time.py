@@ -16,12 +16,13 @@ from workbench.config import VirtualConfig
 from workbench.config.keys import SETTINGS
 from workbench.faults.kinds import FAULTS, Fault, FaultPlan
 from workbench.protocol.records import Kind
-from workbench.replay.what_if.assumptions import assumptions
-from workbench.replay.what_if.changes import TWIN_KEYS, ChildFaults, changes_of
-from workbench.replay.what_if.durations import durations_for
-from workbench.replay.what_if.measuring import measure
-from workbench.replay.what_if.messages import posted
+from workbench.replay.what_if.assumptions import list_assumptions
+from workbench.replay.what_if.changes import TWIN_KEYS, resolve_changes
+from workbench.replay.what_if.incidents.selection import plan_incidents
 from workbench.replay.what_if.parent import read_parent
+from workbench.replay.what_if.timing.durations import RecordedDurations
+from workbench.replay.what_if.timing.measuring import measure_run
+from workbench.replay.what_if.timing.messages import collect_mail
 
 KILL = Fault("kill", SECOND, learner=0, for_ns=SECOND)
 
@@ -50,9 +51,9 @@ def real(tmp_path_factory):
 
 
 def codes(parent, measured, settings=(), added=(), without=(), time_s=0.0):
-    changes = changes_of(parent.config, dict(settings), parent.rules)
-    faults = ChildFaults.of(parent, without, {}, added)
-    return [caveat.code for caveat in assumptions(measured, parent, changes, faults, time_s)]
+    changes = resolve_changes(parent.config, dict(settings), parent.rules)
+    faults = plan_incidents(parent, without, {}, added)
+    return [caveat.code for caveat in list_assumptions(measured, parent, changes, faults, time_s)]
 
 
 def test_the_oracle_covers_every_setting_and_fault_that_a_what_if_accepts(drawn_pairs):
@@ -122,13 +123,13 @@ def test_steps_are_measured_without_their_work_and_faults(corpus_path, tmp_path)
     parent = train_parent(corpus_path, tmp_path / "run", faults, [(1.0, {"inner.batch": 1})], **keys)
     last_step = [r for r in parent.run.records if r.kind == Kind.STEP_ENDED][-1]
     assert last_step.time_ns - last_step.detail["start_ns"] - last_step.detail["injected_ns"] == SECOND // 20
-    assert set(measure(read_parent(parent.tape)).by_epoch[0].tables["step"].values()) == {SECOND // 10}
+    assert set(measure_run(read_parent(parent.tape)).by_epoch[0].tables["step"].values()) == {SECOND // 10}
 
 
 @pytest.mark.slow
 def test_links_are_measured_without_the_settings_of_virtual_time(compressed):
     blind = replace(compressed, config=replace(compressed.config, virtual=VirtualConfig()))
-    links = measure(blind).by_epoch[0].links
+    links = measure_run(blind).by_epoch[0].links
     latencies_ns = 1_000_000, 51_000_000, 301_000_000
     expected = {(learner, direction): (latencies_ns[learner], 6e4) for learner in range(3) for direction in range(2)}
     assert {name: link[:2] for name, link in links.items()} == expected
@@ -137,14 +138,14 @@ def test_links_are_measured_without_the_settings_of_virtual_time(compressed):
 def tail_of(parent, first_input):
     """Return the run from an input on, after the rare records of its past."""
     rare = (Kind.SYNCER_STARTED, Kind.PROCESS_STARTED, Kind.PROCESS_ENDED, Kind.LEARNER_JOINED, Kind.STATE_ADOPTED)
-    event = parent.positions[first_input]
+    event = parent.input_positions[first_input]
     past = [r for r in parent.records[:event] if r.kind in (*rare, Kind.FAULT_INJECTED, Kind.FAULT_ENDED)]
     return replace(
         parent,
         records=past + parent.records[event:],
         inputs=parent.inputs[first_input:],
-        positions=[position - event + len(past) for position in parent.positions[first_input:]],
-        noted=parent.noted[first_input:],
+        input_positions=[position - event + len(past) for position in parent.input_positions[first_input:]],
+        learner_inputs=parent.learner_inputs[first_input:],
     )
 
 
@@ -153,10 +154,12 @@ def tail_of(parent, first_input):
 def test_the_tail_of_a_tape_gives_its_durations_as_plain_data(name, request):
     parent = request.getfixturevalue(name)
     tail = tail_of(parent, 3 * len(parent.inputs) // 4)
-    pickled = pickle.dumps(measure(tail, [sent for sent in posted(parent) if sent.time_ns >= tail.inputs[0].time_ns]))
+    pickled = pickle.dumps(
+        measure_run(tail, [sent for sent in collect_mail(parent) if sent.time_ns >= tail.inputs[0].time_ns])
+    )
     assert b"workbench.protocol" not in pickled and b"xarray" not in pickled
     part = pickle.loads(pickled).by_epoch[0]
-    whole = measure(parent).by_epoch[0]
+    whole = measure_run(parent).by_epoch[0]
     assert len(part.tables["step"]) == sum(r.kind == Kind.STEP_ENDED for r in tail.records)
     for key in part.tables["step"].keys() - whole.first_steps.keys():
         assert 0 <= whole.tables["step"][key] - part.tables["step"][key] <= whole.tables["pause"][key]
@@ -166,11 +169,11 @@ def test_the_tail_of_a_tape_gives_its_durations_as_plain_data(name, request):
 
 @pytest.mark.slow
 def test_the_times_to_start_and_to_compile_move_with_a_restart(real):
-    measured = measure(real)
+    measured = measure_run(real)
     epoch = measured.by_epoch[0]
     step = next(step for (_, step), number in epoch.first_steps.items() if number == 2)
     epoch.compiling_ns[1, 2] = SECOND
-    times = durations_for(measured, real.config, changes_of(real.config, {}), seed=0)
+    times = RecordedDurations(measured, real.config, real.config, seed=0)
     assert times.compile_ns(1, step) == 0, "its first process is still alive"
     for learner in (0, 1):
         assert times.start_ns(learner, 2) == epoch.tables["start"][1, 2]
@@ -189,20 +192,20 @@ def test_a_longer_answer_says_that_it_keeps_the_learning_rate_schedule(compresse
 
 @pytest.mark.slow
 def test_what_a_virtual_tape_cannot_tell_is_named(compressed, oracle):
-    measured = measure(compressed)
+    measured = measure_run(compressed)
     assert codes(compressed, measured, {"codec": "f32", "global_batch": 18}, [KILL], time_s=100.0) == []
     assert codes(compressed, measured, added=[Fault("add", SECOND)]) == ["assumed_learner"]
     lossy = replace(compressed, config=compressed.config.set({"virtual.loss": 0.1}))
     assert codes(lossy, measured, {"quorum": 2}) == ["assumed_packet_loss"]
     noisy = read_parent(oracle.parent("noisy").tape)
-    assert codes(noisy, measure(noisy), {"method": "diloco"}) == ["assumed_bandwidth"]
+    assert codes(noisy, measure_run(noisy), {"method": "diloco"}) == ["assumed_bandwidth"]
 
 
 @pytest.mark.slow
 def test_what_faults_hide_from_a_tape_is_named(compressed, tmp_path):
     faults = Fault("bandwidth", 0, learner=1, bytes_per_s=3e4), replace(KILL, at_ns=60 * SECOND)
     parent = read_parent(wb.train_virtual(compressed.config, tmp_path / "run", FaultPlan(faults), rounds=6).path)
-    measured = measure(parent)
+    measured = measure_run(parent)
     assert codes(parent, measured, {"quorum": 2}, time_s=measured.time_s) == []
     assert codes(parent, measured, {"quorum": 2}, time_s=100.0) == ["assumed_no_later_faults"]
     assert codes(parent, measured, without=["bandwidth"]) == ["assumed_bandwidth"]
@@ -210,7 +213,7 @@ def test_what_faults_hide_from_a_tape_is_named(compressed, tmp_path):
 
 @pytest.mark.slow
 def test_what_a_real_tape_cannot_tell_is_named(real):
-    measured = measure(real)
+    measured = measure_run(real)
     assert codes(real, measured, {"quorum": 3}) == ["assumed_own_cores"]
     measured = measured._replace(shares_cores=False)
     assert codes(real, measured, {"quorum": 3}, [KILL]) == []

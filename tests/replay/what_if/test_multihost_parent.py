@@ -12,7 +12,7 @@ import workbench as wb
 from tests.replay.what_if.standalone_parent import ARCHIVE, LEARNERS, VICTIM, train
 from workbench.protocol.records import Kind, process_of
 from workbench.replay.machines import rerun_machines
-from workbench.replay.what_if.parent import standalone_processes
+from workbench.replay.what_if.processes import find_standalone_processes
 from workbench.tape import open_tape
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_processes")]
@@ -29,10 +29,12 @@ def parent(tmp_path_factory: pytest.TempPathFactory) -> xr.DataTree:
 def test_the_tape_knows_the_starts_from_what_the_syncer_saw(parent: xr.DataTree) -> None:
     records = parent.wb.records()
     assert {r.peer for r in records if r.kind == Kind.PROCESS_STARTED}.isdisjoint(map(process_of, range(LEARNERS)))
-    processes = standalone_processes(records)
+    processes = find_standalone_processes(records)
     assert [process.learner for process in processes].count(VICTIM) == 2 and len(processes) == LEARNERS + 1
     first, again = (process for process in processes if process.learner == VICTIM)
-    assert first.joined_ns < first.lost_ns < again.joined_ns and first.how == "socket"
+    assert first.started_ns < first.ended_ns < again.started_ns
+    loss = next(r for r in records if r.kind == Kind.LEARNER_LOST and r.time_ns == first.ended_ns)
+    assert loss.reason == "socket"
 
 
 def test_without_a_change_the_parent_comes_out_bit_for_bit(parent: xr.DataTree, tmp_path: Path) -> None:
@@ -55,12 +57,12 @@ def test_simulated_again_from_the_start_everybody_comes_and_goes_as_then(tmp_pat
     came, comes = ([r for r in made if r.kind == Kind.LEARNER_JOINED] for made in (there, here))
     assert [r.peer for r in comes] == [r.peer for r in came]
     assert max(abs(a.time_ns - b.time_ns) for a, b in zip(came, comes, strict=True)) < SLACK_NS
-    gone, again = (process for process in standalone_processes(there) if process.learner == VICTIM)
+    gone, again = (process for process in find_standalone_processes(there) if process.learner == VICTIM)
     down = [
-        r for r in here if r.kind == Kind.MERGED and gone.lost_ns + SLACK_NS < r.detail["pull_ns"] < again.joined_ns
+        r for r in here if r.kind == Kind.MERGED and gone.ended_ns + SLACK_NS < r.detail["pull_ns"] < again.started_ns
     ]
     assert down and not any(VICTIM in r.detail["learners"] for r in down)
-    assert any(VICTIM in r.detail["learners"] for r in here if r.kind == Kind.MERGED and r.time_ns > again.joined_ns)
+    assert any(VICTIM in r.detail["learners"] for r in here if r.kind == Kind.MERGED and r.time_ns > again.started_ns)
 
 
 def test_another_quorum_waits_for_the_one_that_was_down(parent: xr.DataTree, tmp_path: Path) -> None:
@@ -87,8 +89,8 @@ def test_had_the_process_not_been_killed_it_would_have_gone_on(parent: xr.DataTr
     assert there[result.branch_event].kind == Kind.LEARNER_LOST
     assert there[result.branch_event].peer == process_of(VICTIM)
     assert [r.peer for r in here if r.kind == Kind.LEARNER_JOINED].count(process_of(VICTIM)) == 1
-    gone, again = (process for process in standalone_processes(there) if process.learner == VICTIM)
-    meanwhile = [r for r in here if r.kind == Kind.MERGED and gone.lost_ns < r.time_ns < again.joined_ns]
+    gone, again = (process for process in find_standalone_processes(there) if process.learner == VICTIM)
+    meanwhile = [r for r in here if r.kind == Kind.MERGED and gone.ended_ns < r.time_ns < again.started_ns]
     assert any(VICTIM in r.detail["learners"] for r in meanwhile)
     report = rerun_machines(result.tape)
     assert report.equal, report.first_difference

@@ -15,10 +15,11 @@ from workbench.effects.incidents import list_incidents
 from workbench.faults.kinds import Fault
 from workbench.protocol.events import LeaveRequested
 from workbench.protocol.records import Kind
-from workbench.replay.what_if import fork, measuring, simulation
-from workbench.replay.what_if.changes import ChildFaults
-from workbench.replay.what_if.fault_spans import FaultSpans
+from workbench.replay.what_if.incidents.selection import plan_incidents
 from workbench.replay.what_if.parent import read_parent
+from workbench.replay.what_if.simulation import restore_faults
+from workbench.replay.what_if.simulation import world as simulation
+from workbench.replay.what_if.timing.fault_spans import FaultSpans
 from workbench.supervisor.events import NEVER
 from workbench.tape.outage_table import outages_of_records, outages_of_tape
 from workbench.views.timeline import timeline_data
@@ -186,7 +187,7 @@ def test_without_its_loss_a_run_needs_no_resume(config, calm, returns_to_checkpo
 
 def test_an_arm_that_lacks_its_outage_is_an_error(record, tmp_path, monkeypatch):
     run = shutil.copytree(record("death:1"), tmp_path / "run")
-    monkeypatch.setattr(fork, "plan_outages", lambda world, outages, past_ns: None)
+    monkeypatch.setattr(restore_faults, "plan_outages", lambda world, outages, past_ns: None)
     with pytest.raises(wb.ConfigError) as error:
         wb.effect(run, without="end:1", pairs=1, horizon=8)
     assert error.value.code == "wrong_incidents"
@@ -195,7 +196,7 @@ def test_an_arm_that_lacks_its_outage_is_an_error(record, tmp_path, monkeypatch)
 
 @pytest.mark.slow
 def test_an_outage_that_lives_on_as_a_long_step_is_an_error(record, tmp_path, monkeypatch):
-    monkeypatch.setattr(measuring.FaultSpans, "of_parent", lambda parent: FaultSpans(parent.records))
+    monkeypatch.setattr(FaultSpans, "from_parent", lambda parent: FaultSpans(parent.records))
     with pytest.raises(wb.ConfigError) as error:
         wb.what_if(record("suspension:1"), without="suspension", out=tmp_path / "answer")
     assert error.value.code == "wrong_incidents"
@@ -204,8 +205,8 @@ def test_an_outage_that_lives_on_as_a_long_step_is_an_error(record, tmp_path, mo
 @pytest.mark.slow
 def test_an_answer_that_lacks_a_kept_fault_is_an_error(config, tmp_path, monkeypatch):
     tape_of(live(config, FAULTS["death:1"]), tmp_path / "run")
-    build_world = simulation.world_of
-    monkeypatch.setattr(simulation, "world_of", lambda *arguments: build_world(*arguments[:5]))
+    build_world = simulation.create_world
+    monkeypatch.setattr(simulation, "create_world", lambda *arguments: build_world(*arguments[:5]))
     with pytest.raises(wb.ConfigError) as error:
         wb.what_if(tmp_path / "run", resimulate=True, out=tmp_path / "answer")
     assert error.value.code == "wrong_incidents"
@@ -217,16 +218,16 @@ def test_an_answer_that_lacks_a_kept_fault_is_an_error(config, tmp_path, monkeyp
 )
 def test_other_names_of_an_outage(record, name, spelling):
     parent = read_parent(record(name))
-    (spared,) = ChildFaults.of(parent, [spelling], {}, ()).spared
+    (spared,) = plan_incidents(parent, [spelling], {}, ()).removed_outages
     assert spared.without == f"{name}:1"
 
 
 @pytest.mark.slow
 def test_a_kind_of_outage_also_means_the_injected_ones(config, tmp_path):
     tape_of(live(config, FAULTS["suspension:1"]), tmp_path / "run")
-    faults = ChildFaults.of(read_parent(tmp_path / "run"), ["suspension"], {}, ())
-    assert [fault.number for fault in faults.removed] == [1]
-    assert faults.spared == faults.outages == []
+    faults = plan_incidents(read_parent(tmp_path / "run"), ["suspension"], {}, ())
+    assert [fault.number for fault in faults.removed_faults] == [1]
+    assert faults.removed_outages == faults.kept_outages == []
 
 
 def test_a_name_that_fits_nothing_lists_the_outages(record, capsys):

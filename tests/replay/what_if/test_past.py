@@ -11,7 +11,8 @@ from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.cli.main import explain
 from workbench.errors import ReplayDiffers
 from workbench.replay import environment
-from workbench.replay.what_if.plan import Planner, WhatIfQuestion
+from workbench.replay.what_if.plan import WhatIfQuestion
+from workbench.replay.what_if.planner import Planner
 from workbench.training.learner_arithmetic import LearnerArithmetic
 
 pytestmark = pytest.mark.usefixtures("one_worker")
@@ -69,7 +70,7 @@ def test_an_effect_stops_and_stores_no_pair(checkpointed, shift_loss, question):
 @pytest.mark.slow
 def test_a_fork_right_after_a_checkpoint_is_checked_beyond_it(checkpointed, tmp_path, shift_loss):
     planner = Planner(checkpointed.tape, "run")
-    first = next(t for t in range(1, 40) if planner.first(WhatIfQuestion({"merge": "mean"}, t)).checkpoint)
+    first = next(t for t in range(1, 40) if planner.choose_plan(WhatIfQuestion({"merge": "mean"}, t)).checkpoint)
     shift_loss(first)  # the round opens before any learner has made its step
     with pytest.raises(ReplayDiffers):
         wb.what_if(checkpointed.path, merge="mean", from_round=first, out=tmp_path / "answer")

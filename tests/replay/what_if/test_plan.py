@@ -5,7 +5,8 @@ import pytest
 import workbench as wb
 from tests.replay.what_if.conftest import check, train_parent
 from workbench.replay import environment
-from workbench.replay.what_if.plan import Planner, WhatIfQuestion
+from workbench.replay.what_if.plan import WhatIfQuestion
+from workbench.replay.what_if.planner import Planner
 from workbench.training.jax_trainer import JaxTrainer
 
 
@@ -25,7 +26,7 @@ from workbench.training.jax_trainer import JaxTrainer
     ],
 )
 def test_the_route_is_known_before_anything_is_computed(killed, question, route):
-    plan = Planner(killed.tape, "run").first(question)
+    plan = Planner(killed.tape, "run").choose_plan(question)
     assert plan.route == route and plan.reason
 
 

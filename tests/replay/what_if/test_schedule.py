@@ -14,8 +14,8 @@ from tests.replay.tapes import with_attribute
 from tests.replay.what_if.conftest import ParentRun, check, train_parent
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind, Record
+from workbench.replay.what_if.change_point import find_config_in_force
 from workbench.replay.what_if.parent import read_parent
-from workbench.replay.what_if.renumbering import in_force
 from workbench.tape import open_tape
 
 
@@ -239,7 +239,7 @@ def test_a_quarantine_is_no_setting_in_force(corpus_path: Path, tmp_path: Path) 
     parent = train_parent(corpus_path, tmp_path / "run", [poison], [(0.7, {"quorum": 2})], quarantine_after=1)
     changes = [r for r in parent.run.records if r.kind == Kind.SETTING_CHANGED]
     assert changes[1].detail["values"] == {"quarantined": True} and changes[1].setting == changes[0].setting
-    assert in_force(read_parent(parent.tape), 23).quorum == 2
+    assert find_config_in_force(read_parent(parent.tape), 23).quorum == 2
 
 
 @pytest.mark.slow

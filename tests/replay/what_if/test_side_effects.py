@@ -9,8 +9,9 @@ from workbench.algorithms.part_state import keeps_state
 from workbench.analysis.compare.standings import report_comparison
 from workbench.config import RunConfig, flatten
 from workbench.config.outer_step import LONGER, SHORTER, UNKNOWN, step_length_change
-from workbench.replay.what_if.plan import Planner, WhatIfQuestion
-from workbench.replay.what_if.side_effects import side_effects_of
+from workbench.replay.what_if.plan import WhatIfQuestion
+from workbench.replay.what_if.planner import Planner
+from workbench.replay.what_if.side_effects import find_side_effects
 
 
 def plain_step(theta, delta, state):
@@ -62,7 +63,7 @@ def test_only_a_part_that_has_a_state_by_then_is_reset(corpus_path, tmp_path):
     planner = Planner(train_parent(corpus_path, tmp_path / "run", changes=changes).tape, "run")
 
     def reset(*arguments, **keywords):
-        return side_effects_of(planner.first(WhatIfQuestion(*arguments, **keywords))).reset
+        return find_side_effects(planner.choose_plan(WhatIfQuestion(*arguments, **keywords))).reset
 
     assert [reset(without=[f"change:{number}"]) for number in (1, 2, 3)] == [("outer",), (), ()]
     assert [reset({"outer": "heavy_ball"}, from_round) for from_round in (None, 1, 3)] == [(), (), ("outer",)]

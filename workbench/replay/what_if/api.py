@@ -25,10 +25,11 @@ from workbench.health.failure_warnings import FailureWarner
 from workbench.replay.environment import admit_parts, check_room_for
 from workbench.replay.stored_checkpoints import UnusableCheckpoint
 from workbench.replay.what_if.answer import answer
+from workbench.replay.what_if.answer_folder import keep_only_complete_runs, remove_unfinished_runs
 from workbench.replay.what_if.parent import open_parent
-from workbench.replay.what_if.plan import Planner, WhatIfPlan, WhatIfQuestion
-from workbench.replay.what_if.recompute import MissingInputs
-from workbench.replay.what_if.result import WhatIf, answering, remove_begun
+from workbench.replay.what_if.plan import NeedsSimulation, WhatIfPlan, WhatIfQuestion
+from workbench.replay.what_if.planner import Planner
+from workbench.replay.what_if.result import WhatIf
 from workbench.tape import open_tape
 from workbench.tape.run_files import describe_changed_parts
 from workbench.tape.run_folder import check_free, reserved_folder
@@ -113,6 +114,12 @@ def what_if(
     trust : bool, function or list of functions
         Allows functions that are stored with the run to be executed; see `workbench.replay`.
 
+    Returns
+    -------
+    WhatIf
+        The answer. Print it for the finding. ``tape`` is that of its run, ``route`` says how it was made, and
+        ``caveats`` what it assumes.
+
     Raises
     ------
     TapeError
@@ -144,6 +151,18 @@ def what_if(
     that loads its own last checkpoint when it starts. Remove that file, and ask again. In another environment, a
     difference above 1e-6 gives the caveat ``other_device``. A what-if without any change does not stop, but counts the
     records that differ.
+
+    Examples
+    --------
+    >>> import tempfile
+    >>> import workbench as wb
+    >>> folder = tempfile.TemporaryDirectory()
+    >>> config = wb.preset("tiny-4").set(rounds=8, model_layers=1, model_width=16, fragments=2, sync_interval=4)
+    >>> run = wb.train_virtual(config, f"{folder.name}/run")
+    >>> answer = wb.what_if(run, merge="mean", out=f"{folder.name}/with-mean")
+    >>> answer.route, answer.exact, answer.changes
+    ('recompute', True, {'merge': 'mean'})
+    >>> folder.cleanup()
     """
     progress = resolve_progress(progress)
     changes = join_changes(changes, collect_what_if_settings(**values))
@@ -152,35 +171,37 @@ def what_if(
         check_free(Path(out))
     tape, path = open_parent(run, path)
     admit_parts(tape, trust)
-    question = question_of(tape, changes, from_round, without, moved, added)
+    question = replace(build_question(tape, changes, from_round, without, moved, added), resimulate=resimulate)
     check_room_for(tape, Work.WHAT_IF)
 
-    @lru_cache(maxsize=1)  # the same numbers are reported once
-    def report(merges: int, total: int) -> None:
+    @lru_cache(maxsize=1)  # so that the same numbers are reported only once
+    def report_progress(merges: int, total: int) -> None:
         if progress is not None:
             progress(merges, total)
 
-    def attempt(plan: WhatIfPlan) -> WhatIf:
-        try:
-            return answer(plan, folder, seeds, complete_runs, lambda merges: report(merges, plan.changes.config.rounds))
-        except (UnusableCheckpoint, MissingInputs):  # the next plan needs an empty folder
-            complete_runs.clear()
-            remove_begun(folder, (), existed)
-            raise
-
-    with reserved_folder(out, "what-if") as folder, answering(folder) as complete_runs:
+    with reserved_folder(out, "what-if") as folder, keep_only_complete_runs(folder) as complete_runs:
         existed = folder.exists()
-        result, passed_over = Planner(tape, path).follow(replace(question, resimulate=resimulate), attempt)
-    log_notes(
-        logger, describe_changed_parts(tape.attrs, from_toml(tape.attrs["config"]), question.values), logging.WARNING
-    )
+
+        def attempt(plan: WhatIfPlan) -> WhatIf:
+            rounds = plan.changes.config.rounds
+            try:
+                return answer(plan, folder, seeds, complete_runs, lambda merges: report_progress(merges, rounds))
+            except (UnusableCheckpoint, NeedsSimulation):  # the next plan needs an empty folder
+                complete_runs.clear()
+                remove_unfinished_runs(folder, complete_runs, existed)
+                raise
+
+        result, passed_over = Planner(tape, path).try_plans(question, attempt)
+
+    notes = describe_changed_parts(tape.attrs, from_toml(tape.attrs["config"]), question.values)
+    log_notes(logger, notes, logging.WARNING)
     warner = FailureWarner()
     for child in result.runs:
         warner.warn_of_tape(open_tape(child), child)
     return replace(result, start=result.start._replace(passed_over=passed_over))
 
 
-def question_of(
+def build_question(
     tape: xr.DataTree,
     values: Mapping[str, Any],
     from_round: int | None,
@@ -188,18 +209,21 @@ def question_of(
     moved: Mapping[int, float] | None,
     added: FaultPlanLike | Sequence[Fault],
 ) -> WhatIfQuestion:
-    """Return the question for the arguments of `what_if`."""
+    """Return the question about a ``tape`` for the arguments of `what_if`; `ConfigError` if one has the wrong form."""
     check_optional_number("from_round", from_round)
     try:
-        times_s = dict(moved or {})
+        moved = dict(moved or {})
     except (TypeError, ValueError):
-        line = f"moved = {moved!r:.60} is no dict; allowed: new times by fault number, as in {{1: 20.0}}"
-        raise ConfigError(line, code="wrong_type", key="moved") from None
+        message = f"moved = {moved!r:.60} is no dict; allowed: new times by fault number, as in {{1: 20.0}}"
+        raise ConfigError(message, code="wrong_type", key="moved") from None
 
     if without is None:
         without = ()
-    names = (without,) if isinstance(without, str | int) else tuple(take_values("without", without, PLANNED_FAULTS_MAX))
+    elif isinstance(without, str | int):
+        without = (without,)
+    without = tuple(take_values("without", without, PLANNED_FAULTS_MAX))
+
     config = from_toml(tape.attrs["config"])
-    faults = tuple(faults_from(added, config))
-    check_fault_counts(faults, config)
-    return WhatIfQuestion(read_settings(values), from_round, names, times_s, faults)
+    added = tuple(faults_from(added, config))
+    check_fault_counts(added, config)
+    return WhatIfQuestion(read_settings(values), from_round, without, moved, added)

@@ -1,12 +1,14 @@
-"""Assumptions of an answer where its parent's tape cannot tell (docs/analyse/replay.md, "The model of time")."""
+"""Caveats for what an answer assumes where its parent's tape cannot tell (docs/analyse/replay.md, "The model of time").
+
+Each private function yields the caveats on one topic, if any apply.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from statistics import median
 
 from workbench.config import RunConfig
-from workbench.config.aliases import documented_key
+from workbench.config.aliases import documented_keys
 from workbench.config.capabilities import sets_lr_schedule
 from workbench.config.combinations import FIXED
 from workbench.config.length import BUDGET_KEYS, RunLength, is_limit
@@ -14,10 +16,13 @@ from workbench.config.length.conversions import horizon_of, steps_of_rounds
 from workbench.config.validate import SYNCER_BANDWIDTH
 from workbench.faults.kinds import ENDING_KINDS, Fault
 from workbench.protocol.settings import SECOND
-from workbench.replay.what_if.changes import Changes, ChildFaults
+from workbench.replay.what_if.changes import Changes
+from workbench.replay.what_if.incidents.live_changes import select_steered_keys
+from workbench.replay.what_if.incidents.selection import IncidentPlan
 from workbench.replay.what_if.length import follows_budget
-from workbench.replay.what_if.measured import MeasuredRun
 from workbench.replay.what_if.parent import ParentRun
+from workbench.replay.what_if.plan import WhatIfPlan
+from workbench.replay.what_if.timing.measured import MeasuredRun, find_median_step_ns
 from workbench.reporting.caveat import Caveat
 
 NOTICEABLE = 0.05
@@ -38,36 +43,47 @@ COMPUTING_KEYS = (
 """Keys that change what real processes compute in a step, a capture or a merge."""
 
 
-def assumptions(
-    measured: MeasuredRun | None, parent: ParentRun, changes: Changes, faults: ChildFaults, time_s: float = 0.0
-) -> tuple[Caveat, ...]:
+def list_assumptions(
+    measured: MeasuredRun | None, parent: ParentRun, changes: Changes, incidents: IncidentPlan, time_s: float = 0.0
+) -> list[Caveat]:
     """Return the assumptions of an answer.
 
     Parameters
     ----------
     measured : MeasuredRun or None
-        The parent's time; None if the answer kept the recorded schedule, and simulated nothing.
+        The parent's durations; None if the answer kept the recorded schedule, and simulated nothing.
     parent : ParentRun
         The recorded run.
-    changes, faults
+    changes, incidents
         What the question changes.
     time_s : float
         Length of the longest answer, from the start of training [s].
     """
-    parent_config = parent.config
-    caveats = list(_learning_rates(parent, changes))
-    if measured is not None:
-        caveats += _learners(measured, changes.config, faults)
-        caveats += _bandwidth(measured, parent_config, changes, faults)
-        caveats += _chance(measured, parent_config, time_s)
-        if measured.is_real:
-            caveats += _real_processes(measured, changes, faults)
-            caveats += _outlived_resume(parent)
-            caveats += _syncer_link(measured, parent_config, changes)
-    return tuple(caveats)
+    caveats = list(_find_lr_schedule_caveats(parent, changes))
+    if measured is None:
+        return caveats
+    caveats += _find_unmeasured_learners(measured, changes.config, incidents)
+    caveats += _find_bandwidth_caveats(measured, parent.config, changes, incidents)
+    caveats += _find_chance_caveats(measured, parent.config, time_s)
+    if measured.is_real:
+        caveats += _find_hardware_caveats(measured, parent, changes, incidents)
+        caveats += _find_syncer_link_caveats(measured, parent.config, changes)
+    return caveats
 
 
-def _learning_rates(parent: ParentRun, changes: Changes) -> Iterator[Caveat]:
+def find_policy_caveats(plan: WhatIfPlan) -> Iterator[Caveat]:
+    """Yield a caveat if the run's work policy sets a key that the question changes."""
+    keys = documented_keys(select_steered_keys(plan.parent, plan.changes.values))
+    if not keys or "work" in plan.changes.values:
+        return
+    if plan.change_point is None:
+        yield Caveat("steered", f"the work policy goes on setting {keys}; ask with from_round=1 to overrule it")
+    else:
+        yield Caveat("steered", f"with the change, the work policy no longer sets {keys}")
+
+
+def _find_lr_schedule_caveats(parent: ParentRun, changes: Changes) -> Iterator[Caveat]:
+    """Yield a caveat if the answer has another length, but a learning rate schedule that does not follow it."""
     config = changes.config
     if not sets_lr_schedule(config) or config.inner.lr_schedule == "constant" or follows_budget(config, parent.rules):
         return
@@ -76,8 +92,7 @@ def _learning_rates(parent: ParentRun, changes: Changes) -> Iterator[Caveat]:
         return
 
     kept_steps = horizon_of(config)
-    length = RunLength.of(config)
-    if length.has_budget and changes.values.keys() & BUDGET_KEYS:
+    if RunLength.of(config).has_budget and changes.values.keys() & BUDGET_KEYS:
         yield Caveat(
             "kept_lr_schedule",
             f"the learning rate keeps a schedule of {kept_steps:,} steps, whatever the budget; a run whose schedule "
@@ -98,37 +113,53 @@ def _learning_rates(parent: ParentRun, changes: Changes) -> Iterator[Caveat]:
     )
 
 
-def _learners(measured: MeasuredRun, config: RunConfig, faults: ChildFaults) -> Iterator[Caveat]:
-    planned = [*(kept.fault for kept in faults.kept if kept.effect), *faults.added]
-    learners = config.learners + sum(fault.times for fault in planned if fault.kind == "add")
-    stepped = {learner for epoch in measured.by_epoch for learner, _ in epoch.tables["step"]}
-    linked = {learner for epoch in measured.by_epoch for learner, _ in epoch.links}
-    gone = {kept.fault.learner for kept in faults.kept if _is_final(kept.fault)}
-    if unknown := sorted(set(range(learners)) - (stepped & linked) - gone):
-        names = ", ".join(f"L{learner}" for learner in unknown)
-        yield Caveat("assumed_learner", f"the tape lacks the speed or link of {names}; the median learner's is assumed")
+def _find_unmeasured_learners(measured: MeasuredRun, config: RunConfig, incidents: IncidentPlan) -> Iterator[Caveat]:
+    """Yield a caveat if the answer has learners for which the tape has no step or no link."""
+    faults = [kept.fault for kept in incidents.kept_faults if kept.had_effect] + incidents.added_faults
+    learners = config.learners + sum(fault.times for fault in faults if fault.kind == "add")
+    with_steps = {learner for epoch in measured.by_epoch for learner, _step in epoch.tables["step"]}
+    with_links = {learner for epoch in measured.by_epoch for learner, _direction in epoch.links}
+    gone = {kept.fault.learner for kept in incidents.kept_faults if _is_permanent(kept.fault)}
+    unmeasured = set(range(learners)) - (with_steps & with_links) - gone
+    if unmeasured:
+        yield Caveat(
+            "assumed_learner",
+            f"the tape lacks the speed or link of {_name_learners(unmeasured)}; the median learner's is assumed",
+        )
 
 
-def _is_final(fault: Fault) -> bool:
+def _is_permanent(fault: Fault) -> bool:
+    """Return whether a fault ends a process that no other one follows."""
     return fault.kind == "remove" or (fault.kind in ENDING_KINDS and not fault.for_ns)
 
 
-def _bandwidth(measured: MeasuredRun, parent: RunConfig, changes: Changes, faults: ChildFaults) -> Iterator[Caveat]:
+def _name_learners(learners: set[int]) -> str:
+    return ", ".join(f"L{learner}" for learner in sorted(learners))
+
+
+def _find_bandwidth_caveats(
+    measured: MeasuredRun, parent: RunConfig, changes: Changes, incidents: IncidentPlan
+) -> Iterator[Caveat]:
+    """Yield a caveat if the answer depends on a bandwidth that the tape does not show, or shows only roughly."""
     links = {name: link for epoch in measured.by_epoch for name, link in epoch.links.items()}
-    changed_bytes = _changed_bytes(measured, parent, changes)
-    narrowed = {kept.fault.learner for kept in faults.kept if kept.fault.kind == "bandwidth"}
-    freed = {removed.fault.learner for removed in faults.removed if removed.fault.kind == "bandwidth"}
-    unknown = {learner for (learner, _), link in links.items() if link.bytes_per_s is None} - narrowed
-    if needed := sorted(unknown if changed_bytes else unknown & freed):
-        names = ", ".join(f"L{learner}" for learner in needed)
-        yield Caveat("assumed_bandwidth", f"the tape does not show the bandwidth of {names}; no limit is assumed")
+    changed_bytes = _estimate_changed_bytes(measured, parent, changes)
+    unknown = {learner for (learner, _direction), link in links.items() if link.bytes_per_s is None}
+    unknown -= {kept.fault.learner for kept in incidents.kept_faults if kept.fault.kind == "bandwidth"}
+    if not changed_bytes:  # then a link's own bandwidth matters only where a fault's limit is removed
+        unknown &= {removed.fault.learner for removed in incidents.removed_faults if removed.fault.kind == "bandwidth"}
+    if unknown:
+        yield Caveat(
+            "assumed_bandwidth",
+            f"the tape does not show the bandwidth of {_name_learners(unknown)}; no limit is assumed",
+        )
         return
-    # What a real fragment takes beyond a control message may be overhead, which would not follow its bytes.
-    doubts_ns = (
-        link.spread_ns_per_byte * changed_bytes + (link.sending_ns(changed_bytes) if measured.is_real else 0)
-        for link in links.values()
-    )
-    doubt_ns = max(doubts_ns, default=0.0)
+
+    doubt_ns = 0.0
+    for link in links.values():
+        link_doubt_ns = link.spread_ns_per_byte * changed_bytes
+        if measured.is_real:  # what a real fragment takes beyond a control message may be overhead, and not its bytes
+            link_doubt_ns += link.sending_ns(changed_bytes)
+        doubt_ns = max(doubt_ns, link_doubt_ns)
     if _is_noticeable(doubt_ns, measured):
         yield Caveat(
             "assumed_bandwidth",
@@ -137,7 +168,23 @@ def _bandwidth(measured: MeasuredRun, parent: RunConfig, changes: Changes, fault
         )
 
 
-def _syncer_link(measured: MeasuredRun, parent: RunConfig, changes: Changes) -> Iterator[Caveat]:
+def _estimate_changed_bytes(measured: MeasuredRun, parent: RunConfig, changes: Changes) -> int:
+    """Return about how much the size of a contribution or of an update changes, whichever changes more."""
+    old_fragment_bytes = measured.model_bytes / parent.fragments
+    new_fragment_bytes = measured.model_bytes / changes.config.fragments
+    if "topology" in changes.values:
+        return int(new_fragment_bytes)
+    return max(
+        int(abs(new_fragment_bytes * new_share - old_fragment_bytes * old_share))
+        for old_share, new_share in (changes.contribution_shares, changes.update_shares)
+    )
+
+
+def _is_noticeable(duration_ns: float, measured: MeasuredRun) -> bool:
+    return duration_ns > NOTICEABLE * (find_median_step_ns(measured.by_epoch) or 0)
+
+
+def _find_syncer_link_caveats(measured: MeasuredRun, parent: RunConfig, changes: Changes) -> Iterator[Caveat]:
     """Yield a caveat if the time of real transfers cannot be divided between the syncer's link and the learners'."""
     if parent.virtual.syncer_bandwidth:
         yield Caveat("assumed_bandwidth", f"{SYNCER_BANDWIDTH} hides the learners' real links; ask the original run")
@@ -152,30 +199,8 @@ def _syncer_link(measured: MeasuredRun, parent: RunConfig, changes: Changes) -> 
             )
 
 
-def _outlived_resume(parent: ParentRun) -> Iterator[Caveat]:
-    if parent.outlived_resume is not None:
-        yield Caveat(
-            "assumed_lost_learners",
-            "the learners trained on while the syncer's host was down; in the simulation they are lost with it, and "
-            "the downtime is only that on the run's clock",
-        )
-
-
-def _is_noticeable(duration_ns: float, measured: MeasuredRun) -> bool:
-    steps_ns = [duration for epoch in measured.by_epoch for duration in epoch.tables["step"].values()]
-    return duration_ns > NOTICEABLE * median(steps_ns or [0])
-
-
-def _changed_bytes(measured: MeasuredRun, parent: RunConfig, changes: Changes) -> int:
-    """Return about how much the size of a contribution or of an update changes, whichever changes more."""
-    before, after = (measured.model_bytes / config.fragments for config in (parent, changes.config))
-    if "topology" in changes.values:
-        return int(after)
-    shares = changes.contribution_shares, changes.update_shares
-    return int(max(abs(after * new - before * recorded) for recorded, new in shares))
-
-
-def _chance(measured: MeasuredRun, parent: RunConfig, time_s: float) -> Iterator[Caveat]:
+def _find_chance_caveats(measured: MeasuredRun, parent: RunConfig, time_s: float) -> Iterator[Caveat]:
+    """Yield caveats for random events that the answer cannot repeat: lost messages, and faults after the tape's end."""
     if parent.virtual.packet_loss:
         yield Caveat("assumed_packet_loss", "messages are lost at the parent's rate, but not the same ones")
     if measured.has_pending_faults and time_s > (1 + NOTICEABLE) * measured.time_s:
@@ -186,27 +211,33 @@ def _chance(measured: MeasuredRun, parent: RunConfig, time_s: float) -> Iterator
         )
 
 
-def _real_processes(measured: MeasuredRun, changes: Changes, faults: ChildFaults) -> Iterator[Caveat]:
-    """Yield what holds in virtual time by definition, but need not hold on hardware."""
+def _find_hardware_caveats(
+    measured: MeasuredRun, parent: ParentRun, changes: Changes, incidents: IncidentPlan
+) -> Iterator[Caveat]:
+    """Yield caveats for what holds in virtual time by definition, but need not hold for real processes."""
     config = changes.config
     keys = changes.values.keys()
-    changed_faults = [*faults.added, *(removed.fault for removed in faults.removed)]
-    shifts_work = bool(config.global_batch) and (faults.is_changed or "learners" in keys)
+    shifts_work = config.global_batch and (incidents.is_changed or "learners" in keys)
     if keys & WORK_KEYS or shifts_work or config.work != FIXED:
         yield Caveat("assumed_step_time", "step time is assumed to be proportional to batch size")
-    elif any(fault.kind == "shrink" for fault in changed_faults):
+    elif any(fault.kind == "shrink" for fault in incidents.changed_faults):
         yield Caveat("assumed_step_time", "a step is assumed to take as long with a shrink as without it")
-    if computing := [documented_key(key) for key in COMPUTING_KEYS if key in keys]:
+
+    computing_keys = documented_keys(key for key in COMPUTING_KEYS if key in keys)
+    if computing_keys:
         yield Caveat(
             "assumed_compute_time",
-            f"steps, codecs and merges are assumed to take their recorded time per parameter, despite the change of "
-            f"{', '.join(computing)}",
+            "steps, codecs and merges are assumed to take their recorded time per parameter, despite the change of "
+            f"{computing_keys}",
         )
     if "topology" in keys:
         yield Caveat("assumed_peer_links", "peers are assumed to reach each other as fast as they reached the syncer")
-    restarts = [fault for fault in faults.added if fault.kind in (*ENDING_KINDS, "add") and not _is_final(fault)]
-    has_recovered = any(epoch.tables["taken"] for epoch in measured.by_epoch)
-    if any(fault.kind == "kill_syncer" or not has_recovered for fault in restarts):
+
+    new_starts = [
+        fault for fault in incidents.added_faults if fault.kind in (*ENDING_KINDS, "add") and not _is_permanent(fault)
+    ]
+    has_measured_recovery = any(epoch.tables["taken"] for epoch in measured.by_epoch)
+    if any(fault.kind == "kill_syncer" or not has_measured_recovery for fault in new_starts):
         yield Caveat(
             "assumed_restart",
             "a new learner process is assumed to start as fast as the first ones and to load its state at once, and "
@@ -217,4 +248,10 @@ def _real_processes(measured: MeasuredRun, changes: Changes, faults: ChildFaults
             "assumed_own_cores",
             "learners are assumed to keep their recorded speeds, although they shared cores and would speed up "
             "while one of them waits or is down",
+        )
+    if parent.outlived_resume is not None:
+        yield Caveat(
+            "assumed_lost_learners",
+            "the learners trained on while the syncer's host was down; in the simulation they are lost with it, and "
+            "the downtime is only that on the run's clock",
         )

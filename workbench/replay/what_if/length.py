@@ -1,6 +1,7 @@
 """The length of a what-if's answer, and that of its learning rate schedule.
 
-The answer keeps its parent's rule for budgets. ``rules`` is always the parent's revision (`workbench.protocol.rules`).
+In all functions, ``parent`` is the parent's configuration and ``config`` the answer's. ``rules`` is the parent's
+revision of `workbench.protocol.rules`, because an answer spends a budget by its parent's rule.
 """
 
 from __future__ import annotations
@@ -17,13 +18,13 @@ from workbench.protocol.rules import MEASURED_BUDGETS, NEWEST, flags_of
 from workbench.protocol.settings import budget_settings_of
 
 
-def with_changes(parent: RunConfig, wanted: Mapping[str, Any]) -> RunConfig:
-    """Return the parent's configuration with changes. A budget joins its ``rounds``, even if those are a preset's."""
-    config = parent.set(dict(wanted))
+def apply_changes(parent: RunConfig, requested: Mapping[str, Any]) -> RunConfig:
+    """Return the parent's configuration with new values. Its ``rounds`` stay a limit beside a new budget."""
+    config = parent.set(requested)
     if is_limit(config.rounds) or not is_limit(parent.rounds):
         return config
-    # Another method may convert the rounds.
-    without_budgets = parent.set({key: value for key, value in wanted.items() if key not in BUDGET_KEYS})
+    # The budget has removed a preset's rounds. They are not simply the parent's, since another method converts them.
+    without_budgets = parent.set({key: value for key, value in requested.items() if key not in BUDGET_KEYS})
     return config.set(rounds=without_budgets.rounds)
 
 
@@ -34,7 +35,7 @@ def follows_budget(config: RunConfig, rules: int) -> bool:
 
 
 def refits_schedule(parent: RunConfig, config: RunConfig, rules: int) -> bool:
-    """Return whether the budget of the answer gives its steps other places in the schedule than the tape records."""
+    """Return whether the answer's budget gives its steps other learning rates than the tape records."""
     if not follows_budget(config, rules):
         return False
     return RunLength.of(config) != RunLength.of(parent) or budget_settings_of(config) != budget_settings_of(parent)
@@ -50,26 +51,28 @@ def keeps_parent_schedule(parent: RunConfig, config: RunConfig, rules: int) -> b
 
 
 def has_released_token_schedule(config: RunConfig, rules: int) -> bool:
-    """Return whether the syncer moves the schedule by changes of settings, which no recomputation can keep."""
+    """Return whether the run has a schedule by tokens under old rules, which no recomputation can keep.
+
+    Under those rules the syncer moves the learning rate schedule by live changes of settings.
+    """
     return config.inner.schedule_by == "tokens" and not flags_of(rules).measures_budgets
 
 
-def rules_of_twin(config: RunConfig, rules: int) -> int:
-    """Return today's rules, unless they would spend a budget otherwise than the parent did."""
+def choose_twin_rules(config: RunConfig, rules: int) -> int:
+    """Return the newest revision of the rules under which a twin spends its budget as the parent did."""
     if RunLength.of(config).has_budget and not flags_of(rules).measures_budgets:
         return MEASURED_BUDGETS - 1
     return NEWEST
 
 
 def check_answer_length(parent: RunConfig, config: RunConfig, rules: int) -> None:
-    """Refuse an answer that would not end, or whose learning rate schedule would not fit it (`ConfigError`)."""
+    """Raise `ConfigError` if the answer would not end, or its learning rate schedule would not fit it."""
     length = RunLength.of(config)
     if RunLength.of(parent).has_budget and not (length.has_budget or length.rounds):
         raise ConfigError(
             "without its budget the run has no length; set rounds or another budget too", code="conflict", key="rounds"
         )
-    has_steps_of_params = config.pace == "steps" and config.inner.payload == "params"
-    if has_released_token_schedule(config, rules) and not has_steps_of_params:
+    if has_released_token_schedule(config, rules) and (config.pace != "steps" or config.inner.payload != "params"):
         raise ConfigError(
             "this run is from a release in which inner.schedule_by = tokens needs pace = steps and inner.payload = "
             "params; train it again to ask about this method",

@@ -20,10 +20,9 @@ end, and for arms of fewer than 20 steps.
 from __future__ import annotations
 
 from workbench.errors import ReplayDiffers
-from workbench.replay.what_if.past import ROUNDING_MAX, STEPS_MIN, PastCheck, end_of
+from workbench.replay.what_if.recompute.past import ROUNDING_MAX, STEPS_MIN, PastCheck, find_end_of_work
 from workbench.replay.what_if.routes import Fork
 from workbench.training.script.trainer import ScriptTrainer
-from workbench.virtual.jax_backend import JaxBackend
 
 
 def check_restored_copies(fork: Fork, horizon_ns: int) -> None:
@@ -31,20 +30,22 @@ def check_restored_copies(fork: Fork, horizon_ns: int) -> None:
 
     A few steps would not do: a counter that a copy lacks may act only much later.
     """
-    assert fork.replay is not None and fork.branch is not None
+    assert fork.replay is not None
     parent = fork.plan.parent
-    last_event = end_of(parent.records, len(fork.replay.records), STEPS_MIN * parent.config.learners, merges=1) - 1
+    steps_needed = STEPS_MIN * parent.config.learners
+    end = find_end_of_work(parent.records, len(fork.replay.records), steps_needed, merges=1)
+    last_ns = max(horizon_ns, parent.records[end - 1].time_ns)
+
     past = PastCheck(parent, len(parent.records), is_restored=True)
-    replay = fork.replay.continued(fork.branch, past, max(horizon_ns, parent.records[last_event].time_ns) + 1)
-    restored = _trainers(replay.numbers)
-    branch = replay.run()
+    replay = fork.replay.copy(past)
+    # Learners that restart later get other trainers, which were not restored.
+    trainers = [learner.trainer for learner in replay.backend.learners.values()]
+    branch = replay.run(stop_ns=last_ns + 1)
+
     if branch is not None and branch.time_ns < horizon_ns:
         raise ReplayDiffers("with restored copies the syncer does not make the recorded decisions")
     if past.largest_gap > ROUNDING_MAX:
         raise ReplayDiffers(f"the steps of restored copies are {past.approximation}")
-    if restored and max(trainer.steps_made for trainer in restored) < STEPS_MIN:
+    steps_made = [trainer.steps_made for trainer in trainers if isinstance(trainer, ScriptTrainer)]
+    if steps_made and max(steps_made) < STEPS_MIN:
         raise ReplayDiffers(f"no copy made {STEPS_MIN} recorded steps after the fork, by which to check a restored one")
-
-
-def _trainers(backend: JaxBackend) -> list[ScriptTrainer]:
-    return [learner.trainer for learner in backend.learners.values() if isinstance(learner.trainer, ScriptTrainer)]

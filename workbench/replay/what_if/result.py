@@ -1,115 +1,107 @@
-"""Answer to a what-if: its run folder, an ordinary one whose header names its parent; and parent against child."""
+"""The result of `workbench.what_if`: the runs of an answer, beside their parent."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cached_property
-from itertools import pairwise
 from pathlib import Path
 from statistics import median
 from typing import Any, NamedTuple
 
 import xarray as xr
-from msgspec.structs import astuple, replace
 
 from workbench import display
-from workbench.algorithms.digest import digest
-from workbench.config import RunConfig, registry, to_toml
-from workbench.protocol.learner.input_log import InputRow
-from workbench.protocol.records import Kind, Record, label_of, same
 from workbench.replay.starting_point import FROM_THE_START, StartingPoint
-from workbench.replay.what_if.parent import ParentRun
 from workbench.reporting.caveat import Caveat
 from workbench.reporting.finding import Finding
-from workbench.tape import Input, create_run_folder, open_tape
-from workbench.tape.branch import share_past
-from workbench.tape.errors import is_full, no_room
-from workbench.tape.eval_digests import merges_judged_alike
-from workbench.tape.run_files import folder_of
-from workbench.tape.run_folder import RunFolder
-from workbench.training.program import run_header
-from workbench.training.trainer import Program
-from workbench.utils.interrupts import sigterm_as_interrupt
-from workbench.utils.ownership import layout_at, remove_own
-from workbench.utils.run_layout import ANSWERS_LAYOUT
-from workbench.virtual.tape_writer import TapeWriter
+from workbench.tape import open_tape
+from workbench.utils.formatting import plural
 
-NUMBERS = (
-    "val_loss_last",
-    "tokens_merged",
-    "tokens_processed",
-    "participation",
-    "goodput",
-    "merges",
-    "rounds",
-    "time_s",
-    "participation_of_possible",
-    "merged_share",
-)
-"""Compared keys of `workbench.analysis.run_summary`."""
+
+class Calibration(NamedTuple):
+    """A run that was simulated again without a change, compared with its tape merge by merge. All seeds count together.
+
+    Attributes
+    ----------
+    merges : list of int
+        Number of merges of the parent, and then of each child.
+    interval_error : float
+        Median relative error of the intervals between merges; NaN without intervals.
+    same_set : float
+        Share of the merges that hold contributions of the same learners.
+    """
+
+    merges: list[int]
+    interval_error: float
+    same_set: float
+
+    def text(self) -> str:
+        """Return the result in one line."""
+        return (
+            f"intervals between merges off by {self.interval_error:.2%} (median), the same learners in "
+            f"{self.same_set:.1%} of the merges"
+        )
 
 
 @dataclass(frozen=True)
 class WhatIf:
-    """A counterfactual; usable wherever a run folder is.
+    """The answer to a what-if: one run for each seed, its *children*, beside the parent.
+
+    It can be passed wherever a run folder is expected, and then stands for its first child. Printing it gives the
+    finding.
 
     Attributes
     ----------
-    kind : str
-        ``arithmetic``: one exact answer on the schedule of the tape; ``schedule``: virtual time from the branch on.
-    asked : str
-        Class of the question. An arithmetic question may have a ``schedule`` answer, if changed values changed a
-        decision.
+    finding : Finding or None
+        What the change did to the validation loss, in words; None if nothing was changed.
+    caveats : tuple of Caveat
+        Limits of comparing the answer's loss with the parent's, each with ``code`` and ``text`` as in a verdict.
+    runs : list of Path
+        Folders of the children.
+    parent : dict
+        Main figures of the parent's ``tape.wb.summary()``, such as ``val_loss_last``, ``goodput`` and ``time_s``.
+    children : list of dict
+        The same figures of each child.
+    equal_weights : bool
+        Whether all children have the parent's global weights after every merge, as after adding a probe.
     changes : dict
-        Keys with their new values.
-    without : tuple of str
-        Faults that were removed, in words.
+        The settings that differ from the parent's, with their new values.
+    from_round : int or None
+        First round with these settings.
+    without, added : tuple of str
+        The incidents that were left out, and the faults that were added, in words. A moved fault is in both.
+    seeds_asked : int
+        Requested number of children. An ``arithmetic`` answer has only one.
+    route, reason : str
+        How the answer was made, and why: ``recompute`` (on the recorded schedule), ``branch`` (virtual time from a fork
+        on) or ``simulate`` (virtual time from the start).
+    kind : str
+        ``arithmetic`` for the one exact answer on the recorded schedule, and ``schedule`` for simulated ones.
+    asked : str
+        The same of the question. An ``arithmetic`` one gets a ``schedule`` answer if new values change a decision.
     branch_event : int or None
-        Event of the parent at which the child branches off; None if it does not.
+        Event of the parent at which the children branch off; None if they do not.
     branch : str
         That event in words.
     shared_events : int
         Number of events before the branch.
-    parent : dict
-        Numbers of the parent.
-    children : list of dict
-        The same of each child.
-    runs : list of Path
-        Folders of the children.
-    drawn, used : dict by kind
-        Durations that were drawn because the tape lacks them, and all durations needed, over all children.
-    rebuilt, differing : int
-        Records that learners' machines made again at the branch, and how many of them differ from the tape.
-    learners_per_core : float or None
-        On the parent's machine.
-    added : tuple of str
-        Added faults in words; a moved fault is removed and added.
-    seeds_asked : int
-        Requested number of children; an arithmetic answer has one.
-    unlike : int or None
-        Number of records that differ from the parent, if nothing was changed.
-    calibration : Calibration or None
-        Accuracy of the simulation, if nothing was changed and everything was simulated.
-    from_round : int or None
-        First round with the change.
-    unheard : bool
-        The tape lacks the learners' inputs, so the answer is simulated from the start.
-    caveats : tuple of Caveat
-        Limits of setting the answer's loss against the parent's, each with ``code`` and ``text`` as in a verdict.
     start : StartingPoint
         The parent's checkpoint at which the recomputation began, and those that it could not use.
-    route, reason : str
-        How the answer was made, and why: ``recompute`` (on the recorded schedule), ``branch`` (virtual time from a fork
-        on) or ``simulate`` (virtual time from the start).
+    used, drawn : dict of str to int
+        By kind, over all children: the durations that were needed, and those that were drawn since the tape lacks them.
+    rebuilt, differing : int
+        Records that the learners' state machines made again to reach the branch, and those that differ from the tape.
+    unheard : bool
+        Whether the answer is simulated from the start because the tape lacks the learners' inputs.
+    learners_per_core : float or None
+        On the parent's machine, if it ran in real processes.
     recomputed_parent : Path or None
-        On another kind of device: the parent as it was computed there, whose numbers ``parent`` then has.
-    finding : Finding or None
-        What the change did to the validation loss, in words; None if nothing was changed.
-    equal_weights : bool
-        Whether all children have the parent's global weights after every merge, as after adding a probe.
+        On another kind of device: the parent as it was computed there, whose figures ``parent`` then has.
+    unlike : int or None
+        If nothing was changed: the number of records that differ from the parent's.
+    calibration : Calibration or None
+        If nothing was changed but ``resimulate`` was set: the accuracy of the simulation.
     """
 
     kind: str
@@ -162,15 +154,26 @@ class WhatIf:
 
     @property
     def seeds(self) -> int:
+        """Number of children."""
         return len(self.children)
 
     @property
     def interval(self) -> dict[str, tuple[float, float, float] | None]:
-        """Median, smallest and largest value of each number over the seeds; None if a child has none."""
-        return {name: _spread([child[name] for child in self.children]) for name in self.parent}
+        """Median, smallest and largest value of each figure over the children; None if one of them lacks it."""
+        intervals: dict[str, tuple[float, float, float] | None] = dict.fromkeys(self.parent)
+        for name in intervals:
+            values = [child[name] for child in self.children]
+            if None not in values:
+                intervals[name] = median(values), min(values), max(values)
+        return intervals
 
     def to_json(self) -> dict[str, Any]:
-        """Return everything as plain data."""
+        """Return everything as plain data, as ``workbench what-if --json`` prints it."""
+        medians: dict[str, float | None] = dict.fromkeys(self.parent)
+        intervals: dict[str, list[float] | None] = dict.fromkeys(self.parent)
+        for name, interval in self.interval.items():
+            if interval is not None:
+                medians[name], _smallest, _largest = intervals[name] = list(interval)
         return {
             "class": self.kind,
             "asked": self.asked,
@@ -197,8 +200,8 @@ class WhatIf:
             "records_unlike": self.unlike,
             "calibration": None if self.calibration is None else self.calibration._asdict(),
             "parent": self.parent,
-            "child": {name: spread[0] if spread else None for name, spread in self.interval.items()},
-            "interval": {name: list(spread) if spread else None for name, spread in self.interval.items()},
+            "child": medians,
+            "interval": intervals,
             "children": self.children,
             "durations_used": self.used,
             "durations_drawn": dict.fromkeys(self.used, 0) | self.drawn if self.drawn else {},
@@ -210,173 +213,13 @@ class WhatIf:
         }
 
     def __repr__(self) -> str:
-        where = f" from event {self.branch_event}" if self.branch_event is not None else ""
-        head = f"WhatIf({self.kind}{where}, {self.seeds} seed{'s' * (self.seeds != 1)}, {self.path})"
+        kind = self.kind
+        if self.branch_event is not None:
+            kind += f" from event {self.branch_event}"
+        head = f"WhatIf({kind}, {plural(self.seeds, 'seed')}, {self.path})"
         if self.finding is not None:
             return f"{self.finding}\n{head}"
         return "\n".join([head, *(f"caveat: {caveat.text}" for caveat in self.caveats)])
 
     def _repr_html_(self) -> str:
         return display.html(self)
-
-
-def numbers_of(tape: xr.DataTree) -> dict[str, Any]:
-    """Return loss, merged tokens, participation, goodput, merges and training time."""
-    summary: Mapping[str, Any] = tape.wb.summary()
-    return {name: summary[name] for name in NUMBERS}
-
-
-def have_equal_weights(parent: xr.DataTree, child: xr.DataTree) -> bool:
-    """Return whether two runs start from the same weights, and all their merges give the same bits."""
-    trains_alike = parent.attrs.get("initial_digest") == child.attrs.get("initial_digest") and all(
-        parent["merges"][name].variable.equals(child["merges"][name].variable) for name in ("fragment", "digest")
-    )
-    merges = parent["merges"]["digest"].size
-    return trains_alike and merges_judged_alike(parent, child, merges) == merges
-
-
-def words_of(record: Record, event: int, began_ns: int) -> str:
-    """Return an event in words, with its time from the start of training."""
-    where = "".join(f", {k} {v}" for k, v in (("round", record.round), ("fragment", record.fragment)) if v >= 0)
-    preposition = "into" if record.kind == Kind.FAULT_INJECTED else "of"
-    peer = f" {preposition} {label_of(record.peer)}" if record.peer >= 0 else ""
-    name = Kind(record.kind).name.lower().replace("_", " ")
-    time_s = (record.time_ns - began_ns) / 1e9
-    at = f"at {time_s:.2f} s" if time_s >= 0 else "before training began"
-    return f"event {event} {at}: {name}{peer}{where} ({label_of(record.process)})"
-
-
-def _spread(values: Sequence[Any]) -> tuple[float, float, float] | None:
-    if any(value is None for value in values):
-        return None
-    return median(values), min(values), max(values)
-
-
-class Calibration(NamedTuple):
-    """A run simulated again without a change, compared with its tape merge by merge; the children count together."""
-
-    merges: list[int]  # of the parent, then of each child
-    interval_error: float  # median relative error of the intervals between merges; NaN without intervals
-    same_set: float  # share of the merges that hold contributions of the same learners
-
-    def text(self) -> str:
-        """Return the result in one line."""
-        return (
-            f"intervals between merges off by {self.interval_error:.2%} (median), the same learners in "
-            f"{self.same_set:.1%} of the merges"
-        )
-
-
-def calibrated(parent: Sequence[Record], children: Sequence[xr.DataTree]) -> Calibration:
-    """Compare the merges of children with those of their parent; a merge that only one has counts as different."""
-    parent_merges = _merges(parent)
-    errors: list[float] = []
-    alike = 0
-    count = 0
-    merges = [len(parent_merges)]
-    for tape in children:
-        here = _merges(tape.wb.records())
-        merges.append(len(here))
-        alike += sum(a.detail["learners"] == b.detail["learners"] for a, b in zip(parent_merges, here, strict=False))
-        count += max(len(parent_merges), len(here))
-        pairs = zip(_intervals(parent_merges), _intervals(here), strict=False)
-        errors += [abs(b - a) / max(1, a) for a, b in pairs]
-    return Calibration(merges, median(errors) if errors else float("nan"), alike / count if count else float("nan"))
-
-
-def _merges(records: Sequence[Record]) -> list[Record]:
-    return [r for r in records if r.kind == Kind.MERGED]
-
-
-def _intervals(merges: Sequence[Record]) -> list[int]:
-    return [b.time_ns - a.time_ns for a, b in pairwise(merges)]
-
-
-def unlike(parent: Sequence[Record], child: xr.DataTree) -> int:
-    """Return how many records differ in some column, or exist in only one of the two."""
-    child_records = child.wb.records()
-    pairs = zip(map(_compared, parent), map(_compared, child_records), strict=False)
-    return sum(not same(a, b) for a, b in pairs) + abs(len(parent) - len(child_records))
-
-
-_PROVENANCE = {Kind.PROCESS_STARTED: ("host", "pid"), Kind.FAULT_INJECTED: ("planned",)}
-"""Details that say where a process or a fault came from. A simulation has none, and no result depends on them."""
-
-
-def _compared(record: Record) -> tuple[Any, ...]:
-    if ignored := _PROVENANCE.get(Kind(record.kind)):
-        record = replace(record, detail={key: value for key, value in record.detail.items() if key not in ignored})
-    return astuple(record)
-
-
-@contextmanager
-def answering(out: Path) -> Iterator[list[Path]]:
-    """Keep only whole answers in ``out`` if Ctrl-C or a full disk ends a question; asked again it gives the same.
-
-    Yields a list to which the caller adds each finished answer. `KeyboardInterrupt` and `StorageFull` name them.
-    """
-    existed = out.exists()
-    complete_runs = list[Path]()
-    try:
-        with sigterm_as_interrupt():
-            yield complete_runs
-    except BaseException as error:
-        full = is_full(error)
-        if not full and not isinstance(error, KeyboardInterrupt):
-            raise
-        remove_begun(out, complete_runs, existed)
-        left = f"complete: {', '.join(map(str, complete_runs))}; partial output was removed" if complete_runs else GONE
-        raise (no_room(f"the answer in {out}", left) if full else KeyboardInterrupt(f"interrupted; {left}")) from error
-
-
-GONE = "partial output was removed"
-
-
-def remove_begun(out: Path, complete_runs: Sequence[Path], existed: bool) -> None:
-    """Remove all answers but the ``complete_runs`` from ``out``, and the folder if it is new and empty then."""
-    if not out.is_dir() or out in complete_runs:
-        return
-    for each in out.iterdir():
-        if each not in complete_runs:
-            remove_own(each, layout_at(ANSWERS_LAYOUT, each.name))
-    if not existed and not any(out.iterdir()):
-        out.rmdir()
-
-
-def header_of(
-    parent: ParentRun, config: RunConfig, program: Program, clock: str, lineage: Mapping[str, Any]
-) -> dict[str, Any]:
-    """Return the header of a counterfactual; ``lineage`` names its parent, and is part of its identity."""
-    header = run_header(config, program.corpus, program, clock, parent.header["faults"])
-    own = f"{header['run_id']} {sorted(lineage.items())!r}"
-    return {**header, "run_id": f"{digest(own.encode()):016x}-{header['run_id'][-8:]}", "parent": dict(lineage)}
-
-
-class RunWriter(TapeWriter):
-    """Journal and tape of a counterfactual, in a new folder; ``header`` is from `header_of`.
-
-    They begin with the past of a ``parent`` that was read from an origin on.
-    """
-
-    def __init__(self, out: Path, config: RunConfig, header: dict[str, Any], parent: ParentRun | None = None) -> None:
-        self.folder = create_run_folder(out, to_toml(config))
-        shared_bytes = 0
-        if parent is not None and parent.origin is not None and (source := folder_of(parent.tape)):
-            shared_bytes = share_past(parent.tape, RunFolder(source), self.folder, header, parent.origin)
-            self._store_parts(parent.records[: parent.first_event])
-        super().__init__(self.folder, header, shared_bytes)
-
-    def take(self, log: Sequence[tuple[list[Input], list[Record]]]) -> None:
-        for inputs, records in log:
-            self._store_parts(records)
-            self.journal.append([*inputs, *records])
-
-    def append(self, inputs: list[InputRow], records: list[Record]) -> None:
-        self._store_parts(records)
-        super().append(inputs, records)
-
-    def _store_parts(self, records: Sequence[Record]) -> None:
-        """Store the parts that the parent was switched to with its answers."""
-        for record in records:
-            if record.kind == Kind.SETTING_CHANGED:
-                registry.store(self.folder.path, map(str, record.detail["values"].values()))

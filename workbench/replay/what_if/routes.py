@@ -1,30 +1,26 @@
-"""The three routes of a plan, up to the point where an answer is written or an arm of an effect is trained."""
+"""The way from a plan to its fork, where the recording ends. From there an answer or the arm of an effect goes on."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from typing import Any
 
-from workbench.config import RunConfig
 from workbench.datasets import corpus_of
 from workbench.protocol.events import SettingsRequested
 from workbench.replay.environment import check_data, prepare_replay
-from workbench.replay.what_if.changes import ARITHMETIC, plan_of
-from workbench.replay.what_if.durations import RecordedDurations, durations_for
-from workbench.replay.what_if.fault_spans import FaultSpans
-from workbench.replay.what_if.fork import assemble
-from workbench.replay.what_if.from_checkpoint import CheckpointReplay
-from workbench.replay.what_if.incident_check import check_incidents
-from workbench.replay.what_if.measured import MeasuredRun
-from workbench.replay.what_if.measuring import measure
-from workbench.replay.what_if.parent import BranchPoint, ParentRun
-from workbench.replay.what_if.past import PastCheck
-from workbench.replay.what_if.plan import BRANCH, RECOMPUTE, SIMULATE, ForkOnSharedLink, WhatIfPlan
-from workbench.replay.what_if.recompute import WHO, BranchState, LearnerAtBranch, ScheduleReplay, learners_at
-from workbench.replay.what_if.renumbering import InsertedRecords, Renumbering
-from workbench.replay.what_if.simulation import from_start, patience_of
-from workbench.replay.what_if.twin import at_recorded_times
+from workbench.replay.what_if.changes import ARITHMETIC
+from workbench.replay.what_if.incidents.check import check_incidents
+from workbench.replay.what_if.plan import BRANCH, RECOMPUTE, SHARED_LINK, SIMULATE, WHO, NeedsSimulation, WhatIfPlan
+from workbench.replay.what_if.recompute.branch_point import LearnerAtBranch, rerun_learners
+from workbench.replay.what_if.recompute.from_checkpoint import CheckpointReplay
+from workbench.replay.what_if.recompute.past import PastCheck
+from workbench.replay.what_if.recompute.renumbering import InsertedChange, Renumbering
+from workbench.replay.what_if.recompute.schedule import BranchPoint, MergeCallback, ScheduleReplay
+from workbench.replay.what_if.simulation.from_branch import build_world_from_branch
+from workbench.replay.what_if.simulation.world import build_world_from_start, choose_patience_ns
+from workbench.replay.what_if.timing.durations import RecordedDurations
+from workbench.replay.what_if.timing.fault_spans import AT_SYNCER, FaultSpans
+from workbench.replay.what_if.timing.measured import MeasuredRun
+from workbench.replay.what_if.timing.measuring import measure_run
 from workbench.tape.run_files import folder_of
 from workbench.training.batches.custom_data import check_global_batch
 from workbench.training.checkpoints.frozen_file import check_frozen
@@ -33,23 +29,19 @@ from workbench.training.trainer import Program
 from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.world import Journal, World
 
-MergeCallback = Callable[[int], None]
-"""Function that takes the merges done."""
-
-
-def program_of(parent: ParentRun, config: RunConfig) -> Program:
-    """Return the parent's model under a configuration; `ConfigError` if its corpus or frozen tensors have changed."""
-    prepare_replay(parent.tape)
-    corpus = corpus_of(parent.config, folder_of(parent.tape))
-    check_data(parent.tape, corpus)
-    program = open_program(config, corpus, source=folder_of(parent.tape))
-    check_frozen(program.frozen, parent.header)
-    return program
-
 
 def open_changed_program(plan: WhatIfPlan) -> Program:
-    """Return `program_of` a plan's settings; `ConfigError` if its data cannot have the global batch in question."""
-    program = program_of(plan.parent, plan.config)
+    """Return the parent's model and data under a plan's settings.
+
+    Raises `ConfigError` if the corpus or the frozen tensors have changed, or the data cannot have a new global batch.
+    """
+    parent = plan.parent
+    folder = folder_of(parent.tape)
+    prepare_replay(parent.tape)
+    corpus = corpus_of(parent.config, folder)
+    check_data(parent.tape, corpus)
+    program = open_program(plan.config, corpus, source=folder)
+    check_frozen(program.frozen, parent.header)
     if "global_batch" in plan.changes.values:  # a script has refused it already, so nothing is left open
         check_global_batch(plan.config)
     return program
@@ -57,59 +49,87 @@ def open_changed_program(plan: WhatIfPlan) -> Program:
 
 @dataclass(frozen=True)
 class Fork:
-    """The end of what a ``plan`` takes from the recording; the plan has the route that was taken.
+    """The end of what a plan takes from the recording.
 
-    `RECOMPUTE` has a ``replay`` of the whole schedule, `BRANCH` one up to the ``branch``, and `SIMULATE` none.
-    ``approximation`` says how far another environment has moved the past from the tape's.
+    Attributes
+    ----------
+    plan : WhatIfPlan
+        With the route that was really taken.
+    replay : ScheduleReplay or None
+        On `RECOMPUTE` it has the whole answer, and on `BRANCH` the past up to the branch. `SIMULATE` has none.
+    branch : BranchPoint or None
+        Only on `BRANCH`.
+    learners : dict of int to LearnerAtBranch
+        The learners' state machines at that branch.
+    measured : MeasuredRun or None
+        The parent's durations; None on `RECOMPUTE`, which simulates nothing.
+    approximation : str
+        A clause that says how far another environment has moved the past from the tape's; empty if it has not.
     """
 
     plan: WhatIfPlan
     replay: ScheduleReplay | None = None
     branch: BranchPoint | None = None
-    measured: MeasuredRun | None = None
     learners: dict[int, LearnerAtBranch] = field(default_factory=dict)
+    measured: MeasuredRun | None = None
     approximation: str = ""
 
     @property
     def patience_ns(self) -> int:
         """Time without a merge after which a simulation is ended."""
-        parent = self.plan.parent
-        # Another method may wait out an outage in which the parent went on merging.
-        return patience_of(parent) + (parent.ended_ns if self.plan.changes.is_twin else 0)
+        patience_ns = choose_patience_ns(self.plan.parent)
+        if self.plan.changes.is_twin:  # another method may wait out an outage in which the parent went on merging
+            patience_ns += self.plan.parent.ended_ns
+        return patience_ns
 
-    def durations(self, plan: WhatIfPlan, seed: int) -> RecordedDurations:
-        """Return the time of one simulation of this fork's plan, or of its unchanged counterpart."""
+    def build_durations(self, plan: WhatIfPlan, seed: int) -> RecordedDurations:
+        """Return the durations for one simulation of this fork's plan, or of the same without its changes."""
         assert self.measured is not None
-        epoch = self.replay.machine.state.epoch if self.replay is not None else 0
-        return durations_for(self.measured, plan.parent.config, plan.changes, seed, epoch)
+        epoch = 0
+        if self.replay is not None:
+            epoch = self.replay.machine.state.epoch
+        return RecordedDurations(self.measured, plan.parent.config, plan.changes.config, seed, epoch)
 
-    def world(
-        self, plan: WhatIfPlan, program: Program, times: RecordedDurations, journal: Journal | None, is_last: bool
+    def build_world(
+        self, plan: WhatIfPlan, program: Program, durations: RecordedDurations, journal: Journal | None, is_last: bool
     ) -> World:
-        """Return a world that goes on from here. The last one uses the fork up; the others work on copies."""
+        """Return a simulated world that goes on from here.
+
+        Parameters
+        ----------
+        plan : WhatIfPlan
+            This fork's plan, or the same without its changes.
+        program : Program
+            The model and data under that plan. A world from a branch goes on with those of the recomputation.
+        durations : RecordedDurations
+            From `build_durations`.
+        journal : callable or None
+            Takes the world's inputs and records.
+        is_last : bool
+            Whether this world may use the fork up. Any other works on copies.
+        """
+        request = SettingsRequested(dict(plan.changes.values), WHO)
         if self.replay is None or self.branch is None:
-            return _world_from_start(plan, program, times, journal)
-        faults = plan.faults
-        now = self.branch.time_ns
-        injected = [recorded for recorded in faults.kept if recorded.time_ns < now]
-        later = plan_of(faults.kept, faults.added, now - 1, plan.config.learners)
-        resumes = faults.list_resumes(plan.parent)
-        state = BranchState(self.branch, self.learners, injected, faults.repeated, later, resumes, faults.undone)
-        world = assemble(plan.parent, self.replay, state, times, journal, alone=is_last)
-        if plan.question.paired and plan.changes.values:  # the fork serves both arms, so it lacks the request
-            request = SettingsRequested(dict(plan.changes.values), WHO)
-            if now < plan.fork_ns or any(resume.again_ns == now for resume in plan.parent.resumes):
+            world = build_world_from_start(plan, _create_backend(plan, program), durations, journal)
+            if plan.change_point is not None and request.values:
+                world.at(plan.fork_ns, world.ask, (request,))
+            return world
+
+        world = build_world_from_branch(plan, self.replay, self.branch, self.learners, durations, journal, is_last)
+        if plan.question.paired and request.values:  # the fork serves both arms of an effect, so it lacks the request
+            now_ns = self.branch.time_ns
+            if now_ns < plan.fork_ns or any(resume.resumed_ns == now_ns for resume in plan.parent.resumes):
                 world.at(plan.fork_ns, world.ask, (request,))  # behind the resume, which would take it back
             else:
                 world.ask(request)  # before the input that opens the round
         return world
 
     def check_incidents(self, plan: WhatIfPlan, world: World) -> None:
-        """Raise `ConfigError` if the `world` of a plan has had other faults or outages than it should."""
+        """Raise `ConfigError` if the world that was built for a plan has had other faults or outages than it should."""
         if self.replay is None or self.branch is None:
             check_incidents(plan, world.records, fork_ns=None)
         else:
-            check_incidents(plan, [*self.replay.records, *world.records], fork_ns=self.branch.time_ns)
+            check_incidents(plan, self.replay.records + world.records, fork_ns=self.branch.time_ns)
 
 
 def reach_fork(
@@ -119,86 +139,90 @@ def reach_fork(
     measured: MeasuredRun | None = None,
     checks_beyond: bool = True,
 ) -> Fork:
-    """Recompute the recording as far as it holds, and compare that with the tape.
+    """Recompute the recording as far as it holds under a plan, and compare that with the tape.
 
-    It raises `ReplayDiffers` if this process does not reproduce the run, and what `Planner.follow` handles.
-    Without ``checks_beyond``, steps after the fork are left to the caller to compare.
+    Parameters
+    ----------
+    plan : WhatIfPlan
+    program : Program
+        From `open_changed_program`.
+    progress : callable, optional
+        Called repeatedly with the merges that are done.
+    measured : MeasuredRun, optional
+        The parent's durations, if they were measured before.
+    checks_beyond : bool
+        Also replay some of the parent after the fork, if the past alone is too short to show a difference.
+
+    Raises
+    ------
+    ReplayDiffers
+        This process does not reproduce the run.
+    UnusableCheckpoint, NeedsSimulation
+        The plan does not work; `Planner.try_plans` then tries another.
     """
-    past = PastCheck(plan.parent, 0 if plan.route == SIMULATE else plan.changed_at, plan.checkpoint is not None)
+    unchanged_events = 0 if plan.route == SIMULATE else plan.unchanged_events
+    past = PastCheck(plan.parent, unchanged_events, is_restored=plan.checkpoint is not None)
     # Any other question only repeats the run, and its answer is how many records differ.
     if checks_beyond and (plan.is_changed or plan.question.paired or plan.question.resimulate):
-        past.replay_beyond(program, plan.checkpoint)
-    fork = _follow_route(plan, program, past, progress, measured)
-    return replace(fork, approximation=past.approximation)
+        past.replay_beyond_fork(program, plan.checkpoint)
 
-
-def _follow_route(
-    plan: WhatIfPlan, program: Program, past: PastCheck, progress: MergeCallback | None, measured: MeasuredRun | None
-) -> Fork:
     if plan.route == SIMULATE:
-        return Fork(plan, measured=measured or measure(plan.parent))
-    if plan.route == RECOMPUTE and (plan.faults.removed or plan.turn is not None):
-        replay = _replay(plan, program, past, renumbered=_renumbering(plan))
-        if replay.run(progress) is None:
-            return Fork(plan, replay)
-        # A decision differs after all. No world can go on from renumbered records, so fork at the change instead.
-    if plan.question.paired:
-        replay = _replay(plan, program, past, stop_ns=plan.fork_ns)
-    else:
-        asked = None if plan.turn is None else (plan.turn, plan.changes.values)
-        replay = _replay(plan, program, past, stop_ns=_choose_stop_ns(plan), asked=asked)
-    branch = replay.run(progress)
+        return Fork(plan, measured=measured or measure_run(plan.parent), approximation=past.approximation)
+
+    replay, branch = _recompute(plan, program, past, progress)
     if branch is None:
         reason = plan.reason if plan.kind == ARITHMETIC else "no decision comes out otherwise"
-        return Fork(plan.by_route(RECOMPUTE, reason), replay)
+        return Fork(plan.with_route(RECOMPUTE, reason), replay, approximation=past.approximation)
+
     if plan.parent.has_shared_link:
-        raise ForkOnSharedLink
+        raise NeedsSimulation(SHARED_LINK)
     if plan.route == RECOMPUTE:
-        plan = plan.by_route(BRANCH, "a decision that depends on values comes out otherwise")
-    fork = Fork(plan, replay, branch, measured or measure(plan.parent))
-    offsets = fork.durations(plan, 0).measured.offsets
-    return replace(fork, learners=learners_at(plan.parent, replay, branch, offsets))
+        plan = plan.with_route(BRANCH, "a decision that depends on values comes out otherwise")
+    fork = Fork(plan, replay, branch, measured=measured or measure_run(plan.parent))
+    learners = rerun_learners(replay, branch, fork.build_durations(plan, seed=0).measured.offsets_ns)
+    return replace(fork, learners=learners, approximation=past.approximation)
+
+
+def _recompute(
+    plan: WhatIfPlan, program: Program, past: PastCheck, progress: MergeCallback | None
+) -> tuple[ScheduleReplay, BranchPoint | None]:
+    """Recompute the tape under a plan. Return the recomputation, and the branch at which it stopped, if it did."""
+    if plan.route == RECOMPUTE and (plan.incidents.removed_faults or plan.change_point is not None):
+        inserted = None
+        if plan.change_point is not None:
+            inserted = InsertedChange(plan.parent.records, plan.change_point)
+        renumbering = Renumbering(plan.parent.records, plan.incidents.removed_faults, inserted)
+        replay = _create_replay(plan, program, past, renumbering)
+        if replay.run(progress) is None:
+            return replay, None
+        # A decision differs after all. No world can go on from renumbered records, so branch at the change instead.
+
+    replay = _create_replay(plan, program, past)
+    if plan.question.paired:
+        return replay, replay.run(progress, stop_ns=plan.fork_ns)
+    return replay, replay.run(progress, stop_ns=_choose_stop_ns(plan), change=plan.change_point)
 
 
 def _choose_stop_ns(plan: WhatIfPlan) -> int | None:
-    """Return the time at which a changed fault ends the replay; within a pause of the syncer, the start of that pause.
+    """Return the time of the first changed incident; within a pause of the syncer, the start of that pause.
 
-    Learners connect anew to a syncer that stands still, and a fork cannot restore the order of their waiting joins.
+    Learners connect anew to a syncer that stands still, and a branch cannot restore the order of their waiting joins.
     """
-    cut_ns = plan.faults.cut_ns
-    if cut_ns is None:
+    change_ns = plan.incidents.first_change_ns
+    if change_ns is None:
         return None
-    pauses = FaultSpans.of_parent(plan.parent).of(("stall_syncer",), -1)
-    return min((start_ns for start_ns, end_ns in pauses if start_ns < cut_ns < end_ns), default=cut_ns)
+    pauses = FaultSpans.from_parent(plan.parent).list_spans(("stall_syncer",), AT_SYNCER)
+    return min((start_ns for start_ns, end_ns in pauses if start_ns < change_ns < end_ns), default=change_ns)
 
 
-def _renumbering(plan: WhatIfPlan) -> Renumbering:
-    parent = plan.parent
-    inserted = None
-    if plan.turn is not None:
-        inserted = InsertedRecords(parent.records, plan.turn, plan.changes.values)
-    return Renumbering(parent.records, plan.faults.removed, inserted)
-
-
-def _replay(plan: WhatIfPlan, program: Program, past: PastCheck, **change: Any) -> ScheduleReplay:
+def _create_replay(
+    plan: WhatIfPlan, program: Program, past: PastCheck, renumbering: Renumbering | None = None
+) -> ScheduleReplay:
     if plan.checkpoint is None:
-        return ScheduleReplay(plan.parent, plan.config, _new_backend(plan, program), past, **change)
-    return CheckpointReplay(plan.parent, plan.config, program, plan.checkpoint, plan.changed_at, past, **change)
+        return ScheduleReplay(plan.parent, plan.config, _create_backend(plan, program), past, renumbering)
+    return CheckpointReplay(plan, program, past, renumbering)
 
 
-def _new_backend(plan: WhatIfPlan, program: Program) -> JaxBackend:
-    program.close()  # the copies of a script that an earlier attempt or seed has left
-    return JaxBackend(plan.config, program, plan.parent.checkpoint_store())
-
-
-def _world_from_start(plan: WhatIfPlan, program: Program, times: RecordedDurations, journal: Journal | None) -> World:
-    faults = plan.faults
-    learners = plan.config.learners
-    is_twin = plan.changes.is_twin
-    planned = plan_of(at_recorded_times(faults.kept) if is_twin else faults.kept, faults.added, -1, learners)
-    resumes = faults.list_resumes(plan.parent)
-    backend = _new_backend(plan, program)
-    world = from_start(plan.parent, backend, times, planned, faults.repeated, resumes, journal, is_twin, faults.undone)
-    if plan.turn is not None and plan.changes.values:
-        world.at(plan.turn.time_ns, world.ask, (SettingsRequested(dict(plan.changes.values), WHO),))
-    return world
+def _create_backend(plan: WhatIfPlan, program: Program) -> JaxBackend:
+    program.close()  # ends the copies of a script that an earlier attempt or seed has left
+    return JaxBackend(plan.config, program, plan.parent.create_checkpoint_store())

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from functools import partial
-from itertools import islice, permutations
+from itertools import permutations
 from typing import Any, NamedTuple
 
 from workbench.algorithms.kept_steps import find_kept_steps
@@ -28,78 +28,84 @@ from workbench.config.keys import slot_of, with_options
 from workbench.config.outer_step import step_length_change
 from workbench.config.registry import has_sources
 from workbench.protocol.records import Kind
-from workbench.protocol.rules import flags_of, recorded_rules
+from workbench.protocol.rules import flags_of
 from workbench.protocol.settings import MERGE_KEYS, is_another_part, live_value
+from workbench.replay.what_if.change_point import find_config_in_force, list_setting_changes
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.plan import WhatIfPlan
-from workbench.replay.what_if.renumbering import changes_up_to, in_force
 from workbench.reporting.caveat import Caveat
 from workbench.reporting.side_effects import PARTS, SideEffects
 
 
 class _Switch(NamedTuple):
-    """A change at an event of the parent, with all settings by key."""
+    """A change in which the answer and its parent differ: the question's own, or a live change that it leaves out."""
 
-    event: int
-    before: Mapping[str, Any]
+    event: int  # of the parent, at which it is made
+    before: Mapping[str, Any]  # all settings by key
     after: Mapping[str, Any]
 
 
-def side_effects_of(plan: WhatIfPlan) -> SideEffects:
-    switches = list(_switches(plan))
-    late = [switch for switch in switches if _follows_a_round(plan.parent, switch.event)]
-    reset = tuple(key for key in PARTS if any(_resets(key, switch) for switch in late))
-    lengths = (step_length_change(switch.before, switch.after) for switch in switches)
-    return SideEffects(reset, next(filter(None, lengths), ""))
+def find_side_effects(plan: WhatIfPlan) -> SideEffects:
+    """Return the parts whose states a plan resets, and how it changes the length of the outer step."""
+    switches = list(_find_switches(plan))
+    late_switches = [switch for switch in switches if _follows_a_round(plan.parent, switch.event)]
+    reset_parts = tuple(key for key in PARTS if any(_resets_state(key, switch) for switch in late_switches))
+    for switch in switches:
+        length_change = step_length_change(switch.before, switch.after)
+        if length_change:
+            return SideEffects(reset_parts, length_change)
+    return SideEffects(reset_parts)
 
 
 def changes_merge_rule(plan: WhatIfPlan) -> bool:
     """Return whether a plan sets another merge rule, or leaves out a live change that did."""
-    return any(switch.before["merge"] != switch.after["merge"] for switch in _switches(plan))
+    return any(switch.before["merge"] != switch.after["merge"] for switch in _find_switches(plan))
 
 
 def side_effect_caveats(plan: WhatIfPlan) -> Iterator[Caveat]:
-    """Yield for each side effect how to ask without it."""
-    yield from side_effects_of(plan).caveats()
-    for switch in _switches(plan):
-        for fold, other in permutations([switch.before["fold"], switch.after["fold"]]):
-            yield from fold_caveats(fold, other, partial(_counts_steps, plan.parent, fold))
+    """Yield a caveat for each side effect, which says how to avoid it, and for folds that count work otherwise."""
+    yield from find_side_effects(plan).caveats()
+    for switch in _find_switches(plan):
+        for fold, other_fold in permutations([switch.before["fold"], switch.after["fold"]]):
+            yield from fold_caveats(fold, other_fold, partial(_counts_kept_steps, plan.parent, fold))
 
 
-def _counts_steps(parent: ParentRun, fold: str) -> bool:
-    if not flags_of(recorded_rules(parent.records)).counts_kept_steps:
-        return False
-    return has_sources(fold) and find_kept_steps(fold).since_sent
+def _counts_kept_steps(parent: ParentRun, fold: str) -> bool:
+    """Return whether the steps that a custom fold keeps since a contribution count as work in this parent."""
+    return flags_of(parent.rules).counts_kept_steps and has_sources(fold) and find_kept_steps(fold).since_sent
 
 
-def _switches(plan: WhatIfPlan) -> Iterator[_Switch]:
+def _find_switches(plan: WhatIfPlan) -> Iterator[_Switch]:
     parent = plan.parent
     if plan.changes.values:
-        before = flatten(in_force(parent, plan.question.from_round))
-        yield _Switch(plan.turn.event if plan.turn else 0, before, flatten(plan.changes.config))
-    for change in plan.faults.undone:
+        event = 0 if plan.change_point is None else plan.change_point.event
+        before = flatten(find_config_in_force(parent, plan.question.from_round))
+        yield _Switch(event, before, after=flatten(plan.changes.config))
+
+    for change in plan.incidents.removed_changes:
         record = parent.records[change.event]
         before = flatten(parent.config)
-        for values in changes_up_to(parent.records[: change.event], record.setting - 1):
-            before = _with_change(before, values)
-        yield _Switch(change.event, before, _with_change(before, record.detail["values"]))
+        for values in list_setting_changes(parent.records[: change.event], record.setting - 1):
+            before = _apply_live_change(before, values)
+        yield _Switch(change.event, before, after=_apply_live_change(before, record.detail["values"]))
 
 
-def _with_change(settings: dict[str, Any], requested: Mapping[str, Any]) -> dict[str, Any]:
-    """Return settings with what a live change has requested for merges and parts."""
+def _apply_live_change(settings: dict[str, Any], requested: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings with those ``requested`` values that concern merges and parts."""
     keys = {*MERGE_KEYS, *PARTS}
     values = {key: live_value(key, value) for key, value in requested.items() if (slot_of(key) or key) in keys}
     return settings | with_options(values, lambda slot: settings[slot])
 
 
 def _follows_a_round(parent: ParentRun, event: int) -> bool:
-    """Return whether a part can have a state by an event."""
-    if event and parent.place.merges:
+    """Return whether a round has been opened before an event, so that a part can have a state by then."""
+    if event > 0 and parent.origin_place.merges > 0:
         return True
-    return any(record.kind == Kind.ROUND_OPENED for record in islice(parent.records, event))
+    return any(record.kind == Kind.ROUND_OPENED for record in parent.records[:event])
 
 
-def _resets(key: str, switch: _Switch) -> bool:
+def _resets_state(key: str, switch: _Switch) -> bool:
+    """Return whether a switch replaces the part in the slot ``key``, and that part had a state which mattered."""
     before = switch.before
     if key == "outer":
         has_idle_momentum = before["outer"] in OUTER_OPTIMIZERS and not before["outer_momentum"]

@@ -1,4 +1,7 @@
-"""Copies of a fork's arithmetic, one for each continuation. A large fork waits on disk while they train."""
+"""Copies of the backend at a fork, one for each seed or arm that goes on from it.
+
+The backend of a large model is *parked* meanwhile: its arrays wait on disk, and only a copy of it can compute.
+"""
 
 from __future__ import annotations
 
@@ -13,14 +16,15 @@ import jax
 import numpy as np
 
 from workbench.algorithms.pages import trim_heap
+from workbench.config.sizes import PARAM_BYTES
 from workbench.training.checkpoints.disk_arrays import is_large, is_on_disk, move_to_disk, scratch_folder
 from workbench.training.script.trainer import SuspendedScript
 from workbench.virtual.jax_backend import JaxBackend
 
 logger = logging.getLogger(__name__)
 
-COLLECTED_FROM = 250_000
-"""Parameters from which the memory of an ended continuation is worth a garbage collection."""
+COLLECTED_PARAMS_MIN = 250_000
+"""Number of parameters from which the memory of an ended simulation is worth a garbage collection."""
 
 
 class _ParkedDeviceArray:
@@ -28,8 +32,11 @@ class _ParkedDeviceArray:
 
     def __init__(self, values: np.ndarray, array: jax.Array) -> None:
         self._values = values
-        self._sharding = array.sharding if array.committed else None
-        self._device = None if array.committed else array.device
+        self._sharding = self._device = None
+        if array.committed:
+            self._sharding = array.sharding
+        else:
+            self._device = array.device
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Any:
         with jax.default_device(self._device):
@@ -37,14 +44,14 @@ class _ParkedDeviceArray:
             return jax.device_put(self._values, self._sharding).copy()
 
 
-def _shared(backend: JaxBackend) -> dict[int, Any]:
-    """Return a memo for `copy.deepcopy` with what all copies have in common."""
+def _build_memo(backend: JaxBackend) -> dict[int, Any]:
+    """Return a memo for `copy.deepcopy` with the objects that all copies share."""
     return {id(item): item for item in (backend.program, backend.config, backend.fragmentation)}
 
 
-def _arrays_in(backend: JaxBackend) -> Iterator[Any]:
+def _find_arrays(backend: JaxBackend) -> Iterator[Any]:
     """Yield the numpy and JAX arrays that a deep copy would duplicate."""
-    seen = _shared(backend)
+    seen = _build_memo(backend)
     waiting: list[Any] = [vars(backend)]
     while waiting:
         item = waiting.pop()
@@ -58,31 +65,35 @@ def _arrays_in(backend: JaxBackend) -> Iterator[Any]:
             waiting += gc.get_referents(item)
 
 
-def park(backend: JaxBackend) -> None:
-    """Move the arrays of a large model from memory and devices to disk. Only a `working_copy` can compute then."""
-    if backend.is_parked or not is_large(4 * sum(backend.fragmentation.sizes)):
+def park_backend(backend: JaxBackend) -> None:
+    """Move the arrays of a large model from memory and devices to disk."""
+    if backend.is_parked or not is_large(PARAM_BYTES * sum(backend.fragmentation.sizes)):
         return
-    arrays = list(_arrays_in(backend))
-    memo = _shared(backend)
-    trainers: list[object] = [learner.trainer for learner in backend.learners.values()]
-    memo |= {id(trainer): trainer for trainer in trainers if isinstance(trainer, SuspendedScript)}
+    arrays = list(_find_arrays(backend))
+    memo = _build_memo(backend)
+    for learner in backend.learners.values():
+        trainer: object = learner.trainer
+        if isinstance(trainer, SuspendedScript):  # a deep copy of it would start a script
+            memo[id(trainer)] = trainer
+
     moved = move_to_disk(arrays)
     if not all(map(is_on_disk, moved)):
         logger.warning("the fork stays in memory, since %s lacks room; set TMPDIR to a larger disk", scratch_folder())
     for array, stored in zip(arrays, moved, strict=True):
-        has_left_device = isinstance(array, jax.Array) and stored is not array
-        memo[id(array)] = _ParkedDeviceArray(stored, array) if has_left_device else stored
+        if isinstance(array, jax.Array) and stored is not array:
+            stored = _ParkedDeviceArray(stored, array)
+        memo[id(array)] = stored
     # In place, because the recomputation that led here refers to this object.
     vars(backend).update(copy.deepcopy(vars(backend), memo))
     backend.is_parked = True
 
 
-def working_copy(backend: JaxBackend) -> JaxBackend:
-    """Return a copy that shares nothing mutable."""
-    memo = _shared(backend)
+def copy_backend(backend: JaxBackend) -> JaxBackend:
+    """Return a copy of a backend that can compute, and shares nothing mutable with it."""
+    memo = _build_memo(backend)
     memo[id(backend.initial)] = backend.initial
-    if backend.is_parked or sum(backend.fragmentation.sizes) >= COLLECTED_FROM:
-        gc.collect()  # the world of the continuation before is full of cycles, and as large as this one
+    if backend.is_parked or sum(backend.fragmentation.sizes) >= COLLECTED_PARAMS_MIN:
+        gc.collect()  # the world of the previous simulation is full of cycles, and as large as this one
         trim_heap()
     parts = [part for checkpoint in backend.incomplete.values() for part in checkpoint.learners.values()]
     for payload in (*backend.payloads.values(), *parts):

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from workbench.protocol.records import SYNCER
-from workbench.replay.what_if.outages import RecordedOutage
-from workbench.replay.what_if.parent import JOINING_NS
+from workbench.replay.what_if.incidents.outages import RecordedOutage
+from workbench.replay.what_if.processes import JOINING_NS
 from workbench.supervisor.events import NEVER, OutageRepeated, StartDue
 from workbench.virtual import lifecycle
 from workbench.virtual.processes import VirtualLearner, VirtualProcess
@@ -14,7 +14,7 @@ from workbench.virtual.world import World
 
 
 def plan_outages(world: World, outages: Sequence[RecordedOutage], past_ns: int) -> None:
-    """Schedule the outages that begin after ``past_ns``, and continue those that last beyond it."""
+    """Schedule the outages that begin after the shared past ends at ``past_ns``, and continue those under way."""
     for recorded in outages:
         if recorded.is_only_a_resume:
             continue
@@ -25,14 +25,16 @@ def plan_outages(world: World, outages: Sequence[RecordedOutage], past_ns: int) 
 
 
 def _lasts_beyond(recorded: RecordedOutage, past_ns: int) -> bool:
-    if recorded.again_ns is not None:
-        return recorded.again_ns > past_ns
+    if recorded.restarted_ns is not None:
+        return recorded.restarted_ns > past_ns
     return recorded.outage.end_ns is None or recorded.outage.end_ns - JOINING_NS > past_ns
 
 
 def begin_outage(world: World, recorded: RecordedOutage, is_under_way: bool = False) -> None:
     """Let an outage hit the present process of its target. One that ``is_under_way`` began before the world did."""
-    process = world.syncer if recorded.outage.process == SYNCER else world.learners.get(recorded.learner)
+    process: VirtualProcess | None = world.syncer
+    if recorded.outage.process != SYNCER:
+        process = world.learners.get(recorded.learner)
     if process is not None and process.alive:
         if recorded.notice is not None:
             assert isinstance(process, VirtualLearner)
@@ -45,11 +47,12 @@ def begin_outage(world: World, recorded: RecordedOutage, is_under_way: bool = Fa
 
 
 def _give_notice(world: World, learner: VirtualLearner, recorded: RecordedOutage, has_notice: bool) -> None:
-    """Preempt a learner, which leaves once its work is merged."""
+    """Preempt a learner, which leaves once its work is merged. If it ``has_notice``, only plan its next start."""
     managed = world.supervisor.learners[learner.learner]
     world.supervisor.starts.expect_end(managed, _get_restart_at(recorded))
-    if recorded.again_ns is not None:  # without a notice period it exits with code 0, after which nothing restarts it
-        world.at(recorded.again_ns, world.dispatch, (StartDue(managed, managed.number),))
+    if recorded.restarted_ns is not None:
+        # Without a notice period it exits with code 0, after which the supervisor would not restart it.
+        world.at(recorded.restarted_ns, world.dispatch, (StartDue(managed, managed.number),))
     if not has_notice:
         world.give(learner, recorded.notice)
 
@@ -68,4 +71,6 @@ def _end_process(world: World, process: VirtualProcess, recorded: RecordedOutage
 
 
 def _get_restart_at(recorded: RecordedOutage) -> int:
-    return NEVER if recorded.again_ns is None else recorded.again_ns
+    if recorded.restarted_ns is None:
+        return NEVER
+    return recorded.restarted_ns

@@ -13,9 +13,10 @@ from workbench.faults.incident_name import IncidentName
 from workbench.faults.kinds import Fault, target_of
 from workbench.protocol.records import FOREVER, SYNCER, Kind, Record
 from workbench.protocol.settings import SECOND
-from workbench.replay.what_if.changes import RecordedFault
-from workbench.replay.what_if.outages import RecordedOutage
+from workbench.replay.what_if.incidents.faults import RecordedFault
+from workbench.replay.what_if.incidents.outages import RecordedOutage
 from workbench.replay.what_if.plan import WhatIfPlan
+from workbench.replay.what_if.records import get_record_id, select_records
 from workbench.tape.outage_table import PARTITION, SILENCE, Outage, outages_of_records
 from workbench.virtual.world import REPORT_NS
 
@@ -51,31 +52,35 @@ def _describe_remaining(name: IncidentName) -> str:
 
 def _check_faults(plan: WhatIfPlan, records: Sequence[Record], fork_ns: int | None) -> Iterator[str]:
     """Compare the injections of each kind and target with the plan. They are counted, since their times may move."""
-    injections = [record for record in records if record.kind == Kind.FAULT_INJECTED]
+    injections = list(select_records(records, Kind.FAULT_INJECTED))
     counts = Counter((record.reason, record.peer) for record in injections)
-    kept = [recorded for recorded in plan.faults.kept if recorded.fault.learner < plan.config.learners]
 
-    most = Counter(_identify_series(recorded.fault) for recorded in plan.faults.kept)
-    added = {_identify_series(fault) for fault in plan.faults.added}
-    for recorded in plan.faults.removed:
+    kept_counts = Counter(_identify_series(recorded.fault) for recorded in plan.incidents.kept_faults)
+    added = {_identify_series(fault) for fault in plan.incidents.added_faults}
+    for recorded in plan.incidents.removed_faults:
         series = _identify_series(recorded.fault)
-        if series not in added and counts[series] > most[series]:
+        if series not in added and counts[series] > kept_counts[series]:
             yield _describe_remaining(recorded.name)
 
     # The supervisor's records reach the journal a little late, and a loss of the whole run takes some with it.
-    last_merge_ns = max((record.time_ns for record in records if record.kind == Kind.MERGED), default=0)
-    certain_until_ns = min([last_merge_ns, *(resume.at_ns for resume in plan.parent.resumes)]) - 2 * REPORT_NS
-    least: Counter[tuple[str, int]] = Counter()
-    for recorded in kept:
-        if recorded.skipped or recorded.fault.is_tied or recorded.time_ns >= certain_until_ns:
+    last_merge_ns = max((merge.time_ns for merge in select_records(records, Kind.MERGED)), default=0)
+    certain_until_ns = min([last_merge_ns, *(resume.lost_ns for resume in plan.parent.resumes)]) - 2 * REPORT_NS
+    certain_counts: Counter[tuple[str, int]] = Counter()
+    for recorded in plan.incidents.kept_faults:
+        if recorded.was_skipped or recorded.fault.learner >= plan.config.learners:
+            continue
+        if recorded.fault.is_tied or recorded.time_ns >= certain_until_ns:
             continue
         series = _identify_series(recorded.fault)
-        least[series] += 1
-        if counts[series] < least[series] or (recorded.time_ns == fork_ns and _has_missed(recorded, injections)):
+        certain_counts[series] += 1
+        if counts[series] < certain_counts[series] or (
+            recorded.time_ns == fork_ns and _has_missed(recorded, injections)
+        ):
             yield _describe_missing(recorded.name)
 
 
 def _identify_series(fault: Fault) -> tuple[str, int]:
+    """Return the kind of a fault and its target process, by which faults are counted."""
     return fault.kind, target_of(fault)
 
 
@@ -83,30 +88,29 @@ def _has_missed(recorded: RecordedFault, injections: Sequence[Record]) -> bool:
     """Return whether a fault found its target in the parent, and not here."""
     identity = (*_identify_series(recorded.fault), recorded.time_ns)
     repeated = (record for record in injections if (record.reason, record.peer, record.time_ns) == identity)
-    return recorded.effect and not any(record.detail["effect"] for record in repeated)
+    return recorded.had_effect and not any(record.detail["effect"] for record in repeated)
 
 
 def _check_outages(plan: WhatIfPlan, records: Sequence[Record]) -> Iterator[str]:
     """Compare the simulated run's own table of outages with the plan."""
-    faults = plan.faults
-    removed_numbers = {recorded.number for recorded in faults.removed}
-    left_out = [(recorded.outage, recorded.name) for recorded in faults.spared]
+    incidents = plan.incidents
+    left_out = [(recorded.outage, recorded.name) for recorded in incidents.removed_outages]
     if plan.parent.has_outside_world:  # else a long step or a lost heartbeat may be a new draw of the model of time
-        names = {recorded.number: recorded.name for recorded in faults.removed}
-        left_out += [(row, names[row.fault]) for row in plan.parent.outages if row.fault in removed_numbers]
-    if not left_out and not faults.outages:
+        names = {recorded.number: recorded.name for recorded in incidents.removed_faults}
+        left_out += [(row, names[row.fault]) for row in plan.parent.outages if row.fault in names]
+    if not left_out and not incidents.kept_outages:
         return
 
     table = outages_of_records(records, plan.config)
     limit_ns = round(plan.config.heartbeat_limit_s * SECOND)
     for outage, name in left_out:
-        most = sum(_begin_together(recorded.outage, outage, limit_ns) for recorded in faults.outages)
-        if sum(row.fault is None and _begin_together(row, outage, limit_ns) for row in table) > most:
+        kept_count = sum(_begin_together(recorded.outage, outage, limit_ns) for recorded in incidents.kept_outages)
+        if sum(row.fault is None and _begin_together(row, outage, limit_ns) for row in table) > kept_count:
             yield _describe_remaining(name)
 
-    for recorded in faults.outages:
+    for recorded in incidents.kept_outages:
         # A run that ends soon after an outage began cannot show it yet. Its target must then have done nothing.
-        is_shown = any(_overlap(row, recorded) for row in table)
+        is_shown = any(_shows_outage(row, recorded) for row in table)
         if not is_shown and _has_worked(records, recorded):
             yield _describe_missing(recorded.name)
 
@@ -122,7 +126,8 @@ def _find_certain_start_ns(recorded: RecordedOutage) -> int:
     return max(recorded.outage.start_ns, recorded.onset_ns + recorded.notice.for_ns)
 
 
-def _overlap(row: Outage, recorded: RecordedOutage) -> bool:
+def _shows_outage(row: Outage, recorded: RecordedOutage) -> bool:
+    """Return whether a row of the simulated run's table has the process of a recorded outage, and meets its time."""
     end_ns = max(recorded.outage.until_ns(FOREVER), _find_certain_start_ns(recorded))
     is_at_same_time = row.start_ns <= end_ns and recorded.onset_ns <= row.until_ns(FOREVER)
     return row.process == recorded.outage.process and is_at_same_time
@@ -139,10 +144,10 @@ def _has_worked(records: Sequence[Record], recorded: RecordedOutage) -> bool:
         return False
 
     meanwhile = [record for record in records if start_ns < record.time_ns < end_ns]
-    own = [record for record in meanwhile if record.process == outage.process]
+    target_records = [record for record in meanwhile if record.process == outage.process]
     if outage.process == SYNCER:
-        return any(record.kind == Kind.MERGED for record in own)
+        return any(record.kind == Kind.MERGED for record in target_records)
     if outage.kind in (PARTITION, SILENCE):
-        captures = {(record.process, record.seq) for record in own if record.kind == Kind.FRAGMENT_CAPTURED}
+        captures = set(map(get_record_id, select_records(target_records, Kind.FRAGMENT_CAPTURED)))
         return any(record.kind == Kind.FRAGMENT_ARRIVED and record.cause in captures for record in meanwhile)
-    return any(record.kind == Kind.STEP_ENDED and record.detail["start_ns"] > start_ns for record in own)
+    return any(record.kind == Kind.STEP_ENDED and record.detail["start_ns"] > start_ns for record in target_records)

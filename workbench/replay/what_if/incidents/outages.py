@@ -14,9 +14,10 @@ from workbench.faults.incident_name import END, IncidentName
 from workbench.faults.kinds import ENDING_KINDS, FAULTS, Fault
 from workbench.protocol.events import LeaveRequested
 from workbench.protocol.learner.input_log import stored
-from workbench.protocol.records import SYNCER, label_of, learner_of
+from workbench.protocol.records import SYNCER, Kind, label_of, learner_of
 from workbench.protocol.settings import SECOND
-from workbench.replay.what_if.parent import JOINING_NS, ParentRun, RecordedResume
+from workbench.replay.what_if.parent import ParentRun
+from workbench.replay.what_if.processes import JOINING_NS, RecordedResume
 from workbench.tape.outage_table import OUTAGE_KINDS, PREEMPTION, SILENCE, Outage
 from workbench.tape.outage_table.outage import RECONNECTED, RESUMED
 
@@ -35,8 +36,8 @@ class RecordedOutage(NamedTuple):
     onset_ns : int
         From when the run would have gone otherwise without it. A notice of preemption precedes the outage itself.
     interruption : Fault or None
-        What acts like it while the process lives.
-    ended_ns, again_ns : int or None
+        A fault that acts like it while the process lives, such as a stall or a cut.
+    ended_ns, restarted_ns : int or None
         When the process ends, and when the next one starts.
     notice : LeaveRequested or None
         What a preempted learner was told at ``onset_ns``.
@@ -50,13 +51,13 @@ class RecordedOutage(NamedTuple):
     onset_ns: int
     interruption: Fault | None = None
     ended_ns: int | None = None
-    again_ns: int | None = None
+    restarted_ns: int | None = None
     notice: LeaveRequested | None = None
     resume: RecordedResume | None = None
 
     @property
     def learner(self) -> int:
-        """Negative for the syncer."""
+        """The learner that was out; negative for the syncer."""
         return learner_of(self.outage.process)
 
     @property
@@ -77,7 +78,7 @@ def list_outside_outages(parent: ParentRun) -> list[RecordedOutage]:
         name = f"{outage.kind}:{_name_target(outage)}"
         counts[name] += 1
         if outage.fault is None:
-            recorded.append(_prepare_outage(parent, outage, without=f"{name}:{counts[name]}"))
+            recorded.append(_complete_outage(parent, outage, without=f"{name}:{counts[name]}"))
     return recorded
 
 
@@ -85,17 +86,20 @@ def list_forced_ends(parent: ParentRun) -> list[RecordedOutage]:
     """Return the ends that a real supervisor put to injected stalls and hangs, which the faults alone do not repeat."""
     if not parent.has_outside_world:
         return []
-    injected = [outage for outage in parent.outages if outage.cause not in (None, *ENDING_KINDS)]
-    ended = [outage for outage in injected if outage.ended_ns is not None]
-    return [_prepare_outage(parent, outage, without=str(outage.fault))._replace(interruption=None) for outage in ended]
+    return [
+        _complete_outage(parent, outage, without=str(outage.fault))._replace(interruption=None)
+        for outage in parent.outages
+        if outage.ended_ns is not None and outage.cause not in (None, *ENDING_KINDS)
+    ]
 
 
 def _name_target(outage: Outage) -> str:
+    """Return ``syncer``, or the number of the learner."""
     return label_of(outage.process).removeprefix("L")
 
 
-def _prepare_outage(parent: ParentRun, outage: Outage, without: str) -> RecordedOutage:
-    """Return an outage with what the tape's inputs and starts add to its row."""
+def _complete_outage(parent: ParentRun, outage: Outage, without: str) -> RecordedOutage:
+    """Return a row of the table of outages, with what the tape's inputs and starts add to it."""
     interruption = next((fault for fault in outage.as_faults() if fault.kind not in ENDING_KINDS), None)
     recorded = RecordedOutage(
         outage=outage,
@@ -111,7 +115,7 @@ def _prepare_outage(parent: ParentRun, outage: Outage, without: str) -> Recorded
     if _is_gone_silently(outage):
         recorded = _end_before_successor(recorded)
     if recorded.ended_ns is not None:
-        recorded = recorded._replace(again_ns=_find_next_start_ns(parent, outage))
+        recorded = recorded._replace(restarted_ns=_find_next_start_ns(parent, outage))
     if outage.kind == PREEMPTION:
         recorded = _add_notice(parent, recorded)
     return recorded
@@ -136,7 +140,7 @@ def _find_next_start_ns(parent: ParentRun, outage: Outage) -> int | None:
     """Return the start of the process with which an outage ends; None if it ends otherwise, as by a removal."""
     if outage.end_ns is None:
         return None
-    for incarnation in parent.incarnations.get(learner_of(outage.process), ()):
+    for incarnation in parent.incarnations[learner_of(outage.process)]:
         if outage.end_ns - JOINING_NS <= incarnation.started_ns <= outage.end_ns:
             return incarnation.started_ns
     return None
@@ -145,15 +149,16 @@ def _find_next_start_ns(parent: ParentRun, outage: Outage) -> int | None:
 def _add_notice(parent: ParentRun, recorded: RecordedOutage) -> RecordedOutage:
     """Return a preemption that begins with its signal: a learner that has had it leaves, whatever else happens."""
     outage = recorded.outage
-    incarnations = parent.incarnations.get(recorded.learner, ())
-    number = [incarnation.number for incarnation in incarnations if incarnation.started_ns <= outage.start_ns][-1]
-    at_origin = parent.stored_learner(outage.process, number)
+    incarnation = parent.find_incarnation(recorded.learner, outage.start_ns)
+    assert incarnation is not None
+    at_origin = parent.get_stored_learner(outage.process, incarnation.number)
     if at_origin is not None and at_origin.state.parting is not None:  # a longer reading of the tape has the signal
-        return recorded._replace(onset_ns=min(parent.place.time_ns, outage.start_ns))
+        return recorded._replace(onset_ns=min(parent.origin_place.time_ns, outage.start_ns))
 
-    for item in parent.inputs_of(outage.process, number):
-        if isinstance(notice := stored(item.data), LeaveRequested):
-            return recorded._replace(onset_ns=min(item.time_ns, outage.start_ns), notice=notice)
+    for item in parent.list_learner_inputs(outage.process, incarnation.number):
+        event = stored(item.data)
+        if isinstance(event, LeaveRequested):
+            return recorded._replace(onset_ns=min(item.time_ns, outage.start_ns), notice=event)
     return recorded
 
 
@@ -163,11 +168,13 @@ def _add_syncer_end(parent: ParentRun, recorded: RecordedOutage) -> RecordedOuta
     if outage.ended_ns is None:
         return _begin_after_last_input(parent, recorded)
 
-    starts_ns = (parent.records[event].time_ns for event in parent.starts)
-    again_ns = next((start_ns for start_ns in starts_ns if start_ns >= outage.until_ns(parent.ended_ns)), None)
-    recorded = recorded._replace(again_ns=again_ns)
+    until_ns = outage.until_ns(parent.ended_ns)
+    restarted_ns = next(
+        (start.time_ns for start in parent.select(Kind.SYNCER_STARTED) if start.time_ns >= until_ns), None
+    )
+    recorded = recorded._replace(restarted_ns=restarted_ns)
     if RESUMED in outage.seen:
-        resume = next((resume for resume in parent.resumes if resume.again_ns == again_ns), None)
+        resume = next((resume for resume in parent.resumes if resume.resumed_ns == restarted_ns), None)
         recorded = recorded._replace(resume=resume)
     if recorded.interruption is not None:
         return recorded
@@ -186,8 +193,10 @@ def _begin_after_last_input(parent: ParentRun, recorded: RecordedOutage) -> Reco
 
 def _find_last_input_ns(parent: ParentRun, before_ns: int) -> int:
     """Return the time of the syncer's last input before a time, or that time if the tape has none."""
-    inputs_ns = (item.time_ns for item in reversed(parent.inputs[parent.first_input :]))
-    return next((time_ns for time_ns in inputs_ns if time_ns < before_ns), before_ns)
+    for item in reversed(parent.inputs[parent.first_input :]):
+        if item.time_ns < before_ns:
+            return item.time_ns
+    return before_ns
 
 
 def list_outage_faults(outages: Sequence[RecordedOutage]) -> list[Fault]:
@@ -197,8 +206,11 @@ def list_outage_faults(outages: Sequence[RecordedOutage]) -> list[Fault]:
         if recorded.interruption is not None:
             faults.append(recorded.interruption)
         if recorded.outage.process == SYNCER and recorded.ended_ns is not None:
-            down_ns = 0 if recorded.again_ns is None else max(1, recorded.again_ns - recorded.ended_ns)
-            faults.append(replace(recorded.outage.as_faults()[-1], at_ns=recorded.ended_ns, for_ns=down_ns))
+            down_ns = 0  # a kill of this length is never followed by a start
+            if recorded.restarted_ns is not None:
+                down_ns = max(1, recorded.restarted_ns - recorded.ended_ns)
+            *_, kill = recorded.outage.as_faults()
+            faults.append(replace(kill, at_ns=recorded.ended_ns, for_ns=down_ns))
     return faults
 
 

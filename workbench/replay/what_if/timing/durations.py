@@ -1,0 +1,340 @@
+"""Virtual time of a what-if: the tape's durations by key, and draws from a learner's own where a key is missing.
+
+A step takes its recorded time in proportion to its work. A message takes its bytes over its link's bandwidth, behind
+those before it, and then its recorded latency. Draws are a function of (seed, kind, learner, key).
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Hashable, Sequence
+from statistics import median_low
+from typing import Any
+
+from workbench.algorithms import rng
+from workbench.config import RunConfig, flatten
+from workbench.config.combinations import STAR
+from workbench.config.exchanges import count_ring_learners
+from workbench.faults.active import TO_LEARNER, TO_SYNCER
+from workbench.protocol import messages as msg
+from workbench.replay.what_if.timing.fault_spans import AT_SYNCER
+from workbench.replay.what_if.timing.links import LinkEstimate
+from workbench.replay.what_if.timing.measured import MeasuredDurations, MeasuredRun
+from workbench.virtual.network import COMMIT_NS, COPY_NS, WRITE_NS, ConfiguredDurations, Durations, modelled_times
+
+_DRAWN_KINDS = (
+    "step",
+    "meta",
+    "up",
+    "down",
+    "update",
+    "handed",
+    "merge",
+    "commit",
+    "start",
+    "adopt",
+    "welcome",
+    "copy",
+    "state",
+    "passed",
+    "taken",
+    "write",
+    "notice",
+    "fetched",
+)
+"""The kinds of `MeasuredDurations` that may be drawn. A kind's index enters its draws, so new ones go at the end."""
+_DIRECTIONS = {
+    **dict.fromkeys(("meta", "up", "state"), TO_SYNCER),
+    **dict.fromkeys(("down", "update", "welcome", "passed", "fetched", "notice"), TO_LEARNER),
+}
+"""The kinds that are messages, which never take the time of another learner's link."""
+_UNMEASURED_NS = {"commit": COMMIT_NS, "copy": COPY_NS, "write": WRITE_NS, "handed": 0, "adopt": 0, "taken": 0}
+"""Durations of operations that a tape has none of: those of any run in virtual time."""
+
+
+class RecordedDurations(Durations):
+    """The durations of one simulation [ns]. `Durations` says what each method times.
+
+    Parameters
+    ----------
+    run : MeasuredRun
+        The parent's durations.
+    parent_config, config : RunConfig
+        The configuration under which they were measured, and the one that is simulated.
+    seed : int
+        Seed of the draws.
+    epoch : int
+        The parent's epoch in which the simulation begins. The present epoch's durations come before those of others.
+
+    Attributes
+    ----------
+    sendings : Counter
+        UPDATEs that were sent so far in this epoch, by (learner, fragment, version).
+    process_numbers : dict of int to int
+        The number of each learner's present process.
+    used, drawn : Counter
+        By kind: the number of durations that the simulation needed, and of those that the tape lacked.
+    """
+
+    def __init__(
+        self, run: MeasuredRun, parent_config: RunConfig, config: RunConfig, seed: int, epoch: int = 0
+    ) -> None:
+        self._by_epoch = run.by_epoch
+        self._seed = seed
+        self.epoch = epoch
+        self.sendings: Counter[tuple[int, int, int]] = Counter()
+        self.process_numbers: dict[int, int] = {}
+        self.used: Counter[str] = Counter()
+        self.drawn: Counter[str] = Counter()
+
+        self.is_relayed = run.is_real and parent_config.topology != STAR
+        self._merge_ratio = 1.0
+        self._ring_model = None  # it times data parallel, if that stands for other learners than on the tape
+        if run.is_real:  # a real merge takes longer for a larger fragment, but a virtual one does not
+            self._merge_ratio = parent_config.fragments / config.fragments
+        elif count_ring_learners(flatten(config)) != count_ring_learners(flatten(parent_config)):
+            self._ring_model = modelled_times(config)
+
+        self._step_model: ConfiguredDurations | None = None  # see `reseed`
+        self._delay_model: ConfiguredDurations | None = None
+        self._starting: set[int] = set()  # learners whose process has made no step yet
+        self._stepped: set[int] = set()  # learners that have begun a step in this simulation
+        self._samples: dict[tuple[int, str, int], list[int]] = {}  # by epoch, kind and learner
+
+    def reseed(self, seed: int, model: ConfiguredDurations | None) -> None:
+        """Draw with another seed from now on.
+
+        For a virtual parent, pass its ``model`` of time with that seed. Whatever is random in it is then drawn again,
+        even where the tape has the duration.
+        """
+        self._seed = seed
+        if model is None:
+            return
+        if model.config.jitter and model.config.step_model in ("jitter", "heavy"):
+            self._step_model = model
+        if model.config.delay_jitter:
+            self._delay_model = model
+
+    def begin_next_epoch(self) -> None:
+        self.epoch += 1
+        self.sendings.clear()
+
+    @property
+    def measured(self) -> MeasuredDurations:
+        """The durations of the present epoch, or of the tape's last one."""
+        return self._by_epoch[min(self.epoch, len(self._by_epoch) - 1)]
+
+    @property
+    def _epochs(self) -> tuple[MeasuredDurations, ...]:
+        """All epochs in the order in which they are asked: the present one, then from the last to the first."""
+        return (self.measured, *reversed(self._by_epoch))
+
+    # Steps
+
+    def step_ns(self, learner: int, n: int, work: float = 1.0) -> int:
+        return int(self._take_ns("step", learner, n) * work)
+
+    def slowest_step_ns(self, learners: int, n: int, work: float = 1.0) -> int:
+        model = self._step_model or self._ring_model
+        if model is not None:
+            return model.slowest_step_ns(learners, n, work)
+        return self.step_ns(0, n, work)  # the tape has the slowest already
+
+    def all_reduce_ns(self, learners: int, nbytes: int) -> int:
+        if self._ring_model is not None:
+            return self._ring_model.all_reduce_ns(learners, nbytes)
+        return self.measured.all_reduce_ns
+
+    def compile_ns(self, learner: int, n: int) -> int:
+        """Return the recorded time of this process, or else that of a typical restart, or of a typical first start."""
+        number = self._find_recorded_process(learner)
+        is_first_step = learner in self._starting
+        if learner not in self._stepped:  # a branch may lie within a first step
+            is_first_step |= self.measured.first_steps.get((learner, n)) == number
+        self._starting.discard(learner)
+        self._stepped.add(learner)
+        if not is_first_step:
+            return 0
+
+        recorded_ns: dict[tuple[int, int], int] = {}
+        for epoch in reversed(self._epochs):
+            recorded_ns |= epoch.compiling_ns
+        restarts_ns = [duration for (_learner, process_number), duration in recorded_ns.items() if process_number > 1]
+        return recorded_ns.get((learner, number), median_low(restarts_ns or recorded_ns.values() or [0]))
+
+    def pause_ns(self, learner: int, n: int) -> int:
+        """Return the time before local step ``n`` begins; the learner's shortest pause if the tape lacks that step."""
+        recorded_ns = self._find_recorded_ns("pause", learner, n)
+        if recorded_ns is None:
+            return min(self.measured.list_samples("pause", learner), default=0)
+        return recorded_ns
+
+    # Processes and states
+
+    def begin_ns(self, process: int) -> int:
+        return self.measured.first_starts_ns.get(process, 0)
+
+    def start_ns(self, learner: int, number: int) -> int:
+        self.process_numbers[learner] = number
+        self._starting.add(learner)
+        return self._take_ns("start", learner, self._find_recorded_process(learner))
+
+    def adopt_ns(self, learner: int, number: int, source: str) -> int:
+        kind = "adopt" if source in ("initial", "own") else "taken"
+        return self._take_ns(kind, learner, self.measured.translate_process_number(learner, number))
+
+    def copy_ns(self, learner: int, number: int, is_checkpoint: bool) -> int:
+        return self._take_ns("copy", learner, (int(is_checkpoint), number))
+
+    def listens(self, learner: int, by_config: bool) -> bool:
+        return next((epoch.listens[learner] for epoch in self._epochs if learner in epoch.listens), by_config)
+
+    def failed_fetch_ns(self, joiner: int, donor: int) -> int | None:
+        """Return how long the tape's joiner tried to reach this donor; if all fetches failed, so do those of others."""
+        failures_ns = self.measured.failed_fetches_ns
+        if (joiner, donor) in failures_ns:
+            return failures_ns[joiner, donor]
+        if failures_ns and not self.measured.tables["fetched"]:  # no learner has ever reached another
+            return median_low(failures_ns.values())
+        return None
+
+    def gone_ns(self, learner: int, number: int, count: int) -> int:
+        recorded_ns = self._find_recorded_ns("gone", learner, number)
+        if recorded_ns is None:
+            return self.measured.delay_ns
+        return recorded_ns
+
+    def ended_ns(self, learner: int, number: int) -> int:
+        return self._find_recorded_ns("ended", learner, number) or 0
+
+    # The syncer
+
+    def merge_ns(self, fragment: int, round_: int) -> int:
+        return int(self._merge_ratio * self._take_ns("merge", AT_SYNCER, (fragment, round_)))
+
+    def commit_ns(self, fragment: int, round_: int) -> int:
+        return self._take_ns("commit", AT_SYNCER, (fragment, round_))
+
+    def write_ns(self, checkpoint: int) -> int:
+        return self._take_ns("write", AT_SYNCER, checkpoint)
+
+    def late_ns(self, rounds: Sequence[int]) -> int:
+        """Return how late the syncer wakes at the end of a grace window; the median if the tape's round has none."""
+        measured = self.measured
+        return max((measured.tables["late"].get((AT_SYNCER, t), measured.usual_late_ns) for t in rounds), default=0)
+
+    # Messages
+
+    def get_link(self, learner: int, direction: int) -> LinkEstimate:
+        """Return a link as this epoch measured it, or else as the latest one that did."""
+        for epoch in self._epochs:
+            if (learner, direction) in epoch.links:
+                return epoch.links[learner, direction]
+        return self.measured.get_link(learner, direction)
+
+    def bytes_per_s(self, learner: int, direction: int) -> float:
+        return self.get_link(learner, direction).bytes_per_s or 0.0
+
+    def delay_ns(self, count: int) -> int:
+        return self.measured.delay_ns
+
+    def message_ns(self, learner: int, direction: int, message: Any, count: int) -> int:
+        match message:
+            case msg.Metadata(waiting=False, awaiting=False):
+                return self._take_ns("meta", learner, message.n)
+            case msg.Fragment() | msg.Refused():
+                return self._take_ns("up", learner, message.round)
+            case msg.StateCopy(is_checkpoint=False):
+                return self._take_ns("state", learner, (0, message.number))
+            case msg.Pull():
+                return self._take_ns("down", learner, message.round)
+            case msg.Update():
+                sending = self.sendings[learner, message.fragment, message.version] + 1
+                return self._take_ns("update", learner, (message.fragment, message.version, sending))
+            case msg.PeerState():
+                kind = "fetched" if message.is_direct else "passed"
+                return self._take_ns(kind, learner, self._find_recorded_process(learner))
+            case msg.Notice() if self.measured.has("notice", learner, message.round):
+                return self._take_ns("notice", learner, message.round)
+            case msg.Welcome() if self.measured.has("welcome", learner, message.incarnation):
+                return self._take_ns("welcome", learner, message.incarnation)
+        return self.get_link(learner, direction).latency_ns
+
+    def handed_ns(self, learner: int, fragment: int, version: int) -> int:
+        """Return the time until the transport has taken an UPDATE, and count the sending. It follows `message_ns`."""
+        name = learner, fragment, version
+        self.sendings[name] += 1
+        return self._take_ns("handed", learner, (fragment, version, self.sendings[name]))
+
+    # Recorded and drawn durations
+
+    def _find_recorded_process(self, learner: int) -> int:
+        """Return the number of the parent's process that corresponds to the learner's present one."""
+        return self.measured.translate_process_number(learner, self.process_numbers.get(learner, 1))
+
+    def _find_recorded_ns(self, kind: str, learner: int, key: Hashable) -> int | None:
+        """Return a duration of this epoch, or else the latest one with this key."""
+        for epoch in self._epochs:
+            duration_ns = epoch.tables[kind].get((learner, key))
+            if duration_ns is not None:
+                return duration_ns
+        return None
+
+    def _take_ns(self, kind: str, learner: int, key: Any) -> int:
+        """Return a duration: after `reseed` a new draw of the parent's model, else the recorded one, else a sample."""
+        self.used[kind] += 1
+        if kind == "step" and self._step_model is not None:
+            return self._step_model.step_ns(learner, key)
+        if kind in _DIRECTIONS and self._delay_model is not None:
+            # The draw is named by the message and not by its count, so that both arms give it the same delay.
+            draw = rng.sub_seed(learner, kind, *_spread_key(key)) % 2**63
+            return self._delay_model.message_ns(learner, _DIRECTIONS[kind], None, draw)
+
+        # If this process was killed in this step, the tape has only the repetition by the next process.
+        if (
+            kind != "step"
+            or (learner, key, self.process_numbers.get(learner, 1)) not in self.measured.interrupted_steps
+        ):
+            recorded_ns = self._find_recorded_ns(kind, learner, key)
+            if recorded_ns is not None:
+                return recorded_ns
+        return self._draw_ns(kind, learner, key)
+
+    def _draw_ns(self, kind: str, learner: int, key: Hashable) -> int:
+        """Return one of the learner's durations of this kind, but no less than the tape shows of this very one."""
+        self.drawn[kind] += 1
+        name = self.epoch, kind, learner
+        if name not in self._samples:
+            self._samples[name] = self._choose_samples(kind, learner)
+        samples_ns = self._samples[name]
+        uniform = rng.uniform(self._seed, _DRAWN_KINDS.index(kind), learner + 1, *_spread_key(key))
+        duration_ns = samples_ns[int(uniform * len(samples_ns))]
+        return max(duration_ns, self.measured.lower_bounds_ns.get((kind, learner, key), duration_ns))
+
+    def _choose_samples(self, kind: str, learner: int) -> list[int]:
+        """Return the durations to draw from: the learner's own, else the median learner's, else one default."""
+        if kind == "start":  # first processes start all at once and with cold caches, unlike later ones
+            restarts_ns = [
+                duration
+                for epoch in self._by_epoch
+                for (_learner, number), duration in epoch.tables[kind].items()
+                if number != 1
+            ]
+            if restarts_ns:
+                return restarts_ns
+        for epoch in self._epochs:
+            if samples_ns := epoch.list_samples(kind, learner):
+                return samples_ns
+        if kind in _DIRECTIONS:
+            return [self.get_link(learner, _DIRECTIONS[kind]).latency_ns]
+        for epoch in self._epochs:
+            if samples_ns := epoch.list_typical_samples(kind):
+                return samples_ns
+        return [_UNMEASURED_NS.get(kind, self.measured.delay_ns)]
+
+
+def _spread_key(key: Any) -> tuple[int, ...]:
+    """Return the numbers of a duration's key, which is one number or a tuple."""
+    if isinstance(key, tuple):
+        return tuple(map(int, key))
+    return (int(key),)

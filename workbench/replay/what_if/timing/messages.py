@@ -1,0 +1,251 @@
+"""The messages of a tape: their sizes, and when they were sent and arrived.
+
+Records tell of METADATA, PULLs and the answers to them. The syncer's other messages have no record of their own, so its
+state machine runs again to make them.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from workbench.config.combinations import STAR
+from workbench.config.sizes import PARAM_BYTES
+from workbench.faults.active import TO_LEARNER, TO_SYNCER
+from workbench.protocol import messages as msg
+from workbench.protocol.actions import Action, Send
+from workbench.protocol.events import Received, UpdateHandedOff
+from workbench.protocol.messages import BULK, CONTROL
+from workbench.protocol.records import Kind, learner_of
+from workbench.protocol.settings import SECOND
+from workbench.replay.machines import SyncerRerun
+from workbench.replay.what_if.parent import ParentRun
+from workbench.replay.what_if.timing.links import TimedMessage
+from workbench.virtual.actions import CONTROL_BYTES, control_bytes
+
+ANSWER_KINDS = (Kind.FRAGMENT_ARRIVED, Kind.FRAGMENT_BUFFERED, Kind.FRAGMENT_DROPPED, Kind.REFUSAL_ARRIVED)
+"""Records of the arrival of an answer to a PULL."""
+
+
+class PostedMessage(NamedTuple):
+    """A message of the syncer to a learner."""
+
+    time_ns: int
+    epoch: int
+    learner: int
+    message: Any
+
+
+class _MailRerun(SyncerRerun):
+    """A second run of the syncer's state machine that collects the messages which it sends."""
+
+    def __init__(self, parent: ParentRun) -> None:
+        super().__init__(parent.config, parent.records, parent.origin, parent.layouts)
+        self.mail: list[PostedMessage] = []
+
+    def collect(self, now: int, actions: list[Action]) -> None:
+        state = self.machine.state
+        for action in actions:
+            if not isinstance(action, Send):
+                continue
+            self.count(action.message)
+            for member in state.members.values():
+                if member.connection == action.connection:
+                    self.mail.append(PostedMessage(now, state.epoch, member.learner, action.message))
+                    break
+
+    started = collect
+
+
+def collect_mail(parent: ParentRun) -> list[PostedMessage]:
+    """Return the syncer's messages to its members from the parent's origin on, in order, each with its ``serial``."""
+    rerun = _MailRerun(parent)
+    for number in range(parent.first_input, len(parent.inputs)):
+        item = parent.inputs[number]
+        rerun.start_up_to(item.incarnation)
+        rerun.collect(item.time_ns, rerun.machine.handle(item.time_ns, parent.decode_input(number)))
+    return rerun.mail
+
+
+class MessageTimes:
+    """Times of the syncer's inputs that have no record of their own [ns].
+
+    Attributes
+    ----------
+    metadata_ns : dict
+        By (learner, local step): the arrival of the METADATA that reports the step.
+    hand_offs_ns : dict
+        By (learner, fragment, version): each time that the transport had taken that UPDATE.
+    last_parts_ns : dict
+        By checkpoint: the arrival of its last part.
+    """
+
+    def __init__(self, parent: ParentRun) -> None:
+        self.metadata_ns: dict[tuple[int, int], int] = {}
+        self.hand_offs_ns: dict[tuple[int, int, int], list[int]] = defaultdict(list)
+        self.last_parts_ns: dict[int, int] = {}
+        learners: dict[int, int] = {}  # by connection
+        for number, item in enumerate(parent.inputs):
+            event = parent.decode_input(number)
+            if isinstance(event, UpdateHandedOff) and event.connection in learners:
+                self.hand_offs_ns[learners[event.connection], event.fragment, event.version].append(item.time_ns)
+            elif isinstance(event, Received):
+                message: Any = event.message
+                learners[event.connection] = message.learner
+                self._note_arrival(message, item.time_ns)
+
+    def _note_arrival(self, message: Any, time_ns: int) -> None:
+        match message:
+            case msg.Metadata(waiting=False, awaiting=False):
+                self.metadata_ns.setdefault((message.learner, message.n), time_ns)
+            case msg.Mark():
+                self.last_parts_ns[message.checkpoint] = time_ns
+            case msg.StateCopy(is_checkpoint=True):
+                self.last_parts_ns[message.number] = time_ns
+
+
+def count_fragment_bytes(parent: ParentRun) -> Counter[int]:
+    """Return the size of each fragment in float32."""
+    sizes: Counter[int] = Counter()
+    for tensor in parent.header["manifest"].values():
+        sizes[tensor["fragment"]] += PARAM_BYTES * math.prod(tensor["shape"])
+    return sizes
+
+
+def time_recorded_messages(parent: ParentRun, times: MessageTimes) -> Iterator[TimedMessage]:
+    """Yield METADATA, PULLs and their answers. Each time is on the clock of the process that noted it."""
+    has_real_clock = parent.has_real_clock
+    for record in parent.records:
+        if record.kind == Kind.STEP_ENDED:
+            learner = learner_of(record.process)
+            yield TimedMessage(
+                learner,
+                TO_SYNCER,
+                CONTROL,
+                sent_ns=record.time_ns,
+                arrived_ns=times.metadata_ns.get((learner, record.step)),
+                kind="meta",
+                key=record.step,
+                nbytes=control_bytes([record]),
+            )
+        if record.kind not in ANSWER_KINDS or "buffered_ns" in record.detail:  # a buffered one had arrived earlier
+            continue
+        answer = parent.find_record(record.cause)
+        if answer is None:
+            continue
+
+        learner = learner_of(record.peer)
+        nbytes = answer.detail.get("bytes", CONTROL_BYTES)
+        relayed_bytes = 0
+        if answer.kind == Kind.FRAGMENT_CAPTURED and parent.config.topology != STAR:
+            # Between peers, the bytes of an exchange are counted with its UPDATE.
+            if has_real_clock:
+                relayed_bytes = nbytes
+            nbytes = 0
+        yield TimedMessage(
+            learner,
+            TO_SYNCER,
+            BULK,
+            sent_ns=answer.time_ns,
+            arrived_ns=record.time_ns,
+            kind="up",
+            key=record.round,
+            nbytes=nbytes,
+            relayed_bytes=relayed_bytes,
+        )
+
+        pull = parent.find_record(answer.cause)
+        if pull is not None:
+            arrived_ns = answer.time_ns - answer.detail.get("deferred_ns", 0)
+            yield TimedMessage(learner, TO_LEARNER, CONTROL, pull.time_ns, arrived_ns, kind="down", key=record.round)
+
+
+def time_mail(
+    parent: ParentRun, mail: Sequence[PostedMessage], arrival_times_ns: Mapping[int, int]
+) -> dict[int, TimedMessage]:
+    """Return the syncer's messages other than PULLs, by their serials.
+
+    Parameters
+    ----------
+    parent : ParentRun
+        One epoch of the run.
+    mail : sequence of PostedMessage
+        The messages of that epoch.
+    arrival_times_ns : mapping of int to int
+        By serial, on the learners' clocks.
+    """
+    fragment_bytes = count_fragment_bytes(parent)
+    has_real_clock = parent.has_real_clock
+    # A join has the learner's incarnation in its ``version``.
+    process_numbers = {
+        (learner_of(join.peer), join.version): int(join.value) for join in parent.select(Kind.LEARNER_JOINED)
+    }
+    sendings: Counter[tuple[int, int, int]] = Counter()  # a version may be sent several times
+    by_serial = {}
+    for sent_ns, _epoch, learner, message in mail:
+        timed = TimedMessage(learner, TO_LEARNER, CONTROL, sent_ns, arrival_times_ns.get(message.serial))
+        match message:
+            case msg.Pull():
+                continue
+            case msg.Update():
+                name = learner, message.fragment, message.version
+                sendings[name] += 1
+                payload_bytes = message.nbytes or fragment_bytes[message.fragment]
+                nbytes, background_bytes = message.link_bytes or (payload_bytes, 0)
+                timed = timed._replace(
+                    channel=BULK,
+                    kind="update",
+                    key=(message.fragment, message.version, sendings[name]),
+                    nbytes=nbytes,
+                    relayed_bytes=payload_bytes if has_real_clock else 0,
+                    background_bytes=background_bytes,
+                    hops=message.link_hops,
+                )
+            case msg.PeerState():
+                number = process_numbers.get((learner, message.incarnation), 1)
+                timed = timed._replace(channel=BULK, kind="passed", key=number, nbytes=message.nbytes)
+                if message.is_direct:
+                    timed = timed._replace(kind="fetched", donor=learner_of(message.donor))
+            case msg.Marker():
+                timed = timed._replace(channel=message.channel)
+            case msg.Notice():
+                timed = timed._replace(kind="notice", key=message.round)
+            case msg.Welcome():
+                timed = timed._replace(kind="welcome", key=message.incarnation)
+        by_serial[message.serial] = timed
+    return by_serial
+
+
+def estimate_clock_offsets(messages: Sequence[TimedMessage]) -> dict[int, int]:
+    """Return, by learner, what to add to a time of its clock to get the syncer's [ns].
+
+    It is 0 unless a message seems to arrive before it was sent. Then the fastest messages of both directions are taken
+    to be equally fast, as in NTP.
+    """
+    fastest_ns: dict[int, dict[int, int]] = defaultdict(dict)  # by direction and learner
+    for message in messages:
+        if message.arrived_ns is not None:
+            by_learner = fastest_ns[message.direction]
+            took_ns = message.arrived_ns - message.sent_ns
+            by_learner[message.learner] = min(took_ns, by_learner.get(message.learner, took_ns))
+
+    offsets_ns: dict[int, int] = defaultdict(int)
+    for learner, up_ns in fastest_ns[TO_SYNCER].items():
+        down_ns = fastest_ns[TO_LEARNER].get(learner)
+        if down_ns is None:
+            if not 0 <= up_ns <= SECOND:  # no latency explains that
+                offsets_ns[learner] = up_ns
+        elif min(up_ns, down_ns) < 0:
+            offsets_ns[learner] = (up_ns - down_ns) // 2
+    return offsets_ns
+
+
+def shift_to_syncer_clock(message: TimedMessage, offset_ns: int) -> TimedMessage:
+    """Return a message whose time at the learner's end is moved by the ``offset_ns`` of that learner's clock."""
+    if message.direction == TO_SYNCER:
+        return message._replace(sent_ns=message.sent_ns + offset_ns)
+    if message.arrived_ns is None:
+        return message
+    return message._replace(arrived_ns=message.arrived_ns + offset_ns)
