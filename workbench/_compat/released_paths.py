@@ -621,6 +621,7 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "ERROR_MAX": "config.custom_code.loading.ERROR_MAX",
         "SOURCE_BYTES_MAX": "config.custom_code.sources.SOURCE_BYTES_MAX",
     },
+    "config.script_limits": {"RATE": "config.stored_keys.INNER_LEARNING_RATE"},
     "config.sizes": {
         "HOST_BYTES_PER_PARAMETER": "_compat.released_sizes.HOST_BYTES_PER_PARAMETER",
         "LEARNER_BYTES": "config.footprint.LEARNER_BYTES",

@@ -43,6 +43,7 @@ from workbench.config.keys import (
 )
 from workbench.config.length import NO_LIMIT
 from workbench.config.registry import read_part, where
+from workbench.config.stored_keys import INNER_LEARNING_RATE
 from workbench.errors import ConfigError
 
 FOLDER = "work"
@@ -210,7 +211,7 @@ def _settings(wishes: Mapping[Any, Any], ctx: WorkContext) -> dict[str, Any]:
     values = with_known_keys({str(name): value for name, value in wishes.items()}, SETTINGS)
     values = {key: live_value(key, _scalar(key, value)) for key, value in expand_grace(values).items()}
     values = resolve_options(values, ctx.settings.__getitem__)
-    for key in ("inner.rate", "inner.lr_scale"):
+    for key in (INNER_LEARNING_RATE, "inner.lr_scale"):
         if ctx.scripted and key in values:
             line = f"a policy cannot set {documented_key(key)} of a training script; give the script a scheduler"
             raise ConfigError(line, code="conflict", key=key)

@@ -25,6 +25,12 @@ from workbench.config.idle_settings import idle_notes
 from workbench.config.keys import SETTINGS, live_keys, options_of
 from workbench.config.outer_schedule import is_schedule
 from workbench.config.registry import read_part, sources_in
+from workbench.config.stored_keys import (
+    INNER_BATCH_SIZE,
+    INNER_GRADIENT_ACCUMULATION_STEPS,
+    OUTER_LEARNING_RATE,
+    SYNC_INTERVAL,
+)
 from workbench.errors import ConfigError
 
 logger = logging.getLogger(__name__)
@@ -39,7 +45,7 @@ def try_coordination(settings: Mapping[str, Any]) -> None:
         "topology": _try_topology,
         "trigger": _try_trigger,
         "work": try_work,
-        "outer_rate": _try_schedule,
+        OUTER_LEARNING_RATE: _try_schedule,
         "fold": _try_fold,
     }
     for key, trial in trials.items():
@@ -96,7 +102,7 @@ def _try_fold(settings: Mapping[str, Any]) -> None:
 
 
 def _try_schedule(settings: Mapping[str, Any]) -> None:
-    if is_schedule(schedule := settings["outer_rate"]):
+    if is_schedule(schedule := settings[OUTER_LEARNING_RATE]):
         scheduled_rate(schedule, 0, replace(trial_context(DRIFT_SIZE), elapsed=0.0))
 
 
@@ -159,13 +165,13 @@ def trial_work_context(settings: Mapping[str, Any]) -> WorkContext:
         fragment=-1,
         seed=0,
         learners=tuple(range(count)),
-        assignments=(Assignment(settings["inner.batch"], settings["inner.accumulation"]),) * count,
+        assignments=(Assignment(settings[INNER_BATCH_SIZE], settings[INNER_GRADIENT_ACCUMULATION_STEPS]),) * count,
         step_s=(math.nan,) * count,
-        batch=settings["inner.batch"],
+        batch=settings[INNER_BATCH_SIZE],
         batch_unit=batch_unit(settings),
         layers=settings["model.layers"],
         gradient_delay=settings["inner.gradient_delay"],
-        allows_deadlines=allows_deadlines(settings["period"], settings["merge"]),
+        allows_deadlines=allows_deadlines(settings[SYNC_INTERVAL], settings["merge"]),
         merges=0,
         elapsed=0.0,
         time_s=0.0,

@@ -37,6 +37,7 @@ from workbench.analysis.tables import (
 from workbench.config import RunConfig, diff
 from workbench.config.differences import starting_point
 from workbench.config.length import RunLength, RunProgress, Spent
+from workbench.config.stored_keys import OUTER_LEARNING_RATE, SYNC_INTERVAL
 from workbench.errors import ConfigError
 from workbench.protocol.records import Kind
 from workbench.protocol.syncer.budget import REACHED
@@ -54,7 +55,7 @@ SHOWN = (
     "learners",
     "quorum",
     "fragments",
-    "period",
+    SYNC_INTERVAL,
     "overlap",
     "grace",
     "grace_s",
@@ -66,7 +67,7 @@ SHOWN = (
     "merge",
     "weights",
     "outer",
-    "outer_rate",
+    OUTER_LEARNING_RATE,
     "outer_momentum",
     "fold",
     "codec",

@@ -232,7 +232,7 @@ def simulate_tape(
         cluster = cluster.set(period=1, fragments=1, overlap=0)
     steps = math.ceil(rounds * cluster.sync_interval / cluster.fragments)
     run, alone = _long_enough(cluster, method, steps, seed)
-    config = config_of(cluster, rules, seed).set({"rounds": rounds, "inner.batch": cluster.slices})
+    config = config_of(cluster, rules, seed).set(rounds=rounds, inner_batch_size=cluster.slices)
     plan = FaultPlan(outages_of(run))
     plan_alone = FaultPlan(outages_of(alone))
     check_total("faults", len(plan.faults) + len(plan_alone.faults), PLANNED_FAULTS_MAX, "cluster", FEWER_OUTAGES)

@@ -77,7 +77,7 @@ def documented_key(key: str) -> str:
     ['inner.learning_rate', 'checkpoint_every', 'quorum']
     """
     if key.startswith("outer_rate."):  # an option of its schedule
-        return key.replace("outer_rate", documented_key("outer_rate"), 1)
+        return key.replace("outer_rate", "outer_learning_rate", 1)
     setting = _DECLARATIONS.get(key)
     if setting is None or not setting.name:
         return key

@@ -18,11 +18,10 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from workbench.config.chosen_method import ChosenMethod
-from workbench.config.clipping import MAX_GRAD_NORM
 from workbench.config.constructors import record_given_keys
 from workbench.config.defaults import following_defaults, preset_defaults
 from workbench.config.derived import complete_changes
-from workbench.config.given_keys import SYNC_INTERVAL, TOKENS, given_keys, infer_given_keys
+from workbench.config.given_keys import TOKENS, given_keys, infer_given_keys
 from workbench.config.keys import COMMAND, GROUPS, METHOD, SETTINGS, flatten, resolve_options, slot_of, with_options
 from workbench.config.length import BUDGET_KEYS, NO_LIMIT
 from workbench.config.methods import (
@@ -38,6 +37,7 @@ from workbench.config.methods.data_parallel import DATA_PARALLEL, counts_on_each
 from workbench.config.presets import warn_of_unused_preset
 from workbench.config.schema import RunConfig
 from workbench.config.script_limits import refuse_ignored
+from workbench.config.stored_keys import INNER_MAX_GRAD_NORM, MODEL_CUSTOM, SYNC_INTERVAL
 from workbench.config.typed_settings import convert_settings
 
 NO_CHANGES: Mapping[str, Any] = MappingProxyType({})
@@ -163,7 +163,7 @@ def _list_given_keys(changes: Mapping[str, Any]) -> set[str]:
     for group in GROUPS:
         members = {key for key in SETTINGS if key.startswith(f"{group}.")}
         if members <= keys:  # an object such as ModelConfig(width=64) also holds the defaults of its other settings
-            keys -= {key for key in members - {MAX_GRAD_NORM} if changes[key] == SETTINGS[key].default}
+            keys -= {key for key in members - {INNER_MAX_GRAD_NORM} if changes[key] == SETTINGS[key].default}
     return keys
 
 
@@ -174,7 +174,7 @@ def _adapt_defaults(
     defaults = following_defaults(values)
 
     # The tensors of a custom model may lower its fragments further, so no refusal could name the value to type.
-    if values["model.own"]:
+    if values[MODEL_CUSTOM]:
         defaults["fragments"] = min(values["fragments"], values[SYNC_INTERVAL])
 
     if not changes.keys().isdisjoint(BUDGET_KEYS):

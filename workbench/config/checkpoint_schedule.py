@@ -10,8 +10,8 @@ from workbench.config.length import is_limit
 from workbench.config.length.conversions import horizon_of
 from workbench.config.presets import PRESETS
 from workbench.config.schema import RunConfig
+from workbench.config.stored_keys import CHECKPOINT_EVERY
 
-CHECKPOINT_EVERY = "snapshot_every"
 SCRIPT_STEPS_MIN = 100
 """Length from which the run of a script saves checkpoints for effects [global steps]."""
 OLDER_MAX = 16

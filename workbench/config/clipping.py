@@ -3,7 +3,6 @@
 A configuration always holds the norm in force, so a stored run keeps it.
 """
 
-MAX_GRAD_NORM = "inner.clip"
 BUILT_IN_OPTIMIZERS = ("adamw", "sgd", "muon")
 BUILT_IN_MAX_GRAD_NORM = 1.0
 

@@ -6,13 +6,13 @@ from typing import Any
 
 from workbench.config.attention import XLA, depends_on_device
 from workbench.config.changes import ConfigDraft, build_config
-from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY
 from workbench.config.chosen_method import ChosenMethod
-from workbench.config.clipping import MAX_GRAD_NORM, default_max_grad_norm
+from workbench.config.clipping import default_max_grad_norm
 from workbench.config.defaults import preset_defaults
 from workbench.config.derived import SCRIPT_CHECKPOINTS, SCRIPT_DEFAULTS
 from workbench.config.keys import flatten
 from workbench.config.schema import RunConfig
+from workbench.config.stored_keys import CHECKPOINT_EVERY, INNER_MAX_GRAD_NORM
 
 
 def diff(a: RunConfig, b: RunConfig) -> dict[str, tuple[Any, Any]]:
@@ -29,7 +29,7 @@ def find_preset(config: RunConfig) -> RunConfig:
 def starting_point(config: RunConfig) -> RunConfig:
     """Return the configuration against which a run's choices show: its preset, or the defaults for its trainer."""
     values = preset_defaults(config.preset)
-    values[MAX_GRAD_NORM] = default_max_grad_norm(config.inner.optimizer)
+    values[INNER_MAX_GRAD_NORM] = default_max_grad_norm(config.inner.optimizer)
     if config.script.command:
         values |= SCRIPT_DEFAULTS
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 
-from workbench.config.aliases import documented_key
 from workbench.config.changes import ConfigDraft
 from workbench.config.given_keys import given_keys
 from workbench.config.keys import flatten
@@ -12,6 +11,7 @@ from workbench.config.length import is_limit
 from workbench.config.length.conversions import steps_of_rounds
 from workbench.config.methods import COUNTED_KEYS, convert_merges, current_method, user_count
 from workbench.config.schema import RunConfig
+from workbench.config.stored_keys import SYNC_INTERVAL
 
 LAYER_TENSORS_MIN = 9
 """Tensors in a layer of every built-in model: two norms, four matrices of attention and three of the MLP."""
@@ -21,7 +21,7 @@ def may_need_fewer_fragments(config: RunConfig) -> bool:
     """Return whether ``fragments`` is a default that the model might not fill; only the built model can tell."""
     if config.fragments == 1 or config.script.command or "fragments" in given_keys(config):
         return False
-    if config.pace == "any_step" and "period" in given_keys(config):  # that pace needs as many fragments
+    if config.pace == "any_step" and SYNC_INTERVAL in given_keys(config):  # that pace needs as many fragments
         return False
 
     model = config.model
@@ -41,7 +41,7 @@ def with_fewer_fragments(config: RunConfig, fragments: int) -> RunConfig:
     given = given_keys(config)
     changes = {"fragments": fragments}
     if config.pace == "any_step":
-        changes["period"] = fragments
+        changes[SYNC_INTERVAL] = fragments
         if "overlap" not in given:
             changes["overlap"] = min(config.overlap, fragments - 1)
 
@@ -59,7 +59,7 @@ def describe_fewer_fragments(before: RunConfig, after: RunConfig) -> str:
     """Return the note for a result of `with_fewer_fragments`."""
     note = f"the model has too few tensors for {before.fragments} fragments, so fragments = {after.fragments}"
     if after.sync_interval != before.sync_interval:
-        return f"{note} and {documented_key('period')} = {after.sync_interval}"
+        return f"{note} and sync_interval = {after.sync_interval}"
     if not is_limit(after.rounds):
         return note
 

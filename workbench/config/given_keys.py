@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 from workbench.config.chosen_method import ChosenMethod
-from workbench.config.clipping import MAX_GRAD_NORM, default_max_grad_norm
+from workbench.config.clipping import default_max_grad_norm
 from workbench.config.constructors import record_given_keys
 from workbench.config.defaults import following_defaults, preset_defaults
 from workbench.config.derived import trainer_defaults
@@ -15,8 +15,8 @@ from workbench.config.keys import SETTINGS, flatten
 from workbench.config.methods import current_method, without_method
 from workbench.config.methods.data_parallel import DATA_PARALLEL
 from workbench.config.schema import RunConfig
+from workbench.config.stored_keys import INNER_MAX_GRAD_NORM, SYNC_INTERVAL
 
-SYNC_INTERVAL = "period"
 TOKENS = "until.tokens"
 
 
@@ -60,7 +60,7 @@ def list_arguments(config: RunConfig, named_keys: Collection[str], before: Mappi
         All values without any argument: the defaults, or those of the original of a copy.
     """
     values = flatten(config)
-    defaults = {**before, MAX_GRAD_NORM: default_max_grad_norm(config.inner.optimizer)}
+    defaults = {**before, INNER_MAX_GRAD_NORM: default_max_grad_norm(config.inner.optimizer)}
     return frozenset(key for key in SETTINGS if key in named_keys or values[key] != defaults[key])
 
 

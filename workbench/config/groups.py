@@ -9,6 +9,7 @@ from workbench.config.clipping import BUILT_IN_OPTIMIZERS as BUILT_IN_OPTIMIZERS
 from workbench.config.constructors import GivenKeysRecord, recording_arguments
 from workbench.config.declaration import LEARNER, Earlier, repr_with_documented_names, setting, with_documented_names
 from workbench.config.keywords import DataConfigNames, InnerConfigNames, ModelConfigNames, VirtualConfigNames
+from workbench.config.stored_keys import INNER_LR_SCHEDULE, MODEL_CUSTOM
 
 DECODER = ("model.kind", "decoder", "moe")
 EXPERTS = ("model.kind", "moe")
@@ -16,8 +17,8 @@ VISION = ("model.kind", "vit")
 LLAMA_BLOCKS = ("model.kind", "decoder", "moe", "vit")
 SCALED_ROPE = ("model.rope_scaling", "llama3")
 CUSTOM_DATA = ("data.source", "path")
-BUILT_IN = ("model.own", "")
-DECAYS = ("inner.schedule", "cosine", "wsd")
+BUILT_IN = (MODEL_CUSTOM, "")
+DECAYS = (INNER_LR_SCHEDULE, "cosine", "wsd")
 ADAMW = ("inner.optimizer", "adamw", "muon")
 SCRIPTED = ("script.command",)
 EVALUATED = ("eval_every",)
@@ -362,7 +363,7 @@ class InnerConfig(GivenKeysRecord, InnerConfigNames):
         "model; empty: one device",
     )
     decay_fraction: float = setting(
-        0.2, "wsd: share of the horizon over which the learning rate decays", 0, 1, acts_with=("inner.schedule", "wsd")
+        0.2, "wsd: share of the horizon over which the learning rate decays", 0, 1, acts_with=(INNER_LR_SCHEDULE, "wsd")
     )
     donate: str = setting(
         "auto",
@@ -425,7 +426,7 @@ class InnerConfig(GivenKeysRecord, InnerConfigNames):
         "the params that a custom inner optimiser gets for a custom model: the model's own tree, or a flat dict of "
         "dotted names; auto: the one in which it finds its tensors",
         choices=("auto", "model", "flat"),
-        acts_with=("model.own",),
+        acts_with=(MODEL_CUSTOM,),
         written_if_set=True,
         unclaimed="auto",
     )

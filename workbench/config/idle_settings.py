@@ -18,11 +18,23 @@ from workbench.config.methods import is_joint
 from workbench.config.registry import read_part
 from workbench.config.schema import RunConfig
 from workbench.config.script_limits import why_ignored
+from workbench.config.stored_keys import (
+    CHECKPOINT_EVERY,
+    CHECKPOINT_EVERY_S,
+    DATA_CUSTOM,
+    INNER_BATCH_SIZE,
+    INNER_LEARNING_RATE,
+    INNER_LR_SCHEDULE,
+    INNER_MIN_LR_RATIO,
+    INNER_WARMUP_STEPS,
+    OUTER_LEARNING_RATE,
+    VIRTUAL_PACKET_LOSS,
+)
 from workbench.config.validate import SYNCER_BANDWIDTH
 
-SCHEDULE_KEYS = ("inner.rate", "inner.schedule", "inner.warmup", "inner.final_fraction", "inner.decay_fraction")
-OUTER_KEYS = ("outer", "outer_rate", "outer_momentum")
-SYNCER_COSTS = ("virtual.delay_jitter", "virtual.loss", "virtual.merge_s", SYNCER_BANDWIDTH)
+SCHEDULE_KEYS = (INNER_LEARNING_RATE, INNER_LR_SCHEDULE, INNER_WARMUP_STEPS, INNER_MIN_LR_RATIO, "inner.decay_fraction")
+OUTER_KEYS = ("outer", OUTER_LEARNING_RATE, "outer_momentum")
+SYNCER_COSTS = ("virtual.delay_jitter", VIRTUAL_PACKET_LOSS, "virtual.merge_s", SYNCER_BANDWIDTH)
 """Settings that count as 0 for ``data_parallel``, whose all-reduce has no syncer and takes its mean time."""
 
 
@@ -52,17 +64,17 @@ def idle_beside(key: str, values: Mapping[str, Any], clock: str) -> str:
         return "inner.payload = gradient"
     if key in SYNCER_COSTS and is_joint(values):
         return "method = data_parallel"
-    if key == "inner.rate" and read_part(values["inner.schedule"]).digest:
+    if key == INNER_LEARNING_RATE and read_part(values[INNER_LR_SCHEDULE]).digest:
         return "a custom inner.lr_schedule"
     if key == "data.holdout_every" and names_split(values.get(SPLIT_KEY, "")):
         return "a validation split"
-    awaits_split = key == SPLIT_KEY and not values[key] and names_examples(values.get("data.own", ""))
+    awaits_split = key == SPLIT_KEY and not values[key] and names_examples(values.get(DATA_CUSTOM, ""))
     if key == SPLIT_KEY and not names_split(values[key]) and not awaits_split:  # a glob
         if values["data.files"] == "pictures":
             return "a folder of images"
         if values["data.source"] != "path":
             return f"data.source = {values['data.source']}"
-    if key == "inner.batch" and _lists_all_batch_sizes(values):
+    if key == INNER_BATCH_SIZE and _lists_all_batch_sizes(values):
         return "inner.batch_sizes for all learners"
     if key == "inner.grad_reduction" and values.get("inner.meshes"):
         return ""
@@ -122,7 +134,7 @@ def idle_notes(values: Mapping[str, Any], keys: Iterable[str], clock: str) -> li
 
 
 def _recovers_without_checkpoints(values: Mapping[str, Any]) -> bool:
-    return values["recovery"] == "checkpoint" and not (values["snapshot_every"] or values["snapshot_every_s"])
+    return values["recovery"] == "checkpoint" and not (values[CHECKPOINT_EVERY] or values[CHECKPOINT_EVERY_S])
 
 
 def idle_in(config: RunConfig, clock: str) -> list[str]:

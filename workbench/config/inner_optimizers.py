@@ -1,4 +1,4 @@
-"""Values of ``inner.optimizer`` and ``inner.schedule`` beyond the built-in words: those of optax, and functions."""
+"""Values of ``inner.optimizer`` and ``inner.lr_schedule`` beyond the built-in words: those of optax, and functions."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from workbench.config.custom_code.inspection import accepts
 from workbench.config.registry import FINISHED as FINISHED
 from workbench.config.registry import FINISHED_BY as FINISHED_BY
 from workbench.config.registry import PartSpec
+from workbench.config.stored_keys import INNER_LR_SCHEDULE
 from workbench.errors import ConfigError
 
 OPTIMIZER = "inner.optimizer"
-SCHEDULE = "inner.schedule"
 EXAMPLES = {
     OPTIMIZER: "def optimizer(learning_rate): return optax.lion(learning_rate)",
-    SCHEDULE: "def schedule(step): return 1e-3 / (1 + step)",
+    INNER_LR_SCHEDULE: "def schedule(step): return 1e-3 / (1 + step)",
 }
 
 
@@ -47,7 +47,7 @@ def complete(key: str, built_in: tuple[str, ...], value: Any) -> str:
     Parameters
     ----------
     key
-        `OPTIMIZER` or `SCHEDULE`.
+        `OPTIMIZER` or `INNER_LR_SCHEDULE`.
     built_in
         Its words.
     value
@@ -71,7 +71,7 @@ def complete(key: str, built_in: tuple[str, ...], value: Any) -> str:
 
 def _store_function(key: str, built_in: tuple[str, ...], function: Any) -> PartSpec | None:
     """Return the part of a schedule, or of a function that returns an optimiser; None if it takes other arguments."""
-    if key == SCHEDULE:
+    if key == INNER_LR_SCHEDULE:
         if getattr(function, "__module__", "").startswith("optax."):
             return registry.rebuilt_part(function, "optax_schedule")
         if registry.returns_another(function) or accepts(function, 0):

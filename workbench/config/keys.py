@@ -33,6 +33,7 @@ from workbench.config.declaration import Setting, declared
 from workbench.config.grace_window import GRACE, GRACE_S, is_grace_duration
 from workbench.config.length import NO_LIMIT, is_limit
 from workbench.config.schema import RunConfig
+from workbench.config.stored_keys import DATA_CUSTOM, INNER_LR_SCHEDULE, MODEL_CUSTOM, OUTER_LEARNING_RATE
 from workbench.config.typed_numbers import is_in_seconds, number_of, unquoted_numbers
 from workbench.errors import ConfigError
 
@@ -126,7 +127,7 @@ def options_of(slot: str, value: str | float) -> dict[str, Any]:
 
 def _is_constant_rate(key: str, value: Any) -> bool:
     """Return whether a value is meant as a number for the outer learning rate, whose slot may also hold a schedule."""
-    return key == outer_schedule.KEY and not outer_schedule.is_schedule(value)
+    return key == OUTER_LEARNING_RATE and not outer_schedule.is_schedule(value)
 
 
 def live_keys(*classes: str) -> tuple[str, ...]:
@@ -291,9 +292,9 @@ def convert(key: str, value: Any) -> Any:
             value = join_paths(value)
         elif key == "model.frozen" and all(isinstance(glob, str) for glob in value):
             value = ",".join(value)
-    if key == "model.own":
+    if key == MODEL_CUSTOM:
         refuse_bare_model(value)
-    if key == examples.KEY and examples.is_examples(value):
+    if key == DATA_CUSTOM and examples.is_examples(value):
         return examples.complete(value)
     if key == examples.SPLIT_KEY:
         return _convert_validation(value)
@@ -301,11 +302,11 @@ def convert(key: str, value: Any) -> Any:
     value = _as_python(value)
     if isinstance(value, datetime.timedelta) and is_in_seconds(key):
         value = value.total_seconds()
-    if key == outer_schedule.KEY:
+    if key == OUTER_LEARNING_RATE:
         if outer_schedule.is_schedule(value):
             return outer_schedule.complete(value)
     elif setting.slot and (callable(value) or isinstance(value, str | tuple) or registry.is_optimizer(value)):
-        if key in (inner_optimizers.OPTIMIZER, inner_optimizers.SCHEDULE):
+        if key in (inner_optimizers.OPTIMIZER, INNER_LR_SCHEDULE):
             return inner_optimizers.complete(key, setting.choices, value)
         return registry.complete(setting.slot, key, value)
     return _convert_plain_value(key, setting, value)

@@ -7,18 +7,19 @@ from typing import Any
 
 from workbench.config.capabilities import can_scale_batch
 from workbench.config.idle_settings import idle_beside
-from workbench.config.inner_optimizers import OPTIMIZER, SCHEDULE, has_own_learning_rate, replaces_learning_rate
+from workbench.config.inner_optimizers import OPTIMIZER, has_own_learning_rate, replaces_learning_rate
 from workbench.config.keys import SETTINGS, flatten, options_of
 from workbench.config.schema import RunConfig
-from workbench.config.script_limits import LR_SCALE, RATE
+from workbench.config.script_limits import LR_SCALE
+from workbench.config.stored_keys import INNER_LEARNING_RATE, INNER_LR_SCHEDULE, OUTER_LEARNING_RATE
 
-OUTER_LEARNING_RATES = ("outer_rate", "outer.rate", "outer.learning_rate", "outer.lr", "outer_rate.peak")
+OUTER_LEARNING_RATES = (OUTER_LEARNING_RATE, "outer.rate", "outer.learning_rate", "outer.lr", "outer_rate.peak")
 """The setting of the built-in outer optimisers, and the usual names of the option of any other one or a schedule."""
 INNER_RATE_OPTIONS = tuple(
-    f"{slot}.{name}" for slot in (OPTIMIZER, SCHEDULE) for name in ("learning_rate", "lr", "peak")
+    f"{slot}.{name}" for slot in (OPTIMIZER, INNER_LR_SCHEDULE) for name in ("learning_rate", "lr", "peak")
 )
 """The usual names of the option by which a function that makes an inner optimiser or a schedule takes its rate."""
-INNER_LEARNING_RATES = (RATE, *INNER_RATE_OPTIONS, LR_SCALE)
+INNER_LEARNING_RATES = (INNER_LEARNING_RATE, *INNER_RATE_OPTIONS, LR_SCALE)
 LEARNING_RATES = (*INNER_LEARNING_RATES, *OUTER_LEARNING_RATES)
 UNKNOWN_OUTER = "outer"
 """Stand-in for the key of an outer learning rate that is none of `OUTER_LEARNING_RATES`."""
@@ -33,7 +34,7 @@ def effective_values(config: RunConfig) -> dict[str, Any]:
             values |= options_of(key, value)
     # Plain averaging, as in data parallel and local SGD.
     if config.outer == "sgd" and config.outer_learning_rate == 1.0:
-        values.pop("outer_rate", None)
+        values.pop(OUTER_LEARNING_RATE, None)
     return values
 
 
@@ -45,8 +46,8 @@ def inner_learning_rate(config: RunConfig) -> str:
     """
     inner = config.inner
     if not replaces_learning_rate(inner.optimizer, inner.lr_schedule):
-        return RATE
-    options = options_of(SCHEDULE, inner.lr_schedule)
+        return INNER_LEARNING_RATE
+    options = options_of(INNER_LR_SCHEDULE, inner.lr_schedule)
     if has_own_learning_rate(inner.optimizer):
         options = options_of(OPTIMIZER, inner.optimizer)
     return next((key for key in INNER_RATE_OPTIONS if isinstance(options.get(key), float)), LR_SCALE)
@@ -64,7 +65,7 @@ def learning_rates(config: RunConfig) -> list[str]:
 def has_unknown_outer_learning_rate(config: RunConfig) -> bool:
     """Return whether a run has an outer optimiser whose learning rate is none of `OUTER_LEARNING_RATES`."""
     values = effective_values(config)
-    is_scheduled = isinstance(values.get("outer_rate"), str)
+    is_scheduled = isinstance(values.get(OUTER_LEARNING_RATE), str)
     if values.get("outer", "sgd") == "sgd" and not is_scheduled:  # it has ``outer_rate``, or no learning rate at all
         return False
     return set(OUTER_LEARNING_RATES).isdisjoint(learning_rates(config))
@@ -86,7 +87,7 @@ def untuned_of(needed: Iterable[str], tuned: Collection[str]) -> str:
     >>> untuned_of(["inner.rate", "outer"], ["outer.step_size"])
     'inner.rate'
     """
-    if any(key.startswith(("outer.", "outer_rate")) for key in tuned):
+    if any(key.startswith(("outer.", OUTER_LEARNING_RATE)) for key in tuned):
         tuned = [*tuned, UNKNOWN_OUTER]
     if LR_SCALE in tuned:
         tuned = [*tuned, *INNER_LEARNING_RATES]

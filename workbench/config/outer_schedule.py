@@ -6,8 +6,8 @@ import re
 from typing import Any
 
 from workbench.config import registry
+from workbench.config.stored_keys import OUTER_LEARNING_RATE
 
-KEY = "outer_rate"
 FOLDER = "outer_schedules"
 
 
@@ -24,4 +24,4 @@ def complete(schedule: Any) -> str:
             return str(registry.rebuilt_part(schedule, maker))
     if callable(schedule) and registry.returns_another(schedule):
         return str(registry.custom_part(schedule))
-    return registry.complete(FOLDER, KEY, schedule)
+    return registry.complete(FOLDER, OUTER_LEARNING_RATE, schedule)

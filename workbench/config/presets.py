@@ -5,6 +5,8 @@ from __future__ import annotations
 import logging
 from typing import Any
 
+from workbench.config.stored_keys import CHECKPOINT_EVERY, CHECKPOINT_EVERY_S, SYNC_INTERVAL
+
 logger = logging.getLogger(__name__)
 
 _LLAMA: dict[str, Any] = {"model.vocab": 49152, "model.tie_embeddings": True, "model.norm_eps": 1e-5}
@@ -18,22 +20,22 @@ LARGE_MODEL_TIMEOUTS = {
 _ACCELERATED: dict[str, Any] = {
     "model.dtype": "bf16",
     "model.remat": True,
-    "period": 24,
+    SYNC_INTERVAL: 24,
     "fragments": 24,
     "eval_every": 1000,
     "eval_batches": 32,
-    "snapshot_every_s": 1800.0,
+    CHECKPOINT_EVERY_S: 1800.0,
     **LARGE_MODEL_TIMEOUTS,
 }
 
 PRESETS: dict[str, dict[str, Any]] = {
-    "tiny-4": {"learners": 4, "rounds": 900, "snapshot_every": 120},
-    "small-8": {"learners": 8, "rounds": 600, "snapshot_every": 120},
+    "tiny-4": {"learners": 4, "rounds": 900, CHECKPOINT_EVERY: 120},
+    "small-8": {"learners": 8, "rounds": 600, CHECKPOINT_EVERY: 120},
     "lab-4": {
         "learners": 4,
         "rounds": 160,
         "fragments": 4,
-        "snapshot_every": 40,
+        CHECKPOINT_EVERY: 40,
         "eval_every": 8,
         "eval_batches": 2,
         "eval_batch": 64,
@@ -47,7 +49,7 @@ PRESETS: dict[str, dict[str, Any]] = {
         "rounds": 5000,
         "grace_cap_steps": 1.5,
         "eligibility": "paced",
-        "snapshot_every_s": 60.0,
+        CHECKPOINT_EVERY_S: 60.0,
         "eval_every": 100,
         "inner": {"batch": 8, "schedule": "constant"},
         "model": {"layers": 2, "width": 64, "heads": 2, "kv_heads": 1, "mlp": 128, "context": 64},
@@ -56,7 +58,7 @@ PRESETS: dict[str, dict[str, Any]] = {
         **_LLAMA,
         "learners": 2,
         "rounds": 2000,
-        "snapshot_every": 600,
+        CHECKPOINT_EVERY: 600,
         "eval_every": 100,
         "eval_batches": 8,
         "inner": {"batch": 4, "rate": 2e-3},

@@ -39,6 +39,7 @@ from workbench.config.groups import (
 from workbench.config.keywords import RunConfigNames, RunKeywords, collect_run_settings
 from workbench.config.length import NO_LIMIT, RunLength
 from workbench.config.presets import warn_of_unused_preset
+from workbench.config.stored_keys import INNER_BATCH_SIZE
 from workbench.errors import ConfigError as ConfigError  # released under this path
 
 WITH_MOMENTUM = ("nesterov", "momentum_lookahead", "heavy_ball")
@@ -281,7 +282,7 @@ class RunConfig(GivenKeysRecord, RunConfigNames):
         10**6,
         acts_with=EVALUATED,
         per_machine=True,
-        earlier=Earlier(same_as="inner.batch", beside="eval_batches"),
+        earlier=Earlier(same_as=INNER_BATCH_SIZE, beside="eval_batches"),
     )
     audit_every: int = setting(
         0,

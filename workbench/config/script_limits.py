@@ -25,9 +25,9 @@ from workbench.config.placeholders import (
 )
 from workbench.config.registry import read_part
 from workbench.config.schema import RunConfig
+from workbench.config.stored_keys import INNER_LEARNING_RATE
 from workbench.errors import ConfigError
 
-RATE = "inner.rate"
 LR_SCALE = "inner.lr_scale"
 NUMERICS = "model.numerics"
 """It decides how a script's statistics are sent and merged."""
@@ -49,7 +49,7 @@ _TIMING_POLICIES = ("fixed", "pipeline")
 
 def why_ignored(key: str) -> str:
     """Return why a setting has no effect on any script; "" if it has one."""
-    if key in (RATE, LR_SCALE, NUMERICS):
+    if key in (INNER_LEARNING_RATE, LR_SCALE, NUMERICS):
         return ""
     return next((reason for start, reason in OWNED_BY_SCRIPT.items() if key.startswith(start)), "")
 
@@ -124,14 +124,14 @@ def check_abilities(config: RunConfig, *, evaluates: bool, reads_rate_scale: boo
 
 def find_scaling_key(config: RunConfig) -> str | None:
     """Return a setting that scales a script's learning rate; None if both factors are 1."""
-    return next((key for key in (RATE, LR_SCALE) if value_of(config, key) != 1.0), None)
+    return next((key for key in (INNER_LEARNING_RATE, LR_SCALE) if value_of(config, key) != 1.0), None)
 
 
 def check_script_rate(learning_rate: float) -> None:
     """Refuse an ``inner.learning_rate`` for a script that seems to be meant as a learning rate, and not as a factor."""
     if 0 < learning_rate < RATE_SCALE_MIN:
         raise _conflict(
-            RATE,
+            INNER_LEARNING_RATE,
             f"inner.learning_rate = {learning_rate:g} looks like a learning rate, "
             "but for a script it is a factor on the script's own; "
             f"allowed: 1 (no change; script=[...] sets it), 0, or at least {RATE_SCALE_MIN:g}; "
@@ -144,12 +144,12 @@ def check_changes(header: Mapping[str, Any], keys: Collection[str]) -> None:
     if not header.get("script"):
         return
     refuse_ignored(keys)
-    for key in (RATE, LR_SCALE):
+    for key in (INNER_LEARNING_RATE, LR_SCALE):
         if key in keys and not header["script"]["reads_rate_scale"]:
             raise rate_is_ignored(key)
 
 
-def rate_is_ignored(key: str = RATE) -> ConfigError:
+def rate_is_ignored(key: str = INNER_LEARNING_RATE) -> ConfigError:
     return _conflict(
         key,
         f"{documented_key(key)} has no effect on this script: it is the factor learner.rate_scale (1 by default), "

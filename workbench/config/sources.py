@@ -23,6 +23,7 @@ from workbench.config.methods import (
 )
 from workbench.config.presets import PRESETS
 from workbench.config.schema import RunConfig
+from workbench.config.stored_keys import INNER_DECAY_STEPS
 from workbench.config.typed_settings import parse_sets, read_settings, read_settings_file
 from workbench.errors import ConfigError
 from workbench.utils.files import dotted
@@ -122,7 +123,7 @@ class ConfigSources:
                 f"the name {name} in it changes none, but --method {name} does"
             )
         # Baselines and earlier releases store a derived length, and the file does not tell it from a chosen one.
-        if config.inner.decay_steps and "inner.horizon" not in self._changes and RunLength.of(config).has_budget:
+        if config.inner.decay_steps and INNER_DECAY_STEPS not in self._changes and RunLength.of(config).has_budget:
             yield (
                 f"the learning rate schedule keeps inner.decay_steps = {config.inner.decay_steps} of {self._toml}; "
                 "with inner.decay_steps=0 it follows the budget"

@@ -6,13 +6,14 @@ import math
 
 from workbench.config.capabilities import sets_lr_schedule
 from workbench.config.changes import change_config
-from workbench.config.given_keys import SYNC_INTERVAL, given_keys
+from workbench.config.given_keys import given_keys
 from workbench.config.keys import flatten
 from workbench.config.length import RunLength
 from workbench.config.length.conversions import horizon_of
 from workbench.config.methods import METHODS, resolved
 from workbench.config.methods.data_parallel import DATA_PARALLEL
 from workbench.config.schema import RunConfig
+from workbench.config.stored_keys import SYNC_INTERVAL
 
 SYNC_INTERVAL_MAX = 50
 """Most steps between two hand-overs, and so the most that a killed process loses."""
@@ -39,9 +40,9 @@ def with_rare_hand_overs(config: RunConfig) -> tuple[RunConfig, str]:
         return config, ""
 
     changes = {
-        "period": sync_interval,
+        "sync_interval": sync_interval,
         "eval_every": round(config.eval_every / sync_interval),
-        "snapshot_every": round(config.checkpoint_every / sync_interval),
+        "checkpoint_every": round(config.checkpoint_every / sync_interval),
     }
     length = RunLength.of(config)
     if length.rounds:
@@ -50,7 +51,7 @@ def with_rare_hand_overs(config: RunConfig) -> tuple[RunConfig, str]:
 
     if config.inner.lr_schedule != "constant" and sets_lr_schedule(config):
         if not length.has_budget:
-            changes["inner.horizon"] = horizon_of(config)
+            changes["inner.decay_steps"] = horizon_of(config)
         elif changes.get("first_round") and not config.inner.decay_steps:  # whole intervals would lengthen the schedule
             return config, ""
     note = f"data_parallel hands its params to the syncer every {sync_interval} steps; with sync_interval=1 after each"

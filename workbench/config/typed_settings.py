@@ -22,6 +22,7 @@ from workbench.config.methods import is_stored_key, method_name
 from workbench.config.newer_settings import naming_newer_settings
 from workbench.config.registry import from_file, is_optimizer
 from workbench.config.script_trust import trust_command
+from workbench.config.stored_keys import DATA_CUSTOM
 from workbench.errors import ConfigError
 from workbench.utils.files import dotted, read_text, read_toml
 from workbench.utils.paths import local_path
@@ -160,7 +161,7 @@ def _store_examples(key: str, value: Any) -> Any:
             return {name: _store_examples(f"data.{name}", member) for name, member in value.items()}
         if known_key(key, TYPED) == examples.SPLIT_KEY:
             return examples.complete_split(value)
-    if key in ("data", "data.custom", examples.KEY) and examples.is_examples(value):
+    if key in ("data", "data.custom", DATA_CUSTOM) and examples.is_examples(value):
         return examples.complete(value)
     return value
 

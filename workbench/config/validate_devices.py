@@ -19,6 +19,7 @@ from workbench.config.layouts import (
 from workbench.config.registry import read_part
 from workbench.config.requirements import FIXED, conflict
 from workbench.config.schema import RunConfig
+from workbench.config.stored_keys import INNER_BATCH_SIZE
 from workbench.errors import ConfigError
 from workbench.host.cores import DATA, MODEL, parse_cores, parse_mesh, split_meshes
 
@@ -95,7 +96,7 @@ def _check_layout(config: RunConfig, layout: LearnerLayout, learner: int | None)
     if mesh and config.inner.has_stages:
         raise conflict(key, f"inner.delay_per = stage works on one device; leave out {key}")
 
-    batch_key = "inner.batch"
+    batch_key = INNER_BATCH_SIZE
     if learner is not None and learner < len(config.inner.batch_sizes):
         batch_key = BATCH_SIZES
     sizes = {DATA: {batch_key: layout.batch_size}, MODEL: {}}

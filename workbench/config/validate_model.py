@@ -6,6 +6,7 @@ from workbench.config.derived import DIGITS_SIDE
 from workbench.config.groups import ModelConfig
 from workbench.config.requirements import conflict
 from workbench.config.schema import RunConfig
+from workbench.config.stored_keys import DATA_IMAGE_SIZE, MODEL_MOE_TOP_K, MODEL_SEQ_LEN
 
 
 def check_model(config: RunConfig) -> None:
@@ -15,7 +16,7 @@ def check_model(config: RunConfig) -> None:
     _check_attention(model)
     if model.kind == "moe" and model.moe_top_k > model.experts:
         raise conflict(
-            "model.chosen",
+            MODEL_MOE_TOP_K,
             f"model.moe_top_k = {model.moe_top_k} is more than model.experts = {model.experts}; "
             f"allowed: 1 to {model.experts}",
         )
@@ -74,11 +75,11 @@ def _check_task(config: RunConfig) -> None:
             advice = "pictures; try --model vit"
         raise conflict("model.kind", f"model.kind = {model.kind!r} cannot learn from {advice}")
     if data.source == "digits" and data.image_size != DIGITS_SIDE:
-        raise conflict("data.pixels", f"data.image_size = {data.image_size}, but digits have {DIGITS_SIDE}")
+        raise conflict(DATA_IMAGE_SIZE, f"data.image_size = {data.image_size}, but digits have {DIGITS_SIDE}")
     patches = (data.image_size // model.patch) ** 2
     if has_images and (data.image_size % model.patch or model.seq_len != patches):
         raise conflict(
-            "model.context",
+            MODEL_SEQ_LEN,
             f"model.seq_len = {model.seq_len} patches of {model.patch} pixels (model.patch) do not fill images of "
             f"{data.image_size} (data.image_size); allowed: a patch that divides the side, and as many as fill it (try "
             f"--set model.seq_len={patches})",

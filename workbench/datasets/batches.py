@@ -33,7 +33,7 @@ def window_context(config: RunConfig) -> int:
 
 
 def context_bytes(model: ModelConfig) -> int:
-    """Return the number of bytes for a sequence of ``model.context`` tokens, minus one."""
+    """Return the number of bytes for a sequence of ``model.seq_len`` tokens, minus one."""
     return BYTES_PER_TOKEN * (model.seq_len + 1) - 1 if model.kind == "gpt2" else model.seq_len
 
 

@@ -47,7 +47,7 @@ class NumericsFlags:
         self.passes_dropout_keys: Final = is_second
         """Batches of custom models and custom data come with random keys."""
         self.counts_custom_tokens: Final = is_second
-        """Tokens of custom data and custom models are counted, not taken as ``inner.batch`` x ``model.context``."""
+        """Tokens of custom data and custom models are counted, not taken as batch size x sequence length."""
         self.draws_micro_batches: Final = is_second
         """A custom data function is called once for each micro-batch, not once for each step."""
         self.copies_validation_batches: Final = is_second

@@ -16,6 +16,7 @@ from workbench.config.length import NO_LIMIT
 from workbench.config.length.conversions import estimate_steps
 from workbench.config.placeholders import STEPS, takes_steps
 from workbench.config.sizes import PARAM_BYTES, parameters_of
+from workbench.config.stored_keys import INNER_DECAY_STEPS, INNER_WARMUP_STEPS
 from workbench.errors import ConfigError
 from workbench.faults.counts import check_fault_counts
 from workbench.faults.kinds import NO_FAULTS, FaultPlan
@@ -31,8 +32,6 @@ WARMUP_PARTS = 10
 """With ``total_steps``, the warmup is one of so many parts of the schedule."""
 LENGTH_KEYS = ("rounds", "until.tokens", "until.seconds", "until.epochs")
 """Settings that ``total_steps`` replaces."""
-DECAY_STEPS = "inner.horizon"
-WARMUP = "inner.warmup"
 
 
 class Conditions(NamedTuple):
@@ -154,8 +153,9 @@ def with_length(
     changes = _budget(config, conditions, counter) | _schedule(steps, conditions.fitted)
     if tokens is not None and conditions.budget == TOKENS:
         changes["until.tokens"] = tokens  # whole steps would give arms with other batches other budgets
-    if sets_lr_schedule(config) and DECAY_STEPS not in given:
-        changes[DECAY_STEPS] = 0  # a base config may have one for its own length; this schedule follows the budget
+    if sets_lr_schedule(config) and INNER_DECAY_STEPS not in given:
+        # A base config may have one for its own length; this schedule follows the budget.
+        changes[INNER_DECAY_STEPS] = 0
     return change_config(config, derived=changes), conditions
 
 
@@ -176,7 +176,7 @@ def _count_tokens_for_model(conditions: Conditions, given: Collection[str], para
 def _schedule_keys(config: RunConfig, conditions: Conditions) -> tuple[str, ...]:
     if not sets_lr_schedule(config):
         return (STEPS,) if takes_steps(config.script) else ()
-    return (WARMUP,) if conditions.total_steps else ()
+    return (INNER_WARMUP_STEPS,) if conditions.total_steps else ()
 
 
 def ignores_transfer_steps(config: RunConfig, conditions: Conditions) -> bool:
@@ -221,7 +221,7 @@ def _budget(config: RunConfig, conditions: Conditions, counter: TokenCounter) ->
 
 
 def _schedule(global_steps: int, fitted: Collection[str]) -> dict[str, Any]:
-    values = {WARMUP: global_steps // WARMUP_PARTS, STEPS: max(1, global_steps)}
+    values = {INNER_WARMUP_STEPS: global_steps // WARMUP_PARTS, STEPS: max(1, global_steps)}
     return {key: values[key] for key in fitted}
 
 

@@ -42,7 +42,7 @@ from workbench.config.aliases import documented_key, known_key
 from workbench.config.arguments import ConfigLike, resolve_config
 from workbench.config.capabilities import opens_corpus, plans_tokens, steps_in_process
 from workbench.config.changes import change_config
-from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY, has_preset_checkpoints
+from workbench.config.checkpoint_schedule import has_preset_checkpoints
 from workbench.config.chosen_method import DEFAULT_METHOD
 from workbench.config.derived import SCRIPT_CHECKPOINTS, pin_source
 from workbench.config.given_keys import with_adapting
@@ -53,6 +53,7 @@ from workbench.config.length.budgets import check_length
 from workbench.config.methods import COUNTED_KEYS, METHODS, is_whole, method_of
 from workbench.config.script_trust import command_digest
 from workbench.config.sizes import ModelSizes
+from workbench.config.stored_keys import CHECKPOINT_EVERY
 from workbench.config.toml_text import settings_toml
 from workbench.config.typed_settings import TYPED, read_settings
 from workbench.errors import ConfigError

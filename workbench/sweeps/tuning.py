@@ -18,7 +18,8 @@ from workbench.config.learning_rates import (
     inner_learning_rate,
     learning_rates,
 )
-from workbench.config.script_limits import LR_SCALE, RATE
+from workbench.config.script_limits import LR_SCALE
+from workbench.config.stored_keys import INNER_LEARNING_RATE
 from workbench.config.typed_settings import without_trust
 from workbench.errors import ConfigError
 from workbench.sweeps.local_search import LocalSearch
@@ -208,7 +209,7 @@ def _grid_searches(
         side_grids = {}
         for key, grid in wanted.items():
             side_key = key if grid else _key_in_run(key, cell, asked)
-            is_implied = side_key in INNER_LEARNING_RATES and side_key not in (RATE, *asked)
+            is_implied = side_key in INNER_LEARNING_RATES and side_key not in (INNER_LEARNING_RATE, *asked)
             if side_key in values and side_key not in swept and not (as_released and is_implied):
                 side_grids[side_key] = grid
                 reached.add(key)
@@ -224,7 +225,7 @@ def _grid_searches(
 
 def _key_in_run(key: str, cell: SweepCell, asked: Mapping[str, Any]) -> str:
     """Return the key that tunes ``key`` in a run: for the inner learning rate, the one that this run has."""
-    if key != RATE:
+    if key != INNER_LEARNING_RATE:
         return key
     own_key = inner_learning_rate(cell.config)
     if own_key in asked or LR_SCALE in asked:  # it is tuned under that name already
@@ -252,7 +253,7 @@ def _start_search(
 def used_keys(keys: Sequence[str], cells: Sequence[SweepCell]) -> list[str]:
     """Return the keys that have an effect in some of these runs."""
     used = {key for cell in cells if cell.place[-1] == 0 for key in effective_values(cell.config)}
-    used.add(RATE)  # `_key_in_run` finds it in every run
+    used.add(INNER_LEARNING_RATE)  # `_key_in_run` finds it in every run
     return [key for key in keys if full_key(key) in used]
 
 

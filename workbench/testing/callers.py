@@ -25,6 +25,7 @@ from workbench.algorithms.topology import TopologyContext, plan_exchange
 from workbench.algorithms.trigger import DriftContext, decision_of, reads_drift, summary_of
 from workbench.config.custom_code.loading import discard_instances
 from workbench.config.length import is_limit
+from workbench.config.stored_keys import OUTER_LEARNING_RATE
 from workbench.testing.inputs import STALENESS_MAX, PartUnderTest, TrialRound
 from workbench.training.learner.part_contexts import encode_context, find_protected_spans
 
@@ -169,7 +170,7 @@ class MergeCaller(Caller):
     def _make_settings(self) -> MergeSettings:
         values = self.part.values
         ctx = self._make_context()
-        learning_rate = values["outer_rate"]
+        learning_rate = values[OUTER_LEARNING_RATE]
         if isinstance(learning_rate, str):
             learning_rate = scheduled_rate(learning_rate, self.rounds_done, ctx)
         return MergeSettings(
@@ -405,7 +406,7 @@ CALLERS: dict[str, type[Caller]] = {
     "correct": MergeCaller,
     "merge": MergeCaller,
     "outer": MergeCaller,
-    "outer_rate": ScheduleCaller,
+    OUTER_LEARNING_RATE: ScheduleCaller,
     "update_codec": MergeCaller,
     "work": WorkCaller,
     "fold": FoldCaller,

@@ -17,6 +17,7 @@ from workbench.config.custom_code.loading import discard_instances
 from workbench.config.given_keys import given_keys
 from workbench.config.keys import SETTINGS, flatten, with_options
 from workbench.config.registry import min_contributions
+from workbench.config.stored_keys import OUTER_LEARNING_RATE
 from workbench.config.typed_settings import read_settings
 from workbench.errors import ConfigError
 from workbench.testing import input_checks, result_checks
@@ -42,7 +43,7 @@ class Check(NamedTuple):
 
 
 _ALL = tuple(CALLERS)
-_WITH_LEARNERS = tuple(key for key in CALLERS if key != "outer_rate")
+_WITH_LEARNERS = tuple(key for key in CALLERS if key != OUTER_LEARNING_RATE)
 _WITH_STATE = tuple(key for key in _WITH_LEARNERS if key != "update_codec")
 _WITH_ARRAYS = ("trigger", "codec", "correct", "merge", "outer", "update_codec", "work", "fold")
 

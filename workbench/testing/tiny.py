@@ -25,7 +25,7 @@ TINY = {
     "model.heads": 2,
     "model.kv_heads": 1,
     "model.mlp": 32,
-    "model.context": 16,
+    "model.seq_len": 16,
 }
 """A transformer that compiles in a moment, and a run of about five virtual seconds."""
 

@@ -13,7 +13,7 @@ def equal_depth(ctx: WorkContext, *, first: float = 1.5, last: float = 1.0, grow
     """Give each learner a batch in proportion to its speed, so that all get equally deep by the deadline.
 
     ADEL-FL, arXiv 2505.23973, with ``merge = layerwise``. The deadline goes linearly from ``first`` to ``last`` times
-    the median step time. No batch exceeds ``growth_max`` times ``inner.batch``.
+    the median step time. No batch exceeds ``growth_max`` times ``inner.batch_size``.
     """
     if min(first, last) <= 0 or growth_max < 1:
         raise ValueError("first and last must be above 0, growth_max at least 1")
@@ -21,7 +21,7 @@ def equal_depth(ctx: WorkContext, *, first: float = 1.5, last: float = 1.0, grow
 
 
 def with_batches_by_speed(ctx: WorkContext, assignments: list[Assignment], growth_max: int) -> list[Assignment]:
-    """Return the assignments with batches in proportion to speed, up to ``growth_max`` times ``inner.batch``."""
+    """Return the assignments with batches in proportion to speed, up to ``growth_max`` times ``inner.batch_size``."""
     resized = []
     for assignment, step_s in zip(assignments, ctx.step_s, strict=True):
         wanted = ctx.batch * min(ctx.median_step_s / step_s, growth_max)

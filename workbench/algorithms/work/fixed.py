@@ -6,5 +6,5 @@ from workbench.algorithms.assignments import Assignment, WorkContext
 
 
 def fixed(ctx: WorkContext) -> list[Assignment]:
-    """Give every learner ``inner.batch`` and ``inner.accumulation``, or its share of ``global_batch``."""
+    """Give every learner the configured batch size and accumulation steps, or its share of ``global_batch``."""
     return list(ctx.assignments)

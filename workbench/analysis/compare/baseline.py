@@ -13,12 +13,12 @@ from workbench.analysis.tables import RunLike, config_of, opened, tables_of
 from workbench.config import RunConfig
 from workbench.config.capabilities import can_scale_batch
 from workbench.config.changes import change_config
-from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY, has_preset_checkpoints
+from workbench.config.checkpoint_schedule import has_preset_checkpoints
 from workbench.config.derived import SCRIPT_CHECKPOINTS
-from workbench.config.given_keys import SYNC_INTERVAL
 from workbench.config.keys import SETTINGS, flatten
 from workbench.config.methods import METHODS, joint_settings, merges_per_fragment
 from workbench.config.placeholders import BATCH_ADVICE
+from workbench.config.stored_keys import CHECKPOINT_EVERY, SYNC_INTERVAL
 from workbench.errors import ConfigError
 
 

@@ -25,6 +25,7 @@ from workbench.config.keys import METHOD, SETTINGS
 from workbench.config.learning_rates import LEARNING_RATES
 from workbench.config.methods import METHODS
 from workbench.config.placeholders import BATCH_SCALE
+from workbench.config.stored_keys import INNER_BATCH_SIZE
 from workbench.reporting.caveat import CODES, Caveat
 from workbench.utils.formatting import plus_minus
 
@@ -162,7 +163,7 @@ def _list_accompanying_keys(sides: SideTables, key: str) -> set[str]:
             if all_reduces_in_practice(method):
                 keys.add("topology")
         if "data_parallel" in sides:  # its one process has the batches of all learners
-            keys.update(("data.streams", "inner.batch", "inner.batch_sizes", "inner.meshes", BATCH_SCALE))
+            keys.update(("data.streams", INNER_BATCH_SIZE, "inner.batch_sizes", "inner.meshes", BATCH_SCALE))
     return keys
 
 

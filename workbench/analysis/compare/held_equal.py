@@ -19,6 +19,7 @@ from workbench.config.combinations import FIXED
 from workbench.config.keys import COMMAND
 from workbench.config.layouts import get_batch_size
 from workbench.config.length.conversions import step_tokens
+from workbench.config.stored_keys import INNER_BATCH_SIZE, INNER_GRADIENT_ACCUMULATION_STEPS, MODEL_SEQ_LEN
 
 STEPS_WITHIN = 2
 """Steps by which the tokens and the steps of runs may always differ, however short they are."""
@@ -101,9 +102,9 @@ def _measure_global_batch(tape: xr.DataTree, settings: Settings | None) -> int |
             return None
         return step_sizes[0] * settings["learners"]
 
-    factor_keys = ["learners", "inner.batch", "inner.accumulation", "model.context"]
+    factor_keys = ["learners", INNER_BATCH_SIZE, INNER_GRADIENT_ACCUMULATION_STEPS, MODEL_SEQ_LEN]
     if settings.get("global_batch"):
-        factor_keys = ["global_batch", "model.context"]
+        factor_keys = ["global_batch", MODEL_SEQ_LEN]
     factors = [settings[key] for key in factor_keys]
     if not all(isinstance(factor, int) for factor in factors):
         return None
@@ -111,7 +112,7 @@ def _measure_global_batch(tape: xr.DataTree, settings: Settings | None) -> int |
         return step_tokens(tables.config)
     if not tables.config.data.custom:
         return math.prod(factors)
-    # Custom batches need not have model.context tokens in a row, nor equally many.
+    # Custom batches need not have model.seq_len tokens in a row, nor equally many.
     if not _list_step_sizes(tables):
         return None
     return round(measure_step_tokens(tables))

@@ -14,14 +14,14 @@ from workbench.analysis.compare.injected_faults import ADDED, WHAT_IF_SEED, WITH
 from workbench.analysis.compare.setting_history import SettingChanges, SettingHistory, Settings
 from workbench.analysis.tables import Tables, config_of, tables_of
 from workbench.config import RunConfig
-from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY
 from workbench.config.combinations import FIXED
 from workbench.config.derived import SCRIPT_CHECKPOINTS
 from workbench.config.keys import COMMAND, flatten
 from workbench.config.methods import METHODS, method_of
 from workbench.config.placeholders import PLACEHOLDERS, placeholder_keys
-from workbench.config.script_limits import NUMERICS, RATE, why_ignored
+from workbench.config.script_limits import NUMERICS, why_ignored
 from workbench.config.script_trust import value_as_text
+from workbench.config.stored_keys import CHECKPOINT_EVERY, INNER_LEARNING_RATE
 from workbench.protocol.records import POLICY_AUTHOR, Kind
 from workbench.tape.causality.rollbacks import is_undone
 from workbench.utils.keys.redactor import KeyRedactor
@@ -173,8 +173,9 @@ def drop_ignored(settings: Sequence[Settings | None]) -> Sequence[Settings | Non
         return settings
     ignored_keys = {key for run in (*script_runs, *built_in_runs) for key in run if why_ignored(key)}
     ignored_keys.add(NUMERICS)  # a script brings its own, as a custom model does
-    if all(run.get(RATE) == 1.0 for run in script_runs):  # for a script it is a factor on its own learning rate
-        ignored_keys.add(RATE)
+    # For a script it is a factor on its own learning rate.
+    if all(run.get(INNER_LEARNING_RATE) == 1.0 for run in script_runs):
+        ignored_keys.add(INNER_LEARNING_RATE)
     keys_equal_in_built_ins = ignored_keys - find_differing_settings(built_in_runs).keys()
 
     def reduce_run(run: Settings | None) -> Settings | None:

@@ -15,17 +15,33 @@ from workbench.analysis.run_sets.sweep_files import SweepPlace
 from workbench.analysis.tables import Array
 from workbench.config.keys import COMMAND, METHOD
 from workbench.config.placeholders import STEPS
+from workbench.config.stored_keys import (
+    CHECKPOINT_EVERY,
+    INNER_DECAY_STEPS,
+    INNER_LEARNING_RATE,
+    INNER_WARMUP_STEPS,
+    OUTER_LEARNING_RATE,
+)
 from workbench.errors import ConfigError
 
 SEED = "seed"
 RUN = "run"
 SWEPT = "swept_keys"
 """Attribute of runs from the folders of a sweep: the keys that it varied, with spaces between."""
-DERIVED = ("rounds", "eval_every", "first_round", "snapshot_every", "inner.horizon", STEPS, "inner.rate", "outer_rate")
+DERIVED = (
+    "rounds",
+    "eval_every",
+    "first_round",
+    CHECKPOINT_EVERY,
+    INNER_DECAY_STEPS,
+    STEPS,
+    INNER_LEARNING_RATE,
+    OUTER_LEARNING_RATE,
+)
 """Settings that often follow from others, by a budget or by tuning; the others are preferred as dimensions."""
 INCIDENTAL = ("preset", "machine.")
 """Prefixes of settings that become dimensions only if nothing else tells runs apart."""
-FITTED = ("inner.horizon", "inner.warmup", STEPS, "eval_every")
+FITTED = (INNER_DECAY_STEPS, INNER_WARMUP_STEPS, STEPS, "eval_every")
 """Settings that a sweep may fit to the outages of each seed, or to the values that it had when a seed was added."""
 BUILT_IN = "built-in trainer"
 """Label of a run without a script, among runs with one."""

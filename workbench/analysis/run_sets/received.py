@@ -99,7 +99,7 @@ def _with_schedule(received: ReceivedTraining, rates: Array, tokens: Array, last
 
 
 def _has_chosen_decay(tables: Tables) -> bool:
-    """Return whether the user set ``inner.horizon``. Earlier releases also stored there what they derived."""
+    """Return whether the user set ``inner.decay_steps``. Earlier releases also stored there what they derived."""
     config = tables.config
     if not config.inner.decay_steps:
         return False

@@ -8,6 +8,7 @@ from typing import Any
 
 from workbench.analysis.run_sets.figures import BYTES_TOTAL
 from workbench.config.exchanges import all_reduce_copies, count_ring_learners
+from workbench.config.stored_keys import SYNC_INTERVAL
 
 
 def correct_bytes(figures: Mapping[str, Any], settings: Mapping[str, Any] | None) -> dict[str, Any]:
@@ -26,7 +27,7 @@ def correct_bytes(figures: Mapping[str, Any], settings: Mapping[str, Any] | None
     learners = count_ring_learners(settings)
     is_of_uploads = down != 0  # an all-reduce has no bytes down
     if learners and is_of_uploads and sent is not None and math.isfinite(sent):
-        sent = round(learners * all_reduce_copies(learners) * sent * settings["period"])
+        sent = round(learners * all_reduce_copies(learners) * sent * settings[SYNC_INTERVAL])
         down = 0
     if sent is None or down is None:
         return {**figures, BYTES_TOTAL: None}

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, NoReturn
 
 from workbench.config.custom_code.inspection import class_of, innermost
+from workbench.config.stored_keys import MODEL_CUSTOM
 from workbench.errors import ConfigError
 
 
@@ -42,5 +43,5 @@ def _refuse(given: str, returned: str) -> NoReturn:
         f"model has {given}, but takes a function that returns the model; pass model=make, with def make(): return "
         f"{returned}",
         code="wrong_type",
-        key="model.own",
+        key=MODEL_CUSTOM,
     )

@@ -12,14 +12,15 @@ from workbench.config.groups import CUSTOM_NUMERICS
 from workbench.config.hf.architectures import architecture_settings, gpt2_sizes
 from workbench.config.hf.hub import CONFIG, HUB, TOKENIZER, file_of, open_safetensors, pinned
 from workbench.config.presets import LARGE_MODEL_TIMEOUTS
+from workbench.config.stored_keys import DATA_IMAGE_SIZE, INNER_LEARNING_RATE, MODEL_CUSTOM
 from workbench.errors import ConfigError
 from workbench.utils.files import read_text, read_toml
 from workbench.utils.keys.redactor import HIDDEN
 from workbench.utils.stored_versions import check_known
 
-FINE_TUNING: Mapping[str, Any] = {"inner.rate": 5e-5, "eval_batches": 8}
+FINE_TUNING: Mapping[str, Any] = {INNER_LEARNING_RATE: 5e-5, "eval_batches": 8}
 """Defaults with published weights: a low learning rate, and short evaluations because these models are large."""
-INHERITED = ("data.tokenizer", "data.eos_token", "data.pixels", *FINE_TUNING)
+INHERITED = ("data.tokenizer", "data.eos_token", DATA_IMAGE_SIZE, *FINE_TUNING)
 """Settings that a run takes from the run whose weights it starts from, beside ``model.*``."""
 NOT_INHERITED = (
     "model.pretrained",
@@ -143,10 +144,10 @@ def with_pretrained(given: Mapping[str, Any]) -> dict[str, Any]:
         settings["data.tokenizer"] = defaults["data.tokenizer"]
     if is_gpt2:
         settings["model.vocab"] = defaults["model.vocab"]
-    if "model.own" in given:
+    if MODEL_CUSTOM in given:
         return settings
 
-    custom_model = settings.get("model.own", "")
+    custom_model = settings.get(MODEL_CUSTOM, "")
     if is_export(name) and HIDDEN in custom_model:
         raise ConfigError(f"{name} lacks a key among the options of its model; add --set model.custom=FILE.py:NAME")
     if not registry.has_sources(custom_model):

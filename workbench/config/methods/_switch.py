@@ -25,8 +25,9 @@ from workbench.config.methods.data_parallel import (
     joint_settings,
     separate_settings,
 )
+from workbench.config.stored_keys import CHECKPOINT_EVERY, INNER_BATCH_SIZE, SYNC_INTERVAL
 
-COUNTED_KEYS = ("rounds", "eval_every", "snapshot_every")
+COUNTED_KEYS = ("rounds", "eval_every", CHECKPOINT_EVERY)
 """Keys that count merges; a change of the method adapts them to the same number of steps."""
 
 
@@ -96,7 +97,7 @@ def without_method(values: Mapping[str, Any], chosen: ChosenMethod) -> dict[str,
 def _must_apply_again(name: str, before: Mapping[str, Any], given: Mapping[str, Any]) -> bool:
     """Return whether a setting of the method follows from one that is given, as DiLoCo's quorum from ``learners``."""
     if name == DATA_PARALLEL:
-        return "learners" in given and not {"data.streams", "inner.batch"} & given.keys()
+        return "learners" in given and not {"data.streams", INNER_BATCH_SIZE} & given.keys()
     references = {key: value for key, value in METHODS[name].values.items() if isinstance(value, SameAs)}
     return any(other in given and before[key] == before[other] for key, other in references.items())
 
@@ -104,8 +105,8 @@ def _must_apply_again(name: str, before: Mapping[str, Any], given: Mapping[str, 
 def _put_method_on(name: str, user_values: Mapping[str, Any], overrides: Mapping[str, Any]) -> dict[str, Any]:
     """Return all settings: the user's, those of a method over them, and ``overrides`` on top."""
     values = {**user_values, "first_round": 0, **overrides}  # a first round belongs to the method that it was set for
-    values["fragments"] = min(values["fragments"], values["period"])
-    values["overlap"] = min(values["overlap"], values["period"] - 1)
+    values["fragments"] = min(values["fragments"], values[SYNC_INTERVAL])
+    values["overlap"] = min(values["overlap"], values[SYNC_INTERVAL] - 1)
     joint = {}
     if name == DATA_PARALLEL:
         joint = joint_settings(values)
@@ -132,7 +133,7 @@ def _outlasts(chosen: ChosenMethod, key: str, value: Any, plain: Any) -> bool:
     """Return whether a value that differs from the method's ``plain`` one also holds under the next method."""
     was_restored = (key, value) in chosen.overrides.get(chosen.name, {}).items()  # older than the user's value
     is_option = bool(SETTINGS[key].slot) and same_part(value, plain)  # tunes a part that the method brought
-    is_hand_over = (chosen.name, key) == (DATA_PARALLEL, "period")  # changes no weights, unlike H
+    is_hand_over = (chosen.name, key) == (DATA_PARALLEL, SYNC_INTERVAL)  # changes no weights, unlike H
     earlier = METHODS[chosen.name].earlier
     is_earlier = key in earlier and same_part(value, earlier[key])  # the method brought it, in an earlier release
     return not (was_restored or is_option or is_hand_over or is_earlier)
@@ -145,8 +146,8 @@ def user_count(key: str, values: Mapping[str, Any], chosen: ChosenMethod) -> Mer
         return stored
     merges = values[key]
     if key == "rounds" and values["first_round"]:  # its first sync interval is short
-        merges += values["first_round"] / values["period"] - 1
-    return MergeCount(merges, merges_per_sync_interval(values), values["period"])
+        merges += values["first_round"] / values[SYNC_INTERVAL] - 1
+    return MergeCount(merges, merges_per_sync_interval(values), values[SYNC_INTERVAL])
 
 
 def convert_merges(key: str, count: MergeCount, values: Mapping[str, Any]) -> int:
@@ -162,7 +163,9 @@ def convert_merges(key: str, count: MergeCount, values: Mapping[str, Any]) -> in
         The settings that give the new pace.
     """
     factor = (
-        count.sync_interval * merges_per_sync_interval(values) / (count.merges_per_sync_interval * values["period"])
+        count.sync_interval
+        * merges_per_sync_interval(values)
+        / (count.merges_per_sync_interval * values[SYNC_INTERVAL])
     )
     if key == "rounds":
         return max(1, math.ceil(round(count.merges * factor, 6)))
@@ -172,5 +175,5 @@ def convert_merges(key: str, count: MergeCount, values: Mapping[str, Any]) -> in
 def convert_preset_rounds(rounds: int, values: Mapping[str, Any], stored: ChosenMethod | None) -> int:
     """Return the ``rounds`` of a preset in merges of the method that some settings have."""
     user_values = without_method(values, current_method(values, stored))
-    count = MergeCount(rounds, merges_per_sync_interval(user_values), user_values["period"])
+    count = MergeCount(rounds, merges_per_sync_interval(user_values), user_values[SYNC_INTERVAL])
     return convert_merges("rounds", count, values)

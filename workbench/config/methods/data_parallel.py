@@ -9,12 +9,13 @@ from typing import Any
 from workbench.config.length import is_limit
 from workbench.config.methods._base import AVERAGE_PARAMS, BLOCKING, Fidelity, Method
 from workbench.config.placeholders import BATCH_SCALE
+from workbench.config.stored_keys import CHECKPOINT_EVERY, DATA_CUSTOM, INNER_BATCH_SIZE, SYNC_INTERVAL
 from workbench.errors import ConfigError
 
 DATA_PARALLEL = "data_parallel"
-JOINT_KEYS = frozenset({"learners", "data.streams", "inner.batch", BATCH_SCALE, "virtual.step_s"})
+JOINT_KEYS = frozenset({"learners", "data.streams", INNER_BATCH_SIZE, BATCH_SCALE, "virtual.step_s"})
 """Keys that `joint_settings` computes from those of the separate learners."""
-COUNTS = ("period", "rounds", "first_round", "eval_every", "snapshot_every")
+COUNTS = (SYNC_INTERVAL, "rounds", "first_round", "eval_every", CHECKPOINT_EVERY)
 """Keys that count in merges. Whoever gives one of them counts on a merge for each step."""
 
 
@@ -31,14 +32,14 @@ def joint_settings(values: Mapping[str, Any]) -> dict[str, Any]:
     if values.get("script.command"):
         return joint | {BATCH_SCALE: learners * values[BATCH_SCALE]}
     listed_sizes = values.get("inner.batch_sizes", ())[:learners]
-    batch = sum(listed_sizes) + (learners - len(listed_sizes)) * values["inner.batch"]
+    batch = sum(listed_sizes) + (learners - len(listed_sizes)) * values[INNER_BATCH_SIZE]
     if listed_sizes:
         joint["inner.batch_sizes"] = ()
     if values.get("inner.meshes"):  # the one process has ``inner.mesh``
         joint["inner.meshes"] = ""
-    joint["inner.batch"] = batch
+    joint[INNER_BATCH_SIZE] = batch
     if global_batch % batch and global_batch > batch:
-        if values["data.own"]:
+        if values[DATA_CUSTOM]:
             raise ConfigError(
                 f"data_parallel takes as many batches of data.custom from each learner, "
                 f"but global_batch = {global_batch} leaves a remainder; "
@@ -47,14 +48,14 @@ def joint_settings(values: Mapping[str, Any]) -> dict[str, Any]:
                 key="global_batch",
             )
         # one micro-batch holds the whole global batch, and takes longer in proportion
-        joint |= {"inner.batch": global_batch, "virtual.step_s": values["virtual.step_s"] * global_batch / batch}
+        joint |= {INNER_BATCH_SIZE: global_batch, "virtual.step_s": values["virtual.step_s"] * global_batch / batch}
     return joint
 
 
 def separate_settings(values: Mapping[str, Any]) -> dict[str, Any]:
     """Undo `joint_settings`: return settings with a learner for each stream of the joint batch."""
     streams = values["data.streams"]
-    joint_batch = values["inner.batch"]
+    joint_batch = values[INNER_BATCH_SIZE]
     global_batch = values["global_batch"]
     step_s = values["virtual.step_s"]
     separate = {"learners": streams, "data.streams": 1}
@@ -64,7 +65,7 @@ def separate_settings(values: Mapping[str, Any]) -> dict[str, Any]:
     batch = max(1, joint_batch // streams)
     while global_batch % batch:  # it must consist of whole micro-batches
         batch -= 1
-    separate |= {"inner.batch": batch, "virtual.step_s": step_s}
+    separate |= {INNER_BATCH_SIZE: batch, "virtual.step_s": step_s}
     if global_batch and batch * streams != joint_batch:
         separate["virtual.step_s"] = step_s * batch * streams / joint_batch
         separate["accumulation_max"] = max(values["accumulation_max"], math.ceil(global_batch / (batch * streams)))
@@ -79,7 +80,15 @@ def counts_on_each_merge(given: Mapping[str, Any]) -> bool:
 METHOD = Method(
     about="one process makes each step on the global batch of all learners",
     paper="1706.02677",
-    values={"learners": 1, "quorum": 1, "grace": "none", "period": 1, "fragments": 1, **AVERAGE_PARAMS, **BLOCKING},
+    values={
+        "learners": 1,
+        "quorum": 1,
+        "grace": "none",
+        SYNC_INTERVAL: 1,
+        "fragments": 1,
+        **AVERAGE_PARAMS,
+        **BLOCKING,
+    },
     order=10,
     fidelity=Fidelity(
         compared_with="torch 2.13's AdamW on the global batch",

@@ -9,8 +9,7 @@ from typing import Any, NamedTuple
 
 from workbench.config import PRESETS, RunConfig, diff
 from workbench.config.aliases import documented_key
-from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY, has_preset_checkpoints, preset_interval
-from workbench.config.clipping import MAX_GRAD_NORM
+from workbench.config.checkpoint_schedule import has_preset_checkpoints, preset_interval
 from workbench.config.differences import starting_point
 from workbench.config.given_keys import TOKENS, given_keys
 from workbench.config.keys import (
@@ -29,6 +28,13 @@ from workbench.config.methods import METHODS, method_of
 from workbench.config.placeholders import takes_batch
 from workbench.config.script_limits import takes_script, why_ignored
 from workbench.config.script_trust import value_as_text
+from workbench.config.stored_keys import (
+    CHECKPOINT_EVERY,
+    INNER_LEARNING_RATE,
+    INNER_MAX_GRAD_NORM,
+    OUTER_LEARNING_RATE,
+    SYNC_INTERVAL,
+)
 from workbench.dashboard.components import fields as form_fields
 from workbench.dashboard.components.fields import FieldTexts, assignments, field_of, text_of, typed, without_effect
 from workbench.dashboard.jobs import page_words
@@ -47,12 +53,12 @@ FIRST = (
     "quorum",
     "grace",
     "grace_s",
-    "inner.rate",
-    "outer_rate",
+    INNER_LEARNING_RATE,
+    OUTER_LEARNING_RATE,
     "model.kind",
     "model.width",
     "model.layers",
-    "period",
+    SYNC_INTERVAL,
     "fragments",
     "data.path",
     "data.tokenizer",
@@ -65,8 +71,8 @@ VARY = {"vary": "sweep parameter", "and vary": "second parameter"}
 """Fields that choose a setting with several values, and their labels."""
 LABELS: dict[str, dict[str, Any]] = {
     "data.path": {"label": "dataset: file or folder", "hint": "built-in text", "wide": True},
-    "inner.rate": {"wide": True},  # the names of the two learning rates do not fit into one column
-    "outer_rate": {"wide": True},
+    INNER_LEARNING_RATE: {"wide": True},  # the names of the two learning rates do not fit into one column
+    OUTER_LEARNING_RATE: {"wide": True},
 }
 OPTIONS = "options of parts"
 MTBF = re.compile(r"mtbi=([^,]+),kinds=kill")
@@ -125,10 +131,9 @@ class Experiment(NamedTuple):
         notes = {}
         if typed({"rounds": texts["rounds"]})[0]["rounds"] != self.config.rounds == NO_LIMIT:
             notes["rounds"] = "the budget replaces it; type another number to keep both"
-        if typed({MAX_GRAD_NORM: texts[MAX_GRAD_NORM]})[0][MAX_GRAD_NORM] != self.config.inner.clip:
-            notes[MAX_GRAD_NORM] = (
-                f"this optimiser's default is {self.config.inner.clip:g}; type a number to replace it"
-            )
+        max_grad_norm = self.config.inner.max_grad_norm
+        if typed({INNER_MAX_GRAD_NORM: texts[INNER_MAX_GRAD_NORM]})[0][INNER_MAX_GRAD_NORM] != max_grad_norm:
+            notes[INNER_MAX_GRAD_NORM] = f"this optimiser's default is {max_grad_norm:g}; type a number to replace it"
         if method not in METHODS:
             return notes
         shown = typed({key: texts[key] for key in (*METHODS[method].values, "rounds", "eval_every")})[0]
@@ -154,8 +159,8 @@ class Experiment(NamedTuple):
             changes.pop(CHECKPOINT_EVERY, None)  # converted by a method; a sweep would take it as asked for
         values = {key: value for key, (_, value) in changes.items() if key != "preset"}
         given = given_keys(self.config)
-        if MAX_GRAD_NORM in given:  # also the default, which a swept optimiser would change
-            values[MAX_GRAD_NORM] = self.config.inner.clip
+        if INNER_MAX_GRAD_NORM in given:  # also the default, which a swept optimiser would change
+            values[INNER_MAX_GRAD_NORM] = self.config.inner.max_grad_norm
         if "until.epochs" in self.varied and TOKENS not in given:
             values.pop(TOKENS, None)  # they stand for the epochs of a stored run
         length = RunLength.of(self.config)

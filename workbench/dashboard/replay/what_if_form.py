@@ -10,6 +10,7 @@ from typing import Any
 from workbench.analysis.tables import tables_of
 from workbench.config.aliases import documented_key
 from workbench.config.keys import CHOICES, as_typed, parse, split_values
+from workbench.config.stored_keys import INNER_LEARNING_RATE, OUTER_LEARNING_RATE
 from workbench.dashboard.components import style
 from workbench.dashboard.components.fields import LABELS, Fields, assignments, text_of
 from workbench.dashboard.jobs import WhatIfJob, WhatIfRequest, page_words
@@ -31,11 +32,11 @@ KEYS = (
     "merge",
     "weights",
     "outer",
-    "outer_rate",
+    OUTER_LEARNING_RATE,
     "outer_momentum",
     "fold",
     "fold_alpha",
-    "inner.rate",
+    INNER_LEARNING_RATE,
     "inner.lr_scale",
     "lead",
     "codec",

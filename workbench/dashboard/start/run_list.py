@@ -31,6 +31,7 @@ from workbench.config import RunConfig, from_toml
 from workbench.config.aliases import documented_key, known_key
 from workbench.config.keys import all_as_typed, flatten, parse, quote_value
 from workbench.config.length import RunLength, Spent
+from workbench.config.stored_keys import INNER_BATCH_SIZE, INNER_GRADIENT_ACCUMULATION_STEPS, SYNC_INTERVAL
 from workbench.config.typed_settings import TYPED
 from workbench.dashboard.folders import BoundedCache, changed_s
 from workbench.dashboard.live.run_state import was_lost
@@ -242,11 +243,11 @@ def goodput_of(path: Path, changed_s: float) -> float | None:
 
 PACED = (
     "learners",
-    "period",
+    SYNC_INTERVAL,
     "fragments",
     "model.",
-    "inner.batch",
-    "inner.accumulation",
+    INNER_BATCH_SIZE,
+    INNER_GRADIENT_ACCUMULATION_STEPS,
     "inner.mesh",
     "inner.meshes",
     "inner.batch_sizes",

@@ -13,6 +13,7 @@ from workbench.analysis.run_sets.records import MISSING
 from workbench.analysis.run_sets.sweep_files import CHAOS
 from workbench.analysis.statistics import mean_interval
 from workbench.config.aliases import documented_key
+from workbench.config.stored_keys import INNER_LEARNING_RATE, OUTER_LEARNING_RATE
 from workbench.dashboard.components import style
 from workbench.dashboard.components.fields import LABELS
 from workbench.dashboard.new.experiment import MTBF
@@ -31,7 +32,11 @@ SETTING_NOUNS = {**LABELS, CHAOS: "failures", "grace_s": "grace window", "merge"
 """Settings as a sentence names them."""
 SETTING_NAMES = {**SETTING_NOUNS, "grace_s": "grace window [s]"}
 """Settings as a column or an axis names them, with their units."""
-KEY_WORDS = {"grace_s": "grace window", "inner.rate": LABELS["inner.rate"], "outer_rate": LABELS["outer_rate"]}
+KEY_WORDS = {
+    "grace_s": "grace window",
+    INNER_LEARNING_RATE: LABELS[INNER_LEARNING_RATE],
+    OUTER_LEARNING_RATE: LABELS[OUTER_LEARNING_RATE],
+}
 """The words that stand for a stored key before its value."""
 POLL_EVERY_MS = 2000
 STRONGEST = 35

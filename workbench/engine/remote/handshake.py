@@ -26,6 +26,7 @@ from workbench.config.examples import names_examples
 from workbench.config.keys import SETTINGS
 from workbench.config.layouts import MESH, get_mesh
 from workbench.config.placeholders import PLACEHOLDERS
+from workbench.config.stored_keys import INNER_LEARNING_RATE, SYNC_INTERVAL
 from workbench.datasets import Corpus
 from workbench.engine.remote.auth import ClientKeys, host_and_port, secure_client
 from workbench.engine.remote.script_comparison import LENGTH_CLAIMS
@@ -328,7 +329,7 @@ def _manifest_digest(rows: Iterable[Mapping[str, Any]]) -> str:
 
 def first_difference(here: Claims, remote: Claims) -> str:
     """Return a line for the first claim of a learner (``remote``) that differs at the syncer (``here``), else ""."""
-    if "period" in remote:  # it has all of the learner's settings
+    if SYNC_INTERVAL in remote:  # it has all of the learner's settings
         here = {**UNSAID, **here}
         remote = {**UNSAID, **remote}
     free = {MESH}  # a learner has its own devices, and the tape records them
@@ -341,7 +342,8 @@ def first_difference(here: Claims, remote: Claims) -> str:
         if local_value is None:
             return f"{key!r:.100} means nothing to the syncer: use the same release on both sides"
         remedy = _remedy(key, local_value)
-        if FROZEN in here and key in ("model.numerics", "inner.rate", DATA):  # as for a learner without a command
+        # These differ for a learner without a command.
+        if FROZEN in here and key in ("model.numerics", INNER_LEARNING_RATE, DATA):
             remedy = f"the run trains a script, so the learner's line must end with -- COMMAND; if it does, {remedy}"
         if FROZEN in here and key in LENGTH_CLAIMS:
             remedy = f"the script's loop must be as long as the syncer's; if it is, {remedy}"

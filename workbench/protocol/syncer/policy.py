@@ -21,6 +21,7 @@ from workbench.algorithms.custom_parts import RuleFailed
 from workbench.algorithms.rng import sub_seed
 from workbench.config.aliases import documented_keys
 from workbench.config.combinations import FIXED, allows_deadlines
+from workbench.config.stored_keys import INNER_LEARNING_RATE
 from workbench.errors import ConfigError
 from workbench.protocol.events import MergeDone
 from workbench.protocol.syncer import logged_values, part_contexts, part_states, revisions
@@ -137,10 +138,10 @@ def _changed(state: SyncerState, values: dict[str, Any]) -> dict[str, Any]:
     changed = {key for key, value in values.items() if key not in in_force or value != in_force[key]}
     # The inner learning rate is kept as a factor, from which it may come back with another last bit.
     rate_ratio, _ = book.get_rate_factors()
-    if "inner.rate" in changed and book.base_rate and values["inner.rate"] / book.base_rate == rate_ratio:
-        changed.remove("inner.rate")
+    if INNER_LEARNING_RATE in changed and book.base_rate and values[INNER_LEARNING_RATE] / book.base_rate == rate_ratio:
+        changed.remove(INNER_LEARNING_RATE)
     if state.fixed.has_own_rate and state.flags.refuses_unused_rate:
-        changed.add("inner.rate")  # no value is in force, not even the configured one
+        changed.add(INNER_LEARNING_RATE)  # no value is in force, not even the configured one
     return {key: value for key, value in values.items() if key in changed}
 
 

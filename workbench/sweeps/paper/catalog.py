@@ -11,7 +11,7 @@ from workbench.config.aliases import documented_key, known_key, with_known_keys
 from workbench.config.data_paths import join_paths
 from workbench.config.keys import COMMAND, SETTINGS, convert
 from workbench.config.placeholders import AS_TEXT, BATCH_SCALE, STEPS, placeholder_keys
-from workbench.config.script_limits import RATE
+from workbench.config.stored_keys import DATA_CUSTOM, INNER_LEARNING_RATE, MODEL_CUSTOM, OUTER_LEARNING_RATE
 from workbench.config.typed_numbers import unquoted_numbers
 from workbench.config.typed_settings import NAMED_BY, SCRIPT, TYPED, find_group_key
 from workbench.errors import ConfigError
@@ -27,10 +27,10 @@ STUDIES = tuple(
 )
 TRAINER = ("model.", "inner.", "eval_")
 """Beginnings of the settings that belong to the built-in model of the studies."""
-CUSTOM_TRAINER = ("preset", "model.own", "model.pretrained", SCRIPT, COMMAND)
-CUSTOM_DATA = ("data.path", "data.source", "data.own", "data.tokenizer")
+CUSTOM_TRAINER = ("preset", MODEL_CUSTOM, "model.pretrained", SCRIPT, COMMAND)
+CUSTOM_DATA = ("data.path", "data.source", DATA_CUSTOM, "data.tokenizer")
 BETA1 = "inner.beta1"
-TUNED = (RATE, "outer_rate", "outer_momentum", BETA1)
+TUNED = (INNER_LEARNING_RATE, OUTER_LEARNING_RATE, "outer_momentum", BETA1)
 """Settings that arms differ in only because each was tuned."""
 OF_BASELINES = ("learners", "method", "pace")
 """Settings that an arm keeps beside the user's: they make it a baseline."""
@@ -85,7 +85,7 @@ def adapt_study(study: SweepSpec, settings: Mapping[str, Any], conditions: Mappi
     # A script's schedule is made for the length of its own loop.
     if has_given_length or (has_own_length and own_conditions.get("budget") != TIME):
         del own_conditions["total_steps"]
-    untuned = {RATE} if has_own_rate else set()
+    untuned = {INNER_LEARNING_RATE} if has_own_rate else set()
     untuned |= given.keys() & {BETA1}
     return study._replace(
         fixed=study.fixed | corpus | given,

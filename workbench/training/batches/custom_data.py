@@ -15,6 +15,7 @@ from workbench.config import RunConfig
 from workbench.config.capabilities import follows_batch_size
 from workbench.config.examples import names_examples, names_split
 from workbench.config.registry import function_of, read_part
+from workbench.config.stored_keys import DATA_CUSTOM
 from workbench.datasets.sampling import FreshData, data_seed
 from workbench.errors import ConfigError
 from workbench.models.batch_weights import mask_of
@@ -52,7 +53,7 @@ class CustomLoader:
     ) -> Any:
         """Return the batch of local step n; several micro-batches are stacked on a new leading axis.
 
-        A micro-batch keeps the size of the function or of ``inner.batch``, so ``sequences`` has no effect.
+        A micro-batch keeps the size of the function or of ``inner.batch_size``, so ``sequences`` has no effect.
         """
         config = self._config
         if self.examples is not None:
@@ -137,7 +138,7 @@ class CustomLoader:
                     f"a {self._config.model.kind} needs data that is one array of token ids (examples, context + 1); "
                     "cut a stream into rows, as ids[: len(ids) // 65 * 65].reshape(-1, 65), or give a model of yours",
                     code="conflict",
-                    key="data.own",
+                    key=DATA_CUSTOM,
                 )
             self._check_vocab(batch, learner, n)
         return batch

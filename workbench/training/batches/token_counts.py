@@ -123,7 +123,7 @@ def counting_tokens() -> Iterator[TokenCounter]:
 
 
 def has_nominal_tokens(config: RunConfig) -> bool:
-    """Return whether every sequence is known to have ``model.context`` tokens. A custom loss may count fewer."""
+    """Return whether every sequence is known to have ``model.seq_len`` tokens. A custom loss may count fewer."""
     return is_built_in_model(config) and makes_batches(config)
 
 

@@ -11,6 +11,12 @@ from workbench.config import RunConfig
 from workbench.config.aliases import documented_key
 from workbench.config.capabilities import is_built_in_model, steps_in_process
 from workbench.config.requirements import has_rows
+from workbench.config.stored_keys import (
+    CHECKPOINT_EVERY,
+    CHECKPOINT_EVERY_S,
+    INNER_BATCH_SIZE,
+    INNER_GRADIENT_ACCUMULATION_STEPS,
+)
 from workbench.errors import ConfigError
 from workbench.host.cores import DATA, parse_mesh
 
@@ -35,8 +41,8 @@ def smaller_steps(config: RunConfig) -> list[Changes]:
     for parts in range(2, per_device + 1):
         if per_device % parts == 0:
             changes = {
-                "inner.batch": inner.batch_size // parts,
-                "inner.accumulation": inner.gradient_accumulation_steps * parts,
+                INNER_BATCH_SIZE: inner.batch_size // parts,
+                INNER_GRADIENT_ACCUMULATION_STEPS: inner.gradient_accumulation_steps * parts,
             }
             if config.global_batch:
                 changes["accumulation_max"] = config.accumulation_max * parts
@@ -74,8 +80,8 @@ def fewer_layers(config: RunConfig) -> list[list[Changes]]:
 
 def without_checkpoints(config: RunConfig) -> list[Changes]:
     schedules = {
-        "snapshot_every": config.checkpoint_every,
-        "snapshot_every_s": config.checkpoint_every_s,
+        CHECKPOINT_EVERY: config.checkpoint_every,
+        CHECKPOINT_EVERY_S: config.checkpoint_every_s,
         "machine.autosave_s": config.machine.autosave_s,
     }
     return [{key: 0 for key, interval in schedules.items() if interval}]

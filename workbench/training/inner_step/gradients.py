@@ -150,12 +150,12 @@ class SyncerOptimizer:
         return np.float32(1 / learning_rate if learning_rate >= np.finfo(np.float32).tiny else 0)
 
     def _clip_factor(self, grads: Mapping[str, np.ndarray]) -> np.float32:
-        """Return the factor of ``inner.clip``; numpy's sum does not depend on the number of threads."""
-        clip = self._config.inner.clip
-        if not clip:
+        """Return the factor of ``inner.max_grad_norm``; numpy's sum does not depend on the number of threads."""
+        max_norm = self._config.inner.max_grad_norm
+        if not max_norm:
             return np.float32(1)
         norms = [norm(grad.reshape(-1)) for name, grad in grads.items() if whole_name(name) not in self._statistics]
-        return np.float32(clip / max(norm(np.array(norms)), clip))
+        return np.float32(max_norm / max(norm(np.array(norms)), max_norm))
 
     def _trainable(self, tensors: Mapping[str, Any]) -> dict[str, Any]:
         joined = join_blocks(tensors, jnp.concatenate)

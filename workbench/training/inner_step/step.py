@@ -452,9 +452,9 @@ class TrainStep:
 
         if self._numerics.clips_in_step:
             metrics[GRAD_NORM] = optax.tree.norm(grads)
-            if self._inner.clip > 0:
+            if self._inner.max_grad_norm > 0:
                 # One factor fuses into the update, while optax's clipping takes another pass over all grads.
-                clip_factor = _compute_clip_factor(metrics[GRAD_NORM], max_norm=self._inner.clip)
+                clip_factor = _compute_clip_factor(metrics[GRAD_NORM], max_norm=self._inner.max_grad_norm)
                 grads = optax.tree.scale(clip_factor, grads)
 
         whole_params |= written
@@ -490,7 +490,7 @@ class TrainStep:
     def _compute_descent(self, grads: Parameters, grad_norm: Any, learning_rate: Any) -> Parameters:
         """Return the negative grads; with ``inner.scale_at = learner`` they are clipped and times the learning rate."""
         if self._inner.scale_at == "learner":
-            clip_factor = _compute_clip_factor(grad_norm, max_norm=self._inner.clip)
+            clip_factor = _compute_clip_factor(grad_norm, max_norm=self._inner.max_grad_norm)
             grads = optax.tree.scale(learning_rate * clip_factor, grads)
         return jax.tree.map(jnp.negative, grads)
 

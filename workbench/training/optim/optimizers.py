@@ -127,10 +127,10 @@ def read_traits(model: ModelConfig, inner: InnerConfig, tensors: Sequence[Tensor
 
 
 def optimizer_of(inner: InnerConfig, kinds: TensorKinds, traits: OptimizerTraits = DEFAULT_TRAITS) -> Optimizer:
-    """Return the optimiser of ``inner.optimizer``, behind the clipping of ``inner.clip``."""
+    """Return the optimiser of ``inner.optimizer``, behind the clipping of ``inner.max_grad_norm``."""
     if inner.optimizer not in INNER_OPTIMIZERS:
         on_flat_dict = OptaxOptimizer(inner.optimizer, scales_updates=has_own_learning_rate(inner.optimizer))
-        custom = replace(traits.optimizer or on_flat_dict, max_norm=inner.clip)
+        custom = replace(traits.optimizer or on_flat_dict, max_norm=inner.max_grad_norm)
         return Optimizer(custom.init, custom.apply, custom.eval_params)
     transformation = inner_optimizer(inner, kinds)
 
@@ -170,4 +170,4 @@ def _weight_decay(inner: InnerConfig, kinds: TensorKinds) -> optax.GradientTrans
 
 
 def _clip(inner: InnerConfig) -> optax.GradientTransformation:
-    return clipping(inner.clip)
+    return clipping(inner.max_grad_norm)
