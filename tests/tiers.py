@@ -24,6 +24,9 @@ QUICK = tuple(Path(__file__).with_name("quick.txt").read_text(encoding="utf-8").
 MARKER_OF_FIXTURE = {"kernel": "notebook", "browser": "browser", "real_processes": "processes"}
 """Fixtures with which a test may start other programs, and the marker that each gives it."""
 
+EXAMPLES_WITH_CLUSTER = ("workbench/engine/launch.py", "workbench/engine/run.py")
+"""Modules whose docstrings start real runs. A doctest cannot request the fixture ``real_processes``."""
+
 WITHOUT_CLUSTER = (
     "tests/algorithms",
     "tests/accelerator_cost/test_gpu_compile.py",
@@ -108,6 +111,8 @@ def find_tier(item: pytest.Item) -> str:
 
 def find_program_markers(item: pytest.Item) -> set[str]:
     """Return the markers that a test gets from the fixtures that it requests, directly or through other fixtures."""
+    if is_listed(item.nodeid, EXAMPLES_WITH_CLUSTER):
+        return {MARKER_OF_FIXTURE["real_processes"]}
     # pytest lists a test's parameters among its fixtures, and a parameter `kernel` starts no notebook.
     parameters = item.callspec.params if hasattr(item, "callspec") else {}
     fixtures = set(getattr(item, "fixturenames", ())) - set(parameters)

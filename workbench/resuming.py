@@ -55,7 +55,7 @@ def resume(
     snapshot : int, optional
         Another name for ``checkpoint``.
     detach : bool
-        As in `launch`.
+        Whether a run of real processes continues when this process ends.
     faults : bool
         Whether the plan of faults continues: pending faults, and those that still act.
     trust : bool, function or list of functions
@@ -76,7 +76,8 @@ def resume(
     Returns
     -------
     Run or TrainedRun
-        As `launch` for real processes. A run in virtual time trains to its end, as in `train_virtual`.
+        A run of real processes is returned at once, as by `launch`. A run in virtual time first trains to its end, as
+        in `train_virtual`.
 
     Raises
     ------

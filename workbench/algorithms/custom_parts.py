@@ -261,6 +261,11 @@ def merge_rule(function: F) -> F:
         of this fragment's last merge, None at first, and returns (delta, state). If it names ``ctx``, it gets the
         `workbench.algorithms.context.MergeContext`.
 
+    Returns
+    -------
+    callable
+        The function itself, once its signature has been checked.
+
     Raises
     ------
     ConfigError

@@ -212,6 +212,11 @@ class TapeAnalyses(TapeAccessor, ShortListing):
         time_s : float, optional
             Time of the cursor [s]; by default a merge during the fault with most missed merges.
 
+        Returns
+        -------
+        TimelineOutput
+            An object that a notebook draws when it is a cell's last expression.
+
         Raises
         ------
         ConfigError
@@ -272,6 +277,16 @@ class TapeAnalyses(TapeAccessor, ShortListing):
             Text for the reader; by default the run's note.
         force : bool
             Replace an existing file.
+
+        Returns
+        -------
+        Path
+            The written file.
+
+        Raises
+        ------
+        ConfigError
+            The name is taken or does not end in .html, or the tape has no such merges.
         """
         if isinstance(merges, tuple | list) and len(merges) == 2:
             merges = (plain_scalar(merges[0]), plain_scalar(merges[1]))

@@ -85,7 +85,7 @@ def evaluate(
     progress : callable, optional
         Called as ``progress(done, total, note)`` during the replay.
     trust : bool, function or list of functions
-        See `workbench.replay`.
+        Allows the run's custom parts to be executed; see `workbench.replay`.
 
     Returns
     -------
@@ -266,7 +266,7 @@ def geometry(run: RunLike, progress: Progress | None = None, trust: Any = False)
     progress : callable, optional
         Called as ``progress(done, total, note)`` during the replay.
     trust : bool, function or list of functions
-        See `workbench.replay`.
+        Allows the run's custom parts to be executed; see `workbench.replay`.
 
     Returns
     -------

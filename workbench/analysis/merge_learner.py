@@ -83,8 +83,14 @@ def merge_learner(tape: xr.DataTree) -> xr.Dataset:
 
     Examples
     --------
-    >>> table = wb.open_tape("runs/first").wb.merge_learner()   # doctest: +SKIP
-    >>> table.sel(learner=3).to_dataframe().query("missed")[["time_s", "late_s", "why"]]   # doctest: +SKIP
+    >>> from importlib.resources import files
+    >>> import workbench as wb
+    >>> tape = wb.open_tape(files("workbench") / "examples/demo-tape")
+    >>> table = tape.wb.merge_learner()
+    >>> table["missed"].sum("merge").values.tolist()
+    [7, 26, 5, 9]
+    >>> table["reason"].sel(merge=60).values.tolist()
+    ['included', 'down', 'included', 'included']
     """
     table = make_lazy_table(tape)
     is_small = table.sizes["merge"] * table.sizes["learner"] <= EAGER_CELLS

@@ -475,6 +475,7 @@ def why(tape: xr.DataTree, merge: Any = None, *, learner: Any = None) -> Why | E
     Parameters
     ----------
     tape : xarray.DataTree
+        Omit it when you call this as a method of ``tape.wb``.
     merge : int or selection, optional
         Row of /merges, from 0; negative counts from the end. Several are a list, a slice that includes both ends, a
         mask, or any table or column that has the coordinate ``merge``. By default all.
@@ -483,9 +484,10 @@ def why(tape: xr.DataTree, merge: Any = None, *, learner: Any = None) -> Why | E
 
     Returns
     -------
-    Why
-        For one merge and no ``learner``. Otherwise a tuple of them, which prints a line for each, and has their
-        numbers as ``merges``.
+    Why or tuple of Why
+        One merge without ``learner`` gives a ``Why``, which prints as sentences. Its ``taken`` has a record for each
+        learner that contributed, and ``missed`` one for each that did not, with the ``reason``. Otherwise the result is
+        a tuple of them, which prints a line for each, and has their numbers as ``merges``.
 
     Raises
     ------
@@ -494,9 +496,14 @@ def why(tape: xr.DataTree, merge: Any = None, *, learner: Any = None) -> Why | E
 
     Examples
     --------
-    >>> tape.wb.why(56)   # doctest: +SKIP
-    >>> tape.wb.why(learner=3)   # doctest: +SKIP
-    >>> tape.wb.why(tape["merges"].sel(time_s=slice(25, 27)))   # doctest: +SKIP
+    >>> from importlib.resources import files
+    >>> import workbench as wb
+    >>> tape = wb.open_tape(files("workbench") / "examples/demo-tape")
+    >>> (absent,) = tape.wb.why(60).missed
+    >>> absent.learner, absent.explanation
+    (1, 'it was killed at 25.0 s; it had been down for 2.6 s, and joined 8.9 s after the merge')
+    >>> tape.wb.why(learner=3).merges
+    [43, 44, 45, 46, 47, 48, 49, 50, 51]
     """
     tables = tables_of(tape).sliced
     count = tables["merges"].count

@@ -191,8 +191,15 @@ def critical_path(tape: xr.DataTree, merge: int) -> CriticalPath:
     Parameters
     ----------
     tape : xarray.DataTree
+        Omit it when you call this as a method of ``tape.wb``.
     merge : int
         Row of /merges, from 0; negative counts from the end.
+
+    Returns
+    -------
+    CriticalPath
+        Its ``stages`` are in order of time, each with its ``name``, its duration in ``seconds``, and the processes that
+        it ``waited_for``. ``longest`` is the longest stage, and ``seconds`` their total [s].
 
     Raises
     ------

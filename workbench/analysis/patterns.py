@@ -62,10 +62,13 @@ def find(tape: xr.DataTree, pattern: str, learner: int | None = None) -> xr.Data
     Parameters
     ----------
     tape : xarray.DataTree
+        Omit it when you call this as a method of ``tape.wb``.
     pattern : str
-        Words in their order, as in ``"sent, excluded, sent"``: `WORDS`.
+        One to eight words for successive events of a learner, as in ``"sent, excluded, sent"``. The words are stepped,
+        asked, sent, arrived, dropped, refused, excluded, merged, updated, folded, started, joined, adopted, healed,
+        stalled, lost, died, struck and recovered.
     learner : int, optional
-        Of this one only.
+        The learner whose events are searched; by default all.
 
     Returns
     -------
@@ -76,7 +79,7 @@ def find(tape: xr.DataTree, pattern: str, learner: int | None = None) -> xr.Data
     Raises
     ------
     ConfigError
-        For a word that stands for nothing.
+        A word is unknown, or there are none or more than eight.
     """
     parts = parts_of(pattern)
     tables = tables_of(tape)

@@ -195,8 +195,8 @@ def summary(source: TableSource, config: RunConfig | None = None, sizes: Sequenc
 
     Parameters
     ----------
-    source : tables or tape
-        An open tape, or its `workbench.analysis.tables.Tables`.
+    source : tape or tables
+        Omit it when you call this as a method of ``tape.wb``.
     config : RunConfig, optional
         Configuration at the start of the run; a tape's own by default.
     sizes : sequence of int, optional
@@ -313,7 +313,7 @@ def within(source: TableSource, start_s: float, end_s: float) -> xr.Dataset:
     source : tape or tables
         Omit it when you call this as a method of ``tape.wb``.
     start_s, end_s : float
-        Start and end of the part [s from the start of training]
+        Start and end of the part [s from the start of training].
 
     Returns
     -------

@@ -389,6 +389,12 @@ def read_validation_set(source: TableSource) -> ValidationSet | None:
     """Return the identity of a run's validation set; None if it is unknown, as for an import.
 
     If the run did not store this identity, it is derived from the tape.
+
+    Returns
+    -------
+    ValidationSet or None
+        Its ``digest``, the number of ``sequences``, the bytes that each predicts (``context``), and the size of the
+        split (``text_bytes``). Two runs with the same digest were evaluated on the same data.
     """
     if not isinstance(source, xr.DataTree):
         return None

@@ -179,8 +179,10 @@ def plan(
         The cluster, or the name of a preset. The default is the cluster of the paper.
     method : str
         ``decoupled``, or ``diloco``, whose learners wait for each other.
-    days, seeds : float, int
-        As for `simulate`.
+    days : float
+        Simulated time of each run [d].
+    seeds : int
+        Runs that are simulated for each number of learners.
     worth : float
         Least gain in goodput that justifies doubling the learners; 0.05 means five percentage points. It has no
         effect with a trend.
@@ -190,9 +192,20 @@ def plan(
     target_loss : float, optional
         The validation loss to reach in the trend [nats]; by default the lowest that all its runs reach.
     progress : callable, optional
-        As for `simulate`.
+        Called with (runs done, runs, remark).
     **numbers
         Parameters of the cluster, such as ``chips`` and ``mtbi_years``.
+
+    Returns
+    -------
+    Plan
+        The recommended ``learners``, their ``goodput``, the ``bandwidth_gbit_s`` that each needs, and the simulated
+        ``curve`` over the numbers of learners. ``sentence`` states the recommendation with its reason.
+
+    Raises
+    ------
+    ConfigError
+        A number is impossible, ``learners`` is given, or the method is data parallel.
 
     Examples
     --------

@@ -200,22 +200,22 @@ def simulate_tape(
     cluster : Cluster or str, optional
         The cluster, or the name of a preset. The default is the cluster of the paper.
     out : path
-        Folder of the run; refused if it holds anything.
+        Folder of the run, which must be given. It is refused if it holds anything.
     method : str
-        As of `workbench.simulate`.
+        ``data_parallel``, ``elastic_data_parallel``, ``diloco`` or ``decoupled``.
     rounds : int
-        Merges.
+        Length of the run [merges].
     seed : int
         Seed from which the failures are drawn.
     rules : RoundRules, optional
-        How rounds close.
+        ``quorum``, ``grace`` and ``lead`` of the method ``decoupled``; by default 1, ``adaptive`` and none.
     progress : callable, optional
-        Called repeatedly.
+        Called repeatedly with a `workbench.virtual.results.TrainingProgress`, which has the ``merges`` so far.
 
     Returns
     -------
     Path
-        For `workbench.open_tape`, and for ``under`` of `workbench.launch`.
+        The folder, for `workbench.open_tape` and for ``under`` of `workbench.launch`.
 
     Raises
     ------

@@ -109,10 +109,14 @@ def simulate(
     rounds : int
         Number of rounds that the protocol's state machines also simulate, for attendance and staleness. The default
         is 200 with a quorum above 1, which makes learners wait, and else 0.
-    quorum, grace, lead : int, str, int
-        Rules of the rounds, as in a run's configuration; quorum 0 means all learners.
+    quorum : int, optional
+        Learners that must be ready before a round closes; 1 by default, and 0 means all.
+    grace : str
+        Wait of a round after its quorum, as the setting ``grace`` of a run.
+    lead : int, optional
+        Steps that a learner may run ahead of the oldest open round; by default it never waits.
     tokens : float
-        Tokens to process, for time and cost.
+        Tokens to process. Unless it is 0, the result also has the days that they take, ``time_to_budget``.
     progress : callable, optional
         Called with (runs done, runs, remark).
     **numbers

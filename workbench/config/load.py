@@ -53,19 +53,32 @@ def preset(name: PresetName | str, **settings: Unpack[RunKeywords]) -> RunConfig
     **settings
         Changes, as for `RunConfig.set`.
 
+    Returns
+    -------
+    RunConfig
+        The configuration, for `workbench.launch`, `workbench.train_virtual` or `workbench.sweep`.
+
     Raises
     ------
     ConfigError
-        For an unknown name; the message has the known ones.
+        The name is unknown, or a change is invalid. The message has the allowed values.
 
     Examples
     --------
-    >>> preset("tiny-4").set(merge="mean").merge
-    'mean'
+    >>> import workbench as wb
+    >>> config = wb.preset("tiny-4", merge="mean", inner_learning_rate=1e-3)
+    >>> config.learners, config.merge, config.inner.learning_rate
+    (4, 'mean', 0.001)
     """
     return change_config(load(name), collect_run_settings(**settings))
 
 
 def presets() -> dict[str, RunConfig]:
-    """Return all presets by name."""
+    """Return all presets by name.
+
+    Returns
+    -------
+    dict of str to RunConfig
+        The configuration that `preset` returns for each name, such as ``"tiny-4"``.
+    """
     return {name: load(name) for name in PRESETS}

@@ -53,7 +53,23 @@ ADAPTIVE = ("grace", "adaptive")
 @recording_arguments
 @dataclass(frozen=True)
 class RunConfig(GivenKeysRecord, RunConfigNames):
-    """Everything that defines a run; ``workbench train --keys`` lists the settings with their allowed values."""
+    """Everything that defines a run; ``workbench train --keys`` lists the settings with their allowed values.
+
+    A configuration is immutable, and is checked when it is built. Each setting is an attribute, such as
+    ``config.inner.learning_rate``. Most code starts from `workbench.preset`, and derives others with `set`.
+
+    Parameters
+    ----------
+    **settings
+        Settings by name, such as ``learners=8``; docs/reference/settings.md has the meaning, unit and default of each.
+        The groups ``model``, ``data``, ``inner``, ``until``, ``virtual``, ``machine`` and ``script`` take an object of
+        their class, such as `workbench.config.ModelConfig`.
+
+    Raises
+    ------
+    ConfigError
+        A value has the wrong type or is out of range, or the settings cannot work together.
+    """
 
     preset: str = setting("", "preset that the run began from", per_machine=True, in_baseline=False)
     learners: int = setting(4, "learners (M)", 1, 4096, aliases=("m", "workers", "replicas"), what_if="start")
@@ -463,6 +479,11 @@ class RunConfig(GivenKeysRecord, RunConfigNames):
             method: its settings replace yours, which return when you switch back, and values given with it override its
             own. A learner makes as many steps as before.
 
+        Returns
+        -------
+        RunConfig
+            The copy. The original does not change.
+
         Raises
         ------
         ConfigError
@@ -470,8 +491,12 @@ class RunConfig(GivenKeysRecord, RunConfigNames):
 
         Examples
         --------
-        >>> RunConfig().set({"model.width": 64}, merge="mean").model.width
-        64
+        >>> import workbench as wb
+        >>> config = wb.preset("tiny-4").set({"model.width": 64}, grace="200ms")
+        >>> config.model.width, config.grace, config.grace_s
+        (64, 'fixed', 0.2)
+        >>> config.set(method="diloco").fragments
+        1
         """
         from workbench.config.arguments import join_changes
         from workbench.config.changes import change_config
@@ -489,11 +514,21 @@ class RunConfig(GivenKeysRecord, RunConfigNames):
         tokens : float
             Number of tokens processed by all learners.
         seconds : float
-            Time from the start of training.
+            Time from the start of training [s].
         loss : float
             Validation loss [nats per byte or token].
         epochs : float
             Passes over the training set; converted to ``tokens`` when the run starts.
+
+        Returns
+        -------
+        RunConfig
+            The copy. A budget that is left at 0 stays as it is in the original.
+
+        Raises
+        ------
+        ConfigError
+            A budget is out of range, or cannot work with the other settings.
 
         Examples
         --------

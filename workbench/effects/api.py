@@ -143,8 +143,16 @@ def effect(
 
     Examples
     --------
-    >>> wb.effect("runs/first", without="kill").sentence  # doctest: +SKIP
-    >>> wb.effect("runs/first", grace="none", from_round=180)["loss_difference"].mean("pair")  # doctest: +SKIP
+    The example tape has five stored pairs for its kill, so ``pairs=0`` answers without training. The changed arm is
+    the one without the kill.
+
+    >>> from importlib.resources import files
+    >>> import workbench as wb
+    >>> effect = wb.effect(files("workbench") / "examples/demo-tape", without="kill", pairs=0)
+    >>> print(effect.sentence)
+    The kill of L1 at 24.97 s (fault 5) cost 0.0079 ± 0.0021 nats per byte by the end.
+    >>> effect.verdict, effect["loss_difference"].dims
+    ('better', ('pair', 'merge'))
     """
     changes = join_changes(changes, collect_what_if_settings(**values))
     _check_arguments(pairs, horizon, while_it_lasted, on)

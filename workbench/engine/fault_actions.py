@@ -52,12 +52,22 @@ class FaultActions(ABC):
         Parameters
         ----------
         kind : str
-            One of `workbench.faults.kinds.FAULT_KINDS`.
+            A kind of fault, such as ``kill``, ``slow`` or ``kill_syncer``; docs/faults/fault-kinds.md lists all.
         learner : int or str
-            Its target; -1 where that is the syncer.
+            A learner, as 2 or ``"L2"``. Leave it out for a fault of the syncer.
         **values
             The kind's own keys, as in a scenario: for_s or down_s [s], factor, count, delay_s and jitter_s [s],
             share, bytes_per_s, persistent, seed. A duration that is left out is 3 s, with a warning.
+
+        Returns
+        -------
+        int
+            The number of the fault, by which ``without`` of `workbench.what_if` and `workbench.effect` names it.
+
+        Raises
+        ------
+        ConfigError
+            The kind or one of its keys is unknown, a value is impossible, or the target is gone.
         """
         values = {key: plain_scalar(value) for key, value in values.items()}
         table = {"kind": kind, "learner": number_of(learner), **values}
@@ -245,14 +255,14 @@ class FaultActions(ABC):
             ``random`` (another update of the same norm), ``corrupt`` (bytes after the codec), ``shape`` (one
             element is missing).
         count : int
-            Number of contributions, or of steps.
+            Number of contributions to corrupt; with another ``part``, the number of steps.
         factor : float
-            Of ``scale``.
+            Factor on the update, for the kind ``scale``.
         persistent : bool
-            The learner's own weights too; of a kind that acts before the codec.
+            Whether the learner's own weights are corrupted too. It is for the kinds that act before the codec.
         part : str
-            ``weights``, ``moments`` or ``gradient``: ``nan``, ``inf`` and ``bits`` corrupt these before each of the
-            next ``count`` steps, and no contribution.
+            The target: by default the ``contribution``. The kinds ``nan``, ``inf`` and ``bits`` can instead corrupt the
+            learner's ``weights``, ``moments`` or ``gradient``, before each of its next ``count`` steps.
         """
         if kind not in NUMBER_KINDS:
             raise ConfigError(f"kind = {kind!r}; allowed: {', '.join(NUMBER_KINDS)}")
@@ -272,5 +282,10 @@ class FaultActions(ABC):
         ----------
         target : int or str
             A learner, as 2 or ``"L2"``.
+
+        Returns
+        -------
+        int
+            The number of faults that were ended; 0 if none was acting.
         """
         return int(self._ask({"verb": "heal", "target": number_of(target)})["healed"])

@@ -72,8 +72,9 @@ def launch(
         Whether the run continues when this process ends; otherwise it ends within seconds, its tape closed.
     faults : list of dict, path or FaultPlan, optional
         Tables of a scenario (`docs/faults/faults.md`), or its file; times count from the start of training [s].
+        By default no fault is planned.
     listening : Listening, optional
-        Start no learners: standalone ones connect to this address.
+        Address to which standalone learners connect. By default the run starts its own learners.
     under : path, optional
         Tape of a simulated cluster (`workbench.simulate_tape`), or a training run: its outages are injected into this
         run, scaled to ``until.seconds``. Without ``config``, the run also takes its number of learners and its rules
@@ -81,7 +82,7 @@ def launch(
     keep_batch : bool
         With ``under``: a learner that has lost slices keeps its batch size, so its steps take longer.
     on : str
-        With ``ray``, the learners run on the Ray cluster that this machine belongs to.
+        With ``ray``, the learners run on the Ray cluster that this machine belongs to; by default on this machine.
     elastic : bool
         With ``on="ray"``: each node that joins the cluster becomes one more learner.
     mirror : str or path, optional
@@ -106,10 +107,14 @@ def launch(
 
     Examples
     --------
+    Two learners train a tiny model for eight merges:
+
+    >>> import tempfile
     >>> import workbench as wb
-    >>> with wb.launch("tiny-4") as run:  # doctest: +SKIP
-    ...     run.kill(2)
-    ...     run.wait()
+    >>> with tempfile.TemporaryDirectory() as out, wb.launch("lab-4", out, learners=2, rounds=8) as run:
+    ...     exit_code = run.wait()
+    ...     print(exit_code, run.tape.wb.summary()["merges"])
+    0 8
     """
     cluster = None
     if under is not None:
@@ -260,6 +265,11 @@ def attach(run: PathArgument) -> Run:
     ----------
     run : path
         Folder of the run.
+
+    Returns
+    -------
+    Run
+        The run, with the same actions as one from `launch`.
 
     Raises
     ------

@@ -57,7 +57,15 @@ WARNINGS_LOG = "data_warnings.log"
 
 
 class RunEnded(RuntimeError):
-    """The run ended with an error, or before the awaited merge; ``code`` is its exit code."""
+    """The run ended with an error, or before the awaited merge; ``code`` is its exit code.
+
+    Parameters
+    ----------
+    line : str
+        The message: the last line of the run, or that it was over before the awaited merge.
+    code : int
+        The run's exit code, which is 0 if it ended normally (docs/start/questions.md). Also an attribute.
+    """
 
     def __init__(self, line: str, code: int) -> None:
         super().__init__(line)
@@ -70,6 +78,7 @@ class Run(FaultActions, ShortListing):
     Its actions take times in seconds, and a learner as a number or a label, such as 2 or ``"L2"``.
     The supervisor records every fault and its end.
     All actions raise `ConfigError` if the request cannot work, or if the target is gone (which is recorded too).
+    Right after a launch the learners have not started yet, so call ``run.wait(rounds=1)`` before you inject a fault.
 
     Parameters
     ----------
@@ -139,11 +148,28 @@ class Run(FaultActions, ShortListing):
     def status(self) -> RunStatus:
         """Return the present state: phase, merges, last merge, and state, step, loss and versions behind of each
         learner.
+
+        Returns
+        -------
+        dict
+            Among others ``phase`` (``starting``, ``running``, ``storage_full`` or ``ending``), ``merges`` so far, the
+            latest ``val_loss``, and ``learners`` with a dict for each. docs/reference/status.md lists all keys.
+
+        Raises
+        ------
+        ConfigError
+            The run is over.
         """
         return self._ask({"verb": "status"})["status"]
 
     def telemetry(self) -> Telemetry:
         """Subscribe to events from now on: records as they are journalled, status four times a second.
+
+        Returns
+        -------
+        Telemetry
+            A context manager. Iterating over it yields batches until the run is over. A batch has the new ``records``
+            in the order of the journal, and a ``status`` or None.
 
         Raises
         ------
@@ -163,13 +189,32 @@ class Run(FaultActions, ShortListing):
 
     @property
     def tape(self) -> Any:
-        """The tape, an `xarray.DataTree`, during the run and after it."""
+        """The tape, an `xarray.DataTree`, during the run and after it.
+
+        Each access opens the tape anew, as `workbench.open_tape` does. A tape that you keep does not grow with the run.
+
+        Examples
+        --------
+        >>> import tempfile
+        >>> import workbench as wb
+        >>> with tempfile.TemporaryDirectory() as out, wb.launch("lab-4", out, learners=1, rounds=4) as run:
+        ...     exit_code = run.wait()
+        ...     print(run.tape.wb.learners, run.tape["merges"].sizes["merge"])
+        [0] 4
+        """
         from workbench.tape import open_tape
 
         return open_tape(self.path)
 
     def outcome(self) -> tuple[int, str]:
-        """Return exit code and last line of a run that is over, after waiting for a supervisor that is about to end."""
+        """Return exit code and last line of a run that is over, after waiting for a supervisor that is about to end.
+
+        Returns
+        -------
+        tuple of (int, str)
+            The exit code, which is 0 after a normal end (docs/start/questions.md), and the line that says why the run
+            ended, which may be empty. The code is 3 if the supervisor left no message.
+        """
         child.wait_for(lambda: read_outcome(self.path) or not held(self.folder.supervisor_lock), OWNER_LIMIT_S)
         no_message = f"the supervisor of {self.path} ended without a message; see {self.folder.logs}"
         return read_outcome(self.path) or (3, no_message)
@@ -187,16 +232,32 @@ class Run(FaultActions, ShortListing):
         Parameters
         ----------
         changes : dict, optional
-            Settings by key, also dotted ones.
+            New values by key, such as ``{"inner.learning_rate": 1e-3}``.
         who : str
             Name under which the tape records the request.
         **values
-            Settings by name: ``quorum=3``, ``grace="200ms"``, ``merge=my_rule``.
+            New values as keywords: ``quorum=3``, ``grace="200ms"``, ``merge=my_rule``. The column *live* of
+            docs/reference/settings.md says which settings can change, and when a change takes effect.
+
+        Returns
+        -------
+        int
+            The revision: a number that grows with each change of the run's settings, and under which the tape records
+            this one.
 
         Raises
         ------
         ConfigError
             A key that cannot change live, or an impossible value.
+
+        Examples
+        --------
+        >>> import tempfile
+        >>> import workbench as wb
+        >>> with tempfile.TemporaryDirectory() as out, wb.launch("lab-4", out, learners=1) as run:
+        ...     merges = run.wait(rounds=1)
+        ...     print(run.set(merge="mean", grace="200ms"))
+        1
         """
         changes = join_changes(changes, collect_live_settings(**values))
         given = resolve_options(read_settings(changes), self._part)
@@ -221,6 +282,16 @@ class Run(FaultActions, ShortListing):
             Number of learners, 1 to 64.
         who : str
             Name under which the tape records the request.
+
+        Returns
+        -------
+        list of int
+            The number of each new learner, by which other actions address it.
+
+        Raises
+        ------
+        ConfigError
+            ``count`` is out of range, or the run cannot take further learners.
         """
         if isinstance(count, bool) or not isinstance(count, int) or not 1 <= count <= ADDED_MAX:
             raise ConfigError(f"count = {count!r}; allowed: 1 to {ADDED_MAX} learners at a time")
@@ -272,6 +343,11 @@ class Run(FaultActions, ShortListing):
         timeout_s : float
             Longest wait for the checkpoint [s].
 
+        Returns
+        -------
+        int
+            The number of the checkpoint, as ``checkpoint`` of `workbench.resume` and `workbench.load_weights` takes it.
+
         Raises
         ------
         ConfigError
@@ -288,6 +364,11 @@ class Run(FaultActions, ShortListing):
             Name under which the tape records the request.
         timeout_s : float
             Longest wait for the checkpoint [s].
+
+        Returns
+        -------
+        int
+            The number of the checkpoint.
         """
         return self.checkpoint(who, timeout_s)
 
@@ -301,14 +382,14 @@ class Run(FaultActions, ShortListing):
         Parameters
         ----------
         rounds : int, optional
-            Number of merges since the start of the run.
+            Number of merges since the start of the run to wait for; by default it waits for the end of the run.
         timeout_s : float, optional
             Longest wait [s]; unlimited by default.
 
         Returns
         -------
         int
-            Merges done, or the run's exit code.
+            With ``rounds``, the merges done, which may be more. Without it, the exit code 0, since any other raises.
 
         Raises
         ------
@@ -319,6 +400,15 @@ class Run(FaultActions, ShortListing):
         KeyboardInterrupt
             After Ctrl-C, or a SIGTERM for which the program has no handler. The latter first stops the run with a
             checkpoint, unless it is detached or attached.
+
+        Examples
+        --------
+        >>> import tempfile
+        >>> import workbench as wb
+        >>> with tempfile.TemporaryDirectory() as out, wb.launch("lab-4", out, learners=1) as run:
+        ...     merges = run.wait(rounds=2)
+        ...     print(merges >= 2, run.running)
+        True True
         """
         check_optional_number("rounds", rounds)
         check_optional_number("timeout_s", timeout_s)
@@ -425,7 +515,12 @@ class Run(FaultActions, ShortListing):
         Parameters
         ----------
         timeout_s : float
-            Longest wait after the checkpoint and the last evaluation [s]; then `TimeoutError` is raised.
+            Longest wait after the checkpoint and the last evaluation [s].
+
+        Raises
+        ------
+        TimeoutError
+            The run has not ended by then. The message names any process that makes no progress.
         """
         until = time.monotonic() + timeout_s
         asked = False

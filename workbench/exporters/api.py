@@ -308,7 +308,7 @@ def export(
         with a file for each table; ``tensorboard``: a folder with an event file. For the model, ``hf``: a folder for
         transformers; ``safetensors``: one file; ``orbax``: a checkpoint folder.
     out : path
-        File or folder.
+        The file or folder to write.
     force : bool
         Replace a file that is no part of a run, or a folder that holds only an earlier export of this format.
     checkpoint : int, optional

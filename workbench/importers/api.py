@@ -124,6 +124,12 @@ def import_logs(
     progress : callable, optional
         Called repeatedly with the share of the work that is done, and the current activity.
 
+    Returns
+    -------
+    Imported
+        A report with the ``path`` of the run, the names of the ``replicas``, the numbers of ``steps``, ``syncs`` and
+        ``evaluations``, the fields that were ``recognised``, and ``remarks`` on what was assumed.
+
     Raises
     ------
     TapeError

@@ -75,8 +75,11 @@ def load_weights(
 
     Examples
     --------
-    >>> wb.load_weights("runs/first").params["embedding"].shape  # doctest: +SKIP
-    (256, 128)
+    >>> import workbench as wb
+    >>> run = wb.testing.train_tiny(rounds=8)
+    >>> weights = wb.load_weights(run.path)
+    >>> weights.merges, weights.params["embedding"].shape
+    (8, (256, 16))
     """
     checkpoint = resolve_checkpoint(checkpoint, snapshot)
     if recompute and checkpoint is not None:

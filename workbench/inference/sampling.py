@@ -47,12 +47,12 @@ def sample(
     run : path or xarray.DataTree
         A run of a built-in or published language model, finished or not.
     prompt : str
-        An empty one starts a new document.
+        The text to continue. An empty one starts a new document.
     max_new_tokens : int
         Most tokens to sample. Sampling also stops at the end-of-document token, and at the stop tokens of the published
         model that was fine-tuned.
     temperature : float
-        0 is greedy decoding.
+        Divisor of the logits; 0 is greedy decoding.
     top_k : int
         Number of most probable tokens to draw from; 0 for all.
     seed : int
@@ -65,6 +65,11 @@ def sample(
         ``hf:NAME`` or a ``tokenizer.json``, for a run on token ids that recorded none.
     progress : callable, optional
         Called with (tokens so far, ``max_new_tokens``).
+
+    Returns
+    -------
+    str
+        The prompt followed by the sampled text, without the token that stopped it.
 
     Raises
     ------

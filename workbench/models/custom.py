@@ -61,7 +61,7 @@ class Model:
     loss : callable, optional
         ``loss(model, batch)``; it may also take ``key`` and ``train``. By default next-token cross entropy.
     example : pytree, optional
-        A batch from which a Linen module infers its shapes. By default token ids (1, context + 1).
+        A batch from which a Linen module infers its shapes. By default token ids (1, seq_len + 1).
     kinds : mapping, optional
         Kind by glob of tensor names: ``embedding``, ``head``, ``matrix`` or ``vector``.
     layers : str, optional

@@ -135,8 +135,14 @@ def sweep(
 
     Examples
     --------
-    >>> results = wb.sweep({"merge": ["rda", "mean"]}, seeds=5, preset="tiny-4")  # doctest: +SKIP
-    >>> print(wb.verdict(results))  # doctest: +SKIP
+    >>> import tempfile
+    >>> import workbench as wb
+    >>> with tempfile.TemporaryDirectory() as out:
+    ...     results = wb.sweep({"merge": ["rda", "mean"]}, seeds=2, preset="lab-4", rounds=8, out=out)
+    >>> dict(results["val_loss"].sizes)
+    {'merge': 2, 'seed': 2}
+    >>> wb.verdict(results).pairs
+    2
     """
     plan = plan_sweep(
         settings,

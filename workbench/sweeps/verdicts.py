@@ -57,14 +57,22 @@ def verdict(
         ``lower`` or ``higher``, if the variable has no attribute ``better``. Without it, a logged value gets its
         difference and no winner.
     key : str
-        The setting, if several have both values; without ``between``, by default the first that varies.
+        The setting whose values are compared. By default it is the one that has both values of ``between``, or
+        without ``between`` the first that varies.
     level : float
-        Coverage of the interval.
+        Coverage of the interval, between 0 and 1.
     margin : float, optional
         Margin of parity, as a share of the second value's mean; for the validation loss by default that of the sweep.
     along : str, optional
         The dimension over which to state a trend, in place of averaging over it; by default the sweep's ``along``.
         The reference is the first value of the compared setting, or the second of ``between``.
+
+    Returns
+    -------
+    Verdict
+        It prints as a finding with a table and caveats; ``headline`` is its first sentence. ``better`` is the value
+        that is ahead, or None if the seeds do not decide. ``difference`` is the mean of the first value minus that of
+        the second, with its interval from ``low`` to ``high``.
 
     Raises
     ------
@@ -108,10 +116,15 @@ def verdict(
 
     Examples
     --------
-    >>> losses = [[1.50, 1.52, 1.49], [1.56, 1.57, 1.54]]
-    >>> results = xr.Dataset({"val_loss": (("merge", "seed"), losses)}, {"merge": ["rda", "mean"]})
-    >>> verdict(results, "val_loss", between=("rda", "mean"), better="lower").headline
-    'rda is ahead of mean in validation loss, by 0.053 ± 0.014.'
+    A stored sweep stands in for the result of `workbench.sweep`:
+
+    >>> import workbench as wb
+    >>> results = wb.example_map("grace").isel(stragglers=-1)
+    >>> verdict = wb.verdict(results, between=("five steps", "no window"))
+    >>> verdict.better, verdict.pairs
+    ('five steps', 10)
+    >>> print(verdict.headline)
+    five steps is ahead of no window in validation loss, by 0.040 ± 0.012 nats per byte.
     """
     inputs = open_inputs(sweep, variable, better)
     if not 0 < level < 1:

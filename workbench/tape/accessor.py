@@ -107,7 +107,17 @@ class TapeAccessor:
         Parameters
         ----------
         kind : Kind, int or str, or several, optional
-            For example ``Kind.MERGED``, ``"merged"``.
+            The kinds to select, such as ``"merged"`` or ``Kind.MERGED``; by default all.
+
+        Returns
+        -------
+        xarray.Dataset
+            The rows of ``tape["events"]`` along ``event``, in journal order. docs/reference/tape.md lists the columns.
+
+        Raises
+        ------
+        TapeError
+            No kind has such a name; the message lists the names.
         """
         events = self._tree["events"].dataset
         numbers = np.arange(events.sizes["event"])
@@ -126,6 +136,11 @@ class TapeAccessor:
         ----------
         dataset : xarray.Dataset or xarray.DataArray, optional
             Codes of any shape, or a table with the variable ``reason``. By default those of all events, (event,).
+
+        Returns
+        -------
+        numpy.ndarray of str
+            The text of each code, in the shape of the codes; empty for the code -1.
         """
         codes = self._tree["events"].dataset["reason"] if dataset is None else dataset
         if isinstance(codes, xr.Dataset):

@@ -101,10 +101,13 @@ def open_tape(path: PathArgument) -> Tape:
 
     Examples
     --------
-    >>> open_tape("/no/such/run")
-    Traceback (most recent call last):
-    ...
-    workbench.errors.TapeError: /no/such/run holds no tape: there is no such folder; give a run folder or ...
+    >>> from importlib.resources import files
+    >>> import workbench as wb
+    >>> tape = wb.open_tape(files("workbench") / "examples/demo-tape")
+    >>> tape.wb.learners, tape.wb.summary()["merges"]
+    ([0, 1, 2, 3], 86)
+    >>> tape["merges"].sel(time_s=slice(25, 27))["merge"].values.tolist()
+    [55, 56, 57, 58]
     """
     path = temporary_copy(open_mirror(path)) if is_mirror(path) else Path(path)
     folder = RunFolder(path)

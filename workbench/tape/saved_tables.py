@@ -34,6 +34,17 @@ def restore_selection(data: Data) -> Data:
     data : xarray.Dataset, xarray.DataArray or xarray.DataTree
         A table, a metric, a column, or the NetCDF export of a tape. It is not changed, and no values are copied.
 
+    Returns
+    -------
+    xarray.Dataset, xarray.DataArray or xarray.DataTree
+        The same values, whose ``sel`` takes any coordinate of the rows, such as ``learner``. An object that selects so
+        already is returned as it is.
+
+    Raises
+    ------
+    TypeError
+        ``data`` is no xarray object.
+
     Notes
     -----
     A file does not say whether a table of steps was selected. Its rows are aligned by position if a local step

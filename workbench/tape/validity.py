@@ -53,9 +53,15 @@ def changed_inputs(digests: Mapping[str, str], asked: Mapping[str, str] = {}) ->
     Parameters
     ----------
     digests : mapping
-        The inputs that the result recorded. Files, variables, libraries and the workbench's code are looked up here.
+        The digest of each input by its name, as the result recorded them; `workbench.study_inputs` returns such a
+        mapping. This function finds today's digests of files, variables, libraries and the workbench's code itself.
     asked : mapping
         Today's values of further inputs, such as settings and devices. Any other input is not compared.
+
+    Returns
+    -------
+    list of str
+        The keys of ``digests`` whose value is another today, or was not known when the result was made.
 
     Notes
     -----

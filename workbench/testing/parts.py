@@ -109,7 +109,10 @@ def check_part(
 
     Examples
     --------
-    >>> check_part("weights", "tokens")[:3]
+    >>> import workbench as wb
+    >>> def weighted_mean(v, w):
+    ...     return w @ v
+    >>> wb.testing.check_part("merge", weighted_mean)[:3]
     ['ordinary', 'few_rows', 'missing_learners']
     """
     __tracebackhide__ = True

@@ -57,11 +57,19 @@ def recorded_merge(
     Parameters
     ----------
     run : path or xarray.DataTree
-        A run of either clock, or its tape.
+        A run of real processes or in virtual time, or its tape.
     merge : int
         Row of the tape's table of merges, from 0; a negative one counts from the end.
-    trust, data
-        As for `workbench.replay`.
+    trust : bool, function or list of functions
+        Allows the run's custom parts to be executed; see `workbench.replay`.
+    data : path, optional
+        Location of the run's corpus, if it has moved.
+
+    Returns
+    -------
+    RecordedMerge
+        The outer gradients ``v`` (learner, n), their weights ``w`` (learner,), the ``state`` and ``ctx`` that the rule
+        was given, and its result ``delta`` (n,).
 
     Raises
     ------
@@ -112,9 +120,11 @@ def assert_replays(run: PathArgument | xr.DataTree, *, trust: Any = False, data:
     Parameters
     ----------
     run : path or xarray.DataTree
-        A run of either clock, or its tape.
-    trust, data
-        As for `workbench.replay`.
+        A run of real processes or in virtual time, or its tape.
+    trust : bool, function or list of functions
+        Allows the run's custom parts to be executed; see `workbench.replay`.
+    data : path, optional
+        Location of the run's corpus, if it has moved.
 
     Raises
     ------

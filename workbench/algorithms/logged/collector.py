@@ -63,11 +63,15 @@ def log(**values: Any) -> None:
 
     Examples
     --------
-    >>> def probe(v, w, state):
-    ...     log(spread=v.std(0).mean())
+    A run stores the source of a custom part, so define it in a file or in a notebook's cell:
+
+    >>> import workbench as wb
+    >>> def counting_mean(v, w):
+    ...     wb.log(contributions=len(v))
     ...     return w @ v
-    >>> probe(np.eye(2), np.array([0.5, 0.5]), None)
-    array([0.5, 0.5])
+    >>> run = wb.testing.train_tiny(merge=counting_mean, quorum=4, rounds=3)
+    >>> run.tape.wb.logged()["contributions"].values.tolist()
+    [4.0, 4.0, 4.0]
     """
     caller = sys._getframe(1)
     part_line = find_calling_part(caller)

@@ -38,10 +38,15 @@ def baseline(run: RunLike) -> RunConfig:
     run : path or xarray.DataTree
         Run folder or open tape.
 
+    Returns
+    -------
+    RunConfig
+        The configuration, for `workbench.launch` or `workbench.train_virtual`. Nothing is trained.
+
     Raises
     ------
     ConfigError
-        The run was imported, or has made no whole step.
+        The run was imported, has made no whole step, or was trained by a script whose batch cannot be scaled.
 
     Examples
     --------

@@ -202,7 +202,14 @@ def compare(
     axis : str
         Common axis of the curves: ``tokens_processed``, ``tokens_merged``, ``time_s`` (wall), ``merges``, ``rounds``.
     reach : sequence of float
-        Losses whose costs are reported [nats].
+        Validation losses [nats]. For each, the result has the cost at which every run reached it.
+
+    Returns
+    -------
+    Comparison
+        It prints as a report. Its attributes include the ``settings`` that differ, the final ``figures`` of each run,
+        their ``differences`` to the first run, the loss ``curves`` on ``axis``, the ``first_divergence`` and the
+        ``caveats``. ``to_json()`` returns all as plain data.
 
     Raises
     ------

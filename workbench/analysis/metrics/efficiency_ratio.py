@@ -130,9 +130,17 @@ def efficiency_ratio(
     loss : float
         Validation loss to reach [nats].
     of : str
-        See `tokens_to`.
+        The cost: ``tokens_processed``, ``tokens_merged``, ``time_s`` [s], ``merges``, ``rounds``, ``bytes_sent`` or
+        ``bytes_total``.
     level : float
-        Coverage, between 0 and 1.
+        Coverage of the interval, between 0 and 1.
+
+    Returns
+    -------
+    EfficiencyRatio
+        ``ratio`` is the cost of A divided by that of B, so below 1 A is cheaper. Its interval is from ``low`` to
+        ``high``. ``a`` and ``b`` have the cost of each run, and ``unreached_runs`` names those that never reached the
+        loss.
 
     Raises
     ------

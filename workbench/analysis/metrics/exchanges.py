@@ -94,7 +94,17 @@ def payload_bytes(source: TableSource) -> Traffic:
 
     The first weights count as updates; headers and learners' states do not count. Under an emulated topology, and
     for data parallel, these are the bytes that the syncer really carried, and not the method's: ``efficiency()`` has
-    those. It raises `TapeError` for an import and for a simulated cluster, which have no payloads.
+    those.
+
+    Returns
+    -------
+    Traffic
+        The named tuple (``up``, ``down``) [B].
+
+    Raises
+    ------
+    TapeError
+        The tape is of an import or of a simulated cluster, which have no payloads.
     """
     tables = tables_of(source)
     if not has_payloads(source):

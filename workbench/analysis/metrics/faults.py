@@ -64,7 +64,8 @@ def fault_costs(source: TableSource) -> xr.Dataset:
     Returns
     -------
     xarray.Dataset
-        ``after_s`` (fault, phase): from the fault to each of `PHASES` [s], NaN if it was not reached or does not apply;
+        ``after_s`` (fault, phase): time from the fault to the phases ``noticed``, ``restarted``, ``state``, ``step``
+        and ``merge`` of the recovery [s], NaN if one was not reached or does not apply;
         ``merges_missed`` (fault), -1 for the syncer; ``recovered`` (fault): whether the learner took part in merges
         again, or for the syncer whether there was another merge. Coordinates ``kind``, ``learner`` (-1: the syncer)
         and ``time_s``, from the start of training.

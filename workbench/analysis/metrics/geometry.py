@@ -170,7 +170,15 @@ def against_m(data: xr.Dataset, names: tuple[str, ...]) -> xr.Dataset:
 
 
 def router_load(source: TableSource) -> xr.Dataset:
-    """Return the distribution of tokens over experts in each step; empty for a model without experts."""
+    """Return the distribution of tokens over experts in each step; empty for a model without experts.
+
+    Returns
+    -------
+    xarray.Dataset
+        ``load`` (step, layer, expert), each expert's share of the router's choices; ``dropped`` (step, layer), the
+        share of the choices that found their expert full; and the ``balance`` loss (step, layer), which is 1 if all
+        experts are equal. The coordinate ``learner`` says whose step it is.
+    """
     tables = tables_of(source)
     step_metrics = {event: detail.get("measures", {}) for event, detail in tables.details_of(Kind.STEP_ENDED).items()}
     routed = {event: metrics for event, metrics in step_metrics.items() if "load" in metrics}

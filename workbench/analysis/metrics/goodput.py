@@ -296,7 +296,13 @@ def goodput(source: TableSource) -> xr.Dataset:
 
 
 def uptime(source: TableSource) -> xr.DataArray:
-    """Return the share of the time in which some learner makes progress."""
+    """Return the share of the time in which some learner makes progress.
+
+    Returns
+    -------
+    xarray.DataArray
+        A scalar from 0 to 1.
+    """
     return xr.DataArray(xr.Variable(*variable((), uptime_of(tables_of(source)), "system uptime")), name="uptime")
 
 
@@ -308,7 +314,7 @@ def goodput_over_time(source: TableSource, bins: int = 60) -> xr.Dataset:
     source : tape or tables
         Omit it when you call this as a method of ``tape.wb``.
     bins : int
-        Number of parts.
+        Number of bins into which the time of the run is divided.
 
     Returns
     -------

@@ -64,7 +64,14 @@ def token_fates(source: TableSource) -> xr.Dataset:
 
 
 def token_fates_by_round(source: TableSource) -> xr.Dataset:
-    """Return the run totals of the token ledger just after every merge."""
+    """Return the run totals of the token ledger just after every merge.
+
+    Returns
+    -------
+    xarray.Dataset
+        Along ``merge``: ``tokens_processed``, and a variable for each fate as in `ledger`, such as ``tokens_merged``.
+        docs/reference/tables.md lists all variables.
+    """
     fates = fates_at_merges(tables_of(source))
     return dataset("merge", fates, {}).set_coords(["round", "event"])
 
@@ -77,6 +84,11 @@ def tokens_by_reason(source: TableSource) -> xr.DataArray:
     ``round_skipped``. Any other reason for which the syncer left a contribution out appears under its own name. If a
     learner dies after its contribution has arrived, and the contribution is then merged, its tokens move from lost to
     merged.
+
+    Returns
+    -------
+    xarray.DataArray
+        Tokens along ``reason``, with the coordinate ``fate``. Merged and local tokens have no reason, and are left out.
     """
     by_fate = ledger_of(tables_of(source)).by_reason()
     rows = [(fate, reason, tokens) for fate, reasons in by_fate.items() for reason, tokens in reasons.items()]
@@ -89,13 +101,26 @@ def tokens_by_reason(source: TableSource) -> xr.DataArray:
 
 
 def merged_share(source: TableSource) -> float:
-    """Return the share of the processed tokens that entered a merge; NaN before the first step."""
+    """Return the share of the processed tokens that entered a merge; NaN before the first step.
+
+    Returns
+    -------
+    float
+        ``tokens_merged`` divided by ``tokens_processed``, from 0 to 1.
+    """
     totals = ledger_of(tables_of(source)).totals()
     return totals["tokens_merged"] / totals["tokens_processed"] if totals["tokens_processed"] else math.nan
 
 
 def ledger(source: TableSource) -> dict[str, Any]:
     """Return the run totals of the token ledger at the end of the tape, after checking that all accounts balance.
+
+    Returns
+    -------
+    dict of str to float
+        ``tokens_processed``, and the fates that add up to it: ``tokens_merged``, ``tokens_overwritten``,
+        ``tokens_not_merged``, ``tokens_blended``, ``tokens_lost``, ``tokens_rolled_back`` and ``tokens_local``. A token
+        has a fate in each fragment, which counts by the fragment's share of the model.
 
     Raises
     ------

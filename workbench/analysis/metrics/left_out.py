@@ -34,6 +34,11 @@ def left_out_share(source: TableSource) -> float | None:
     """Return the part of the merged share that the merge rule left out; None if the rule reports no weights.
 
     Like the merged share, it is a share of the processed tokens. It counts contributions whose reported weight is 0.
+
+    Returns
+    -------
+    float or None
+        The share, from 0 to ``merged_share()``. It is also None before the first step.
     """
     tables = tables_of(source)
     tokens = _count_left_out_tokens(tables)

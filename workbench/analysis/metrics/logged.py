@@ -101,6 +101,17 @@ def logged(source: TableSource, *names: str, per: str | None = None) -> xr.Datas
     ``tokens_processed`` and ``event``, with -1 where one does not apply. ``rolled_back`` marks those that a return to a
     checkpoint discarded. The values of a fold reach the tape with the learner's next step, so those just before a kill
     or the end of the run are missing.
+
+    Examples
+    --------
+    >>> import workbench as wb
+    >>> def logging_mean(v, w):
+    ...     wb.log(largest_weight=w.max())
+    ...     return w @ v
+    >>> run = wb.testing.train_tiny(merge=logging_mean, quorum=4, weights="uniform", rounds=3)
+    >>> logged = run.tape.wb.logged("largest_weight", per="merge")
+    >>> logged["largest_weight"].values.tolist(), logged["fragment"].values.tolist()
+    ([0.25, 0.25, 0.25], [1, 0, 1])
     """
     if per is not None and per not in PER:
         raise ConfigError(f"per = {per!r}; allowed: {', '.join(PER)}")

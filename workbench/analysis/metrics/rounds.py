@@ -113,7 +113,15 @@ def _contributor_counts(tables: Tables) -> Array:
 
 
 def rounds(source: TableSource) -> xr.Dataset:
-    """Return one row for each round with the time of each of its states."""
+    """Return one row for each round with the time of each of its states.
+
+    Returns
+    -------
+    xarray.Dataset
+        Along ``row``, in order of opening: ``round``, ``fragment``, ``outcome`` and the number of learners
+        ``included``. ``open_s``, ``ready_s``, ``grace_s``, ``pull_s``, ``merge_s``, ``commit_s`` and ``send_s`` are the
+        times in each state [s], NaN if it was not reached. docs/reference/tables.md lists all variables.
+    """
     columns = rounds_of(tables_of(source))
     meanings = {name: f"time spent in the {name[:-2]} state [s]" for name in DURATIONS} | {"opened_ns": "opened [ns]"}
     return dataset("row", columns | {"outcome": np.array(OUTCOMES)[columns["outcome"]]}, meanings)

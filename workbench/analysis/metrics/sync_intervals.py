@@ -20,7 +20,13 @@ def effective_period(source: TableSource, period: int | None = None) -> xr.Datas
     source : tape or tables
         Omit it when you call this as a method of ``tape.wb``.
     period : int, optional
-        H [steps]; by default that of the run.
+        The sync interval H by which ``unusual`` is judged [steps]; by default that of the run.
+
+    Returns
+    -------
+    xarray.Dataset
+        Along ``fold``: the local ``steps`` since the learner's previous fold of that fragment, and ``unusual``, with
+        the ``learner`` and the ``fragment``. docs/reference/tables.md lists all variables.
     """
     tables = tables_of(source)
     if period is None:

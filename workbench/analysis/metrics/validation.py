@@ -57,6 +57,12 @@ def validation_curve(source: TableSource) -> xr.Dataset:
 
     After a return to a checkpoint, evaluations start again from there. Curves, final losses and comparisons leave out
     the evaluations of the discarded weights, but ``tape["evals"]`` and the timeline keep them.
+
+    Returns
+    -------
+    xarray.Dataset
+        Along ``eval``: the validation ``loss`` [nat], and the ``merges``, merged ``tokens``, ``tokens_processed`` and
+        ``time_s`` [s] of the evaluated weights. ``ended_s`` is the time at which the evaluation ended [s].
     """
     tables = tables_of(source)
     columns = read_validation_curve(tables)
@@ -86,6 +92,13 @@ def _read_evaluation_ends_s(tables: Tables) -> Array:
 def efficiency(source: TableSource) -> xr.Dataset:
     """Return the validation loss against tokens processed, tokens merged, time, merges, rounds and bytes, by
     evaluation.
+
+    Returns
+    -------
+    xarray.Dataset
+        Along ``eval``: the validation ``loss`` [nat], and the costs of the evaluated weights. These are
+        ``tokens_processed``, ``tokens_merged``, ``time_s`` [s], ``merges``, ``rounds``, ``bytes_sent`` by the learners,
+        and ``bytes_total`` in both directions.
     """
     columns = read_loss_and_costs(tables_of(source))
     curve = dataset("eval", columns, MEANINGS)
@@ -104,7 +117,7 @@ def tokens_to(source: TableSource, loss: float, of: str = "tokens_processed") ->
     loss : float
         Validation loss to reach [nats].
     of : str
-        ``tokens_processed``, ``tokens_merged``, ``time_s`` [s], ``merges``, ``rounds``, ``bytes_sent`` or
+        The cost: ``tokens_processed``, ``tokens_merged``, ``time_s`` [s], ``merges``, ``rounds``, ``bytes_sent`` or
         ``bytes_total``.
 
     Returns
@@ -116,7 +129,7 @@ def tokens_to(source: TableSource, loss: float, of: str = "tokens_processed") ->
     Raises
     ------
     ConfigError
-        For another ``of``.
+        ``of`` is none of these costs.
     """
     check_axis(of)
     columns = read_loss_and_costs(tables_of(source))

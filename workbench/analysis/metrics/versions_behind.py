@@ -20,7 +20,13 @@ def behind(source: TableSource, at: Array | Sequence[int] | None = None) -> xr.D
     source : tape or tables
         Omit it when you call this as a method of ``tape.wb``.
     at : array of int, optional
-        (event,): numbers of events on the tape.
+        Rows of ``tape["events"]`` after which to measure, (event,); by default those of all merges.
+
+    Returns
+    -------
+    xarray.Dataset
+        ``behind`` (event, learner) [versions]: the syncer's version of a fragment minus the last that the learner has
+        applied, as a mean over the fragments that is weighted by their sizes.
     """
     tables = tables_of(source)
     if isinstance(at, Sequence):

@@ -138,9 +138,13 @@ def open_runs(source: Any, *, reach: float | Iterable[float] | None = None, tabl
 
     Examples
     --------
-    >>> runs = wb.open_runs("runs/sweep")  # doctest: +SKIP
-    >>> runs["loss_by_tokens"].mean("seed", skipna=False).plot(hue="merge")  # doctest: +SKIP
-    >>> print(wb.verdict(runs.sel(target_loss=2.5), "tokens_to_loss"))  # doctest: +SKIP
+    >>> import workbench as wb
+    >>> trained = [wb.testing.train_tiny(merge=merge, eval_every=8) for merge in ("mean", "rda")]
+    >>> runs = wb.open_runs(trained)
+    >>> runs["merge"].values.tolist()
+    ['mean', 'rda']
+    >>> runs["loss_by_tokens"].dims
+    ('merge', 'seed', 'tokens_processed')
     """
     runs = _collect_runs(source, reach, table)
     if isinstance(source, xr.Dataset):  # the result has the caller's type, which ``xr.testing`` compares

@@ -48,6 +48,15 @@ def example_map(name: str) -> xr.Dataset:
     ------
     ConfigError
         There is no map or trend of that name.
+
+    Examples
+    --------
+    >>> import workbench as wb
+    >>> study = wb.example_map("grace")
+    >>> dict(study["val_loss"].sizes)
+    {'grace_window': 3, 'stragglers': 5, 'seed': 10}
+    >>> print(study.attrs["advice"])
+    If the quorum leaves most learners out, use a window that covers a step of the slowest.
     """
     files = list_maps()
     if str(name) not in files:

@@ -39,6 +39,12 @@ def read_failures(
     days : float, optional
         Time that the log covers [d]; from its first to its last row by default.
 
+    Returns
+    -------
+    FailureLog
+        The ``node``, ``start_s`` and ``end_s`` of each failure [s since the first row]. Its method ``cluster`` returns
+        a `Cluster` that fails as often, and ``faults`` returns the failures as faults for `workbench.launch`.
+
     Raises
     ------
     ConfigError

@@ -58,7 +58,7 @@ def evaluate_tasks(
     tasks : str, path, or a list of them
         Names of lm-eval's tasks, groups or tags, or YAML files in its format. Commas separate several in one text.
     limit : int, optional
-        Score only the first documents of each task.
+        Number of documents to score, from the start of each task; by default all.
     num_fewshot : int, optional
         Examples in each prompt; by default each task's own number. A task that sets 0 keeps it.
     tokenizer : str, optional

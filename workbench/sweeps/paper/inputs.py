@@ -21,11 +21,18 @@ def study_inputs(study: str, *, on: str = "", published: bool = False) -> dict[s
     Parameters
     ----------
     study : str
-        Such as ``"paper/failures"``.
+        Name of the study, such as ``"paper/failures"``.
     on : str
-        Where it trains, as for `workbench.sweep`.
+        ``ray`` if it trains on a Ray cluster; by default it trains on this machine.
     published : bool
         Whether the numbers are to hold on every machine and in later versions, until a correction changes values.
+
+    Returns
+    -------
+    dict of str to str
+        A digest or version for each input, by name: the study's settings, its corpus and the revision of the results.
+        Unless ``published``, also the libraries, the workbench's code and the devices. `workbench.changed_inputs` takes
+        it.
 
     Notes
     -----

@@ -70,7 +70,18 @@ def past(tree: xr.DataTree, event: int) -> EventSet:
     Parameters
     ----------
     event : int
-        Index in /events.
+        Row of ``tape["events"]``, from 0; a negative one counts from the end.
+
+    Returns
+    -------
+    EventSet
+        The earlier events, without the event itself. ``events()`` returns their numbers, and ``mask()`` a boolean for
+        each event of the tape. ``len`` and ``in`` work too.
+
+    Raises
+    ------
+    TapeError
+        There is no such event.
     """
     index = index_of(tree)
     event = index.checked(event)
@@ -84,7 +95,18 @@ def future(tree: xr.DataTree, event: int) -> EventSet:
     Parameters
     ----------
     event : int
-        Index in /events.
+        Row of ``tape["events"]``, from 0; a negative one counts from the end.
+
+    Returns
+    -------
+    EventSet
+        The later events, without the event itself. ``events()`` returns their numbers, and ``mask()`` a boolean for
+        each event of the tape. ``len`` and ``in`` work too.
+
+    Raises
+    ------
+    TapeError
+        There is no such event.
     """
     index = index_of(tree)
     event = index.checked(event)
@@ -97,7 +119,18 @@ def concurrent(tree: xr.DataTree, event: int) -> EventSet:
     Parameters
     ----------
     event : int
-        Index in /events.
+        Row of ``tape["events"]``, from 0; a negative one counts from the end.
+
+    Returns
+    -------
+    EventSet
+        The concurrent events. ``events()`` returns their numbers, and ``mask()`` a boolean for each event of the tape.
+        ``len`` and ``in`` work too.
+
+    Raises
+    ------
+    TapeError
+        There is no such event.
     """
     index = index_of(tree)
     event = index.checked(event)
@@ -115,7 +148,17 @@ def before(tree: xr.DataTree, a: int, b: int) -> bool:
     Parameters
     ----------
     a, b : int
-        Indices in /events.
+        Rows of ``tape["events"]``, from 0; a negative one counts from the end.
+
+    Returns
+    -------
+    bool
+        True if a causal chain leads from ``a`` to ``b``.
+
+    Raises
+    ------
+    TapeError
+        There is no such event.
     """
     index = index_of(tree)
     return index.before(index.checked(a), index.checked(b))
@@ -132,6 +175,11 @@ def cut(tree: xr.DataTree, event: int | None = None, time_ns: int | None = None)
     time_ns : int, optional
         The largest cut with events up to this time only, each on its own process's clock (clocks of several machines
         may differ). Events whose causes are later on another clock are left out.
+
+    Returns
+    -------
+    Cut
+        The events of the cut, as a set like that of `past`. Its ``left_out`` is the set of those that were left out.
 
     Raises
     ------
@@ -157,13 +205,19 @@ def direct_causes(tree: xr.DataTree, event: int) -> list[CausalLink]:
     Parameters
     ----------
     event : int
-        Index in /events.
+        Row of ``tape["events"]``, from 0; a negative one counts from the end.
 
     Returns
     -------
     list of CausalLink
-        (event, how), ascending: the predecessor on its own process; the send that its record names; and of the other
-        events known to its process, the latest ones.
+        The ``event`` of each cause in ascending order, and ``how`` it is one. These are the previous event of the same
+        process (``program order``), the send that the record names (``message``), and the latest of the other events
+        that the process knew of (``heard``).
+
+    Raises
+    ------
+    TapeError
+        There is no such event.
     """
     index = index_of(tree)
     return index.direct_causes(index.checked(event))
@@ -175,7 +229,18 @@ def direct_effects(tree: xr.DataTree, event: int) -> list[CausalLink]:
     Parameters
     ----------
     event : int
-        Index in /events.
+        Row of ``tape["events"]``, from 0; a negative one counts from the end.
+
+    Returns
+    -------
+    list of CausalLink
+        The ``event`` of each effect, and ``how`` it follows: by ``program order``, by a ``message`` that its record
+        names, or ``heard`` through a message that only the vector clock shows.
+
+    Raises
+    ------
+    TapeError
+        There is no such event.
     """
     index = index_of(tree)
     return index.direct_effects(index.checked(event))
@@ -187,7 +252,7 @@ def arrows(tree: xr.DataTree, event: int, depth: int = 1, most: int = ARROWS_MAX
     Parameters
     ----------
     event : int
-        Index in /events.
+        Row of ``tape["events"]``, from 0; a negative one counts from the end.
     depth : int
         1: only direct causes and effects of the event; 2: also those of these; …
     most : int
@@ -208,7 +273,13 @@ def path(tree: xr.DataTree, a: int, b: int) -> Chain:
     Parameters
     ----------
     a, b : int
-        Indices in /events.
+        Rows of ``tape["events"]``, from 0; a negative one counts from the end.
+
+    Returns
+    -------
+    Chain
+        It prints a line for each event. ``events`` has their numbers from ``a`` to ``b``, and ``links`` also has the
+        relation of each to the one before.
 
     Raises
     ------

@@ -269,9 +269,16 @@ def at(tree: xr.DataTree, event: int | None = None, time_s: float | None = None)
     Parameters
     ----------
     event : int, optional
-        Index in /events; negative counts from the end.
+        Row of ``tape["events"]``, from 0; a negative one counts from the end.
     time_s : float, optional
         Instead of an event: the last one that was recorded by this time of the syncer [s from the start of training].
+
+    Returns
+    -------
+    Moment
+        The ``time_s`` [s from the start of training], the ``merges`` so far, the ``versions`` of the fragments, the
+        open ``rounds``, the ``settings`` in force, the token ``ledger``, and the state of each of the ``learners``.
+        ``to_dict()`` returns all as plain values.
 
     Raises
     ------
