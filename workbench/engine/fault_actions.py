@@ -63,6 +63,7 @@ class FaultActions(ABC):
         -------
         int
             The number of the fault, by which ``without`` of `workbench.what_if` and `workbench.effect` names it.
+            After a resume the numbers may start again, and a what-if then gives a repeated one the next free number.
 
         Raises
         ------
