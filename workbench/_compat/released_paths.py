@@ -651,6 +651,7 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "VISION": "config.groups.VISION",
         "declared": "config.declaration.declared",
     },
+    "config.script_limits": {"RATE": "config.stored_keys.INNER_LEARNING_RATE"},
     "config.sizes": {
         "HOST_BYTES_PER_PARAMETER": "_compat.released_sizes.HOST_BYTES_PER_PARAMETER",
         "LEARNER_BYTES": "config.footprint.LEARNER_BYTES",

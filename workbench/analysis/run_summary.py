@@ -37,6 +37,7 @@ from workbench.analysis.tables import (
 from workbench.config import RunConfig, diff
 from workbench.config.differences import starting_point
 from workbench.config.length import RunLength, RunProgress, Spent
+from workbench.config.stored_keys import OUTER_LEARNING_RATE, SYNC_INTERVAL
 from workbench.errors import ConfigError
 from workbench.protocol.records import Kind
 from workbench.protocol.syncer.budget import REACHED
@@ -54,7 +55,7 @@ SHOWN = (
     "learners",
     "quorum",
     "fragments",
-    "period",
+    SYNC_INTERVAL,
     "overlap",
     "grace",
     "grace_s",
@@ -66,7 +67,7 @@ SHOWN = (
     "merge",
     "weights",
     "outer",
-    "outer_rate",
+    OUTER_LEARNING_RATE,
     "outer_momentum",
     "fold",
     "codec",
@@ -194,8 +195,8 @@ def summary(source: TableSource, config: RunConfig | None = None, sizes: Sequenc
 
     Parameters
     ----------
-    source : tables or tape
-        An open tape, or its `workbench.analysis.tables.Tables`.
+    source : tape or tables
+        Omit it when you call this as a method of ``tape.wb``.
     config : RunConfig, optional
         Configuration at the start of the run; a tape's own by default.
     sizes : sequence of int, optional
@@ -312,7 +313,7 @@ def within(source: TableSource, start_s: float, end_s: float) -> xr.Dataset:
     source : tape or tables
         Omit it when you call this as a method of ``tape.wb``.
     start_s, end_s : float
-        Start and end of the part [s from the start of training]
+        Start and end of the part [s from the start of training].
 
     Returns
     -------

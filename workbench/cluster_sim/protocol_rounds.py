@@ -200,22 +200,22 @@ def simulate_tape(
     cluster : Cluster or str, optional
         The cluster, or the name of a preset. The default is the cluster of the paper.
     out : path
-        Folder of the run; refused if it holds anything.
+        Folder of the run, which must be given. It is refused if it holds anything.
     method : str
-        As of `workbench.simulate`.
+        ``data_parallel``, ``elastic_data_parallel``, ``diloco`` or ``decoupled``.
     rounds : int
-        Merges.
+        Length of the run [merges].
     seed : int
         Seed from which the failures are drawn.
     rules : RoundRules, optional
-        How rounds close.
+        ``quorum``, ``grace`` and ``lead`` of the method ``decoupled``; by default 1, ``adaptive`` and none.
     progress : callable, optional
-        Called repeatedly.
+        Called repeatedly with a `workbench.virtual.results.TrainingProgress`, which has the ``merges`` so far.
 
     Returns
     -------
     Path
-        For `workbench.open_tape`, and for ``under`` of `workbench.launch`.
+        The folder, for `workbench.open_tape` and for ``under`` of `workbench.launch`.
 
     Raises
     ------
@@ -232,7 +232,7 @@ def simulate_tape(
         cluster = cluster.set(period=1, fragments=1, overlap=0)
     steps = math.ceil(rounds * cluster.sync_interval / cluster.fragments)
     run, alone = _long_enough(cluster, method, steps, seed)
-    config = config_of(cluster, rules, seed).set({"rounds": rounds, "inner.batch": cluster.slices})
+    config = config_of(cluster, rules, seed).set(rounds=rounds, inner_batch_size=cluster.slices)
     plan = FaultPlan(outages_of(run))
     plan_alone = FaultPlan(outages_of(alone))
     check_total("faults", len(plan.faults) + len(plan_alone.faults), PLANNED_FAULTS_MAX, "cluster", FEWER_OUTAGES)

@@ -13,12 +13,12 @@ from workbench.analysis.tables import RunLike, config_of, opened, tables_of
 from workbench.config import RunConfig
 from workbench.config.capabilities import can_scale_batch
 from workbench.config.changes import change_config
-from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY, has_preset_checkpoints
+from workbench.config.checkpoint_schedule import has_preset_checkpoints
 from workbench.config.derived import SCRIPT_CHECKPOINTS
-from workbench.config.given_keys import SYNC_INTERVAL
 from workbench.config.keys import SETTINGS, flatten
 from workbench.config.methods import METHODS, joint_settings, merges_per_fragment
 from workbench.config.placeholders import BATCH_ADVICE
+from workbench.config.stored_keys import CHECKPOINT_EVERY, SYNC_INTERVAL
 from workbench.errors import ConfigError
 
 
@@ -38,10 +38,15 @@ def baseline(run: RunLike) -> RunConfig:
     run : path or xarray.DataTree
         Run folder or open tape.
 
+    Returns
+    -------
+    RunConfig
+        The configuration, for `workbench.launch` or `workbench.train_virtual`. Nothing is trained.
+
     Raises
     ------
     ConfigError
-        The run was imported, or has made no whole step.
+        The run was imported, has made no whole step, or was trained by a script whose batch cannot be scaled.
 
     Examples
     --------
