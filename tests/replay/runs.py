@@ -17,7 +17,7 @@ from workbench.protocol.records import Record
 from workbench.protocol.syncer.budget import REACHED
 from workbench.replay.exact import Replay
 from workbench.replay.program import read_programs
-from workbench.replay.report import ReplayReport, report_of
+from workbench.replay.report import ReplayReport, build_report
 from workbench.tape import Input, JournalWriter, Recorder, open_tape
 from workbench.training.program import TrainingProgram, run_header
 from workbench.virtual.fuzz.fuzzer import release_again
@@ -140,7 +140,7 @@ def replayed(run: Live, order: str | int = "journal", records: list[Record] | No
     """Replay a run from its records."""
     done = Replay(run.config, run.program, read_programs(run.records if records is None else records))
     done.run(order)
-    return report_of(done)
+    return build_report(done)
 
 
 def tape_of(run: Live, folder: Path, clock: str = "virtual") -> xr.DataTree:

@@ -19,7 +19,7 @@ _ROW_COLUMNS = {"steps": STEP_COLUMNS, "folds": FOLD_COLUMNS, "merges": MERGE_CO
 
 
 def changed(tape: xr.DataTree, event: int, column: str, change: Change) -> xr.DataTree:
-    """A copy of a tape with one value changed, ``column`` as `workbench.replay.report` names it."""
+    """A copy of a tape with one value changed, ``column`` as `workbench.replay.program` names it."""
     name, *keys = column.split(".")
     if name != "detail":
         return _in_events(tape, event, name, change)

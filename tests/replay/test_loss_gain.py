@@ -17,8 +17,9 @@ from workbench.analysis.tables import has_kept_weights, tables_of
 from workbench.config import load, to_toml
 from workbench.faults.kinds import Fault
 from workbench.replay import environment
+from workbench.replay.differences import DifferenceLog
 from workbench.replay.program import ProgramStep
-from workbench.replay.report import DifferenceLog, ReplayDiffers
+from workbench.replay.report import ReplayDiffers
 from workbench.tape import loss_gain_file
 from workbench.training.tensors.initial_weights import initial_weights
 from workbench.views.figure_style import rendered
@@ -286,7 +287,7 @@ def test_a_digest_differs_without_a_distance(runs, name):
     findings = DifferenceLog()
     step = ProgramStep(0, runs["mean"][0].records[0])
     for other in (5, 2**63 + 1):  # the second is the same float
-        findings.measures(step, "merge", "", {name: 2**63}, {name: other})
+        findings.compare_metrics(step, "merge", "", {name: 2**63}, {name: other})
     assert (findings.count, findings.largest) == (2, 0.0)
 
 

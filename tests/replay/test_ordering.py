@@ -34,11 +34,11 @@ def executed(journal: list[int], order: str | int, needs: Callable[[int], int]) 
 
     programs = programs_of(journal)
     limits = {process: len(steps) for process, steps in programs.items()}
-    walk = ProgramCursor(programs, ready)
-    for step in walk.go(programs, limits, order):
+    cursor = ProgramCursor(programs, ready)
+    for step in cursor.advance(programs, limits, order):
         assert ready(step)
         done.append(step.event)
-    return done, [step.event for step in walk.heads(programs, limits)]
+    return done, [step.event for step in cursor.list_next_steps(programs, limits)]
 
 
 @given(st.lists(st.integers(0, 4), max_size=40), st.integers(0, 2**32), st.integers(2, 9))

@@ -1,4 +1,39 @@
-"""Replay: the programs of a tape executed again with the executors of the run."""
+"""Replay: compute a run again from its tape, and check that every recorded value comes out the same.
+
+A run has two halves. State machines take its decisions, and executors do its arithmetic. A replay checks each half
+on its own.
+
+**The decisions.** The tape holds every input of the machines. `machines` feeds these inputs to new machines, which
+must write the same journal. That needs no arrays.
+
+**The arithmetic.** The journal says which operations each process made on its arrays: inner steps, captures of
+contributions, merges, folds of merged fragments. `program` reads them as one *program* for each process. `learners`
+and `syncer` execute the programs with the run's own executors, and compare each loss and digest with its record. No
+clock is involved. An operation is ready when its inputs exist, and every order of ready operations gives the same bits.
+
+**Where it starts.** By default a replay starts from the initial weights. If only a later part of the run is asked for,
+`extent` chooses the nearest usable checkpoint. `stored_checkpoints` checks its files against the tape's digests, and
+`checkpoint_start` rebuilds what was in flight when it was taken. The report's `starting_point` names the choice.
+
+**Serial or parallel.** `execution` interleaves the programs in this process. `parallel` keeps the merges here, and
+gives the learners to `worker` processes.
+
+**The result.** `exact.replay`, which is ``wb.replay``, opens the run and returns a lazy `session.Replayed`. That
+executes only as much as is asked of it. `differences` collects the values that differ from the tape, and `report` draws
+the conclusion. Equal bits need equal software and hardware, so `environment` names what differs here.
+
+**The audit.** `audit`, which is ``wb.audit``, is a replay that looks for faulty hardware. It names the learner, the
+step and the tensor that the run computed wrongly.
+
+The remaining modules support these:
+
+- `state_store` and `autosaves` keep the states that a learner will adopt from a peer, a checkpoint or an autosave.
+- `evaluations` repeats the evaluations that logged values.
+- `version_cache` keeps merged fragments, so that earlier weights need no second replay.
+- `approximation` decides whether weights that differ from the run's may be returned with a warning.
+
+The package `what_if` builds on replay. It shares a run's past, and continues it with a change.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +51,7 @@ if TYPE_CHECKING:
 __all__ = ["weights"]
 
 
-sys.modules[__name__].__class__ = CallablePackage
+sys.modules[__name__].__class__ = CallablePackage  # ``wb.replay`` is both this package and the function
 
 
 def weights(tree: xr.DataTree, merge: int | None = None) -> dict[str, np.ndarray]:
@@ -30,8 +65,14 @@ def weights(tree: xr.DataTree, merge: int | None = None) -> dict[str, np.ndarray
     Parameters
     ----------
     tree : xarray.DataTree
+        Tape of the run.
     merge : int, optional
         Row of /merges, from 0; negative counts from the end.
+
+    Returns
+    -------
+    dict of str to array, float32
+        Each tensor in its own shape, including the frozen ones.
 
     Raises
     ------
@@ -40,8 +81,11 @@ def weights(tree: xr.DataTree, merge: int | None = None) -> dict[str, np.ndarray
     """
     from workbench.tape.checkpoints.weights import final_params
 
-    if merge in (None, -1) and (params := final_params(tree)) is not None:
-        return params
+    if merge in (None, -1):
+        stored_params = final_params(tree)
+        if stored_params is not None:
+            return stored_params
+
     from workbench.replay.exact import replay
 
     session: Replayed = tree.wb.kept(replay)

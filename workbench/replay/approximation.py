@@ -1,4 +1,4 @@
-"""Results of a replay in another environment than the run's, whose rounding leads to slightly other weights."""
+"""Results of a replay in another environment than the run's, whose rounding leads to slightly different weights."""
 
 from __future__ import annotations
 
@@ -7,13 +7,16 @@ from functools import cached_property
 
 import xarray as xr
 
-from workbench.replay.environment import environment_differences
-from workbench.replay.report import DifferenceLog, ReplayDiffers
-from workbench.training.script.start import changed_modules
+from workbench.errors import ReplayDiffers
+from workbench.replay.differences import DifferenceLog
+from workbench.replay.environment import environment_differences, list_script_edits
 
 
 class ApproximationCheck:
-    """Decides whether the weights of a replay are the run's, an approximation of them, or wrong."""
+    """Decides whether the weights of a replay are the run's, an approximation of them, or wrong.
+
+    They are an approximation if every step could be executed, the values diverge, and the environment can explain that.
+    """
 
     def __init__(self, tape: xr.DataTree) -> None:
         self._tape = tape
@@ -21,18 +24,17 @@ class ApproximationCheck:
     @cached_property
     def edits(self) -> list[str]:
         """A line for each file of the run's script that has changed."""
-        script = self._tape.attrs.get("script")
-        return changed_modules(script["modules"], script["cwd"]) if script else []
+        return list_script_edits(self._tape)
 
     @cached_property
     def differences(self) -> list[str]:
-        """Differences of the environment that can explain other values."""
+        """The differences of the environment that can explain other values."""
         if self.edits:
             return []  # an edited script is another experiment, and no matter of rounding
         return environment_differences(self._tape)
 
     def mark(self, findings: DifferenceLog) -> str:
-        """Return the mark of an approximation; "" if the values agree, or if the environment cannot be the cause."""
+        """Return the text that marks results as approximate. It is stored with them, and empty if they are not."""
         if findings.match != "diverged" or not math.isfinite(findings.largest) or not self.differences:
             return ""
         return (
@@ -41,9 +43,9 @@ class ApproximationCheck:
         )
 
     def require(self, findings: DifferenceLog) -> str:
-        """Return `mark`; raise `ReplayDiffers` for a difference that the environment does not explain."""
-        mark = self.mark(findings)
-        if findings.match == "diverged" and not mark:
-            first = findings.first.text() if findings.first else "unknown"
-            raise ReplayDiffers(f"the replay has other weights than the run: {first}")
-        return mark
+        """Return what `mark` does, but raise `ReplayDiffers` if the values diverge and are no approximation."""
+        approximation = self.mark(findings)
+        if findings.match == "diverged" and not approximation:
+            first_difference = findings.first.text() if findings.first else "unknown"
+            raise ReplayDiffers(f"the replay has other weights than the run: {first_difference}")
+        return approximation

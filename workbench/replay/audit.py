@@ -1,8 +1,14 @@
-"""Audit of a run: its steps are recomputed elsewhere, which finds hardware that computed wrongly."""
+"""Audit of a run: its steps are recomputed on other hardware, to find where the run's hardware computed wrongly.
+
+An audit is a serial replay whose learners also compare the digest of each tensor, after the steps for which the run
+recorded them. Faults that were injected into the result of a step stand in for faulty hardware. The audit finds them
+too, because it injects them only after it has compared the correct result.
+"""
 
 from __future__ import annotations
 
 from contextlib import closing
+from operator import itemgetter
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -10,12 +16,12 @@ import xarray as xr
 
 from workbench.faults.active import RESULT
 from workbench.protocol.records import Kind, label_of
+from workbench.replay.differences import UnreplayableStep
 from workbench.replay.environment import environment_differences
-from workbench.replay.exact import Replay, open_with_programs
-from workbench.replay.execution import Progress
+from workbench.replay.exact import open_with_programs
+from workbench.replay.execution import Progress, Replay
 from workbench.replay.learners import ReplayedLearner
 from workbench.replay.program import ProgramStep
-from workbench.replay.report import UnreplayableStep
 from workbench.tape.run_files import folder_of
 from workbench.training.learner_arithmetic import TENSORS, StepResult
 from workbench.training.programs import open_program
@@ -25,24 +31,40 @@ from workbench.utils.progress import resolve_progress
 
 
 class AuditMismatch(NamedTuple):
-    """A result that differs when it is recomputed here."""
+    """A result of the run that differs when it is recomputed here.
 
-    process: str  # ``L0``, ``L1``, … or ``syncer``
-    step: int  # local step after which it was found; for the syncer, the merge
-    since: int  # last local step that was found right: the error happened after it
-    tensors: tuple[str, ...]  # candidates for the wrong tensor; empty if only the loss differs
-    injected: bool  # a fault explains it; the audit then continues from the wrong result, as the run did
+    Attributes
+    ----------
+    process : str
+        The process that computed it: ``L0``, ``L1``, … or ``syncer``.
+    step : int
+        The local step after which the error was found. For the syncer it is the row of /merges that was executed last.
+    since : int
+        The last local step that was found correct, so the error happened after it; -1 for the syncer.
+    tensors : tuple of str
+        Names of the tensors that may be wrong. It is empty if only the loss differs.
+    injected : bool
+        Whether an injected fault explains the error. The audit then continues from the wrong result, as the run did.
+    """
+
+    process: str
+    step: int
+    since: int
+    tensors: tuple[str, ...]
+    injected: bool
 
     def text(self) -> str:
-        """One line."""
+        """Return one line that names the process, the steps and the tensors."""
         if self.process == "syncer":
-            where = f"merge {self.step}"
+            location = f"merge {self.step}"
         elif self.since == self.step - 1:
-            where = f"local step {self.step}"
+            location = f"local step {self.step}"
         else:
-            where = f"local steps {self.since + 1} to {self.step}"
-        why = "; a fault that was injected" if self.injected else ""
-        return f"{self.process}, {where}: {', '.join(self.tensors) or 'some tensor'}{why}"
+            location = f"local steps {self.since + 1} to {self.step}"
+        line = f"{self.process}, {location}: {', '.join(self.tensors) or 'some tensor'}"
+        if self.injected:
+            line += "; a fault that was injected"
+        return line
 
 
 class AuditReport(NamedTuple):
@@ -51,12 +73,14 @@ class AuditReport(NamedTuple):
     Attributes
     ----------
     wrong : tuple of AuditMismatch
-        In journal order. The audit ends at the first one without an injected fault, because the numbers with which the
-        run continued are unknown.
-    steps, noted : int
-        Inner steps recomputed, and how many of them have recorded tensor digests (``audit_every``).
+        The errors, in journal order. The audit ends at the first one that no injected fault explains, because the
+        numbers with which the run continued are unknown.
+    steps : int
+        Inner steps that were recomputed.
+    noted : int
+        How many of those have recorded digests of their tensors (``audit_every``).
     environment : tuple of str
-        Differences from the run's machines, which may be the reason instead.
+        The ways in which this process differs from those of the run. They may be the cause, and not the hardware.
     """
 
     wrong: tuple[AuditMismatch, ...]
@@ -67,18 +91,18 @@ class AuditReport(NamedTuple):
     @property
     def verdict(self) -> str:
         """One line with the conclusion."""
-        unexplained = [wrong for wrong in self.wrong if not wrong.injected]
-        if unexplained and self.environment:
+        if not self.wrong:
+            return "nothing wrong was found"
+        if self.environment and not all(mismatch.injected for mismatch in self.wrong):
             return f"cannot tell: this machine is another one ({'; '.join(self.environment)})"
-        if self.wrong:
-            return f"{', '.join(dict.fromkeys(wrong.process for wrong in self.wrong))} computed wrongly"
-        return "nothing wrong was found"
+        processes = dict.fromkeys(mismatch.process for mismatch in self.wrong)
+        return f"{', '.join(processes)} computed wrongly"
 
     def to_json(self) -> dict[str, Any]:
         """Return the data of ``workbench audit --json``."""
         return {
             "verdict": self.verdict,
-            "wrong": [wrong._asdict() for wrong in self.wrong],
+            "wrong": [mismatch._asdict() for mismatch in self.wrong],
             "steps": self.steps,
             "steps_noted": self.noted,
             "environment": list(self.environment),
@@ -86,60 +110,76 @@ class AuditReport(NamedTuple):
 
 
 class _AuditedLearner(ReplayedLearner):
-    """Learner whose steps are made without the faults on their results, and with them only after the comparison."""
+    """A replayed learner that locates each of its differences from the tape, and stops after an unexplained one."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
-        self.wrong: list[tuple[int, AuditMismatch]] = []
-        self.noted = self.right = 0
-        self._injected: list[ProgramStep] = []
+        self.mismatch_by_event: dict[int, AuditMismatch] = {}
+        self.steps_with_digests = 0
+        self._last_checked_step = 0  # the last local step whose tensors were compared
+        self._deferred_faults: list[ProgramStep] = []  # on the result of the next inner step
 
     def execute(self, step: ProgramStep) -> None:
-        """Execute one step of the program; nothing follows a difference that no fault explains."""
+        """Execute the next step, unless the replay has already found a difference that no fault explains."""
         if step.record.kind == Kind.FAULT_APPLIED and step.record.detail["round"] == RESULT:
-            self._injected.append(step)
+            self._deferred_faults.append(step)
             return
         if self.findings.match != "bit":
             raise UnreplayableStep("the run went on with other numbers")
         super().execute(step)
-        if self.findings.match != "bit" and not (self.wrong and self.wrong[-1][0] == step.event):
-            self._blame(step)
+        if self.findings.match != "bit" and step.event not in self.mismatch_by_event:
+            self._locate_difference(step)
 
     def make_step(self, step: ProgramStep) -> StepResult:
-        """Make an inner step, and compare its tensors with those that the run has noted."""
-        done = super().make_step(step)
-        n = step.record.step
-        recorded = step.record.detail.get("measures", {}).get(TENSORS)
-        computed = done.measures.get(TENSORS)
-        # The run went on from the faulty result, so the audit does too, once it has the digests of the right one.
-        for fault in self._injected:
+        """Make an inner step, inject the faults on its result, and compare its tensors if the run recorded digests."""
+        result = super().make_step(step)
+        # The result has the digests of the correct tensors. From here on, the audit follows the run's faulty ones.
+        for fault in self._deferred_faults:
             assert fault.poison is not None
             self.executor.faults.poison(fault.record.fragment, fault.poison)
             self.executor.publisher.keep_due(step.record.global_step)
-        if recorded is not None and computed is not None:
-            self.noted += 1
-            names = sorted(spec.name for spec in self.program.fragmentation.tensors)
-            unlike = tuple(name for name, a, b in zip(names, recorded, computed, strict=True) if a != b)
-            if self._injected:
-                done.measures[TENSORS] = self.executor.params.digest_tensors()
-            if unlike:
-                self._note(step, n, unlike, injected=done.measures[TENSORS] == recorded)
-            self.right = n
-        self._injected.clear()
-        return done
+        self._compare_tensors(step, result.measures)
+        self._deferred_faults.clear()
+        return result
 
-    def _blame(self, step: ProgramStep) -> None:
-        """Note a difference that the loss of a step or the digest of a contribution shows."""
-        r = step.record
-        captured = r.kind == Kind.FRAGMENT_CAPTURED
-        tensors = self.program.fragmentation.layout(r.fragment).names if captured else ()
-        # A step's loss is computed from the weights before it, so a wrong one points at the previous step.
-        n = self.n - 1 if r.kind == Kind.STEP_ENDED else self.n
-        self._note(step, n, tuple(tensors), injected=False)
+    def _compare_tensors(self, step: ProgramStep, metrics: dict[str, Any]) -> None:
+        """Add a mismatch if a step's recorded digests are not the correct ones in its recomputed ``metrics``.
 
-    def _note(self, step: ProgramStep, n: int, tensors: tuple[str, ...], injected: bool) -> None:
-        mismatch = AuditMismatch(label_of(self.process), n, min(self.right, n - 1), tensors, injected)
-        self.wrong.append((step.event, mismatch))
+        After a fault, ``metrics`` get the digests of the faulty tensors, so that the replay sees no difference there.
+        """
+        recorded = step.record.detail.get("measures", {}).get(TENSORS)
+        correct = metrics.get(TENSORS)
+        if recorded is None or correct is None:
+            return
+        self.steps_with_digests += 1
+
+        names = sorted(tensor.name for tensor in self.program.fragmentation.tensors)
+        wrong = tuple(name for name, on_tape, here in zip(names, recorded, correct, strict=True) if on_tape != here)
+        if self._deferred_faults:
+            metrics[TENSORS] = self.executor.params.digest_tensors()
+        if wrong:
+            self._add_mismatch(step, self.local_step, wrong, injected=metrics[TENSORS] == recorded)
+        self._last_checked_step = self.local_step
+
+    def _locate_difference(self, step: ProgramStep) -> None:
+        """Add a mismatch for a difference that showed elsewhere than in the digests of tensors."""
+        record = step.record
+        local_step = self.local_step
+        tensors: tuple[str, ...] = ()
+        if record.kind == Kind.FRAGMENT_CAPTURED:
+            tensors = tuple(self.program.fragmentation.layout(record.fragment).names)
+        elif record.kind == Kind.STEP_ENDED:
+            local_step -= 1  # a loss is computed from the weights before its step, so it points at the previous one
+        self._add_mismatch(step, local_step, tensors, injected=False)
+
+    def _add_mismatch(self, step: ProgramStep, local_step: int, tensors: tuple[str, ...], injected: bool) -> None:
+        self.mismatch_by_event[step.event] = AuditMismatch(
+            process=label_of(self.process),
+            step=local_step,
+            since=min(self._last_checked_step, local_step - 1),
+            tensors=tensors,
+            injected=injected,
+        )
 
 
 @call_scope()
@@ -166,6 +206,12 @@ def audit(
     data : path, optional
         New location of the run's corpus, if it has moved. Its bytes must be unchanged.
 
+    Returns
+    -------
+    AuditReport
+        ``verdict`` has the conclusion in one line. ``wrong`` has an `AuditMismatch` for each error, with its process,
+        steps and tensors.
+
     Raises
     ------
     TapeError
@@ -179,23 +225,36 @@ def audit(
     explain, because the values with which the run continued are unknown.
     """
     progress = resolve_progress(progress)
-    tape, config, text, programs = open_with_programs(run, trust, data)
-    program = open_program(config, text, source=folder_of(tape))
-    execution = Replay(config, program, programs, learner=_AuditedLearner)
-    with closing(execution):
+    tape, config, corpus, programs = open_with_programs(run, trust, data)
+    program = open_program(config, corpus, source=folder_of(tape))
+    with closing(Replay(config, program, programs, learner=_AuditedLearner)) as execution:
         execution.run(progress=progress)
+
     learners = [learner for learner in execution.learners.values() if isinstance(learner, _AuditedLearner)]
-    entries = [entry for learner in learners for entry in learner.wrong]
-    first = execution.findings.first
-    # A difference that no learner is blamed for is in a merge.
-    if first is not None and all(wrong.injected for _, wrong in entries):
-        tensors = execution.fragmentation.layout(first.fragment).names if first.fragment >= 0 else ()
-        entries.append(
-            (first.event, AuditMismatch(first.process, execution.syncer.merges - 1, -1, tuple(tensors), False))
-        )
     return AuditReport(
-        tuple(wrong for _, wrong in sorted(entries, key=lambda entry: entry[0])),
-        sum(learner.steps for learner in learners),
-        sum(learner.noted for learner in learners),
-        tuple(environment_differences(tape)),
+        wrong=_collect_mismatches(execution, learners),
+        steps=sum(learner.steps_compared for learner in learners),
+        noted=sum(learner.steps_with_digests for learner in learners),
+        environment=tuple(environment_differences(tape)),
     )
+
+
+def _collect_mismatches(execution: Replay, learners: list[_AuditedLearner]) -> tuple[AuditMismatch, ...]:
+    """Return the mismatches of the learners, and any of a merge, in journal order."""
+    events_and_mismatches = [item for learner in learners for item in learner.mismatch_by_event.items()]
+
+    # Injected faults cause no difference from the tape. So if the learners have found only those, it is in a merge.
+    difference = execution.findings.first
+    if difference is not None and all(mismatch.injected for _, mismatch in events_and_mismatches):
+        tensors = execution.fragmentation.layout(difference.fragment).names if difference.fragment >= 0 else ()
+        merge_mismatch = AuditMismatch(
+            process=difference.process,
+            step=execution.syncer.merges - 1,
+            since=-1,
+            tensors=tuple(tensors),
+            injected=False,
+        )
+        events_and_mismatches.append((difference.event, merge_mismatch))
+
+    events_and_mismatches.sort(key=itemgetter(0))
+    return tuple(mismatch for _, mismatch in events_and_mismatches)

@@ -1,4 +1,8 @@
-"""Opt_states that learners took from an autosave, computed again at the steps that the tape names."""
+"""The opt_states that learners adopted from an autosave.
+
+The tape has only the local step and the digest of such a state. So a replay keeps the opt_state when it recomputes
+that step.
+"""
 
 from __future__ import annotations
 
@@ -14,18 +18,20 @@ if TYPE_CHECKING:
 
 
 class ReplayedAutosaves:
-    """Opt_states that the ``programs`` take, by process and local step."""
+    """The opt_states that some step of the ``programs`` adopts from an autosave. No others are kept."""
 
     def __init__(self, programs: Programs) -> None:
-        records = (step.record for steps in programs.steps.values() for step in steps)
-        self._wanted = {(r.process, r.version) for r in records if adopts_autosave(r)}
+        # Both are by process and local step. An adoption has that step in its column ``version``.
+        records = (step.record for step in programs.iterate_steps())
+        self._wanted = {(record.process, record.version) for record in records if adopts_autosave(record)}
         self._saved: dict[tuple[int, int], SavedOptState] = {}
 
-    def after_step(self, r: Record, executor: LearnerArithmetic) -> None:
-        """Keep the opt_state after the step of a record, if it will be taken."""
-        if (r.process, r.step) in self._wanted:
-            self._saved[r.process, r.step] = SavedOptState(r.step, move_to_disk(executor.state.read_opt_state()))
+    def after_step(self, step_ended: Record, executor: LearnerArithmetic) -> None:
+        """Keep the opt_state of an executor that has just made an inner step, if it will be adopted."""
+        key = (step_ended.process, step_ended.step)
+        if key in self._wanted:
+            self._saved[key] = SavedOptState(step_ended.step, move_to_disk(executor.state.read_opt_state()))
 
     def taken(self, adoption: Record) -> SavedOptState | None:
-        """Return the opt_state that a record takes; None if its step was not computed."""
+        """Return the opt_state that a record adopts; None if its step has not been computed."""
         return self._saved.get((adoption.process, adoption.version))

@@ -1,13 +1,19 @@
-"""Programs of a run from a checkpoint on, with everything that they take from before it.
+"""The start of a replay at a checkpoint: the programs from there on, and all that they need from before it.
 
-A checkpoint holds no message in flight. But a learner keeps the copy of a contribution, its base and the codec's
-memory until its fate is known, so the payload is encoded again (docs/design/protocol.md, "Checkpoints and resume").
+A checkpoint begins with the syncer's record of its *cut*. Each learner takes its *part* a little later, so its program
+starts at the record of that part.
+
+A checkpoint holds no message in flight, although a later merge may use a contribution that was sent before the cut. But
+a learner keeps its copy of a contribution, the base and the codec's memory until it is acknowledged. So the payload can
+be encoded again (docs/design/protocol.md, "Checkpoints and resume").
+
+If anything else is missing, `UnusableCheckpoint` is raised before a step is executed, so the caller can try another.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from itertools import takewhile
+import math
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -29,10 +35,18 @@ from workbench.replay.program import (
     ProgramStep,
     RecordedContribution,
     add_meshes,
-    pulled_for,
-    recorded_steps,
+    find_capture_round,
+    is_adoption,
+    move_captures_back,
+    read_steps,
     starts_process,
-    with_copies,
+)
+from workbench.replay.state_store import (
+    CopiedState,
+    StateName,
+    name_adopted_state,
+    name_copied_state,
+    reads_checkpoint,
 )
 from workbench.replay.stored_checkpoints import (
     INSUFFICIENT,
@@ -41,7 +55,6 @@ from workbench.replay.stored_checkpoints import (
     StoredCheckpoints,
     UnusableCheckpoint,
 )
-from workbench.replay.syncer import CopiedState, StateName, copy_of, taken_by
 from workbench.tape.recorded_meshes import RecordedMeshes
 from workbench.tape.run_files import fragmentation_of_header
 from workbench.tape.store import to_records
@@ -51,33 +64,54 @@ from workbench.training.learner.part_contexts import encode_context, find_protec
 
 
 class StoredSyncer(NamedTuple):
-    """Theta and outer state in a checkpoint, and the version of each fragment."""
+    """The syncer's part of a checkpoint, with the global params and the outer state, and each fragment's version."""
 
     part: SyncerArrays
     versions: list[int]
 
 
 class InFlight(NamedTuple):
-    """A contribution that was captured before its learner's part was taken, with the record of its capture."""
+    """A contribution that was captured before its learner's part: a record of the capture, and the encoded values."""
 
     captured: Record
     payload: Any
 
 
 class CheckpointStart(NamedTuple):
-    """State that programs from a checkpoint on take from before it."""
+    """All that programs which start at a checkpoint need from before it.
+
+    Attributes
+    ----------
+    number : int
+        Number of the checkpoint.
+    event : int
+        Event of the syncer's cut.
+    merges : int
+        Number of merges before the cut.
+    syncers : dict of int to StoredSyncer
+        The syncer's part of this checkpoint and of the older ones to which the run returns, by their number.
+    states : dict of StateName to CopiedState
+        The learners' parts of this checkpoint, and those of older ones that a learner restores or adopts.
+    bases : dict of (int, int) to array (size,), float32
+        Versions from before the cut that learners still hold as their base, by fragment and version.
+    in_flight : list of InFlight
+        Contributions from before the learners' parts that later merges use.
+    skipped : list of int
+        Events after the cut that are not executed, because they precede the start of their learner's program.
+    """
 
     number: int
-    event: int  # of the syncer's cut
-    merges: int  # before it
-    syncers: dict[int, StoredSyncer]  # of this checkpoint, and of earlier ones to which the run returns
-    states: dict[StateName, CopiedState]  # learners' parts of the same
-    bases: dict[tuple[int, int], np.ndarray]  # earlier versions (size,) that learners hold, by fragment and version
+    event: int
+    merges: int
+    syncers: dict[int, StoredSyncer]
+    states: dict[StateName, CopiedState]
+    bases: dict[tuple[int, int], np.ndarray]
     in_flight: list[InFlight]
-    skipped: list[int]  # events of the learners' steps that come after the syncer's cut, and are not executed
+    skipped: list[int]
 
     @property
     def syncer(self) -> StoredSyncer:
+        """The syncer's part of this checkpoint."""
         return self.syncers[self.number]
 
 
@@ -89,14 +123,38 @@ def programs_from(
     stop: int | None = None,
     records: Sequence[Record] | None = None,
 ) -> Programs:
-    """Return the programs from a checkpoint up to event ``stop``, exclusive; by default to the end of the tape.
+    """Load a checkpoint, and return the programs that start at it.
 
-    ``records`` are those of these events, if they have been read.
-    Raises `UnusableCheckpoint` if it is damaged, is not the tape's, or lacks something that these programs need.
+    Parameters
+    ----------
+    tape : xarray.DataTree
+        Tape of the run.
+    config : RunConfig
+        The run's configuration.
+    stored : StoredCheckpoints
+        Reads the files of the run's checkpoints.
+    checkpoint : RecordedCheckpoint
+        The one to start at.
+    stop : int, optional
+        The programs end before this event. By default they go to the end of the tape.
+    records : sequence of Record, optional
+        The records from the checkpoint's cut on, if the caller has read them already. ``stop`` is then not used.
+
+    Returns
+    -------
+    Programs
+        Their ``start`` has the loaded state.
+
+    Raises
+    ------
+    UnusableCheckpoint
+        The checkpoint is damaged, belongs to another tape, or lacks something that these programs need.
     """
     builder = _StartBuilder(tape, config, stored, checkpoint)
-    builder.load()
-    return builder.programs(to_records.read_records(tape, checkpoint.event, stop) if records is None else records)
+    builder.load_parts()
+    if records is None:
+        records = to_records.read_records(tape, checkpoint.event, stop)
+    return builder.build_programs(records)
 
 
 def encode_again(
@@ -111,28 +169,48 @@ def encode_again(
     time_s: float | None = None,
     elapsed: float | None = None,
 ) -> Any:
-    """Return the payload of the copy of fragment ``p`` after local step ``n`` in a learner's part; None without one.
+    """Encode a contribution from the copy in a learner's part of a checkpoint.
 
-    It is what was sent, unless a fault or a fold came in between: compare its digest.
+    The result is what the learner sent, unless a fault or a fold came in between. So compare its digest.
+
+    Parameters
+    ----------
+    config : RunConfig
+        The run's configuration.
+    fragmentation : Fragmentation
+        The layout of the tensors in fragments.
+    learner : int
+        Number of the learner, from 0.
+    state : StateArrays
+        Its part of the checkpoint.
+    p, n : int
+        The fragment, and the local step after which it was captured.
+    base_version : int
+        Version of the fragment from which the learner had trained.
+    codec : str
+        The codec of the capture, with its options.
+    time_s, elapsed : float, optional
+        The run's time at the capture [s] and the share of the run that had passed, which a custom codec may read.
+
+    Returns
+    -------
+    payload or None
+        None if the part has no such copy, or the codec refuses its values.
     """
     values = state.captured.get((p, n))
     if values is None:
         return None
-    memory = state.coded[p, TAKEN].tobytes() if (p, TAKEN) in state.coded else b""
+    codec_state = b""
+    if (p, TAKEN) in state.coded:
+        codec_state = state.coded[p, TAKEN].tobytes()
     layout = fragmentation.layout(p)
     ctx = encode_context(config, layout, p, learner, n, base_version, time_s, elapsed, run_seed=config.seed)
     statistic_spans = find_protected_spans(config, layout)
+    origin = _find_origin(config, state, p)
     try:
-        return codecs.encode_contribution(
-            p, values, _origin(config, state, p), codec, memory, ctx, statistic_spans
-        ).payload
+        return codecs.encode_contribution(p, values, origin, codec, codec_state, ctx, statistic_spans).payload
     except ValueError:
         return None
-
-
-def _origin(config: RunConfig, state: StateArrays, p: int) -> np.ndarray | None:
-    """Return what a learner's contribution is a difference to."""
-    return np.zeros_like(state.parameters[p]) if config.inner.payload == "gradient" else state.bases.get(p)
 
 
 def lacks(what: str) -> UnusableCheckpoint:
@@ -140,7 +218,16 @@ def lacks(what: str) -> UnusableCheckpoint:
     return UnusableCheckpoint(INSUFFICIENT, f"it lacks {what}")
 
 
+def _find_origin(config: RunConfig, state: StateArrays, fragment: int) -> np.ndarray | None:
+    """Return the values (size,) that a codec subtracts from a contribution: its base, or zeros for gradients."""
+    if config.inner.payload == "gradient":
+        return np.zeros_like(state.parameters[fragment])
+    return state.bases.get(fragment)
+
+
 class _StartBuilder:
+    """Fills a `CheckpointStart` for `programs_from`, and checks that it has all that the programs need."""
+
     def __init__(
         self, tape: xr.DataTree, config: RunConfig, stored: StoredCheckpoints, checkpoint: RecordedCheckpoint
     ) -> None:
@@ -149,183 +236,252 @@ class _StartBuilder:
         self.stored = stored
         self.checkpoint = checkpoint
         self.fragmentation = fragmentation_of_header(dict(tape.attrs), config.fragments)  # type: ignore[arg-type]
-        merges = count_rows_below(tape["merges"].dataset["event"], checkpoint.event)
-        self.start = CheckpointStart(checkpoint.number, checkpoint.event, merges, {}, {}, {}, [], [])
-        self.versions = checkpoint.parts[SYNCER].versions
-        self.arrays: dict[int, StateArrays] = {}  # by process, like the next
-        self.copies: dict[int, dict[int, list[CapturedCopy]]] = {}
+        self.versions = checkpoint.parts[SYNCER].versions  # of each fragment at the cut
+        self.arrays_by_process: dict[int, StateArrays] = {}
+        self.copies_by_process: dict[int, dict[int, list[CapturedCopy]]] = {}  # and then by fragment
+        self.start = CheckpointStart(
+            number=checkpoint.number,
+            event=checkpoint.event,
+            merges=count_rows_below(tape["merges"].dataset["event"], checkpoint.event),
+            syncers={},
+            states={},
+            bases={},
+            in_flight=[],
+            skipped=[],
+        )
 
-    def load(self) -> None:
-        number = self.checkpoint.number
-        self._load_syncer(number)
+    def load_parts(self) -> None:
+        """Load the part of each process, and collect the old versions that learners hold as their base."""
+        self._load_syncer(self.checkpoint.number)
         for process in self.checkpoint.parts.keys() - {SYNCER}:
-            self.arrays[process], self.copies[process] = self._load_learner(number, process)
-        self._collect_bases()
+            arrays, copies = self._load_learner(self.checkpoint.number, process)
+            self.arrays_by_process[process] = arrays
+            self.copies_by_process[process] = copies
+            if has_rows(self.config.topology):  # under gossip, a base is the learner's own and no global version
+                continue
+            for fragment, base in arrays.bases.items():
+                version = self.checkpoint.parts[process].versions[fragment]
+                if version < self.versions[fragment]:
+                    self.start.bases[fragment, version] = base
 
-    def programs(self, records: Sequence[Record]) -> Programs:
-        recorded, broken = recorded_steps(records, self.checkpoint.event)
-        settings = _settings_in_force(self.tape, self.checkpoint)
-        steps = {
-            process: own if process == SYNCER else self._learner_program(process, own, settings.get(process))
-            for process, own in recorded.items()
-        }
-        if missing := self.checkpoint.parts.keys() - steps.keys():
-            raise UnusableCheckpoint(MISMATCH, f"the tape has no record of the part of {label_of(min(missing))}")
-        programs = Programs({process: own for process, own in steps.items() if own}, broken, self.start)
-        self._load_what_is_taken(programs)
-        self._check_first_epoch(programs)
+    def build_programs(self, records: Sequence[Record]) -> Programs:
+        """Return the programs in the records from the cut on."""
+        recorded_steps, broken = read_steps(records, self.checkpoint.event)
+        setting_changes = _find_setting_changes(self.tape, self.checkpoint)
+        steps = {}
+        for process, program in recorded_steps.items():
+            if process != SYNCER:
+                program = self._build_learner_program(process, program, setting_changes.get(process))
+            if program:
+                steps[process] = program
+        unrecorded = self.checkpoint.parts.keys() - recorded_steps.keys()
+        if unrecorded:
+            raise _build_unrecorded_part_error(min(unrecorded))
+
+        programs = Programs(steps, broken, self.start)
+        self._load_adopted_states(programs)
+        self._provide_versions_and_contributions(programs)
         return add_meshes(programs, RecordedMeshes.read(self.tape))
 
-    # files
+    # Files
 
     def _load_syncer(self, number: int) -> None:
-        part = self.stored.syncer(number)
-        self.start.syncers[number] = StoredSyncer(part, self.stored.recorded[number].parts[SYNCER].versions)
+        self.start.syncers[number] = StoredSyncer(
+            part=self.stored.syncer(number), versions=self.stored.recorded[number].parts[SYNCER].versions
+        )
 
     def _load_learner(self, number: int, process: int) -> tuple[StateArrays, dict[int, list[CapturedCopy]]]:
-        state, data = self.stored.learner(number, process)
+        """Add a learner's part of a checkpoint to the start. Return its arrays, and its captures by fragment."""
+        arrays, data = self.stored.learner(number, process)
         part = self.stored.recorded[number].parts[process]
-        facts = self.stored.facts(number, process)
-        copies = msgspec.convert(facts["captures"], dict[int, list[CapturedCopy]], str_keys=True)
-        waiting = {
-            p: [ReplayedCapture(-1, c.round, c.step, c.base_version, 0, c.decided, c.taken) for c in held]
-            for p, held in copies.items()
+        counters = self.stored.facts(number, process)
+        copies = msgspec.convert(counters["captures"], dict[int, list[CapturedCopy]], str_keys=True)
+        waiting = {fragment: list(map(_to_replayed_capture, held)) for fragment, held in copies.items()}
+        self.start.states[process, "snapshot", number] = CopiedState(
+            data=data, n=part.step, base_versions=part.versions, waiting=waiting
+        )
+        return arrays, copies
+
+    def _load_adopted_states(self, programs: Programs) -> None:
+        """Load the parts of older checkpoints that the programs read, and check that they compute all other states."""
+        records = [step.record for step in programs.iterate_steps()]
+        copied_states = {name_copied_state(record) for record in records if record.kind == Kind.STATE_COPIED}
+        inner_steps = {
+            (record.process, record.epoch, record.step) for record in records if record.kind == Kind.STEP_ENDED
         }
-        self.start.states[process, "snapshot", number] = CopiedState(data, part.step, part.versions, waiting)
-        return state, copies
+        for record in records:
+            process = record.process
+            if adopts_autosave(record):
+                if (process, record.epoch, record.version) not in inner_steps:  # ``version`` has the saved step
+                    raise lacks(f"the opt_state that {label_of(process)} took from an earlier autosave")
+            elif is_adoption(record, "peer"):
+                if name_adopted_state(record) not in copied_states:
+                    raise lacks(f"the state that {label_of(record.peer)} was handing to {label_of(process)}")
+            elif reads_checkpoint(record) and record.value <= self.checkpoint.number:
+                if process == SYNCER and record.value not in self.start.syncers:
+                    self._load_syncer(int(record.value))
+                elif process != SYNCER and name_adopted_state(record) not in self.start.states:
+                    self._load_learner(int(record.value), process)
 
-    def _collect_bases(self) -> None:
-        if has_rows(self.config.topology):  # a learner's base is then its own row, not a version of Theta
-            return
-        for process, state in self.arrays.items():
-            held = self.checkpoint.parts[process].versions
-            self.start.bases.update(
-                {(p, held[p]): base for p, base in state.bases.items() if held[p] < self.versions[p]}
-            )
+    # Programs of the learners
 
-    def _load_what_is_taken(self, programs: Programs) -> None:
-        """Read the parts of earlier checkpoints that a resume or a new process takes."""
-        records = [step.record for steps in programs.steps.values() for step in steps]
-        copied = {copy_of(r) for r in records if r.kind == Kind.STATE_COPIED}
-        computed = {(r.process, r.epoch, r.step) for r in records if r.kind == Kind.STEP_ENDED}
-        for r in records:
-            if adopts_autosave(r):
-                if (r.process, r.epoch, r.version) not in computed:
-                    raise lacks(f"the opt_state that {label_of(r.process)} took from an earlier autosave")
-                continue
-            is_adoption = r.kind == Kind.STATE_ADOPTED
-            if is_adoption and r.reason == "peer" and taken_by(r) not in copied:
-                raise lacks(f"the state that {label_of(r.peer)} was handing to {label_of(r.process)}")
-            reads_checkpoint = r.kind == Kind.RESTORED or (is_adoption and r.reason == "snapshot")
-            if not reads_checkpoint or r.value > self.checkpoint.number:
-                continue
-            if r.process == SYNCER and r.value not in self.start.syncers:
-                self._load_syncer(int(r.value))
-            elif r.process != SYNCER and taken_by(r) not in self.start.states:
-                self._load_learner(int(r.value), r.process)
-
-    # programs
-
-    def _learner_program(
-        self, process: int, steps: list[ProgramStep], setting: ProgramStep | None
+    def _build_learner_program(
+        self, process: int, steps: list[ProgramStep], setting_change: ProgramStep | None
     ) -> list[ProgramStep]:
-        """Return a learner's steps from its part on, or without one from the start of its next process."""
+        """Return a learner's program: restore its part, apply the settings that it had, and go on as recorded.
+
+        A learner without a part in the checkpoint begins with its next incarnation.
+        """
         part = self.checkpoint.parts.get(process)
-        begins = (starts_process(step.record) if part is None else step.event == part.event for step in steps)
-        first = next((at for at, is_first in enumerate(begins) if is_first), len(steps))
-        self.start.skipped.extend(step.event for step in steps[:first])
         if part is None:
-            return with_copies(steps[first:])
-        if first == len(steps):
-            raise UnusableCheckpoint(MISMATCH, f"the tape has no record of the part of {label_of(process)}")
-        later = steps[first + 1 :]
-        due = {(p, copy.step) for p, copy in due_copies_in(self.stored.facts(self.checkpoint.number, process)).items()}
-        for r in takewhile(lambda record: not starts_process(record), (step.record for step in later)):
-            is_older = r.kind == Kind.FRAGMENT_CAPTURED and (
-                (r.step < part.step and (r.fragment, r.step) not in due) or r.base_version < part.versions[r.fragment]
-            )
-            if is_older:
-                raise lacks(f"a copy of fragment {r.fragment} that {label_of(process)} was still encoding")
-            if (r.kind, r.reason) == (Kind.STATE_ADOPTED, RENEWED) and min(part.versions) < 0:
+            return move_captures_back(self._skip_until(steps, lambda step: starts_process(step.record)))
+
+        steps = self._skip_until(steps, lambda step: step.event == part.event)
+        if not steps:
+            raise _build_unrecorded_part_error(process)
+        part_step, *later_steps = steps
+        self._check_part_suffices(process, later_steps)
+
+        restored = msgspec.structs.replace(part_step.record, kind=Kind.RESTORED, digest=part.digest)
+        program = [ProgramStep(part.event, restored)]
+        if setting_change is not None:
+            program.append(setting_change)
+        return move_captures_back(program + later_steps)
+
+    def _skip_until(self, steps: list[ProgramStep], is_first: Callable[[ProgramStep], bool]) -> list[ProgramStep]:
+        """Return the steps from the first one that meets a condition on, and note the earlier ones as skipped."""
+        for index, step in enumerate(steps):
+            if is_first(step):
+                return steps[index:]
+            self.start.skipped.append(step.event)
+        return []
+
+    def _check_part_suffices(self, process: int, later_steps: list[ProgramStep]) -> None:
+        """Raise if the incarnation that took a part goes on to use values that the part does not hold."""
+        part = self.checkpoint.parts[process]
+        due_copies = due_copies_in(self.stored.facts(self.checkpoint.number, process))
+        held_copies = {(fragment, copy.step) for fragment, copy in due_copies.items()}
+        for step in later_steps:
+            record = step.record
+            if starts_process(record):
+                return
+            if record.kind == Kind.FRAGMENT_CAPTURED:
+                is_from_lost_step = record.step < part.step and (record.fragment, record.step) not in held_copies
+                if is_from_lost_step or record.base_version < part.versions[record.fragment]:
+                    raise lacks(f"a copy of fragment {record.fragment} that {label_of(process)} was still encoding")
+            if is_adoption(record, RENEWED) and min(part.versions) < 0:
                 raise lacks(f"the weights with which {label_of(process)} renews its state")
-        restored = msgspec.structs.replace(steps[first].record, kind=Kind.RESTORED, digest=part.digest)
-        return with_copies([ProgramStep(part.event, restored), *([setting] if setting else []), *later])
 
-    def _check_first_epoch(self, programs: Programs) -> None:
-        """Provide the contributions and versions from before the cut that are used until the run goes back."""
-        end = min(programs.cuts, default=np.inf)
-        steps = [step for own in programs.steps.values() for step in own if step.event < end]
-        captured = {(r.process, r.fragment, r.round, r.step) for _, r, *_ in steps if r.kind == Kind.FRAGMENT_CAPTURED}
+    # What was in flight at the cut
+
+    def _provide_versions_and_contributions(self, programs: Programs) -> None:
+        """Add the contributions from before the cut that merges use, and check that all older versions are there.
+
+        Only the steps before the first return to a checkpoint can need either.
+        """
+        first_rollback = min(programs.rollback_events, default=math.inf)
+        steps = [step for step in programs.iterate_steps() if step.event < first_rollback]
+        captures = [step.record for step in steps if step.record.kind == Kind.FRAGMENT_CAPTURED]
+        recomputed = {(learner_of(record.process), record.fragment, record.round, record.step) for record in captures}
         for step in steps:
-            r = step.record
-            if r.kind == Kind.UPDATE_FOLDED:
-                self._check_version(r.fragment, r.version)
-            for c in step.contributions:
-                self._check_version(r.fragment, c.base_version)
-                key = (process_of(c.learner), r.fragment, pulled_for(step, c), c.n)
-                if not self._recover(step, c) and key not in captured:
-                    raise lacks(f"the contribution of L{c.learner} to round {r.round}")
+            record = step.record
+            if record.kind == Kind.UPDATE_FOLDED:
+                self._check_version_is_held(record.fragment, record.version)
+            for contribution in step.contributions:
+                self._check_version_is_held(record.fragment, contribution.base_version)
+                capture_round = find_capture_round(step, contribution)
+                in_flight = self._recover_contribution(contribution, record.fragment, capture_round)
+                if in_flight is not None:
+                    self.start.in_flight.append(in_flight)
+                elif (contribution.learner, record.fragment, capture_round, contribution.n) not in recomputed:
+                    raise lacks(f"the contribution of L{contribution.learner} to round {record.round}")
 
-    def _check_version(self, p: int, version: int) -> None:
-        is_earlier = 0 <= p < len(self.versions) and version < self.versions[p]
-        if is_earlier and (p, version) not in self.start.bases:
-            raise lacks(f"version {version} of fragment {p}")
+    def _check_version_is_held(self, fragment: int, version: int) -> None:
+        """Raise for a version from before the cut that no learner's part holds as its base."""
+        precedes_cut = 0 <= fragment < len(self.versions) and version < self.versions[fragment]
+        if precedes_cut and (fragment, version) not in self.start.bases:
+            raise lacks(f"version {version} of fragment {fragment}")
 
-    def _recover(self, merge: ProgramStep, c: RecordedContribution) -> bool:
-        """Add a contribution if its learner's part gives the recorded values."""
-        process = process_of(c.learner)
-        p = merge.record.fragment
-        state = self.arrays.get(process)
-        layout = self.fragmentation.layout(p)
-        if state is None:
-            return False
+    def _recover_contribution(
+        self, contribution: RecordedContribution, fragment: int, capture_round: int
+    ) -> InFlight | None:
+        """Encode a contribution again from its learner's part; None unless that gives the values that were merged."""
+        process = process_of(contribution.learner)
+        layout = self.fragmentation.layout(fragment)
+        arrays = self.arrays_by_process.get(process)
+        if arrays is None:
+            return None
+
         ctx = TensorContext(layout.names, layout.shapes, layout.kinds)
-        for copy in self.copies[process].get(p, ()):
-            if (copy.round, copy.step) != (pulled_for(merge, c), c.n):
+        for copy in self.copies_by_process[process].get(fragment, ()):
+            if copy.round != capture_round or copy.step != contribution.n:
                 continue
-            time_s = None if copy.time_s is msgspec.UNSET else copy.time_s
-            elapsed = None if copy.elapsed is msgspec.UNSET else copy.elapsed
             payload = encode_again(
                 self.config,
                 self.fragmentation,
-                c.learner,
-                state,
-                p,
-                c.n,
-                copy.base_version,
-                copy.codec,
-                time_s,
-                elapsed,
+                contribution.learner,
+                arrays,
+                p=fragment,
+                n=copy.step,
+                base_version=copy.base_version,
+                codec=copy.codec,
+                time_s=None if copy.time_s is msgspec.UNSET else copy.time_s,
+                elapsed=None if copy.elapsed is msgspec.UNSET else copy.elapsed,
             )
-            origin = _origin(self.config, state, p)
-            if payload is not None and digest(codecs.decode(p, payload, origin, copy.codec, ctx)) == c.digest:
-                columns = {name: getattr(copy, name) for name in ("round", "step", "base_version", "steps", "tokens")}
-                record = Record(Kind.FRAGMENT_CAPTURED, process, 0, 0, 0, fragment=p, reason=copy.codec, **columns)
-                self.start.in_flight.append(InFlight(record, payload))
-                return True
-        return False
+            if payload is None:
+                continue
+            decoded = codecs.decode(fragment, payload, _find_origin(self.config, arrays, fragment), copy.codec, ctx)
+            if digest(decoded) == contribution.digest:
+                capture = Record(
+                    kind=Kind.FRAGMENT_CAPTURED,
+                    process=process,
+                    incarnation=0,
+                    seq=0,
+                    time_ns=0,
+                    fragment=fragment,
+                    reason=copy.codec,
+                    round=copy.round,
+                    step=copy.step,
+                    base_version=copy.base_version,
+                    steps=copy.steps,
+                    tokens=copy.tokens,
+                )
+                return InFlight(capture, payload)
+        return None
 
 
-def _settings_in_force(tape: xr.DataTree, checkpoint: RecordedCheckpoint) -> dict[int, ProgramStep]:
-    """Return for each learner the last change of settings that its process applied before its part was taken."""
+def _to_replayed_capture(copy: CapturedCopy) -> ReplayedCapture:
+    return ReplayedCapture(
+        event=-1, round=copy.round, n=copy.step, base_version=copy.base_version, decided=copy.decided, taken=copy.taken
+    )
+
+
+def _build_unrecorded_part_error(process: int) -> UnusableCheckpoint:
+    return UnusableCheckpoint(MISMATCH, f"the tape has no record of the part of {label_of(process)}")
+
+
+def _find_setting_changes(tape: xr.DataTree, checkpoint: RecordedCheckpoint) -> dict[int, ProgramStep]:
+    """Return the change of settings that was in force when each learner took its part, by process number.
+
+    A learner has none if its incarnation of that time had not applied any.
+    """
     if not tape["settings"].dataset.sizes.get("setting"):
         return {}
     events = tape["events"].dataset
     kinds = (Kind.SETTING_APPLIED, Kind.RESTORED, Kind.STATE_ADOPTED)
     rows = find_rows_where(events["kind"], lambda column: np.isin(column, kinds))
-    columns: Sequence[list[int]] = [
-        events[name].variable[rows].values.tolist() for name in ("process", "kind", "reason")
-    ]
-    words = tape.attrs["words"]
-    last = dict[int, int]()
+    columns = [events[name].variable[rows].values.tolist() for name in ("process", "kind", "reason")]
+    reason_words = tape.attrs["words"]  # the column ``reason`` has indices into this list
+
+    last_change_events: dict[int, int] = {}
     for event, process, kind, reason in zip(rows.tolist(), *columns, strict=True):
         if learner_of(process) < 0 or process not in checkpoint.parts or event > checkpoint.parts[process].event:
             continue
         if kind == Kind.SETTING_APPLIED:
-            last[process] = event
-        elif kind == Kind.RESTORED or words[reason] == "initial":
-            last.pop(process, None)
+            last_change_events[process] = event
+        elif kind == Kind.RESTORED or reason_words[reason] == "initial":  # a new incarnation has the first settings
+            last_change_events.pop(process, None)
     return {
         process: ProgramStep(event, to_records.read_records(tape, event, event + 1)[0])
-        for process, event in last.items()
+        for process, event in last_change_events.items()
     }

@@ -1,12 +1,20 @@
-"""Environment that equal bits need: software, device and data."""
+"""The environment of a recomputation: the software, devices and data that equal bits need.
+
+Each process of a run records a *fingerprint*, with the versions of its libraries, its device, its threads and its XLA
+flags. The functions here serve everything that recomputes a run, in three stages:
+
+1. Refuse what cannot work: `check_training`, `admit_parts`, `check_room_for` and `check_data`.
+2. Set this process up like the run's learners: `prepare_replay`.
+3. Name what still differs: `environment_differences`, and `device_differences` for what matters most.
+"""
 
 from __future__ import annotations
 
 import json
 import logging
 import platform
-from collections.abc import Hashable, Iterator, Mapping
-from typing import Any
+from collections.abc import Container, Hashable, Iterator, Mapping
+from typing import Any, NamedTuple
 
 import xarray as xr
 
@@ -40,19 +48,38 @@ from workbench.utils.logs import log_notes
 logger = logging.getLogger(__name__)
 
 REDACTED = "redacted"
-"""Attribute of an exported tape whose settings or parts have lost a key."""
+"""Attribute of an exported tape from whose settings or parts a secret key was removed."""
 
 NAMED_MAX = 3
 """Most files that an error names."""
 
 NAMES = {"nproc": "threads: nproc", "visible_cores": "threads: visible_cores"}
-"""Descriptions of fingerprint entries whose names are unclear."""
+"""The words in a message for those entries of a fingerprint whose names are unclear."""
+
+
+class _Fingerprints(NamedTuple):
+    """The fingerprints on a tape.
+
+    Attributes
+    ----------
+    hosts : list of mappings
+        Those of the process that started the run, and of its syncers.
+    learners : list of mappings
+        Those of the learners. If no learner has one, the ``hosts`` stand in.
+    """
+
+    hosts: list[Mapping[str, str]]
+    learners: list[Mapping[str, str]]
+
+
+# Refusals
 
 
 def check_training(tape: xr.DataTree, where: str = "") -> None:
-    """Refuse a tape without arithmetic (`TapeError`): it was imported, holds no configuration, or is too new.
+    """Raise `TapeError` for a tape whose training cannot be recomputed.
 
-    ``where`` is the tape as it was typed; its name by default.
+    That is a tape that is imported, simulated, redacted, without a configuration, or from a newer release. ``where`` is
+    its path as the user typed it, for the message. By default it is the tape's name.
     """
     where = where or str(tape.name)
     if tape.attrs.get("imported"):
@@ -77,97 +104,70 @@ def check_training(tape: xr.DataTree, where: str = "") -> None:
 
 def admit_parts(tape: xr.DataTree, trust: Any) -> None:
     """Let the run's custom parts and script be executed, if ``trust`` allows; see `workbench.config.registry.admit`."""
-    admit_command(from_toml(str(tape.attrs["config"])).script, trust)
-    texts = [str(tape.attrs["config"]), *map(str, tape["settings"].dataset["value"].values.tolist())]
+    config_text = str(tape.attrs["config"])
+    admit_command(from_toml(config_text).script, trust)
+    live_values = tape["settings"].dataset["value"].values.tolist()  # a live change may bring in a part too
+    texts = [config_text, *map(str, live_values)]
     registry.admit(trust, tape.attrs.get("parts") or {}, texts)
-    for note in registry.changed_files(texts):
-        logger.warning("%s", note)
+    for warning in registry.changed_files(texts):
+        logger.warning("%s", warning)
 
 
-def environment_differences(tape: xr.DataTree) -> list[str]:
-    """Return the entries of the fingerprint in which this process differs from the run, with both values.
-
-    They read ``numpy 2.3.1 there, 2.4.0 here``. Without any, bits can be expected to be the same.
-    """
-    return list(dict(_differences(tape)))
-
-
-def _differences(tape: xr.DataTree) -> Iterator[tuple[str, bool]]:
-    """Yield each difference in words, and whether it is one of the `device_differences`."""
-    hosts, learners = _fingerprints(tape)
-    if not learners:
-        yield "the tape holds no fingerprint", False
-        return
+def check_room_for(tape: xr.DataTree, work: Work) -> None:
+    """Refuse to recompute a run that cannot fit this machine, and warn if it may not."""
+    workload = recorded_workload(tape, work)
     config = from_toml(tape.attrs["config"])
-    if script := tape.attrs.get("script"):
-        yield from ((line, False) for line in changed_modules(script["modules"], script["cwd"]))
-    yield from ((line, True) for line in _other_kernels(tape, learners))
-    here = fingerprint()
-    grave = {"device_kind", "matmul_precision"}
-    if config.model.dtype == "bf16":  # other kernels round at other places, by up to 4e-3
-        grave |= {"jaxlib", "plugin", "machine", "cpu_features", "xla_flags"}
-    for fingerprints, ignored in ((hosts, {*DEVICE_ENTRIES}), (learners, {"attention"})):
-        for there in fingerprints:
-            unknown = set() if there.get("device_kind") else {"device_kind"}
-            for name in differing_entries(there, here):
-                if name not in ignored:
-                    line = f"{NAMES.get(name, name)} {_word(there.get(name))} there, {_word(here.get(name))} here"
-                    yield line, name in grave - unknown
-    if any(_on_gpu(there) and not is_deterministic(there.get("xla_flags", "")) for there in learners):
-        yield "the run's GPU kernels were not deterministic", True
-    if script:
-        yield from ((line, True) for line in _script_device_lines(script, config))
+    # The learner of each incarnation, or -1. A standalone learner may never have come, and then needs no room.
+    learners = tape["processes"].dataset["learner"].values[tape["incarnations"].dataset["process"].values]
+    demand = Demand(
+        config,
+        work,
+        workload.sizes,
+        is_recorded=True,
+        on_accelerator=False if workload.was_on_cpu else None,
+        learners=min(config.learners, len(set(learners[learners >= 0]))),
+    )
+    log_notes(logger, [check_room(demand)], logging.WARNING)
 
 
-def _script_device_lines(script: Mapping[str, Any], config: RunConfig) -> Iterator[str]:
-    """Yield why a script's device may give other bits; the fingerprint is of its parent, which stays on the CPU."""
-    device = script.get("device") or "cpu"
-    if not script.get("deterministic", True):
-        yield f"the script's kernels on its {device} were not deterministic"
-    here = [accelerator.name for accelerator in available(config)] or [MPS if has_mps() else "cpu"]
-    if device != "cpu" and not any(name in device or device in name for name in here):
-        yield f"the script's device {device} there, {here[0]} here"
+def check_data(tape: xr.DataTree, corpus: Corpus) -> None:
+    """Raise `ConfigError`, and name the files, if a corpus differs from the run's. This reads the corpus once."""
+    manifest = tape.attrs.get("data_manifest", ())
+    changed, added = differences(manifest, corpus)
+    if not changed and not added:
+        return
+
+    remedy = "put them back where data.path says, or name their place (--data PATH)"
+    if from_toml(tape.attrs["config"]).data.source == "stdlib":
+        remedy = (
+            "the run has no copy of the standard library that it was trained on, and that of Python "
+            f"{platform.python_version()} is another: use the Python that the run used"
+        )
+    file_count = len({entry["path"] for entry in manifest})
+    examples = ", ".join([*changed, *added][:NAMED_MAX])
+    raise ConfigError(
+        f"the data is not that of the run: {len(changed)} of {file_count} files differ or are gone, "
+        f"{len(added)} are new ({examples}, …); expected the files of the tape's data manifest, byte for byte; "
+        f"{remedy}"
+    )
 
 
-def device_differences(tape: xr.DataTree) -> list[str]:
-    """Return those `environment_differences` that change values by more than the last bits of float32."""
-    return [line for line, is_grave in dict(_differences(tape)).items() if is_grave]
-
-
-def may_round_coarsely(tape: xr.DataTree) -> bool:
-    """Return whether one step here may differ from the run's by more than the last bits of float32."""
-    if device_differences(tape):
-        return True
-    if not tape.attrs.get("script"):
-        return False
-    here = fingerprint()  # no tape says whether a script computes in bfloat16
-    return any(there.get(name) != here[name] for there in _fingerprints(tape)[1] for name in ("cpu_features", "jaxlib"))
-
-
-def _other_kernels(tape: xr.DataTree, learners: list[Mapping[str, str]]) -> Iterator[str]:
-    """Yield a line for each learner whose attention kernel is not the one that this process uses."""
-    model = from_toml(tape.attrs["config"]).model
-    here = kernel_here(model)
-    for recorded in learners:
-        # Earlier releases recorded no kernel, and had only one choice beside XLA's.
-        there = recorded.get("attention", CUDNN if _on_gpu(recorded) and model.attention == CUDNN else XLA)
-        if there != here:
-            yield f"attention kernel {there} there, {here} here"
-
-
-def _on_gpu(fingerprint: Mapping[str, str]) -> bool:
-    kind = fingerprint.get("device_kind", "")
-    return kind not in ("", "cpu") and not kind.startswith("TPU")
+# The set-up of this process
 
 
 def prepare_replay(tape: xr.DataTree) -> None:
     """Give this process the platform, threads and flags of the run's learners, if those can still be chosen.
 
-    `environment_differences` names the remaining differences. `ConfigError` if a learner had more accelerators.
+    `environment_differences` names what remains different.
+
+    Raises
+    ------
+    ConfigError
+        A learner computed on more accelerators than there are here.
     """
     workload = recorded_workload(tape, Work.REPLAY)
     _check_device_count(tape, workload)
-    prepare_process(workload.config, REPLAY, recorded=_fingerprints(tape)[1], sizes=workload.sizes)
+    prepare_process(workload.config, REPLAY, recorded=_read_fingerprints(tape).learners, sizes=workload.sizes)
     reserve(find_widest_mesh(workload.config))
 
 
@@ -190,81 +190,156 @@ def _check_device_count(tape: xr.DataTree, workload: Workload) -> None:
 
 def recorded_workload(tape: xr.DataTree, work: Work) -> Workload:
     """Return what it takes to recompute a run on the kind and number of devices that it had."""
+    # The fingerprints of a script's run are those of its parent processes, which stay on the CPU.
     script = tape.attrs.get("script") or {}
-    counts = tuple(script.get("device_counts", ()))
-    if script:  # the fingerprints are of its parents, which stay on the CPU
-        was_on_cpu = not any(counts) if counts else script.get("device") == "cpu"
+    script_device_counts = tuple(script.get("device_counts", ()))
+    if script_device_counts:
+        was_on_cpu = not any(script_device_counts)
+    elif script:
+        was_on_cpu = script.get("device") == "cpu"
     else:
-        was_on_cpu = {recorded.get("device_kind") for recorded in _fingerprints(tape)[1]} == {"cpu"}
+        was_on_cpu = {recorded.get("device_kind") for recorded in _read_fingerprints(tape).learners} == {"cpu"}
     config = RecordedMeshes.read(tape).widen(from_toml(tape.attrs["config"]))
-    return Workload(config, work, recorded_sizes(tape.attrs), was_on_cpu, counts)
+    return Workload(config, work, recorded_sizes(tape.attrs), was_on_cpu, script_device_counts)
+
+
+def process_setup_of(tape: xr.DataTree) -> Hashable:
+    """Return a key that is equal for two runs if `prepare_replay` sets a process up alike for them."""
+    return frozenset(frozenset(recorded.items()) for recorded in _read_fingerprints(tape).learners)
 
 
 def device_here(tape: xr.DataTree) -> str:
-    """Return the kind of device on which this process, or a script's copy that it starts, recomputes a run."""
+    """Return the kind of device on which a run is recomputed here, by this process or by copies of its script."""
     if not tape.attrs.get("script"):
         return fingerprint()["device_kind"]
     return next((device.name for device in recorded_workload(tape, Work.REPLAY).devices), "cpu")
 
 
-def check_room_for(tape: xr.DataTree, work: Work) -> None:
-    """Refuse to recompute a run that cannot fit this machine; warn if it may not."""
-    config = from_toml(tape.attrs["config"])
-    was_on_cpu = recorded_workload(tape, work).was_on_cpu
-    started = tape["processes"].dataset["learner"].values[tape["incarnations"].dataset["process"].values]
-    demand = Demand(
-        config,
-        work,
-        recorded_sizes(tape.attrs),
-        is_recorded=True,
-        on_accelerator=False if was_on_cpu else None,
-        learners=min(config.learners, len(set(started[started >= 0]))),  # standalone ones may never have come
-    )
-    log_notes(logger, [check_room(demand)], logging.WARNING)
+# Differences from the run
 
 
-def process_setup_of(tape: xr.DataTree) -> Hashable:
-    """Return a value that is equal for runs for which `prepare_replay` sets a process up alike."""
-    return frozenset(frozenset(recorded.items()) for recorded in _fingerprints(tape)[1])
+def environment_differences(tape: xr.DataTree) -> list[str]:
+    """Return a line for each way in which this process differs from the run, such as ``numpy 2.3.1 there, 2.4.0 here``.
 
-
-def _word(value: Any) -> str:
-    return str(value) if value not in (None, "") else "none"
-
-
-def _fingerprints(tape: xr.DataTree) -> tuple[list[Mapping[str, str]], list[Mapping[str, str]]]:
-    """Return the fingerprints of the run's start and its syncers, and those of its learners.
-
-    If no learner has one, the former stand in.
+    Without any, a replay can be expected to give the same bits.
     """
-    incarnations = tape["incarnations"].dataset
-    learner_of = tape["processes"].dataset["learner"].values
-    hosts = [tape.attrs["fingerprint"]] if isinstance(tape.attrs.get("fingerprint"), Mapping) else []
+    return list(_find_differences(tape))
+
+
+def device_differences(tape: xr.DataTree) -> list[str]:
+    """Return those `environment_differences` that change values by more than the last bits of float32."""
+    return [line for line, is_coarse in _find_differences(tape).items() if is_coarse]
+
+
+def may_round_coarsely(tape: xr.DataTree) -> bool:
+    """Return whether one step here may differ from the run's by more than the last bits of float32."""
+    if device_differences(tape):
+        return True
+    if not tape.attrs.get("script"):
+        return False
+    # A script may compute in bfloat16, which no tape records. Then other CPU kernels round coarsely too.
+    here = fingerprint()
+    learners = _read_fingerprints(tape).learners
+    return any(there.get(name) != here[name] for there in learners for name in ("cpu_features", "jaxlib"))
+
+
+def list_script_edits(tape: xr.DataTree) -> list[str]:
+    """Return a line for each file of the run's script that has changed since. A run without a script has none."""
+    script = tape.attrs.get("script")
+    if not script:
+        return []
+    return changed_modules(script["modules"], script["cwd"])
+
+
+def _find_differences(tape: xr.DataTree) -> dict[str, bool]:
+    """Return the line of each difference, with whether it changes more than the last bits of float32."""
+    hosts, learners = _read_fingerprints(tape)
+    if not learners:
+        return {"the tape holds no fingerprint": False}
+    config = from_toml(tape.attrs["config"])
+
+    is_coarse = dict.fromkeys(list_script_edits(tape), False)
+    is_coarse |= dict.fromkeys(_compare_attention_kernels(config, learners), True)
+    here = fingerprint()
+    for recorded in hosts:
+        is_coarse |= _compare_fingerprint(config, recorded, here, ignored=DEVICE_ENTRIES)
+    for recorded in learners:
+        is_coarse |= _compare_fingerprint(config, recorded, here, ignored={"attention"})
+    if any(_is_on_gpu(recorded) and not is_deterministic(recorded.get("xla_flags", "")) for recorded in learners):
+        is_coarse["the run's GPU kernels were not deterministic"] = True
+    if tape.attrs.get("script"):
+        is_coarse |= dict.fromkeys(_script_device_lines(tape.attrs["script"], config), True)
+    return is_coarse
+
+
+def _compare_fingerprint(
+    config: RunConfig, there: Mapping[str, str], here: Mapping[str, str], ignored: Container[str]
+) -> dict[str, bool]:
+    """Return what `_find_differences` does, for the entries of one recorded fingerprint that are not ``ignored``."""
+    coarse_entries = {"matmul_precision"}
+    if there.get("device_kind"):  # an unknown device need not be another one
+        coarse_entries.add("device_kind")
+    if config.model.dtype == "bf16":  # other kernels round at other places, by up to 4e-3
+        coarse_entries |= {"jaxlib", "plugin", "machine", "cpu_features", "xla_flags"}
+
+    is_coarse = {}
+    for name in differing_entries(there, here):
+        if name not in ignored:
+            line = f"{NAMES.get(name, name)} {_format_entry(there, name)} there, {_format_entry(here, name)} here"
+            is_coarse[line] = name in coarse_entries
+    return is_coarse
+
+
+def _compare_attention_kernels(config: RunConfig, learners: list[Mapping[str, str]]) -> Iterator[str]:
+    """Yield a line for each learner whose attention kernel is not the one that this process uses."""
+    here = kernel_here(config.model)
+    for recorded in learners:
+        # An old tape records no kernel. Its release had only one choice beside XLA's.
+        default = CUDNN if _is_on_gpu(recorded) and config.model.attention == CUDNN else XLA
+        there = recorded.get("attention", default)
+        if there != here:
+            yield f"attention kernel {there} there, {here} here"
+
+
+def _script_device_lines(script: Mapping[str, Any], config: RunConfig) -> Iterator[str]:
+    """Yield each reason why a script's device may give other bits. No fingerprint covers that device."""
+    device = script.get("device") or "cpu"
+    if not script.get("deterministic", True):
+        yield f"the script's kernels on its {device} were not deterministic"
+
+    devices_here = [accelerator.name for accelerator in available(config)]
+    if not devices_here:
+        devices_here = [MPS if has_mps() else "cpu"]
+    if device != "cpu" and not any(name in device or device in name for name in devices_here):
+        yield f"the script's device {device} there, {devices_here[0]} here"
+
+
+def _is_on_gpu(recorded: Mapping[str, str]) -> bool:
+    device_kind = recorded.get("device_kind", "")
+    return device_kind not in ("", "cpu") and not device_kind.startswith("TPU")
+
+
+def _format_entry(entries: Mapping[str, str], name: str) -> str:
+    value = entries.get(name)
+    if value in (None, ""):
+        return "none"
+    return str(value)
+
+
+def _read_fingerprints(tape: xr.DataTree) -> _Fingerprints:
+    hosts = []
+    if isinstance(tape.attrs.get("fingerprint"), Mapping):
+        hosts.append(tape.attrs["fingerprint"])
+
     learners = []
+    learner_by_process = tape["processes"].dataset["learner"].values
+    incarnations = tape["incarnations"].dataset
     starts = zip(incarnations["process"].values.tolist(), incarnations["fingerprint"].values.tolist(), strict=True)
-    for process, text in dict.fromkeys(starts):
-        if text and process == SYNCER:
+    for process, text in dict.fromkeys(starts):  # restarts mostly repeat a fingerprint
+        if not text:
+            continue
+        if process == SYNCER:
             hosts.append(json.loads(text))
-        elif text and learner_of[process] >= 0:
+        elif learner_by_process[process] >= 0:
             learners.append(json.loads(text))
-    return hosts, learners or hosts
-
-
-def check_data(tape: xr.DataTree, corpus: Corpus) -> None:
-    """Refuse a text that differs from the run's, with the files that differ (`ConfigError`); this reads it once."""
-    recorded = tape.attrs.get("data_manifest", ())
-    changed, added = differences(recorded, corpus)
-    if changed or added:
-        files = len({entry["path"] for entry in recorded})
-        named = ", ".join([*changed, *added][:NAMED_MAX])
-        remedy = "put them back where data.path says, or name their place (--data PATH)"
-        if from_toml(tape.attrs["config"]).data.source == "stdlib":
-            remedy = (
-                "the run has no copy of the standard library that it was trained on, and that of Python "
-                f"{platform.python_version()} is another: use the Python that the run used"
-            )
-        raise ConfigError(
-            f"the data is not that of the run: {len(changed)} of {files} files differ or are gone, "
-            f"{len(added)} are new ({named}, …); expected the files of the tape's data manifest, byte for byte; "
-            f"{remedy}"
-        )
+    return _Fingerprints(hosts=hosts, learners=learners or hosts)

@@ -1,4 +1,7 @@
-"""Check of the values that a run's evaluations logged."""
+"""The check of the values that a run's evaluations logged.
+
+An evaluation is in no program, since training never reads its result. A replay repeats only those that logged values.
+"""
 
 from __future__ import annotations
 
@@ -10,35 +13,54 @@ import xarray as xr
 
 from workbench.algorithms.logged.entries import get_entries, read_values
 from workbench.protocol.records import EVALUATOR, Kind, Record, same
+from workbench.replay.differences import DifferenceLog
 from workbench.replay.program import ProgramStep
-from workbench.replay.report import DifferenceLog
 from workbench.tape.slices.tape import sliced
 from workbench.training.trainer import ValidationScores
 
 EvaluationsByVersions = dict[tuple[int, ...], list[ProgramStep]]
+"""Recorded evaluations, by the version of each fragment in the weights that they evaluated."""
 
 
-def logged_evaluations(tape: xr.DataTree) -> EvaluationsByVersions:
-    """Return the evaluations that logged values, by the versions of their fragments."""
+def read_logged_evaluations(tape: xr.DataTree) -> EvaluationsByVersions:
+    """Return the evaluations that logged values. Their records have only the loss and the ``detail``."""
     evals = tape["evals"].variables
     events = evals["event"].values
     details = sliced(tape).details.read(np.sort(events))
     evaluations = defaultdict(list)
     for row, event in enumerate(events.tolist()):
         if read_values(details.get(event, {})):
-            record = Record(Kind.EVALUATED, EVALUATOR, 0, 0, 0, value=float(evals["loss"][row]), detail=details[event])
-            evaluations[tuple(evals["versions"].values[row].tolist())].append(ProgramStep(event, record))
+            record = Record(
+                kind=Kind.EVALUATED,
+                process=EVALUATOR,
+                incarnation=0,
+                seq=0,
+                time_ns=0,
+                value=float(evals["loss"][row]),
+                detail=details[event],
+            )
+            versions = tuple(evals["versions"].values[row].tolist())
+            evaluations[versions].append(ProgramStep(event, record))
     return dict(evaluations)
 
 
 def compare_evaluations(
     findings: DifferenceLog, steps: Sequence[ProgramStep], evaluate: Callable[[], ValidationScores]
 ) -> None:
-    """Evaluate the weights of some recorded evaluations again, and compare what they logged.
+    """Evaluate some weights again, and compare the logged values with those of their recorded evaluations.
 
-    Training never reads the result, so an evaluation need not repeat: it may have run on another device, or on the next
-    batches of a script's iterator. One with another loss is passed over, and so is a value that changes from call to
-    call, such as a duration.
+    An evaluation need not be reproducible: it may have run on another device, or on the next batches of a script's
+    iterator. So one with another loss is not compared. Neither is a value that changes from call to call, such as a
+    duration.
+
+    Parameters
+    ----------
+    findings : DifferenceLog
+        Receives the differences.
+    steps : sequence of ProgramStep
+        The recorded evaluations, all of the same weights.
+    evaluate : callable
+        Evaluates those weights. It is called again if a logged value differs, to see whether that value is stable.
     """
     scores = evaluate()
     for step in steps:
@@ -46,6 +68,10 @@ def compare_evaluations(
         if not same(step.record.value, scores.loss) or same(recorded, scores.logged):
             continue
         repeated = evaluate().logged
-        varying = {entry["name"] for entry in scores.logged if entry not in repeated}
-        steady = [[entry for entry in entries if entry["name"] not in varying] for entries in (recorded, scores.logged)]
-        findings.logged(step, "evaluation", *steady)
+        unstable_names = {entry["name"] for entry in scores.logged if entry not in repeated}
+        findings.compare_logged(
+            step,
+            "evaluation",
+            recorded=[entry for entry in recorded if entry["name"] not in unstable_names],
+            computed=[entry for entry in scores.logged if entry["name"] not in unstable_names],
+        )

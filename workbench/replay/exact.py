@@ -14,6 +14,7 @@ import xarray as xr
 from workbench.config import RunConfig, from_toml
 from workbench.config.footprint import Work
 from workbench.datasets import Corpus, corpus_of
+from workbench.replay.differences import Difference
 from workbench.replay.environment import (
     admit_parts,
     check_data,
@@ -26,7 +27,7 @@ from workbench.replay.execution import Execution, Progress, Replay
 from workbench.replay.extent import Extent, Extents, Upto
 from workbench.replay.parallel import ParallelReplay, workers_that_fit
 from workbench.replay.program import Programs, read_programs
-from workbench.replay.report import Difference, ReplayDiffers, ReplayReport
+from workbench.replay.report import ReplayDiffers, ReplayReport
 from workbench.replay.session import Replayed, Shortcuts
 from workbench.replay.version_cache import KEPT_BYTES
 from workbench.tape import open_tape
@@ -88,7 +89,9 @@ def replay(
     Returns
     -------
     Replayed
-        Use ``bit_exact``, ``report`` or ``verify()`` for the comparison, and ``weights(merge)`` for the model.
+        The lazy replay. ``bit_exact`` says whether all values are equal, ``verdict`` has the conclusion in one line,
+        and ``first_difference`` says where the replay first departs from the tape. ``report`` has these and all other
+        results, and ``verify()`` raises unless the replay is exact. ``weights(merge)`` returns the model after a merge.
 
     Raises
     ------
@@ -115,6 +118,16 @@ def replay(
     apply. Each part of the checkpoint must have the hash that the tape records. Otherwise a warning gives the reason,
     and the replay tries the previous checkpoint, and finally the initial weights. The run of a script is always
     replayed from its initial weights, because a script may keep state that no checkpoint holds.
+
+    Examples
+    --------
+    >>> import workbench as wb
+    >>> run = wb.testing.train_tiny(rounds=4)
+    >>> replayed = wb.replay(run.path)
+    >>> replayed.bit_exact, replayed.merges_compared
+    (True, 4)
+    >>> replayed.weights(merge=1)["embedding"].dtype
+    dtype('float32')
     """
     progress = resolve_progress(progress)
     _check_order(order)
@@ -132,7 +145,7 @@ def replay(
 
     return Replayed(
         tape,
-        build_execution=lambda: build_execution(extents.of_report()),
+        build_execution=lambda: build_execution(extents.choose_for_report()),
         order=order,
         progress=progress,
         kept_bytes=kept_bytes,
@@ -154,10 +167,9 @@ def _build_execution(tape: xr.DataTree, config: RunConfig, corpus: Corpus, worke
     """
     programs = extent.programs
     folder = folder_of(tape)
-    has_rollbacks = bool(programs.cuts)
 
     execution: Execution
-    if workers > 1 and not has_rollbacks and not holds_exclusive_devices():
+    if workers > 1 and not programs.rollback_events and not holds_exclusive_devices():
         execution = ParallelReplay(config, programs, workers, extent.before, folder)
     else:
         training_program = open_program(config, corpus, source=folder)
@@ -166,7 +178,7 @@ def _build_execution(tape: xr.DataTree, config: RunConfig, corpus: Corpus, worke
 
     _compare_initial_weights(execution, tape)
     for contradiction in extent.contradictions:
-        execution.here.note(contradiction)
+        execution.local_findings.add(contradiction)
     return execution
 
 
@@ -190,7 +202,7 @@ def _compare_initial_weights(execution: Execution, tape: xr.DataTree) -> None:
         recorded=recorded,
         computed=computed,
     )
-    execution.here.note(difference)
+    execution.local_findings.add(difference)
 
 
 def open_for_replay(

@@ -1,9 +1,14 @@
-"""Learners of a replay: the run's executors, driven by the programs of the tape."""
+"""The learners of a replay: the run's own executor, driven by a recorded program in place of a state machine.
+
+`ReplayedLearner` has one method for each kind of step. The functions before it are shared with the learners of a
+what-if.
+"""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
+from copy import deepcopy
 from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
@@ -26,21 +31,37 @@ from workbench.protocol.records import (
     adopts_autosave,
     learner_of,
 )
+from workbench.replay.differences import INVALID_VALUE_ERRORS, DifferenceLog
 from workbench.replay.program import METHODS, ProgramStep, starts_process
-from workbench.replay.report import UNFIT, DifferenceLog
-from workbench.replay.syncer import CopiedState, StateStore
+from workbench.replay.state_store import CopiedState, StateStore
 from workbench.training.learner_arithmetic import LearnerArithmetic, StepResult
 from workbench.training.script.errors import WRITES, ScriptError
 from workbench.training.trainer import Program
 
 PLACE = "learner"
+"""The ``place`` of a difference in a learner's arithmetic."""
 
 
 @dataclass
 class ReplayedCapture:
-    """A captured copy; ``total`` are the tokens that its learner had trained by then.
+    """A copy of a fragment that a learner captured as a contribution, and that its executor still holds.
 
-    ``event`` is -1 for one that comes from the files of a checkpoint.
+    Attributes
+    ----------
+    event : int
+        Event of the capture; -1 if the copy comes from the files of a checkpoint.
+    round : int
+        Round for which it was captured.
+    n : int
+        Local step after which it was captured.
+    base_version : int
+        Version of the fragment from which the learner had trained.
+    total : int
+        Tokens that the learner had trained on by then. Only a what-if sets this.
+    decided : bool
+        Whether the syncer has acknowledged it.
+    taken : bool
+        Whether that acknowledgement says that it was merged.
     """
 
     event: int
@@ -53,41 +74,62 @@ class ReplayedCapture:
 
 
 class ReplayedCaptures(defaultdict[int, list[ReplayedCapture]]):
-    """Captured copies by fragment, which a learner's executor keeps until the fold after their acknowledgement."""
+    """A learner's captures by fragment. Its executor holds each one until the fold after its acknowledgement."""
 
     def __init__(self, held: dict[int, list[ReplayedCapture]] | None = None) -> None:
         super().__init__(list, held or {})
 
     def __deepcopy__(self, memo: dict[int, Any]) -> ReplayedCaptures:
-        return ReplayedCaptures({p: [replace(copy) for copy in copies] for p, copies in self.items()})
+        return ReplayedCaptures({fragment: list(map(replace, captures)) for fragment, captures in self.items()})
 
-    def before(self, event: int) -> dict[int, list[ReplayedCapture]]:
-        """Return copies of those that were captured before an event."""
-        return {p: [replace(copy) for copy in copies if copy.event < event] for p, copies in self.items()}
+    def copy_before(self, event: int) -> dict[int, list[ReplayedCapture]]:
+        """Return copies of the captures that were recorded before an event, by fragment."""
+        return {
+            fragment: [replace(capture) for capture in captures if capture.event < event]
+            for fragment, captures in self.items()
+        }
 
-    def decide(self, r: Record) -> ReplayedCapture | None:
-        """Note the fate of the copy that a record acknowledges; return None if none waits for it."""
-        waiting = (copy for copy in self[r.fragment] if not copy.decided)
-        acknowledged = next((copy for copy in waiting if (copy.round, copy.n) == (r.round, r.step)), None)
-        if acknowledged is not None:
-            acknowledged.decided = True
-            acknowledged.taken = bool(r.value)
-        return acknowledged
+    def decide(self, acknowledgement: Record) -> ReplayedCapture | None:
+        """Mark the capture that a record acknowledges, and return it; None if no such capture is waiting."""
+        for capture in self[acknowledgement.fragment]:
+            if not capture.decided and capture.round == acknowledgement.round and capture.n == acknowledgement.step:
+                capture.decided = True
+                capture.taken = bool(acknowledgement.value)
+                return capture
+        return None
 
-    def release(self, p: int, forget: Callable[[int, int, bool], None]) -> None:
-        """Forget the decided copies of a fragment, unless another capture after the same local step is not decided."""
-        decided = [copy for copy in self[p] if copy.decided]
-        self[p] = [copy for copy in self[p] if not copy.decided]
-        for copy in decided:
-            if all(copy.n != other.n for other in self[p]):
-                forget(p, copy.n, copy.taken)
+    def release(self, fragment: int, forget: Callable[[int, int, bool], None]) -> None:
+        """Drop the acknowledged captures of a fragment, and call ``forget(fragment, local step, taken)`` for them.
+
+        Captures after the same local step share their values, so these are not forgotten while one is still waiting.
+        """
+        decided = [capture for capture in self[fragment] if capture.decided]
+        self[fragment] = [capture for capture in self[fragment] if not capture.decided]
+        for capture in decided:
+            if all(capture.n != waiting.n for waiting in self[fragment]):
+                forget(fragment, capture.n, capture.taken)
 
 
 def state_bytes(executor: LearnerArithmetic, step: ProgramStep, copies: ReplayedCaptures) -> np.ndarray:
-    """Return a learner's state; for a checkpoint with the copies whose fate is unknown."""
+    """Serialise a learner's state as the run did for a peer or a checkpoint.
+
+    Parameters
+    ----------
+    executor : LearnerArithmetic
+        The learner's executor.
+    step : ProgramStep
+        The step that copies the state. Its record says whether the params are included.
+    copies : ReplayedCaptures
+        The learner's captures. A checkpoint includes those that were recorded before it.
+
+    Returns
+    -------
+    array (nbytes,), uint8
+    """
     held = None
     if step.record.kind == Kind.CHECKPOINT_RECORDED:
-        held = sorted({(p, copy.n) for p, own in copies.before(step.event).items() for copy in own})
+        earlier = copies.copy_before(step.event)
+        held = sorted({(fragment, capture.n) for fragment in earlier for capture in earlier[fragment]})
     arrays = executor.state.hold(held).arrays(executor.fragmentation)
     if not step.record.detail.get("has_params", True):
         arrays = arrays.without_params()
@@ -95,63 +137,108 @@ def state_bytes(executor: LearnerArithmetic, step: ProgramStep, copies: Replayed
 
 
 def recorded_order(step_ended: Record, rate_scale: float) -> StartStep:
-    """Return the order that makes a recorded step again."""
+    """Return the action that repeats a recorded inner step. ``rate_scale`` is the factor on the learning rate."""
     detail = step_ended.detail
+    metrics = detail.get("measures", {})
     return StartStep(
-        step_ended.step,
-        step_ended.global_step,
-        detail["batch"],
-        detail["accumulation"],
-        rate_scale,
+        step=step_ended.step,
+        global_step=step_ended.global_step,
+        batch=detail["batch"],
+        accumulation=detail["accumulation"],
+        rate_scale=rate_scale,
         schedule_offset=detail.get("schedule_offset", 0),
-        keeps_variables=HAS_VARIABLES in detail.get("measures", {}),
-        time_s=detail.get("measures", {}).get(PART_TIME),
+        keeps_variables=HAS_VARIABLES in metrics,
+        time_s=metrics.get(PART_TIME),
         decay_steps=detail.get("decay_steps", 0.0),
-        elapsed=detail.get("measures", {}).get(PART_ELAPSED),
+        elapsed=metrics.get(PART_ELAPSED),
     )
 
 
 def adopt_copied(executor: LearnerArithmetic, r: Record, copied: CopiedState) -> list[int]:
-    """Take a copied opt_state, and any params of a peer for fragments that the syncer had not sent; return these."""
+    """Load the opt_state of a copied state, and a peer's params for the fragments that the syncer has not sent yet.
+
+    Parameters
+    ----------
+    executor : LearnerArithmetic
+        The executor of the learner that adopts.
+    r : Record
+        The record of the adoption, which says whether the state is from a peer.
+    copied : CopiedState
+        The state.
+
+    Returns
+    -------
+    list of int
+        The fragments whose params were loaded.
+    """
     unsent = []
     if r.reason == "peer" and copied.arrays.parameters:
-        unsent = [p for p, base in enumerate(executor.bases.versions) if base < 0]
+        unsent = [fragment for fragment, version in enumerate(executor.bases.versions) if version < 0]
     executor.state.adopt_peer(copied.arrays, unsent)
     return unsent
 
 
-def compare_step(findings: DifferenceLog, step: ProgramStep, done: StepResult) -> None:
-    """Compare the sizes and the loss of a recomputed inner step with its record."""
-    r = step.record
-    recorded = (r.tokens, r.detail["batch"], r.detail["accumulation"])
-    for what, on_tape, here in zip(("tokens", "batch", "accumulation"), recorded, done[1:4], strict=True):
-        findings.values(step, PLACE, f"{what} of local step {r.step}", on_tape, here)
-    if r.tokens or LOOP_END not in done.measures:  # an empty step repeats a loss, perhaps from before the start
-        findings.losses(step, PLACE, done.loss)
+def compare_step(findings: DifferenceLog, step: ProgramStep, result: StepResult) -> None:
+    """Compare the sizes and the loss of a recomputed inner step with its record.
 
-
-def _of_common_folds(entries: Sequence[LogEntry], others: Sequence[LogEntry]) -> list[LogEntry]:
-    folds = [other.get("fold") for other in others]
-    return [entry for entry in entries if "fold" not in entry or entry["fold"] in folds]
+    Parameters
+    ----------
+    findings : DifferenceLog
+        Receives the differences.
+    step : ProgramStep
+        The recorded inner step.
+    result : StepResult
+        What the executor returned for it.
+    """
+    record = step.record
+    suffix = f" of local step {record.step}"
+    findings.compare_values(step, PLACE, "tokens" + suffix, record.tokens, result.tokens)
+    findings.compare_values(step, PLACE, "batch" + suffix, record.detail["batch"], result.batch)
+    findings.compare_values(step, PLACE, "accumulation" + suffix, record.detail["accumulation"], result.accumulation)
+    # The empty step at the end of a script's loop repeats a loss, perhaps one from before the start of the replay.
+    if record.tokens or LOOP_END not in result.measures:
+        findings.compare_loss(step, PLACE, result.loss)
 
 
 class ReplayPeers(Protocol):
-    """Syncer and other learners, as a learner sees them; see `workbench.replay.syncer.ReplayedSyncer`."""
+    """The syncer and the other learners, as one learner sees them.
+
+    In one process this is the `workbench.replay.syncer.ReplayedSyncer`, which documents the methods.
+    """
 
     states: StateStore
     first_event: int
 
-    def epoch_of(self, event: int) -> int: ...
-    def take_theta(self, fold: ProgramStep) -> np.ndarray: ...
-    def merged_in(self, acknowledged: ProgramStep) -> int: ...
-    def captured(self, step: ProgramStep, payload: Any, same: bool) -> None: ...
+    def find_epoch(self, event: int) -> int: ...
+    def take_params(self, fold: ProgramStep) -> np.ndarray: ...
+    def find_merged_version(self, acknowledgement: ProgramStep) -> int: ...
+    def add_payload(self, capture: ProgramStep, payload: Any, matches_tape: bool) -> None: ...
 
 
 class ReplayedLearner:
-    """One learner through all its processes.
+    """One learner through all of its incarnations.
 
-    Its ``syncer`` gives the fragments to fold and takes the contributions; ``initial`` are the first weights (size,) by
-    fragment.
+    Parameters
+    ----------
+    config : RunConfig
+        The run's configuration.
+    process : int
+        The learner's process number on the tape.
+    program : Program
+        The model, data and inner optimiser. This is the training program, not the recorded list of steps.
+    initial : list of arrays (size,), float32
+        Initial params by fragment.
+    syncer : ReplayPeers
+        Gives the fragments to fold and the states to adopt, and takes the contributions.
+    findings : DifferenceLog
+        Receives the differences from the tape.
+
+    Attributes
+    ----------
+    local_step : int
+        The last inner step that was made.
+    steps_compared, captures_compared : int
+        Inner steps and captures that were executed within the compared range.
     """
 
     def __init__(
@@ -170,193 +257,277 @@ class ReplayedLearner:
         self.initial = initial
         self.syncer = syncer
         self.findings = findings
-        self._incarnation: LearnerArithmetic | None = None
-        self.n = self.steps = self.captures = 0
-        self._epoch = -1 if syncer.first_event else 0  # from a checkpoint on, the local step before is unknown
-        self._without_last_update: set[int] = set()  # fragments
-        self._follows_checkpoint = False  # whether the next step is the first after one
-        self.rate_scale = config.inner.lr_scale
-        self._copies = ReplayedCaptures()
+        self.local_step = 0
+        self.steps_compared = 0
+        self.captures_compared = 0
+
+        # The epoch in which `local_step` counts. In a replay from a checkpoint it is unknown until the first step.
+        self._epoch = None if syncer.first_event else 0
+        self._executor: LearnerArithmetic | None = None
+        self._lr_scale = config.inner.lr_scale
+        self._captures = ReplayedCaptures()
+        self._follows_checkpoint = False  # whether the next inner step is the first after a checkpoint
+        self._fragments_without_last_update: set[int] = set()
 
     @property
     def executor(self) -> LearnerArithmetic:
-        """Arrays of the learner's current process."""
-        assert self._incarnation is not None
-        return self._incarnation
+        """The executor of the current incarnation, which holds its arrays."""
+        assert self._executor is not None
+        return self._executor
 
     def execute(self, step: ProgramStep) -> None:
-        """Execute one step of the program and compare its results; `UnreplayableStep` if the tape has it wrong."""
-        r = step.record
-        if self._incarnation is None and not starts_process(r):
-            raise self.findings.impossible(step, PLACE, "no state was adopted before")
+        """Execute the next step and compare its results. Raise `UnreplayableStep` if it cannot be executed."""
+        record = step.record
+        if self._executor is None and not starts_process(record):
+            raise self.findings.add_unreplayable(step, PLACE, "no state was adopted before")
         try:
-            getattr(self, METHODS[r.kind])(step, r)
-        except UNFIT as error:
+            getattr(self, METHODS[record.kind])(step, record)
+        except INVALID_VALUE_ERRORS as error:
             if isinstance(error, ScriptError) and error.code == WRITES:
-                raise  # a refusal, which says nothing about the tape
-            raise self.findings.impossible(step, PLACE, error) from error
+                raise  # the script was refused a write, which says nothing about the tape
+            raise self.findings.add_unreplayable(step, PLACE, error) from error
 
-    def _begin(self, step: ProgramStep, n: int) -> LearnerArithmetic:
-        """Start a process: local steps continue, or in another epoch start from that epoch's number."""
-        epoch = self.syncer.epoch_of(step.event)
-        if epoch == self._epoch:
-            self.findings.values(step, "tape", "local step before the first", n, self.n)
-        is_from_files = self._epoch < 0 and step.record.kind == Kind.RESTORED
-        # The process went on with the last update of each fragment, which a trigger may read. No checkpoint holds it.
-        self._without_last_update = set(range(self.config.fragments)) if is_from_files else set()
-        self._follows_checkpoint = is_from_files
-        self._epoch = epoch
-        self.n = n
-        # A new process starts with the run's first settings, and records any later ones.
-        self.rate_scale = self.config.inner.lr_scale
-        self._copies = ReplayedCaptures()
-        if self._incarnation is not None:
-            self._incarnation.close()
-        fragmentation = self.program.fragmentation
-        self._incarnation = LearnerArithmetic(self.config, self.learner, self.program, fragmentation, step.mesh)
-        return self._incarnation
+    # States
 
-    def on_state_adopted(self, step: ProgramStep, r: Record) -> None:
-        """Take the first weights, opt_state from a peer or a checkpoint, or a state in place of a corrupt one."""
-        if r.reason == "initial":
-            self._begin(step, r.step).state.load(self.initial)
+    def on_state_adopted(self, step: ProgramStep, record: Record) -> None:
+        """Start from the initial weights, renew a corrupt state, or adopt one from a peer, checkpoint or autosave."""
+        if record.reason == "initial":
+            self._start_incarnation(step, record.step)
+            self.executor.state.load(self.initial)
             # A standalone learner's script begins with weights of its own, on which it makes no step.
             if builds_model(self.config):
-                self.findings.digests(step, PLACE, "hash of the adopted state", r.digest, self.executor.params.digest())
+                self._compare_state(step, "adopted", self.executor.params.digest())
             return
-        self.findings.values(step, "tape", "local step of the adoption", r.step, self.n)
-        if r.reason == RENEWED:
+
+        self.findings.compare_values(step, "tape", "local step of the adoption", record.step, self.local_step)
+        if record.reason == RENEWED:
             self.executor.state.renew()
-            self.findings.digests(step, PLACE, "hash of the renewed state", r.digest, self.executor.params.digest())
-            return
-        if r.reason not in ("peer", "snapshot"):
-            expected = f"expected 'initial', 'peer', 'snapshot' or {RENEWED!r}"
-            raise self.findings.impossible(step, PLACE, f"a state from {r.reason!r}; {expected}")
-        if adopts_autosave(r) and (saved := self.syncer.states.autosaves.taken(r)) is not None:
-            self.findings.digests(step, PLACE, "hash of the adopted state", r.digest, saved.digest)
-            self.executor.state.load_opt_state(saved.leaves)
-            return
-        copied = self.syncer.states.taken(r)
+            self._compare_state(step, "renewed", self.executor.params.digest())
+        elif record.reason in ("peer", "snapshot"):
+            self._adopt_kept_state(step, record)
+        else:
+            reason = f"a state from {record.reason!r}; expected 'initial', 'peer', 'snapshot' or {RENEWED!r}"
+            raise self.findings.add_unreplayable(step, PLACE, reason)
+
+    def _adopt_kept_state(self, step: ProgramStep, record: Record) -> None:
+        """Adopt a state that the replay has kept, from an autosave, a peer or a checkpoint."""
+        if adopts_autosave(record):
+            saved = self.syncer.states.autosaves.taken(record)
+            if saved is not None:
+                self._compare_state(step, "adopted", saved.digest)
+                self.executor.state.load_opt_state(saved.leaves)
+                return
+
+        copied = self.syncer.states.taken(record)
         if copied is None:
-            raise self.findings.impossible(step, PLACE, f"nothing was copied for this state from a {r.reason}")
-        self.findings.digests(step, PLACE, "hash of the adopted state", r.digest, copied.digest)
-        adopt_copied(self.executor, r, copied)
+            reason = f"nothing was copied for this state from a {record.reason}"
+            raise self.findings.add_unreplayable(step, PLACE, reason)
+        self._compare_state(step, "adopted", copied.digest)
+        adopt_copied(self.executor, record, copied)
 
-    def on_state_copied(self, step: ProgramStep, r: Record) -> None:
-        """Keep the learner's state if another process takes it."""
-        self._follows_checkpoint |= r.kind == Kind.CHECKPOINT_RECORDED
-        if self.syncer.states.wants(r):
-            data = state_bytes(self.executor, step, self._copies)
-            waiting = self._copies.before(step.event)
-            self.syncer.states.put(r, CopiedState(data, self.n, list(self.executor.bases.versions), waiting))
-
-    on_snapshot_recorded = on_state_copied
-
-    def on_restored(self, step: ProgramStep, r: Record) -> None:
-        copied = self.syncer.states.taken(r)
+    def on_restored(self, step: ProgramStep, record: Record) -> None:
+        """Start from the learner's part of a checkpoint."""
+        copied = self.syncer.states.taken(record)
         if copied is None:
-            raise self.findings.impossible(step, PLACE, f"nothing was recorded for checkpoint {r.value:g}")
-        self._begin(step, copied.n).state.restore(copied.arrays, copied.n, copied.base_versions)
-        self._copies = ReplayedCaptures({p: [replace(copy) for copy in held] for p, held in copied.waiting.items()})
-        self.findings.digests(step, PLACE, "hash of the restored state", r.digest, copied.digest)
+            raise self.findings.add_unreplayable(step, PLACE, f"nothing was recorded for checkpoint {record.value:g}")
+        self._start_incarnation(step, copied.n)
+        self.executor.state.restore(copied.arrays, copied.n, copied.base_versions)
+        self._captures = deepcopy(ReplayedCaptures(copied.waiting))  # the run may return to this checkpoint again
+        self._compare_state(step, "restored", copied.digest)
 
-    def on_step_ended(self, step: ProgramStep, r: Record) -> None:
-        self.findings.values(step, "tape", "local step n", r.step, self.n + 1)
-        self.n = r.step
-        done = self.make_step(step)
-        self.syncer.states.autosaves.after_step(r, self.executor)
-        self.steps += self.findings.compares(step.event)
-        compare_step(self.findings, step, done)
-        if (metrics := r.detail.get("measures")) is not None:
-            self.findings.measures(
-                step, PLACE, f" of local step {r.step}", *map(self._drop_unverifiable_metrics, (metrics, done.measures))
+    def on_state_copied(self, step: ProgramStep, record: Record) -> None:
+        """Copy the learner's state if some process will adopt it."""
+        if self.syncer.states.wants(record):
+            copied = CopiedState(
+                data=state_bytes(self.executor, step, self._captures),
+                n=self.local_step,
+                base_versions=list(self.executor.bases.versions),
+                waiting=self._captures.copy_before(step.event),
             )
-        self._compare_logged(step, done)
+            self.syncer.states.put(record, copied)
 
-    def _compare_logged(self, step: ProgramStep, done: StepResult) -> None:
-        recorded = get_entries(step.record.detail)
-        computed = get_entries(done.measures)
-        if self._follows_checkpoint:  # whoever began there, this replay or a what-if, lacks the folds before it
-            recorded = _of_common_folds(recorded, computed)
-            computed = _of_common_folds(computed, recorded)
-            self._follows_checkpoint = False
-        is_older_script = not steps_in_process(self.config) and not recorded  # its metrics are among the measures
-        if not is_older_script and not self._lacks_last_update(done.measures):
-            self.findings.logged(step, PLACE, recorded, computed)
+    def on_snapshot_recorded(self, step: ProgramStep, record: Record) -> None:
+        """Take the learner's part of a checkpoint."""
+        self._follows_checkpoint = True
+        self.on_state_copied(step, record)
 
-    def _lacks_last_update(self, metrics: dict[str, Any]) -> bool:
-        return metrics.get(SUMMARY_OF, (-1,))[0] in self._without_last_update
+    def _start_incarnation(self, step: ProgramStep, local_step: int) -> None:
+        """Replace the executor by a new one without a state, which continues after ``local_step``."""
+        epoch = self.syncer.find_epoch(step.event)
+        if epoch == self._epoch:  # only a return to a checkpoint interrupts the count of local steps
+            self.findings.compare_values(step, "tape", "local step before the first", local_step, self.local_step)
 
-    def _drop_unverifiable_metrics(self, metrics: dict[str, Any]) -> dict[str, Any]:
-        """Return the metrics of a step, without a trigger's summary that depends on what came before the start."""
-        # The failed fold may lie before the start too. If it fails otherwise here, the step's loss differs.
-        metrics = {name: value for name, value in without_entries(metrics).items() if name != FOLD_ERROR}
-        if not self._lacks_last_update(metrics):
-            return metrics
-        return {name: value for name, value in metrics.items() if name not in (SUMMARY, SUMMARY_ERROR)}
+        # If the replay starts here, the run's process simply went on. It still had the last update of each fragment,
+        # which a trigger may read, and which no checkpoint holds.
+        starts_replay = self._epoch is None and step.record.kind == Kind.RESTORED
+        self._follows_checkpoint = starts_replay
+        self._fragments_without_last_update = set(range(self.config.fragments)) if starts_replay else set()
+
+        self._epoch = epoch
+        self.local_step = local_step
+        self._lr_scale = self.config.inner.lr_scale  # a new process has the first settings, and records any later ones
+        self._captures = ReplayedCaptures()
+        if self._executor is not None:
+            self._executor.close()
+        self._executor = LearnerArithmetic(
+            self.config, self.learner, self.program, self.program.fragmentation, step.mesh
+        )
+
+    def _compare_state(self, step: ProgramStep, adjective: str, digest: int) -> None:
+        self.findings.compare_digests(step, PLACE, f"hash of the {adjective} state", step.record.digest, digest)
+
+    # Inner steps
+
+    def on_step_ended(self, step: ProgramStep, record: Record) -> None:
+        """Make an inner step, and compare its loss, its metrics and the values that it logged."""
+        self.findings.compare_values(step, "tape", "local step n", record.step, self.local_step + 1)
+        self.local_step = record.step
+        result = self.make_step(step)
+        self.syncer.states.autosaves.after_step(record, self.executor)
+        if self.findings.is_compared(step.event):
+            self.steps_compared += 1
+
+        compare_step(self.findings, step, result)
+        recorded_metrics = record.detail.get("measures")
+        if recorded_metrics is not None:
+            self.findings.compare_metrics(
+                step,
+                PLACE,
+                suffix=f" of local step {record.step}",
+                recorded=self._drop_unverifiable_metrics(recorded_metrics),
+                computed=self._drop_unverifiable_metrics(result.measures),
+            )
+        self._compare_logged(step, result)
 
     def make_step(self, step: ProgramStep) -> StepResult:
-        return self.executor.make_step(recorded_order(step.record, self.rate_scale))
+        """Have the executor make an inner step. An audit extends this."""
+        return self.executor.make_step(recorded_order(step.record, self._lr_scale))
 
-    def on_update_folded(self, step: ProgramStep, r: Record) -> None:
-        p = r.fragment
-        self.findings.values(step, "tape", "local step n of the fold", r.step, self.n)
-        self.findings.values(step, "tape", "version folded before", r.base_version, self.executor.bases.versions[p])
-        reference = r.detail["reference"] if r.detail["reference"] >= 0 else None
-        self.executor.folds.fold(
-            p,
-            self.syncer.take_theta(step),
-            r.version,
-            r.reason,
-            r.value,
-            reference,
-            r.global_step,
-            r.detail.get("time_s"),
-            r.detail.get("elapsed"),
-        )
-        self._copies.release(p, self.executor.contributions.forget)
-        if r.version != r.base_version:
-            self._without_last_update.discard(p)
-        # no copy may be left whose base is too old for any later merge: copies would pile up
-        kept = 0 if self.config.anchor == "current" else self.config.anchors_kept
-        for copy in self._copies[p]:
-            if copy.event < step.event and copy.base_version + kept < r.version:
-                what = (
-                    f"nothing acknowledges the copy captured after local step {copy.n}, which this fold makes useless"
-                )
-                self.findings.contradiction(step, "tape", what)
+    def on_setting_applied(self, step: ProgramStep, record: Record) -> None:
+        """Follow a live change of the learning rate. Other settings show in the records of the steps themselves."""
+        self._lr_scale = record.detail["values"]["rate_scale"]
 
-    def on_fragment_captured(self, step: ProgramStep, r: Record) -> None:
-        p = r.fragment
-        base = self.executor.bases.versions[p]
-        self.findings.values(step, "tape", "base version of the copy", r.base_version, base)
-        # The run published every fragment after every step; a replay copies only those that are captured.
-        self.executor.publisher.publish_fragment(p)
-        captured = self.executor.contributions.capture(
-            p, r.step, r.reason, step.poison, r.detail.get("time_s"), r.detail.get("elapsed")
-        )
-        self.captures += self.findings.compares(step.event)
-        self._copies[p].append(ReplayedCapture(step.event, r.round, r.step, r.base_version))
-        same = self.findings.digests(step, PLACE, "hash of the payload", r.digest, captured.digest)
-        self.findings.logged(step, PLACE, get_entries(r.detail), captured.logged)
-        if step.poison is None or step.poison.kind not in AFTER_CODEC:  # what its receiver could not read was not used
-            self.syncer.captured(step, captured.payload, same)
-
-    def on_contribution_acknowledged(self, step: ProgramStep, r: Record) -> None:
-        acknowledged = self._copies.decide(r)
-        if acknowledged is None:
-            what = f"acknowledges a copy for round {r.round} after local step {r.step}, but none waits"
-            self.findings.contradiction(step, "tape", what)
-            return
-        if acknowledged.event < 0:  # its merge may lie before the checkpoint
-            return
-        taken = self.syncer.merged_in(step) > acknowledged.base_version
-        self.findings.values(step, "tape", "whether it was taken", r.value, float(taken))
-
-    def on_fault_applied(self, step: ProgramStep, r: Record) -> None:
-        """A numeric fault on the learner's own state."""
+    def on_fault_applied(self, step: ProgramStep, record: Record) -> None:
+        """Inject a numeric fault into the learner's own state."""
         assert step.poison is not None
-        self.executor.faults.poison(r.fragment, step.poison, r.detail["round"])
+        self.executor.faults.poison(record.fragment, step.poison, record.detail["round"])
 
-    def on_setting_applied(self, step: ProgramStep, r: Record) -> None:
-        self.rate_scale = r.detail["values"]["rate_scale"]
+    def _compare_logged(self, step: ProgramStep, result: StepResult) -> None:
+        """Compare the values that were logged in an inner step, and in the folds before it."""
+        recorded = get_entries(step.record.detail)
+        computed = get_entries(result.measures)
+        if self._follows_checkpoint:
+            # A replay that starts at the checkpoint lacks the folds before it. So does a what-if that began there.
+            recorded = _keep_common_folds(recorded, computed)
+            computed = _keep_common_folds(computed, recorded)
+            self._follows_checkpoint = False
+
+        if not steps_in_process(self.config) and not recorded:
+            return  # an old tape has a script's logged values among the metrics
+        if not self._needs_missing_update(result.measures):
+            self.findings.compare_logged(step, PLACE, recorded, computed)
+
+    def _drop_unverifiable_metrics(self, metrics: dict[str, Any]) -> dict[str, Any]:
+        """Return the metrics of an inner step, without those that may depend on events before the replay's start."""
+        unverifiable = [FOLD_ERROR]  # if a fold fails in another way here, the step's loss differs anyway
+        if self._needs_missing_update(metrics):
+            unverifiable += [SUMMARY, SUMMARY_ERROR]
+        return {name: value for name, value in without_entries(metrics).items() if name not in unverifiable}
+
+    def _needs_missing_update(self, metrics: dict[str, Any]) -> bool:
+        """Return whether a step has a trigger's summary of a fragment whose last update precedes the replay."""
+        if SUMMARY_OF not in metrics:
+            return False
+        fragment = metrics[SUMMARY_OF][0]  # the base version follows
+        return fragment in self._fragments_without_last_update
+
+    # Contributions and folds
+
+    def on_fragment_captured(self, step: ProgramStep, record: Record) -> None:
+        """Encode a contribution, compare it, and give it to the syncer."""
+        fragment = record.fragment
+        base_version = self.executor.bases.versions[fragment]
+        self.findings.compare_values(step, "tape", "base version of the copy", record.base_version, base_version)
+
+        # The run published every fragment after every step. A replay copies only those that are captured.
+        self.executor.publisher.publish_fragment(fragment)
+        captured = self.executor.contributions.capture(
+            fragment,
+            local_step=record.step,
+            codec=record.reason,
+            poison=step.poison,
+            time_s=record.detail.get("time_s"),
+            elapsed=record.detail.get("elapsed"),
+        )
+        self._captures[fragment].append(
+            ReplayedCapture(event=step.event, round=record.round, n=record.step, base_version=record.base_version)
+        )
+        if self.findings.is_compared(step.event):
+            self.captures_compared += 1
+
+        matches_tape = self.findings.compare_digests(step, PLACE, "hash of the payload", record.digest, captured.digest)
+        self.findings.compare_logged(step, PLACE, get_entries(record.detail), captured.logged)
+        # A fault after the codec made the payload unreadable, so the run's syncer did not use it.
+        if step.poison is None or step.poison.kind not in AFTER_CODEC:
+            self.syncer.add_payload(step, captured.payload, matches_tape)
+
+    def on_contribution_acknowledged(self, step: ProgramStep, record: Record) -> None:
+        """Note whether a capture was merged, and check that against the syncer's merges."""
+        capture = self._captures.decide(record)
+        if capture is None:
+            what = f"acknowledges a copy for round {record.round} after local step {record.step}, but none waits"
+            self.findings.add_contradiction(step, "tape", what)
+            return
+        if capture.event < 0:  # it is from the files of a checkpoint, and its merge may precede the replay
+            return
+        was_merged = self.syncer.find_merged_version(step) > capture.base_version
+        self.findings.compare_values(step, "tape", "whether it was taken", record.value, float(was_merged))
+
+    def on_update_folded(self, step: ProgramStep, record: Record) -> None:
+        """Fold a merged fragment into the learner's params, and release the captures that were acknowledged."""
+        fragment = record.fragment
+        self.findings.compare_values(step, "tape", "local step n of the fold", record.step, self.local_step)
+        base_version = self.executor.bases.versions[fragment]
+        self.findings.compare_values(step, "tape", "version folded before", record.base_version, base_version)
+
+        reference_step = record.detail["reference"]
+        self.executor.folds.fold(
+            fragment,
+            theta=self.syncer.take_params(step),
+            version=record.version,
+            rule=record.reason,
+            alpha=record.value,
+            reference_step=reference_step if reference_step >= 0 else None,
+            global_step=record.global_step,
+            time_s=record.detail.get("time_s"),
+            elapsed=record.detail.get("elapsed"),
+        )
+        self._captures.release(fragment, self.executor.contributions.forget)
+        if record.version != record.base_version:
+            self._fragments_without_last_update.discard(fragment)
+        self._check_no_capture_is_left_behind(step, record)
+
+    def _check_no_capture_is_left_behind(self, step: ProgramStep, fold: Record) -> None:
+        """Report each waiting capture whose base is too old for any merge after a fold. Such copies would pile up."""
+        oldest_usable_base = fold.version
+        if self.config.anchor != "current":
+            oldest_usable_base -= self.config.anchors_kept
+        for capture in self._captures[fold.fragment]:
+            if capture.event < step.event and capture.base_version < oldest_usable_base:
+                self.findings.add_contradiction(
+                    step,
+                    "tape",
+                    f"nothing acknowledges the copy captured after local step {capture.n}, which this fold makes "
+                    "useless",
+                )
+
+
+def count_compared(learners: Collection[ReplayedLearner]) -> tuple[int, int]:
+    """Return how many inner steps and how many captures some learners have compared."""
+    return sum(learner.steps_compared for learner in learners), sum(learner.captures_compared for learner in learners)
+
+
+def _keep_common_folds(entries: Sequence[LogEntry], others: Sequence[LogEntry]) -> list[LogEntry]:
+    """Return the entries, without those of a fold from which the ``others`` have none."""
+    other_folds = [other.get("fold") for other in others]
+    return [entry for entry in entries if "fold" not in entry or entry["fold"] in other_folds]

@@ -1,7 +1,10 @@
-"""Second run of the machines on their recorded inputs, which must make the same records.
+"""The rerun of a run's state machines: on their recorded inputs, they must make the recorded journal again.
 
-So every real run tests the machine: its decisions, not only the sums that follow from them (docs/design/protocol.md,
-"Invariants").
+A replay of the arithmetic takes the journal's decisions as given. This checks the decisions themselves, so every real
+run is also a test of the machines (docs/design/protocol.md, "Invariants").
+
+`SyncerRerun` restarts the syncer's machine wherever the run did, and is also the base of a what-if's shared past.
+`Rerun` adds the learners' machines and the comparison.
 """
 
 from __future__ import annotations
@@ -44,36 +47,57 @@ from workbench.tape.newer_release import check_tape_is_known
 from workbench.tape.run_files import layouts_of_header
 from workbench.tape.saved_tables import decode_export
 
-_record = msgspec.msgpack.Decoder(Record).decode
+_decode_record = msgspec.msgpack.Decoder(Record).decode
 _encode = msgspec.msgpack.Encoder().encode
 
 
 class MachinesReport(NamedTuple):
-    """Outcome of the machines' second run."""
+    """Outcome of a rerun of the state machines.
 
-    equal: bool  # whether they made exactly the records of the tape
-    inputs: int  # taken
-    records: int  # on the tape
-    compared: int  # records that the syncer's machine made and are equal
-    lives: int  # starts of the syncer
-    first_difference: str | None  # one line about the first record that differs
+    Attributes
+    ----------
+    equal : bool
+        Whether they made exactly the records of the tape.
+    inputs : int
+        Inputs that they handled before the first difference.
+    records : int
+        Records on the tape.
+    compared : int
+        Records that the syncer's machine made again, and that equal the tape's.
+    lives : int
+        How often the syncer was started.
+    first_difference : str or None
+        One line about the first record that differs.
+    """
+
+    equal: bool
+    inputs: int
+    records: int
+    compared: int
+    lives: int
+    first_difference: str | None
 
 
 class MachineDiffers(Exception):
-    """A record of the machine that differs from the tape's."""
+    """A machine did not make the record that the tape has."""
 
 
 def rerun_machines(run: str | Path | xr.DataTree) -> MachinesReport:
     """Run the machines again on the inputs of a tape and compare their records column by column.
 
-    Records of learners, supervisor and evaluator enter the journal through the syncer's machine, so the whole journal
-    is compared. A killed syncer starts again from the records before its restart. Further records of the input at its
-    death are not missed. Learners run again too, unless the tape is from before their inputs were recorded.
+    The records of learners, supervisor and evaluator enter the journal through the syncer's machine, so the whole
+    journal is compared. A syncer that was killed recovers from the records before its restart, as in the run. The
+    learners' machines run again too, unless the tape is too old to have their inputs.
 
     Parameters
     ----------
     run : path or xarray.DataTree
         Run folder, tape, or an open tape.
+
+    Returns
+    -------
+    MachinesReport
+        ``equal`` is the result, and ``first_difference`` explains a negative one.
 
     Raises
     ------
@@ -88,16 +112,35 @@ def rerun_machines(run: str | Path | xr.DataTree) -> MachinesReport:
     inputs = tape.wb.inputs()
     if records and not inputs:
         raise TapeError(f"{tape.name} holds no inputs of machines; expected those of its syncer")
-    discard_instances()
+
+    discard_instances()  # custom parts must not keep anything from an earlier run in this process
     config = from_toml(tape.attrs["config"])
-    rerun = Rerun(config, records, bool(tape.attrs["closed"]), layouts_of_header(tape.attrs, config.fragments))
-    return rerun.run(inputs)
+    layouts = layouts_of_header(tape.attrs, config.fragments)
+    return Rerun(config, records, closed=bool(tape.attrs["closed"]), layouts=layouts).run(inputs)
 
 
 class SyncerRerun:
-    """The syncer's machine along the ``recorded`` journal of a run, through all restarts.
+    """The syncer's machine through all restarts of a run. A subclass feeds it the inputs, and handles its actions.
 
-    It begins at ``origin``, if there is one. Of the records before that, ``recorded`` has only the milestones.
+    Parameters
+    ----------
+    config : RunConfig
+        The run's configuration.
+    recorded : sequence of Record
+        The run's journal. Of the records before an ``origin``, it has only the milestones.
+    origin : MachineStates, optional
+        Stored states of the machines to begin with. By default the rerun begins at the start of the run.
+    layouts : sequence of FragmentLayout
+        The tensors in each fragment, which the machine passes to custom parts.
+
+    Attributes
+    ----------
+    machine : SyncerMachine
+        The machine of the current incarnation.
+    starts : list of int
+        The indices in ``recorded`` at which a syncer started.
+    incarnation : int
+        How many of those starts have been made.
     """
 
     def __init__(
@@ -107,45 +150,55 @@ class SyncerRerun:
         origin: MachineStates | None = None,
         layouts: Sequence[FragmentLayout] = (),
     ) -> None:
-        self._layouts = layouts
         self.config = config
         self.recorded = recorded
         self.origin = origin
         self.fixed = fixed_settings_of(config)
-        self.starts = [i for i, r in enumerate(recorded) if r.process == SYNCER and r.kind == Kind.SYNCER_STARTED]
-        began = syncer.new_state(self.fixed, settings_book_of(config), recorded_rules(recorded))
-        self.machine = syncer.SyncerMachine(began, layouts)
-        self.incarnation = 0  # starts so far
-        self.number = 0  # of the last message in this incarnation
+        self.starts = [
+            event
+            for event, record in enumerate(recorded)
+            if record.process == SYNCER and record.kind == Kind.SYNCER_STARTED
+        ]
+        self._layouts = layouts
+
+        state = syncer.new_state(self.fixed, settings_book_of(config), recorded_rules(recorded))
+        self.incarnation = 0
+        self.number = 0  # of the last message that this incarnation has sent
         if origin is not None:
-            self.machine = syncer.SyncerMachine(deepcopy(origin.syncer), layouts)
+            state = deepcopy(origin.syncer)
             self.incarnation = sum(event < len(origin.milestones) for event in self.starts)
             self.number = origin.sent
+        self.machine = syncer.SyncerMachine(state, layouts)
 
     def start_up_to(self, incarnation: int) -> None:
-        """Start the machine as often as the run had done by an incarnation."""
+        """Make the recorded starts of the syncer that are still missing before an incarnation runs."""
         for event in self.starts[self.incarnation : incarnation]:
-            r = self.recorded[event]
-            cut = r.detail.get("cut")
+            record = self.recorded[event]
+            cut = record.detail.get("cut")
             uncommitted: list[tuple[int, int, int]] = []
             aborted: list[tuple[int, int]] = []
-            if r.reason != "new":
+            if record.reason != "new":
                 # The machine's state is rebuilt from the journal, as in the run, so that recovery is tested too.
                 cut, recovered = self.restored(event, cut)
                 self.machine = syncer.SyncerMachine(recovered.state, self._layouts)
                 uncommitted = recovered.uncommitted
                 aborted = recovered.aborted
+
             self.incarnation += 1
             self.number = 0
-            ceiling = r.detail.get("staleness_ceiling")
-            self.started(r.time_ns, self.machine.start(r.time_ns, r.reason, uncommitted, cut, aborted, ceiling))
+            staleness_ceiling = record.detail.get("staleness_ceiling")
+            actions = self.machine.start(record.time_ns, record.reason, uncommitted, cut, aborted, staleness_ceiling)
+            self.started(record.time_ns, actions)
 
     def restored(self, event: int, cut: CheckpointCut | None) -> tuple[CheckpointCut | None, restart.RecoveredSyncer]:
-        """Return the syncer that starts at an event, and the cut to which it returns."""
+        """Recover the syncer that starts at an event, and return it after the cut that it rolls back to, if any.
+
+        ``cut`` is the recorded one. A subclass whose journal differs from the tape may return another.
+        """
         return cut, restart.finish(self.recovery_after(self.recorded[:event]), cut)
 
     def recovery_after(self, records: Sequence[Record]) -> restart.RecoveryState:
-        """Return what a new syncer makes of a journal that begins as ``recorded`` does."""
+        """Return what a new syncer learns from a journal. Up to any ``origin``, the journal must equal ``recorded``."""
         if self.origin is None:
             recovery = restart.begin(self.fixed, settings_book_of(self.config))
         else:
@@ -155,17 +208,36 @@ class SyncerRerun:
         return recovery
 
     def started(self, now: int, actions: list[Action]) -> None:
-        """Take the first actions of a started machine."""
+        """Handle the first actions of a machine that has started at the time ``now`` [ns]."""
         raise NotImplementedError
 
     def count(self, message: Any) -> None:
-        """Give a message of the syncer its number."""
+        """Give the syncer's next message the serial number by which a learner's recorded input refers to it."""
         self.number += 1
         message.serial = first_number(self.machine.state.incarnation) + self.number
 
 
 class Rerun(SyncerRerun):
-    """Second run of the machines, which may make more than a tape holds that is not closed."""
+    """A rerun of the syncer's and the learners' machines that compares their records with the tape.
+
+    Parameters
+    ----------
+    config : RunConfig
+        The run's configuration.
+    records : sequence of Record
+        The run's journal.
+    closed : bool
+        Whether the journal is complete. Otherwise the machine may make further records after its end.
+    layouts : sequence of FragmentLayout
+        The tensors in each fragment, which the machine passes to custom parts.
+
+    Attributes
+    ----------
+    compared : int
+        Number of records that were found equal, and so the event that is compared next.
+    learners : dict of int to LearnerRerun
+        The learners' machines, by process number.
+    """
 
     def __init__(
         self, config: RunConfig, records: Sequence[Record], closed: bool = True, layouts: Sequence[FragmentLayout] = ()
@@ -173,134 +245,163 @@ class Rerun(SyncerRerun):
         super().__init__(config, records, layouts=layouts)
         self.closed = closed
         self.compared = 0
-        self.cut_off = ""
-        self._mail: dict[int, Send] = {}
-        self._facts: dict[tuple[int, int], dict[str, Any]] = {}
-        self._own: dict[int, list[Record]] = defaultdict(list)
         self.learners: dict[int, LearnerRerun] = {}
+        self._lost_record: Record | None = None  # the first one that a kill kept this incarnation from writing
+        self._unreceived: dict[int, Send] = {}  # the syncer's messages by serial number, oldest first
+        self._checkpoint_counters: dict[tuple[int, int], dict[str, Any]] = {}  # by checkpoint and learner
+        self._learner_records: dict[int, list[Record]] = defaultdict(list)  # in the journal so far, by process
 
     def run(self, inputs: Iterable[Input]) -> MachinesReport:
-        """Handle all inputs; stop at the first record that differs."""
-        taken = 0
+        """Handle the recorded inputs of all machines, up to the first record that differs."""
+        handled = 0
         difference = None
         try:
             for item in inputs:
-                if item.process != SYNCER:
-                    self._learner(item)
-                    taken += 1
-                    continue
-                self.start_up_to(item.incarnation)
-                if self.cut_off:  # only a kill explains missing records, but this incarnation has another input
-                    raise MachineDiffers(
-                        f"event {self.compared}: the machine makes {self.cut_off} here, which the tape lacks"
-                    )
-                event = decode_syncer_input(item, taken)
-                self._keep_facts(event)
-                self._compare(self.machine.handle(item.time_ns, event))
-                taken += 1
-            self.start_up_to(len(self.starts))
-            for learner in self.learners.values():
-                self._compare_learner(learner)
-            if self.compared < len(self.recorded):
-                left = len(self.recorded) - self.compared
-                name = _name(self.recorded[self.compared])
-                raise MachineDiffers(
-                    f"event {self.compared}: {name} and {left - 1} more are on the tape, "
-                    "the machine makes no further record"
-                )
+                if item.process == SYNCER:
+                    self._handle_syncer_input(item, index=handled)
+                else:
+                    self._handle_learner_input(item)
+                handled += 1
+            self._check_nothing_is_left()
         except MachineDiffers as error:
             difference = str(error)
         return MachinesReport(
-            difference is None, taken, len(self.recorded), self.compared, self.incarnation, difference
+            equal=difference is None,
+            inputs=handled,
+            records=len(self.recorded),
+            compared=self.compared,
+            lives=self.incarnation,
+            first_difference=difference,
         )
 
-    def started(self, now: int, actions: list[Action]) -> None:
-        self.cut_off = ""
-        self._compare(actions)
+    def _check_nothing_is_left(self) -> None:
+        """After the last input, raise `MachineDiffers` unless the machines have made all records of the tape."""
+        self.start_up_to(len(self.starts))
+        for learner in self.learners.values():
+            self._compare_learner_records(learner)
+        records_left = len(self.recorded) - self.compared
+        if records_left:
+            raise MachineDiffers(
+                f"event {self.compared}: {_describe_record(self.recorded[self.compared])} and {records_left - 1} more "
+                "are on the tape, the machine makes no further record"
+            )
 
-    def _compare(self, actions: Iterable[Action]) -> None:
+    # The syncer
+
+    def started(self, now: int, actions: list[Action]) -> None:
+        self._lost_record = None
+        self._handle_actions(actions)
+
+    def _handle_syncer_input(self, item: Input, index: int) -> None:
+        self.start_up_to(item.incarnation)
+        if self._lost_record is not None:  # only a kill explains a missing record, but this incarnation went on
+            raise MachineDiffers(
+                f"event {self.compared}: the machine makes {_describe_record(self._lost_record)} here, which the tape "
+                "lacks"
+            )
+        event = decode_syncer_input(item, index)
+        if isinstance(event, Received) and isinstance(event.message, StateCopy) and event.message.is_checkpoint:
+            # A learner's machine needs these if it restores the checkpoint.
+            self._checkpoint_counters[event.message.number, event.message.learner] = event.message.facts
+        self._handle_actions(self.machine.handle(item.time_ns, event))
+
+    def _handle_actions(self, actions: Iterable[Action]) -> None:
+        """Compare the records that the syncer's machine appends, and keep the messages that it sends."""
         for action in actions:
             if isinstance(action, Append):
                 for record in action.records:
-                    self._compare_record(_record(_encode(record)))
+                    self._compare_record(_decode_record(_encode(record)))  # as if it had been through the journal
             elif isinstance(action, Send):
-                self._send(action)
+                self._keep_message(action)
 
     def _compare_record(self, recomputed: Record) -> None:
-        """Compare with the next record of the tape; ``recomputed`` has been through the journal's encoding.
+        """Compare a record with the next one of the tape.
 
-        The records of one input may be several writes. So the tape may hold only the first of them for the last input
-        before a kill.
+        The records of one input may take several writes. So the tape may have only the first few of those that the last
+        input before a kill makes.
         """
-        restart_is_next = self.incarnation < len(self.starts) and self.starts[self.incarnation] == self.compared
-        if self.cut_off or restart_is_next:
-            self.cut_off = self.cut_off or _name(recomputed)
+        if self._lost_record is not None:
+            return
+        is_restart_next = self.incarnation < len(self.starts) and self.starts[self.incarnation] == self.compared
+        if is_restart_next:
+            self._lost_record = recomputed
             return
         if self.compared == len(self.recorded):
             if self.closed:
-                raise MachineDiffers(f"the machine makes {_name(recomputed)} after the last event of the tape")
+                raise MachineDiffers(
+                    f"the machine makes {_describe_record(recomputed)} after the last event of the tape"
+                )
             return
+
         recorded = self.recorded[self.compared]
         if first_unlike(recorded, recomputed):
-            raise MachineDiffers(_difference(self.compared, recorded, recomputed))
+            raise MachineDiffers(_describe_difference(self.compared, recorded, recomputed))
         if recorded.process >= FIRST_LEARNER:
-            self._own[recorded.process].append(recorded)
+            self._learner_records[recorded.process].append(recorded)
         self.compared += 1
 
-    # learners
+    # The learners
 
-    def _send(self, action: Send) -> None:
-        """Keep a message until its learner receives it; drop the oldest beyond a limit."""
+    def _keep_message(self, action: Send) -> None:
+        """Keep a message until its learner receives it. Some are never received, so the oldest are dropped."""
         message: Any = action.message
         self.count(message)
-        self._mail[message.serial] = action
-        if len(self._mail) > MAIL_KEPT:
-            del self._mail[next(iter(self._mail))]
+        self._unreceived[message.serial] = action
+        if len(self._unreceived) > MAIL_KEPT:
+            del self._unreceived[next(iter(self._unreceived))]
 
-    def _message(self, number: int) -> tuple[int, Any]:
-        sent = self._mail.pop(number, None)
+    def _take_message(self, serial: int) -> tuple[int, Any]:
+        """Return the connection and the message that a learner's input refers to."""
+        sent = self._unreceived.pop(serial, None)
         if sent is None:
-            raise MachineDiffers(f"event {self.compared}: a learner heard message {number}, which was not sent here")
+            raise MachineDiffers(f"event {self.compared}: a learner heard message {serial}, which was not sent here")
         return sent.connection, sent.message
 
-    def _keep_facts(self, event: Any) -> None:
-        """Keep the counters in a learner's part of a checkpoint."""
-        if isinstance(event, Received) and isinstance(event.message, StateCopy) and event.message.is_checkpoint:
-            self._facts[event.message.number, event.message.learner] = event.message.facts
-
-    def _learner(self, item: Input) -> None:
-        if item.process not in self.learners:
-            learner = learner_of(item.process)
-            self.learners[item.process] = LearnerRerun(
+    def _handle_learner_input(self, item: Input) -> None:
+        process = item.process
+        if process not in self.learners:
+            learner = learner_of(process)
+            self.learners[process] = LearnerRerun(
                 learner,
                 self.config,
-                self._own[item.process],
-                self._message,
-                lambda checkpoint: self._facts[checkpoint, learner],
+                self._learner_records[process],
+                self._take_message,
+                lambda checkpoint: self._checkpoint_counters[checkpoint, learner],
             )
-        self.learners[item.process].handle_input(item)
-        self._compare_learner(self.learners[item.process])
+        self.learners[process].handle_input(item)
+        self._compare_learner_records(self.learners[process])
 
-    def _compare_learner(self, learner: LearnerRerun) -> None:
+    def _compare_learner_records(self, learner: LearnerRerun) -> None:
+        """Compare the records of a learner's machine with those that have reached the journal so far."""
         mismatch = learner.compare_records()
-        if mismatch is not None:
-            event = next(i for i, record in enumerate(self.recorded) if record is mismatch[0])
-            raise MachineDiffers(_difference(event, *mismatch))
+        if mismatch is None:
+            return
+        recorded, recomputed = mismatch
+        event = next(event for event, record in enumerate(self.recorded) if record is recorded)
+        raise MachineDiffers(_describe_difference(event, recorded, recomputed))
 
 
-def _difference(event: int, recorded: Record, recomputed: Record) -> str:
-    column = first_unlike(recorded, recomputed)
-    on_tape = getattr(recorded, column)
-    here = getattr(recomputed, column)
-    logged_here = read_values(recomputed.detail)
-    for name, value in read_values(recorded.detail).items():
-        if column == "detail" and repr(value) != repr(logged_here.get(name)):
-            column = f"logged value {name!r}"
-            on_tape = value
-            here = logged_here.get(name)
-    return f"event {event}: {_name(recorded)}: {column} is {on_tape!r} on the tape, {here!r} here"
+def _describe_difference(event: int, recorded: Record, recomputed: Record) -> str:
+    """Return a line about the first column in which two records differ, or about a logged value in that column."""
+    what = first_unlike(recorded, recomputed)
+    on_tape = getattr(recorded, what)
+    here = getattr(recomputed, what)
+    if what == "detail":
+        logged_here = read_values(recomputed.detail)
+        for name, value in read_values(recorded.detail).items():
+            if repr(value) != repr(logged_here.get(name)):
+                what = f"logged value {name!r}"
+                on_tape = value
+                here = logged_here.get(name)
+                break
+    return f"event {event}: {_describe_record(recorded)}: {what} is {on_tape!r} on the tape, {here!r} here"
 
 
-def _name(record: Record) -> str:
-    where = "".join(f", {k} {v}" for k, v in (("round", record.round), ("fragment", record.fragment)) if v >= 0)
-    return f"{Kind(record.kind).name.lower()} of {label_of(record.process)}{where}"
+def _describe_record(record: Record) -> str:
+    """Return a text such as "merged of syncer, round 3, fragment 1"."""
+    text = f"{Kind(record.kind).name.lower()} of {label_of(record.process)}"
+    if record.round >= 0:
+        text += f", round {record.round}"
+    if record.fragment >= 0:
+        text += f", fragment {record.fragment}"
+    return text

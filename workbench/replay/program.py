@@ -1,9 +1,16 @@
-"""Programs of a run: the operations of each process on its arrays, in its own order."""
+"""The programs of a run: for each process, the operations on its arrays in the order in which it made them.
+
+An operation is called a *step* of the program. It may be an inner step, but also a capture, a fold or a merge. Each
+comes from one record of the journal. Two things differ from the journal's order, and `read_programs` sees to both:
+
+- A numeric fault on a contribution is no step of its own. It is attached to the capture that it corrupts.
+- A capture is recorded late, when it is encoded. It is moved back to where its values were copied.
+"""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from workbench.algorithms.corruption import Corruption
@@ -66,28 +73,54 @@ COLUMNS_READ: dict[Kind, tuple[str, ...]] = {
         "detail.digests",
     ),
 }
-"""Other columns that replay reads, by kind; ``detail.key`` for those that only this kind has.
+"""The columns that a replay reads from each kind of record, apart from those that identify the record.
 
-It also reads the ``detail.measures`` and ``detail.schedule_offset`` of a step, and the ``detail.rule_weights`` of a
-merge, which only some runs have. The same holds for ``detail.has_params`` of a peer's state.
+``detail.key`` is a key of the record's ``detail``, and must be there. A replay also reads keys that only some runs
+have, such as ``measures`` and ``schedule_offset`` of a step, ``rule_weights`` of a merge and ``has_params`` of a state.
 """
 
-_OWN_KEYS = {
-    kind: [tuple(column.split(".")[1:]) for column in columns if column.startswith("detail.")]
+_REQUIRED_DETAILS = {
+    kind: [column.split(".")[1:] for column in columns if column.startswith("detail.")]
     for kind, columns in COLUMNS_READ.items()
 }
-"""Keys in ``detail`` that a record must have."""
+"""The paths of keys that each kind of record must have in its ``detail``, such as ``["values", "rate_scale"]``."""
 
+_CONTRIBUTION_LISTS: Final = (
+    "learners",
+    "steps_captured",
+    "c_steps",
+    "c_tokens",
+    "weights",
+    "base_versions",
+    "digests",
+)
+"""The lists in a merge's ``detail`` that give the fields of `RecordedContribution`, in the order of those fields."""
 
 METHODS: dict[int, str] = {kind: f"on_{kind.name.lower()}" for kind in COLUMNS_READ}
-"""Names of the methods that execute the steps of a program, by the kind of their record."""
+"""The name of the learner's method that executes a step, by the kind of the step's record."""
 
 
 class RecordedContribution(NamedTuple):
-    """One learner's part in a merge."""
+    """One learner's contribution to a merge, as the merge's record describes it.
+
+    Attributes
+    ----------
+    learner : int
+        Number of the learner, from 0.
+    n : int
+        Local step after which the contribution was captured.
+    steps, tokens : int
+        The work in it.
+    weight : float
+        Its weight in the merge, not normalised.
+    base_version : int
+        Version of the fragment from which the learner had trained.
+    digest : int
+        xxh3-64 of its values as the syncer decoded them.
+    """
 
     learner: int
-    n: int  # local step after which it was captured
+    n: int
     steps: int
     tokens: int
     weight: float
@@ -96,17 +129,31 @@ class RecordedContribution(NamedTuple):
 
 
 class ProgramStep(NamedTuple):
-    """One operation of a process, as its record tells it."""
+    """One operation of a process.
+
+    Attributes
+    ----------
+    event : int
+        Index of its record in the tape's /events.
+    record : Record
+        That record, which has the operation's arguments and the results to compare with.
+    poison : Corruption or None
+        The numeric fault that the step injects. Only a ``FAULT_APPLIED`` and a capture can have one.
+    contributions : tuple of RecordedContribution
+        The inputs of a merge.
+    mesh : str or None
+        If the step starts a learner's process: the mesh of that process, where the tape records it.
+    """
 
     event: int
     record: Record
-    poison: Corruption | None = None  # numeric fault: of a FAULT_APPLIED, or on a capture
-    contributions: tuple[RecordedContribution, ...] = ()  # to a merge
-    mesh: str | None = None  # of the process that it starts, if the tape has that
+    poison: Corruption | None = None
+    contributions: tuple[RecordedContribution, ...] = ()
+    mesh: str | None = None
 
 
 class OutOfOrder(NamedTuple):
-    """A record whose number is not the next of its process."""
+    """A record with the sequence number ``seq``, where the next one of its process should have been ``expected``."""
 
     event: int
     kind: Kind
@@ -116,46 +163,104 @@ class OutOfOrder(NamedTuple):
 
 
 class Programs(NamedTuple):
-    """Programs of all processes."""
+    """The programs of all processes of a run.
 
-    steps: dict[int, list[ProgramStep]]  # by process number
-    broken: OutOfOrder | None  # first record that is out of order; programs end before it
-    start: CheckpointStart | None = None  # state before the first steps; None: the initial weights
+    Attributes
+    ----------
+    steps : dict of int to list of ProgramStep
+        The program of each process, by process number.
+    broken : OutOfOrder or None
+        The first record that is out of order, if there is one. All programs end before it.
+    start : CheckpointStart or None
+        The state before the first steps. None if the programs start from the initial weights.
+    """
+
+    steps: dict[int, list[ProgramStep]]
+    broken: OutOfOrder | None
+    start: CheckpointStart | None = None
 
     @property
     def starting_point(self) -> StartingPoint:
-        return FROM_THE_START if self.start is None else StartingPoint(self.start.number, self.start.merges)
+        """The start as a report names it."""
+        if self.start is None:
+            return FROM_THE_START
+        return StartingPoint(checkpoint=self.start.number, merges=self.start.merges)
 
     @property
     def first_event(self) -> int:
         """Number of events on the tape before these programs."""
-        return 0 if self.start is None else self.start.event
+        if self.start is None:
+            return 0
+        return self.start.event
 
     @property
     def first_merge(self) -> int:
         """Number of merges on the tape before these programs."""
-        return 0 if self.start is None else self.start.merges
+        return self.starting_point.merges
 
     @property
     def merges(self) -> list[ProgramStep]:
-        return [step for step in self.steps.get(SYNCER, ()) if step.record.kind == Kind.MERGED]
+        """The syncer's steps that merge, in their order."""
+        return self.select_syncer_steps(Kind.MERGED)
 
     @property
-    def cuts(self) -> list[int]:
-        """Events at which the run returned to a checkpoint; each starts an epoch."""
-        return [step.event for step in self.steps.get(SYNCER, ()) if step.record.kind == Kind.RESTORED]
+    def rollback_events(self) -> list[int]:
+        """The events at which the run returned to a checkpoint. Each of them starts an epoch."""
+        return [step.event for step in self.select_syncer_steps(Kind.RESTORED)]
+
+    def select_syncer_steps(self, kind: Kind) -> list[ProgramStep]:
+        """Return the syncer's steps of one kind, in their order."""
+        return [step for step in self.steps.get(SYNCER, ()) if step.record.kind == kind]
+
+    def iterate_steps(self) -> Iterator[ProgramStep]:
+        """Yield all steps, one program after the other."""
+        for program in self.steps.values():
+            yield from program
 
 
 def read_programs(records: Iterable[Record], meshes: RecordedMeshes | None = None) -> Programs:
-    """Read the programs from the records of a tape, in journal order; `TapeError` for a missing or senseless value.
+    """Read the programs of a run that starts from its initial weights.
 
-    Programs that are to be executed need the tape's ``meshes``.
+    Parameters
+    ----------
+    records : iterable of Record
+        The journal from its first record on.
+    meshes : RecordedMeshes, optional
+        The tape's meshes. Programs that are to be executed need them.
+
+    Raises
+    ------
+    TapeError
+        A record lacks a value that a replay needs, or the lists of a merge have different lengths.
     """
-    steps, broken = recorded_steps(records)
-    programs = Programs({process: with_copies(own) for process, own in steps.items()}, broken)
+    steps, broken = read_steps(records)
+    programs = Programs({process: move_captures_back(program) for process, program in steps.items()}, broken)
     if meshes is None:
         return programs
     return add_meshes(programs, meshes)
+
+
+def read_steps(records: Iterable[Record], first: int = 0) -> tuple[dict[int, list[ProgramStep]], OutOfOrder | None]:
+    """Return the steps of each process in the order of their records, and the first record that is out of order.
+
+    ``first`` is the event of the first record. Reading stops at a record that is out of order, because nothing can be
+    trusted after a record was lost or repeated.
+    """
+    steps: dict[int, list[ProgramStep]] = defaultdict(list)
+    last_seqs: dict[int, int] = {}
+    broken = None
+    for event, record in enumerate(records, first):
+        process = record.process
+        if first and process not in last_seqs:  # in the middle of a tape, a process may begin with any number
+            last_seqs[process] = record.seq - 1
+        expected = last_seqs.get(process, 0) + 1
+        if record.seq != expected:
+            broken = OutOfOrder(event=event, kind=Kind(record.kind), process=process, seq=record.seq, expected=expected)
+            break
+        last_seqs[process] = expected
+        if _is_program_step(record):
+            steps[process].append(_read_step(event, record))
+    return {process: _attach_faults(steps[process]) for process in sorted(steps)}, broken
 
 
 def add_meshes(programs: Programs, meshes: RecordedMeshes) -> Programs:
@@ -167,35 +272,25 @@ def add_meshes(programs: Programs, meshes: RecordedMeshes) -> Programs:
             return step
         return step._replace(mesh=meshes.find_mesh(learner_of(record.process), record.incarnation))
 
-    return programs._replace(steps={process: list(map(add_mesh, own)) for process, own in programs.steps.items()})
-
-
-def recorded_steps(records: Iterable[Record], first: int = 0) -> tuple[dict[int, list[ProgramStep]], OutOfOrder | None]:
-    """Return each process's steps in the order of their records, which begin at event ``first``; see `Programs`."""
-    steps: dict[int, list[ProgramStep]] = defaultdict(list)
-    seqs: dict[int, int] = {}
-    broken = None
-    for event, record in enumerate(records, first):
-        process = record.process
-        seqs[process] = seqs.get(process, record.seq - 1 if first else 0) + 1
-        if record.seq != seqs[process]:  # after a lost or repeated record nothing that follows can be trusted
-            broken = OutOfOrder(event, Kind(record.kind), process, record.seq, seqs[process])
-            break
-        if _is_program_step(record):
-            steps[process].append(_step(event, record))
-    return {process: _with_poison(own) for process, own in sorted(steps.items())}, broken
+    steps = {process: list(map(add_mesh, program)) for process, program in programs.steps.items()}
+    return programs._replace(steps=steps)
 
 
 def starts_process(record: Record) -> bool:
-    """Return whether a record is the first of a learner's process."""
-    return record.kind == Kind.RESTORED or (record.kind == Kind.STATE_ADOPTED and record.reason == "initial")
+    """Return whether a record is the first in the program of a learner's new process."""
+    return record.kind == Kind.RESTORED or is_adoption(record, "initial")
 
 
-def pulled_for(merge: ProgramStep, contribution: RecordedContribution) -> int:
-    """Return the round for which a contribution was captured; for a late one it is not that of its merge."""
-    r = merge.record
-    rounds = dict(zip(r.detail["learners"], r.detail.get("pulled_for", ()), strict=False))
-    return int(rounds.get(contribution.learner, r.round))
+def is_adoption(record: Record, source: str) -> bool:
+    """Return whether a learner adopts a state from a source: ``initial``, ``peer``, ``snapshot`` or ``RENEWED``."""
+    return record.kind == Kind.STATE_ADOPTED and record.reason == source
+
+
+def find_capture_round(merge: ProgramStep, contribution: RecordedContribution) -> int:
+    """Return the round for which a contribution was captured. For a late one, that is not the round of its merge."""
+    detail = merge.record.detail
+    round_by_learner = dict(zip(detail["learners"], detail.get("pulled_for", ()), strict=False))
+    return int(round_by_learner.get(contribution.learner, merge.record.round))
 
 
 def _is_program_step(record: Record) -> bool:
@@ -204,97 +299,110 @@ def _is_program_step(record: Record) -> bool:
     return record.process == SYNCER and record.kind in SYNCER_PROGRAM
 
 
-def _step(event: int, record: Record) -> ProgramStep:
-    for keys in _OWN_KEYS[Kind(record.kind)]:
-        value: object = record.detail
-        for key in keys:
-            if not isinstance(value, dict) or key not in value:
-                raise TapeError(
-                    f"event {event}, {Kind(record.kind).name.lower()} of {label_of(record.process)}, lacks "
-                    f"detail.{'.'.join(keys)}, which replay needs; expected a tape of this version; train the run "
-                    "again, or replay with the version that made it"
-                )
-            value = value[key]
-    d = record.detail
+def _read_step(event: int, record: Record) -> ProgramStep:
+    """Return the step of a record, with its fault or its contributions."""
+    _check_detail(event, record)
+    detail = record.detail
     if record.kind == Kind.FAULT_APPLIED:
-        return ProgramStep(event, record, Corruption(record.reason, d["factor"], d["seed"]))
+        return ProgramStep(event, record, poison=Corruption(record.reason, detail["factor"], detail["seed"]))
     if record.kind != Kind.MERGED:
         return ProgramStep(event, record)
-    names: Final = ("learners", "steps_captured", "c_steps", "c_tokens", "weights", "base_versions", "digests")
+
+    columns = [detail[name] for name in _CONTRIBUTION_LISTS]
     try:
-        rows = zip(*(d[name] for name in names), strict=True)
-        return ProgramStep(event, record, None, tuple(RecordedContribution(*row) for row in rows))
+        contributions = tuple(RecordedContribution(*row) for row in zip(*columns, strict=True))
     except (TypeError, ValueError) as error:
         raise TapeError(
             f"event {event}, merged by {label_of(record.process)}, lists contributions of different lengths; "
             "expected one entry for each learner in every list"
         ) from error
+    return ProgramStep(event, record, contributions=contributions)
 
 
-def _with_poison(steps: list[ProgramStep]) -> list[ProgramStep]:
-    """Attach numeric faults to the captures that they were recorded for."""
-    waiting: dict[tuple[int, int], Corruption | None] = {}
-    result: list[ProgramStep] = []
+def _check_detail(event: int, record: Record) -> None:
+    """Raise `TapeError` if the ``detail`` of a record lacks a key that a replay needs."""
+    kind = Kind(record.kind)
+    for path in _REQUIRED_DETAILS[kind]:
+        value: object = record.detail
+        for key in path:
+            if not isinstance(value, dict) or key not in value:
+                raise TapeError(
+                    f"event {event}, {kind.name.lower()} of {label_of(record.process)}, lacks "
+                    f"detail.{'.'.join(path)}, which replay needs; expected a tape of this version; train the run "
+                    "again, or replay with the version that made it"
+                )
+            value = value[key]
+
+
+def _attach_faults(steps: list[ProgramStep]) -> list[ProgramStep]:
+    """Return a program in which each fault on a contribution is part of the capture that it corrupts."""
+    pending_faults: dict[tuple[int, int], Corruption | None] = {}  # by fragment and round
+    program = []
     for step in steps:
-        r = step.record
-        # The round is that of a contribution; below 0 the fault acts on the learner's own state, and stays a step.
-        if r.kind == Kind.FAULT_APPLIED and r.detail["round"] >= 0:
-            waiting[r.fragment, r.detail["round"]] = step.poison
-        elif r.kind == Kind.FRAGMENT_CAPTURED:
-            result.append(step._replace(poison=waiting.pop((r.fragment, r.round), None)))
+        record = step.record
+        # A fault with a negative round acts on the learner's own state, and so remains a step.
+        if record.kind == Kind.FAULT_APPLIED and record.detail["round"] >= 0:
+            pending_faults[record.fragment, record.detail["round"]] = step.poison
+        elif record.kind == Kind.FRAGMENT_CAPTURED:
+            poison = pending_faults.pop((record.fragment, record.round), None)
+            program.append(step._replace(poison=poison))
         else:
-            result.append(step)
-    return result
+            program.append(step)
+    return program
 
 
-def with_copies(steps: list[ProgramStep]) -> list[ProgramStep]:
-    """Move captures next to the publication of their host copy.
+def move_captures_back(steps: list[ProgramStep]) -> list[ProgramStep]:
+    """Return a program in which each capture directly follows the step that produced its values.
 
-    A copy is recorded when it is encoded, possibly after later steps and folds of the training thread. It holds the
-    fragment after local step n and the fold of its base version.
+    A learner encodes a host copy of a fragment while its training thread goes on. So the record of a capture may come
+    after later inner steps and folds. Its values are those after its own local step and the fold of its base version.
     """
-    groups: list[list[ProgramStep]] = []
-    copies = _HostCopyIndex()
+    groups: list[list[ProgramStep]] = []  # each is a step, followed by the captures that were moved to it
+    host_copies = _HostCopyIndex()
     for step in steps:
-        r = step.record
-        here = len(groups)
-        place = copies.place(r) if r.kind == Kind.FRAGMENT_CAPTURED else -1
-        if place >= 0:
-            groups[place].append(step)
-            continue
+        record = step.record
+        if record.kind == Kind.FRAGMENT_CAPTURED:
+            earlier_group = host_copies.find_earlier_group(record)
+            if earlier_group is not None:
+                groups[earlier_group].append(step)
+                continue
+
+        if starts_process(record):
+            host_copies = _HostCopyIndex()
+        host_copies.add(record, group=len(groups))
         groups.append([step])
-        if starts_process(r):
-            copies = _HostCopyIndex(here if r.kind == Kind.RESTORED else -1)
-        else:
-            copies.note(r, here)
     return [step for group in groups for step in group]
 
 
 class _HostCopyIndex:
-    """Places in the program of one process at which each host copy was published, or its state ``restored``."""
+    """The positions in `move_captures_back` at which one process of a learner published its host copies."""
 
-    def __init__(self, restored: int = -1) -> None:
-        self._restored = restored
-        self._n = -1
-        self._steps: dict[int, int] = {}
-        self._folds: dict[tuple[int, int], int] = {}
-        self._now: dict[int, int] = {}  # version by fragment
+    def __init__(self) -> None:
+        self._restore_group: int | None = None  # set if the process began by restoring a checkpoint
+        self._group_by_local_step: dict[int, int] = {}
+        self._group_by_fold: dict[tuple[int, int], int] = {}  # by fragment and version
+        self._local_step: int | None = None  # whose published copy still equals the learner's state
+        self._version_by_fragment: dict[int, int] = {}
 
-    def note(self, r: Record, place: int) -> None:
-        if r.kind == Kind.STEP_ENDED:
-            self._n = r.step
-            self._steps[r.step] = place
-        elif r.kind == Kind.UPDATE_FOLDED:
-            self._folds[r.fragment, r.version] = place
-            self._now[r.fragment] = r.version
-        elif r.kind == Kind.FAULT_APPLIED:
-            self._n = -1  # the published copy differs from the learner's state now
+    def add(self, record: Record, group: int) -> None:
+        """Take the next record of the process, whose step begins a group."""
+        if record.kind == Kind.RESTORED:
+            self._restore_group = group
+        elif record.kind == Kind.STEP_ENDED:
+            self._local_step = record.step
+            self._group_by_local_step[record.step] = group
+        elif record.kind == Kind.UPDATE_FOLDED:
+            self._group_by_fold[record.fragment, record.version] = group
+            self._version_by_fragment[record.fragment] = record.version
+        elif record.kind == Kind.FAULT_APPLIED:
+            self._local_step = None  # the fault changes the state, but not the published copy
 
-    def place(self, capture: Record) -> int:
-        """Return the group of an older copy; -1 for the present copy, and for one that never existed."""
-        n = capture.step
-        version = capture.base_version
-        present = n == self._n and version == self._now.get(capture.fragment, -1)
-        if present or (n not in self._steps and self._restored < 0):
-            return -1
-        return max(self._steps.get(n, self._restored), self._folds.get((capture.fragment, version), -1))
+    def find_earlier_group(self, capture: Record) -> int | None:
+        """Return the group that published a capture's values; None if they are the current ones, or never existed."""
+        current_version = self._version_by_fragment.get(capture.fragment, -1)
+        if capture.step == self._local_step and capture.base_version == current_version:
+            return None
+        step_group = self._group_by_local_step.get(capture.step, self._restore_group)
+        if step_group is None:
+            return None
+        return max(step_group, self._group_by_fold.get((capture.fragment, capture.base_version), 0))

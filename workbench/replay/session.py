@@ -15,19 +15,21 @@ import xarray as xr
 
 from workbench import display
 from workbench.algorithms.companions import with_eval_offsets
-from workbench.algorithms.flat_tensors import add_frozen_tensors
+from workbench.algorithms.flat_tensors import add_frozen_tensors, tensors_by_name
+from workbench.algorithms.logged.entries import LOGGED, get_entries
+from workbench.errors import ReplayDiffers
 from workbench.replay.approximation import ApproximationCheck
-from workbench.replay.environment import (
-    environment_differences,
-    prepare_replay,
-)
-from workbench.replay.evaluations import logged_evaluations
+from workbench.replay.differences import DifferenceLog
+from workbench.replay.environment import environment_differences, prepare_replay
+from workbench.replay.evaluations import read_logged_evaluations
 from workbench.replay.execution import Execution, Progress
-from workbench.replay.extent import Extent, Extents, checked_merge, limits, past_of
-from workbench.replay.machine_values import compare_machine_values
-from workbench.replay.report import ReplayDiffers, ReplayReport, report_of, tensors_by_name
+from workbench.replay.extent import Extent, Extents, find_causal_past, limits, resolve_merge
+from workbench.replay.machines import rerun_machines
+from workbench.replay.program import ProgramStep
+from workbench.replay.report import ReplayReport, build_report
 from workbench.replay.starting_point import StartingPoint
 from workbench.replay.version_cache import KEPT_BYTES, KeptVersion, VersionCache
+from workbench.tape.slices.tape import sliced
 from workbench.utils.call_scope import call_scope
 
 logger = logging.getLogger(__name__)
@@ -95,7 +97,8 @@ class Shortcuts(NamedTuple):
 class Replayed:
     """Lazy replay of a run: it is recomputed as far as the results that are asked for need it.
 
-    All attributes of its `report` can be read directly: ``wb.replay(run).bit_exact``.
+    All attributes of its `report`, a `ReplayReport`, can be read directly: ``wb.replay(run).bit_exact``. The first one
+    that is read executes the rest of the replay. `weights` executes only what leads to the merge that is asked for.
 
     Parameters
     ----------
@@ -126,7 +129,7 @@ class Replayed:
     raises where a digest differs::
 
         session = wb.replay("runs/first")
-        session.weights(41)["embed"].shape
+        session.weights(41)["embedding"].shape
         session.weights(40)
         session.verify()
     """
@@ -210,7 +213,7 @@ class Replayed:
     def judged_after(self, merge: int) -> list[np.ndarray]:
         """Return the evaluation params just after a merge, as an array (size,) for each fragment.
 
-        They equal `flat_weights`, unless the outer optimiser averages.
+        They equal `flat_weights`, unless the outer optimiser averages. ``merge`` is a row of /merges, as there.
         """
         versions, _execution = self._replay_versions(merge)
         return [version.eval_params for version in versions]
@@ -219,6 +222,16 @@ class Replayed:
         """Return the global weights just after a merge by tensor name, float32; see `flat_weights`.
 
         They include frozen tensors. With an optimiser that averages, they are its evaluation params.
+
+        Parameters
+        ----------
+        merge : int, optional
+            Row of /merges, from 0; negative counts from the end. By default the final weights.
+
+        Returns
+        -------
+        dict of str to array, float32
+            Each tensor in its own shape.
         """
         if merge is None:
             report = self._replay_final_weights()
@@ -262,7 +275,7 @@ class Replayed:
     def _merge_count(self) -> int:
         """Number of merges whose weights can be asked for."""
         if self._shortcuts is not None:
-            return self._shortcuts.extents.merges
+            return self._shortcuts.extents.count_merges()
         assert self._main_pass is not None  # without shortcuts, the constructor builds it
         return len(self._main_pass.execution.merges)
 
@@ -278,13 +291,13 @@ class Replayed:
             self._main_pass = self._build_main_pass()
 
         execution = self._main_pass.execution
-        execution.evaluations = logged_evaluations(self._tape)
+        execution.evaluations = read_logged_evaluations(self._tape)
         on_merge = partial(self._on_merge, self._main_pass)
         execution.run(self._order, on_merge)
         if self._is_whole:
-            compare_machine_values(execution.here, self._tape)
+            _compare_machine_values(execution.local_findings, self._tape)
 
-        report = report_of(execution, environment_differences(self._tape))
+        report = build_report(execution, environment_differences(self._tape))
         self._final_approximation = self._approximation_check.mark(execution.findings)
         self.close()
         return report
@@ -302,7 +315,7 @@ class Replayed:
         A negative ``merge`` counts from the end. This updates `approximation` and `weights_start`, and raises as
         `flat_weights` does.
         """
-        merge = checked_merge(merge, self._merge_count)
+        merge = resolve_merge(merge, self._merge_count)
         prepare_replay(self._tape)
 
         replay_pass = self._find_cached_pass(merge)
@@ -336,7 +349,7 @@ class Replayed:
             raise ReplayDiffers(replay_pass.explain_unreachable(merge))
 
         merge_step = execution.merges[merge - replay_pass.first_merge]
-        causal_past = past_of(self._tape, merge_step.event, execution.programs.first_event)
+        causal_past = find_causal_past(self._tape, merge_step.event, execution.programs.first_event)
         step_limits = limits(execution.programs, causal_past)
         execution.run(self._order, on_merge, step_limits)
         return replay_pass
@@ -357,7 +370,7 @@ class Replayed:
             return self._main_pass
 
         merges_reached = None if nearest is None else nearest.next_merge
-        shorter_extent = self._shortcuts.extents.for_weights(merge, merges_reached)
+        shorter_extent = self._shortcuts.extents.choose_for_weights(merge, merges_reached)
         if shorter_extent is None:
             assert nearest is not None
             return nearest
@@ -383,3 +396,19 @@ class Replayed:
         if approximation and not self.approximation:
             logger.warning("the weights are %s", approximation)
         self.approximation = approximation
+
+
+def _compare_machine_values(findings: DifferenceLog, tape: xr.DataTree) -> None:
+    """Check the values that were logged by parts in the syncer's machine, such as a policy or a weight rule.
+
+    A replay of the arithmetic never calls those parts. So the machines are run again, if any such value is on the tape.
+    """
+    details = sliced(tape).details.search(LOGGED)
+    if not any(entry.get("machine") for detail in details.values() for entry in get_entries(detail)):
+        return
+    report = rerun_machines(tape)
+    if report.first_difference is None:
+        return
+    event = min(report.compared, report.records - 1)  # the machine may have made a record beyond the tape's end
+    step = ProgramStep(event, tape.wb.records()[event])
+    findings.add_contradiction(step, "protocol", f"the state machines differ ({report.first_difference})")

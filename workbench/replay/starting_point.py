@@ -1,4 +1,4 @@
-"""The checkpoint at which a recomputation began. Pages import this, so it loads neither numba nor JAX."""
+"""The checkpoint at which a recomputation began. The dashboard imports this, so it loads neither numba nor JAX."""
 
 from __future__ import annotations
 
@@ -6,18 +6,29 @@ from typing import Any, NamedTuple
 
 
 class PassedOver(NamedTuple):
-    """A checkpoint that was not used; ``code`` is ``damaged``, ``mismatch`` or ``insufficient``."""
+    """A checkpoint at which a recomputation could not begin.
+
+    Attributes
+    ----------
+    checkpoint : int
+        Its number.
+    code : str
+        ``damaged``, ``mismatch`` or ``insufficient``; see `workbench.replay.stored_checkpoints`.
+    reason : str
+        The cause in words.
+    """
 
     checkpoint: int
     code: str
     reason: str
 
     def text(self) -> str:
+        """Return the line of the warning."""
         return f"checkpoint {self.checkpoint} is not used: {self.reason}"
 
 
 class StartingPoint(NamedTuple):
-    """Place at which a recomputation began.
+    """The checkpoint, or the initial weights, at which a recomputation began.
 
     Attributes
     ----------
@@ -34,6 +45,7 @@ class StartingPoint(NamedTuple):
     passed_over: tuple[PassedOver, ...] = ()
 
     def text(self) -> str:
+        """Return the words that follow "from" in a report."""
         if not self.checkpoint:
             return "the initial weights"
         return (
@@ -42,8 +54,10 @@ class StartingPoint(NamedTuple):
         )
 
     def to_json(self) -> dict[str, Any]:
+        """Return the entry ``start`` of a command's ``--json``."""
         passed_over = [checkpoint._asdict() for checkpoint in self.passed_over]
         return {"checkpoint": self.checkpoint, "merges_skipped": self.merges, "passed_over": passed_over}
 
 
 FROM_THE_START = StartingPoint()
+"""The starting point of a recomputation from the initial weights."""

@@ -1,11 +1,15 @@
-"""Checkpoints from which a recomputation may begin: which the tape records, and their files checked against it."""
+"""The checkpoints at which a recomputation may start: which ones the tape records, and their files.
+
+Nothing in a file is trusted. Arrays must have the digest that the tape records, and a learner's counters are read from
+the tape itself.
+"""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from functools import cached_property
-from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 import msgspec
@@ -17,6 +21,7 @@ from workbench.protocol.events import Received, SyncerInput
 from workbench.protocol.messages import StateCopy
 from workbench.protocol.records import SYNCER, label_of, learner_of, process_of
 from workbench.replay.starting_point import PassedOver
+from workbench.tape import Input
 from workbench.tape.checkpoints.history_file import foreign_checkpoints
 from workbench.tape.checkpoints.journal_digests import read_syncer_arrays
 from workbench.tape.run_files import folder_of
@@ -38,8 +43,7 @@ logger = logging.getLogger(__name__)
 Result = TypeVar("Result")
 
 INPUT_EVENTS = 1 << 14
-"""Events whose inputs are read at a time."""
-_decode_input = msgspec.msgpack.Decoder(SyncerInput).decode
+"""Number of events whose inputs are read at a time."""
 
 DAMAGED = "damaged"
 """A file of the checkpoint is missing, or differs from its manifest."""
@@ -48,9 +52,11 @@ MISMATCH = "mismatch"
 INSUFFICIENT = "insufficient"
 """The checkpoint lacks something that later steps need, such as a learner that was late for it."""
 
+_decode_input = msgspec.msgpack.Decoder(SyncerInput).decode
+
 
 class UnusableCheckpoint(Exception):
-    """A checkpoint from which a recomputation cannot begin."""
+    """A recomputation cannot start at a checkpoint. ``code`` is `DAMAGED`, `MISMATCH` or `INSUFFICIENT`."""
 
     def __init__(self, code: str, reason: str) -> None:
         super().__init__(reason)
@@ -59,7 +65,19 @@ class UnusableCheckpoint(Exception):
 
 
 class RecordedPart(NamedTuple):
-    """A process in a checkpoint: event of its record, xxh3-64 of its state, local step, and version by fragment."""
+    """One process's part of a checkpoint, as the tape records it.
+
+    Attributes
+    ----------
+    event : int
+        Event at which the part was taken.
+    digest : int
+        xxh3-64 of its arrays.
+    step : int
+        A learner's local step.
+    versions : list of int
+        The version of each fragment that the process had.
+    """
 
     event: int
     digest: int
@@ -68,128 +86,151 @@ class RecordedPart(NamedTuple):
 
 
 class RecordedCheckpoint(NamedTuple):
-    """A checkpoint that the tape records as complete, with its parts by process."""
+    """A checkpoint that the tape records as complete, with its parts by process number."""
 
     number: int
     parts: dict[int, RecordedPart]
 
     @property
     def event(self) -> int:
-        """The syncer's record of its cut; those of the learners follow."""
+        """Event of the syncer's cut. The learners take their parts after it."""
         return self.parts[SYNCER].event
 
 
 class StoredCheckpoints:
-    """Checkpoints in the folder of a tape's run. Reading raises `UnusableCheckpoint` unless the tape has the digest."""
+    """Reads the checkpoints in the folder of a tape's run. A tape without a folder has none.
+
+    Every method that reads a checkpoint raises `UnusableCheckpoint` if it is missing, damaged or not the tape's.
+    """
 
     def __init__(self, tape: xr.DataTree) -> None:
         self._tape = tape
-        source = folder_of(tape)
-        self._folder = None if source is None else RunFolder(source)
-        self._facts: dict[int, dict[int, dict[str, Any]]] = {}  # by checkpoint and process
+        self._run = folder_of(tape)
+        self._counters: dict[int, dict[int, dict[str, Any]]] = {}  # by checkpoint and process
 
     def __deepcopy__(self, memo: dict[int, Any]) -> StoredCheckpoints:
         return self  # it only reads
 
     @cached_property
     def recorded(self) -> dict[int, RecordedCheckpoint]:
-        """All complete checkpoints of the tape by number, ascending, whether they were kept or not."""
-        if self._folder is None or "snapshots" not in self._tape.children:
+        """All complete checkpoints of the tape by number, oldest first, whether their files were kept or not."""
+        if self._run is None or "snapshots" not in self._tape.children:
             return {}
-        table = self._tape["snapshots"].dataset
+        table = self._tape["snapshots"].dataset  # it has a row for each part
         rows = np.flatnonzero(table["fate"].values == COMPLETE)
-        names = ("snapshot", "process", "event", "digest", "step", "versions")
-        checkpoints: dict[int, RecordedCheckpoint] = {}
-        for number, process, *part in zip(*(table[name].values[rows].tolist() for name in names), strict=True):
-            checkpoints.setdefault(number, RecordedCheckpoint(number, {})).parts[process] = RecordedPart(*part)
-        return {number: checkpoint for number, checkpoint in sorted(checkpoints.items()) if SYNCER in checkpoint.parts}
+        columns = [table[name].values[rows].tolist() for name in ("snapshot", "process", *RecordedPart._fields)]
+
+        parts: dict[int, dict[int, RecordedPart]] = {}
+        for number, process, *fields in zip(*columns, strict=True):
+            parts.setdefault(number, {})[process] = RecordedPart(*fields)
+        return {
+            number: RecordedCheckpoint(number, parts[number]) for number in sorted(parts) if SYNCER in parts[number]
+        }
 
     def on_disk(self) -> list[RecordedCheckpoint]:
-        """Return the recorded checkpoints that have a folder, newest first."""
-        if self._folder is None:
-            return []
-        checkpoints = self._folder.checkpoints
-        return [c for c in reversed(self.recorded.values()) if (checkpoints / str(c.number)).is_dir()]
+        """Return the recorded checkpoints whose files were kept, newest first."""
+        return [checkpoint for checkpoint in reversed(self.recorded.values()) if self._is_on_disk(checkpoint.number)]
 
     def first_usable(
         self, candidates: Iterable[RecordedCheckpoint], begin: Callable[[RecordedCheckpoint], Result]
     ) -> tuple[Result | None, tuple[PassedOver, ...]]:
-        """Return the result of ``begin`` for the first checkpoint that it can use, else None; and those before it."""
+        """Try checkpoints in turn until one can be used, and log a warning for each that cannot.
+
+        Parameters
+        ----------
+        candidates : iterable of RecordedCheckpoint
+            The checkpoints, best first.
+        begin : callable
+            Starts from a checkpoint, or raises `UnusableCheckpoint`.
+
+        Returns
+        -------
+        result
+            What ``begin`` returned; None if no checkpoint could be used.
+        passed_over : tuple of PassedOver
+            The checkpoints that were tried in vain.
+        """
         passed_over: list[PassedOver] = []
         for checkpoint in candidates:
             try:
                 return begin(checkpoint), tuple(passed_over)
             except UnusableCheckpoint as error:
-                passed_over.append(PassedOver(checkpoint.number, error.code, error.reason))
-                logger.warning("%s", passed_over[-1].text())
+                unusable = PassedOver(checkpoint=checkpoint.number, code=error.code, reason=error.reason)
+                logger.warning("%s", unusable.text())
+                passed_over.append(unusable)
         return None, tuple(passed_over)
 
     def manifest(self, number: int) -> dict[str, Any]:
-        assert self._folder is not None
-        if not (self._folder.checkpoints / str(number)).is_dir():
+        """Read the manifest of a checkpoint."""
+        if not self._is_on_disk(number):
             raise UnusableCheckpoint(INSUFFICIENT, f"what follows needs checkpoint {number}, which was not kept")
         if number in self._foreign:
             raise UnusableCheckpoint(MISMATCH, f"checkpoint {number} is of another journal: {self._foreign[number]}")
-        try:
+        with _report_as_damage(ValueError):
             return read_manifest(self._folder.checkpoints, number)
-        except NewerRelease:
-            raise
-        except ValueError as error:
-            raise UnusableCheckpoint(DAMAGED, str(error)) from error
 
     def syncer(self, number: int) -> SyncerArrays:
-        """Return Theta and outer state."""
-        rules = self.manifest(number).get("outer", [])
-        part = self._read(lambda folder: syncer_part(read_syncer_arrays(RunFolder(folder.parent), number), rules))
-        self._check(number, SYNCER, part.digest)
-        return part
+        """Read the global params and the outer state in a checkpoint."""
+        outer_rules = self.manifest(number).get("outer", [])
+        with _report_as_damage(ValueError, LookupError, TypeError):
+            arrays = syncer_part(read_syncer_arrays(self._folder, number), outer_rules)
+        self._check_digest(number, SYNCER, arrays.digest)
+        return arrays
 
     def learner(self, number: int, process: int) -> tuple[StateArrays, np.ndarray]:
-        """Return a learner's state, and its bytes (nbytes,)."""
-        self.manifest(number)
-        data = self._read(lambda folder: _state_bytes(folder, number, learner_of(process)))
-        self._check(number, process, state_digest(data))
+        """Read a learner's part of a checkpoint. Return its arrays, and the same serialised (nbytes,)."""
+        self.manifest(number)  # for its checks
+        learner = learner_of(process)
+        with _report_as_damage(ValueError, LookupError, TypeError):
+            arrays = read_part(self._folder.checkpoints, number, learner_part(learner))  # this checks the files
+            data = stored_state_bytes(self._folder.checkpoints, number, learner)  # in format 2, a view of the file
+            if data is None:
+                data = learner_state(arrays).to_bytes()
+        self._check_digest(number, process, state_digest(data))
         return from_bytes(data), data
 
     def facts(self, number: int, process: int) -> dict[str, Any]:
-        """Return the counters in a learner's part as the syncer received them: no digest covers the manifest's."""
-        if number not in self._facts:
-            self._facts[number] = self._received_facts(self.recorded[number])
-        if process not in self._facts[number]:
-            raise UnusableCheckpoint(INSUFFICIENT, f"the tape's inputs lack the counters of {label_of(process)}")
-        return self._facts[number][process]
+        """Return the counters in a learner's part of a checkpoint.
 
-    def _received_facts(self, checkpoint: RecordedCheckpoint) -> dict[int, dict[str, Any]]:
-        facts: dict[int, dict[str, Any]] = {}
-        for first in range(checkpoint.event, self._tape["events"].dataset.sizes["event"], INPUT_EVENTS):
-            for item in to_records.read_inputs(self._tape, first, first + INPUT_EVENTS):
-                message = _state_copy_in(item.data) if item.process == SYNCER else None
-                if (
-                    message is not None
-                    and message.is_checkpoint
-                    and message.number == checkpoint.number
-                    and message.facts
-                ):
-                    facts.setdefault(process_of(message.learner), message.facts)
-                    if checkpoint.parts.keys() - {SYNCER} <= facts.keys():
-                        return facts
-        return facts
+        They come from the message that the syncer received, because no digest covers the copy in the manifest.
+        """
+        if number not in self._counters:
+            self._counters[number] = self._read_counters(self.recorded[number])
+        if process not in self._counters[number]:
+            raise UnusableCheckpoint(INSUFFICIENT, f"the tape's inputs lack the counters of {label_of(process)}")
+        return self._counters[number][process]
+
+    @cached_property
+    def _folder(self) -> RunFolder:
+        assert self._run is not None  # otherwise no checkpoint is recorded
+        return RunFolder(self._run)
 
     @cached_property
     def _foreign(self) -> dict[int, str]:
-        assert self._folder is not None
-        return foreign_checkpoints(self._folder) if self._folder.journal.exists() else {}
+        """The checkpoints in the folder that belong to another journal: the reason, by number."""
+        if not self._folder.journal.exists():
+            return {}
+        return foreign_checkpoints(self._folder)
 
-    def _read(self, read: Callable[[Path], Result]) -> Result:
-        assert self._folder is not None
-        try:
-            return read(self._folder.checkpoints)
-        except NewerRelease:
-            raise
-        except (ValueError, LookupError, TypeError) as error:
-            raise UnusableCheckpoint(DAMAGED, str(error)) from error
+    def _is_on_disk(self, number: int) -> bool:
+        return (self._folder.checkpoints / str(number)).is_dir()
 
-    def _check(self, number: int, process: int, digest: int) -> None:
+    def _read_counters(self, checkpoint: RecordedCheckpoint) -> dict[int, dict[str, Any]]:
+        """Search the syncer's inputs after a cut for the counters of the learners, and return them by process."""
+        counters: dict[int, dict[str, Any]] = {}
+        learner_processes = checkpoint.parts.keys() - {SYNCER}
+        for first in range(checkpoint.event, self._tape["events"].dataset.sizes["event"], INPUT_EVENTS):
+            for item in to_records.read_inputs(self._tape, first, first + INPUT_EVENTS):
+                part = _decode_checkpoint_part(item)
+                if part is None or part.number != checkpoint.number or not part.facts:
+                    continue
+                counters.setdefault(process_of(part.learner), part.facts)
+                if learner_processes <= counters.keys():
+                    return counters
+        return counters
+
+    def _check_digest(self, number: int, process: int, digest: int) -> None:
+        """Raise `UnusableCheckpoint` unless the tape records this digest for a process's part of a checkpoint."""
         checkpoint = self.recorded.get(number)
         if checkpoint is None or process not in checkpoint.parts:
             raise UnusableCheckpoint(MISMATCH, f"the tape has no part of {label_of(process)} in checkpoint {number}")
@@ -201,17 +242,25 @@ class StoredCheckpoints:
             )
 
 
-def _state_bytes(folder: Path, number: int, learner: int) -> np.ndarray:
-    """Return the bytes (nbytes,) of a learner's intact part; those of format 2 are a view of its file."""
-    arrays = read_part(folder, number, learner_part(learner))
-    data = stored_state_bytes(folder, number, learner)
-    return learner_state(arrays).to_bytes() if data is None else data
-
-
-def _state_copy_in(data: bytes) -> StateCopy | None:
-    """Return the state that an input of the syncer brings; None for another input, or one of another version."""
+@contextmanager
+def _report_as_damage(*error_types: type[Exception]) -> Iterator[None]:
+    """Turn errors of these types into `UnusableCheckpoint`. The files of a newer release are not damaged."""
     try:
-        event = _decode_input(data)
-    except msgspec.DecodeError:
+        yield
+    except NewerRelease:
+        raise
+    except error_types as error:
+        raise UnusableCheckpoint(DAMAGED, str(error)) from error
+
+
+def _decode_checkpoint_part(item: Input) -> StateCopy | None:
+    """Return the learner's part of a checkpoint that an input brings to the syncer; None for any other input."""
+    if item.process != SYNCER:
         return None
-    return event.message if isinstance(event, Received) and isinstance(event.message, StateCopy) else None
+    try:
+        event = _decode_input(item.data)
+    except msgspec.DecodeError:  # an input in the format of another release
+        return None
+    if isinstance(event, Received) and isinstance(event.message, StateCopy) and event.message.is_checkpoint:
+        return event.message
+    return None

@@ -1,10 +1,19 @@
-"""Syncer of a replay: merges recomputed from the replayed learners' contributions."""
+"""The syncer of a replay: it recomputes each merge from the contributions that the replayed learners captured.
+
+It is also the place where the programs meet. It holds a contribution until its merge, and a merged fragment until its
+last fold. So it knows which steps are ready. The whole tape is known in advance, and nothing is kept that no later step
+will use.
+
+A run that returns to a checkpoint uses the same rounds and versions again. The returns divide the tape into *epochs*,
+counted from 0 at the start of the replay, and the epoch is part of every key here.
+"""
 
 from __future__ import annotations
 
 from bisect import bisect_left
 from collections import Counter, defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from copy import deepcopy
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import numpy as np
@@ -23,115 +32,106 @@ from workbench.config.combinations import has_rows
 from workbench.models.numerics import numerics_of
 from workbench.protocol.details import MergeDetail
 from workbench.protocol.events import MergeDone
-from workbench.protocol.records import SYNCER, Kind, Record, label_of, learner_of, process_of
-from workbench.replay.autosaves import ReplayedAutosaves
-from workbench.replay.program import Programs, ProgramStep, RecordedContribution, pulled_for
-from workbench.replay.report import UNFIT, DifferenceLog
-from workbench.training.checkpoints.disk_arrays import move_to_disk
-from workbench.training.checkpoints.states import StateArrays, SyncerArrays, from_bytes, state_digest
+from workbench.protocol.records import Kind, Record, label_of, learner_of, process_of
+from workbench.replay.differences import INVALID_VALUE_ERRORS, DifferenceLog
+from workbench.replay.program import Programs, ProgramStep, RecordedContribution, find_capture_round, is_adoption
+from workbench.replay.state_store import CopiedState, StateStore
+from workbench.training.checkpoints.states import SyncerArrays
 from workbench.training.inner_step.gradients import inner_step_of
 
 if TYPE_CHECKING:
     from workbench.replay.checkpoint_start import CheckpointStart
 
-
-class CopiedState(NamedTuple):
-    """A learner's state at a record: bytes of its arrays, local step, base versions, copies without a fate."""
-
-    data: np.ndarray
-    n: int
-    base_versions: list[int]
-    waiting: dict[int, list[Any]]
-
-    @property
-    def digest(self) -> int:
-        """xxh3-64 of the bytes."""
-        return state_digest(self.data)
-
-    @property
-    def arrays(self) -> StateArrays:
-        return from_bytes(self.data)
-
-
-StateName = tuple[int, str, float]
-"""Name of a copied state: its process, and for a peer the seq of its record, for a checkpoint the number of that."""
-
-
-def copy_of(r: Record) -> StateName:
-    """Return the name of the state that a record copies."""
-    if r.kind == Kind.CHECKPOINT_RECORDED:
-        return r.process, "snapshot", r.value
-    return r.process, "peer", r.seq
-
-
-def taken_by(r: Record) -> StateName:
-    """Return the name of the state that a record takes."""
-    if r.reason == "peer":
-        return r.peer, "peer", r.version
-    return r.process, "snapshot", r.value
-
-
-class StateStore:
-    """Copies that some process will take; others are not kept."""
-
-    def __init__(self, programs: Programs) -> None:
-        own = (step.record for steps in programs.steps.values() for step in steps)
-        adopted = ((Kind.STATE_ADOPTED, "peer"), (Kind.STATE_ADOPTED, "snapshot"))
-        adoptions = (r for r in own if r.kind == Kind.RESTORED or (r.kind, r.reason) in adopted)
-        self.autosaves = ReplayedAutosaves(programs)
-        self._wanted = set(map(taken_by, adoptions))
-        self._copies: dict[StateName, CopiedState] = {} if programs.start is None else dict(programs.start.states)
-
-    def wants(self, r: Record) -> bool:
-        """Return whether the state that a record copies is needed."""
-        return copy_of(r) in self._wanted
-
-    def put(self, r: Record, copied: CopiedState) -> None:
-        (data,) = move_to_disk([copied.data])  # that of a worker has come through a pipe
-        self._copies[copy_of(r)] = copied._replace(data=data)
-
-    def taken(self, r: Record) -> CopiedState | None:
-        """Return the state that a record takes; None if it was not copied."""
-        return self._copies.get(taken_by(r))
-
+__all__ = ["CopiedState", "ReplayedSyncer", "StateStore", "compare_merge"]
 
 ContributionKey = tuple[int, int, int, int, int]
-"""(epoch, learner, fragment, round of its PULL, local step n) of a contribution."""
+"""The key of a contribution: (epoch, learner, fragment, round for which it was captured, local step)."""
+
+_VersionKey = tuple[int, int, int]
+"""The key of a merged fragment: (epoch, fragment, version)."""
+
+_MergeHistory = dict[tuple[int, int], dict[int, int]]
+"""By learner and fragment: the local step of the learner's contribution to each version, oldest version first."""
 
 
 class _ReplayedPayload(NamedTuple):
-    """A contribution of a learner; ``same`` if the tape has the same bytes."""
+    """An encoded contribution, the record of its capture, and whether it has the digest in that record."""
 
-    captured: Record
+    capture: Record
     payload: Any
-    same: bool
+    matches_tape: bool
+
+
+class _DecodedPayload(NamedTuple):
+    """A contribution with its decoded values (size,) and their digest."""
+
+    sent: _ReplayedPayload
+    values: np.ndarray
+    digest: int
 
 
 class _SyncerCheckpoint(NamedTuple):
-    """The syncer's state at a checkpoint, to which `ReplayedSyncer` can return."""
+    """The syncer's state in a checkpoint: its arrays, the version of each fragment, and the contributions so far."""
 
-    part: SyncerArrays
+    arrays: SyncerArrays
     versions: list[int]
-    merged: dict[tuple[int, int], list[tuple[int, int]]]
+    history: _MergeHistory
 
 
 def compare_merge(findings: DifferenceLog, step: ProgramStep, info: MergeInfo | MergeDone) -> None:
-    """Compare the results of a recomputed merge with its record."""
-    r = step.record
-    findings.numbers(step, "merge", "norm of the outer gradient", r.detail["norm"], info.norm)
-    findings.digests(step, "merge", "hash of the merged fragment", r.digest, info.digest)
-    findings.digests(step, "merge", "hash of the outer state", r.detail["outer_digest"], info.outer_digest)
+    """Compare the results of a recomputed merge with its record.
+
+    Parameters
+    ----------
+    findings : DifferenceLog
+        Receives the differences.
+    step : ProgramStep
+        The recorded merge.
+    info : MergeInfo or MergeDone
+        The recomputed norm, digests and metrics.
+    """
+    record = step.record
+    detail = record.detail
+    findings.compare_numbers(step, "merge", "norm of the outer gradient", detail["norm"], info.norm)
+    is_same = findings.compare_digests(step, "merge", "hash of the merged fragment", record.digest, info.digest)
+    findings.compare_digests(step, "merge", "hash of the outer state", detail["outer_digest"], info.outer_digest)
+
+    # On old tapes, built-in rules report no weights. And ranks jump, so other last bits may give quite other weights.
     metrics = without_entries(info.measures)
-    # Built-in rules once reported no weights. And ranks jump, so other bits may give weights that are far from close.
     rule_weights = metrics.pop(RULE_WEIGHTS, [])
-    if RULE_WEIGHTS in r.detail and r.digest == info.digest:
+    if RULE_WEIGHTS in detail and is_same:
         metrics[RULE_WEIGHTS] = rule_weights
-    recorded_metrics = {name: r.detail.get(name, []) for name in metrics}
-    findings.measures(step, "merge", "", recorded_metrics, metrics)
+    recorded_metrics = {name: detail.get(name, []) for name in metrics}
+    findings.compare_metrics(step, "merge", "", recorded_metrics, metrics)
 
 
 class ReplayedSyncer:
-    """Theta and outer state through all merges of a tape, and what learners take: old versions, each other's states."""
+    """The global params and the outer optimiser's state through all merges of a tape.
+
+    Parameters
+    ----------
+    config : RunConfig
+        The run's configuration.
+    fragmentation : Fragmentation
+        The layout of the tensors in fragments.
+    initial : list of arrays (size,), float32
+        Initial params by fragment. Those of a checkpoint replace them if the programs start at one.
+    programs : Programs
+        The programs of all processes, which tell what must be kept.
+    findings : DifferenceLog
+        Receives the differences from the tape.
+
+    Attributes
+    ----------
+    arithmetic : SyncerArithmetic
+        The executor, which holds the arrays.
+    states : StateStore
+        The states that learners hand on.
+    merges : int
+        Number of merges that have been executed.
+    before_merge : callable or None
+        An observer of each merge's inputs. It may try merges with `arithmetic`, but must commit none.
+    """
 
     def __init__(
         self,
@@ -144,13 +144,11 @@ class ReplayedSyncer:
         self.config = config
         self.findings = findings
         self.states = StateStore(programs)
-        count = slots_needed(config.anchor, config.anchors_kept)
-        inner_step = inner_step_of(config, fragmentation)
         self.arithmetic = SyncerArithmetic(
             fragmentation,
             initial,
-            slot_count=count,
-            inner_step=inner_step,
+            slot_count=slots_needed(config.anchor, config.anchors_kept),
+            inner_step=inner_step_of(config, fragmentation),
             has_rows=has_rows(config.topology),
             update_codec=config.update_codec,
             protects_statistics=numerics_of(config.model).protects_statistics,
@@ -158,247 +156,318 @@ class ReplayedSyncer:
         self.merges = 0
         self.first_event = programs.first_event
         self.before_merge: Callable[[ProgramStep, Sequence[MergeRow], MergeSettings], None] | None = None
-        """Observer of each merge's inputs. It may try merges with `arithmetic`, but must commit none."""
-        self._cuts = programs.cuts
-        self._newest = [[0] * config.fragments]  # version of each fragment, by epoch
-        self._merged: list[dict[tuple[int, int], list[tuple[int, int]]]] = [defaultdict(list)]
-        # The whole tape is known, so a version, checkpoint or payload is kept only if a later step will use it.
-        folds = (s for steps in programs.steps.values() for s in steps if s.record.kind == Kind.UPDATE_FOLDED)
-        self._folds = Counter(self._version_of(fold) for fold in folds)
-        self._thetas: dict[tuple[int, int, int], tuple[np.ndarray, dict[int, np.ndarray]]] = {}  # with their rows
-        own = (step.record for step in programs.steps.get(SYNCER, ()))
-        self._goes_back_to = {r.value for r in own if r.kind == Kind.RESTORED}
-        self._recorded: dict[float, _SyncerCheckpoint] = {}
-        self._wanted = {self._key(merge, c) for merge in programs.merges for c in merge.contributions}
+
+        self._rollback_events = programs.rollback_events
+        self._versions_by_epoch = [[0] * config.fragments]
+        self._history_by_epoch: list[_MergeHistory] = [{}]
+        self._wanted_checkpoints = {step.record.value for step in programs.select_syncer_steps(Kind.RESTORED)}
+        self._checkpoints: dict[float, _SyncerCheckpoint] = {}
+
+        folds = (step for step in programs.iterate_steps() if step.record.kind == Kind.UPDATE_FOLDED)
+        self._folds_left = Counter(map(self._name_folded_version, folds))
+        # Each version that is still to be folded: the global params, and under gossip the params of single learners.
+        self._foldable: dict[_VersionKey, tuple[np.ndarray, dict[int, np.ndarray]]] = {}
+
+        self._wanted_payloads = set()
         self._payloads: dict[ContributionKey, list[_ReplayedPayload]] = defaultdict(list)
-        # by epoch and fragment: the last version that a stale contribution on each base enters
-        self._last_uses: dict[tuple[int, int], dict[int, int]] = defaultdict(dict)
-        self._kept: dict[int, list[int]] = defaultdict(list)
+        # For each version that is the base of a stale contribution: the last version into which one is merged.
+        self._last_base_use: dict[_VersionKey, int] = {}
+        self._kept_bases: dict[int, list[int]] = defaultdict(list)  # old versions in `arithmetic`, by fragment
         for merge in programs.merges:
-            r = merge.record
-            stale = {c.base_version: r.version for c in merge.contributions if c.base_version < r.version - 1}
-            self._last_uses[self.epoch_of(merge.event), r.fragment].update(stale)
+            record = merge.record
+            for contribution in merge.contributions:
+                self._wanted_payloads.add(self._name_contribution(merge, contribution))
+                if contribution.base_version < record.version - 1:
+                    base = (self.find_epoch(merge.event), record.fragment, contribution.base_version)
+                    self._last_base_use[base] = record.version
+
         if programs.start is not None:
-            self._begin_at(programs.start)
-        for p, version in enumerate(self.versions):
-            self._keep_theta(p, version)
-
-    def _begin_at(self, start: CheckpointStart) -> None:
-        """Take the state of a checkpoint, and the versions and contributions that were in flight at its cut."""
-        part, versions = start.syncer
-        self._newest = [list(versions)]
-        for p, version in enumerate(versions):
-            self.arithmetic.install(p, version, part.thetas[p], part.outers[p])
-        for (p, version), theta in start.bases.items():
-            self.arithmetic.add_base(p, version, theta)
-            self._kept[p].append(version)
-            if self._folds[0, p, version]:
-                self._thetas[0, p, version] = theta, {}
-        for r, payload in start.in_flight:
-            key = (0, learner_of(r.process), r.fragment, r.round, r.step)
-            self._payloads[key].append(_ReplayedPayload(r, payload, True))
-        self._recorded |= {number: _SyncerCheckpoint(*stored, {}) for number, stored in start.syncers.items()}
-
-    def _version_of(self, fold: ProgramStep) -> tuple[int, int, int]:
-        return self.epoch_of(fold.event), fold.record.fragment, fold.record.version
+            self._start_from_checkpoint(programs.start)
+        for fragment in range(len(self.versions)):
+            self._keep_for_folds(fragment)
 
     @property
     def versions(self) -> list[int]:
-        """Newest merged version of each fragment."""
-        return self._newest[-1]
+        """The newest version of each fragment."""
+        return self._versions_by_epoch[-1]
 
     @property
     def epoch(self) -> int:
-        """Number of returns to a checkpoint so far."""
-        return len(self._newest) - 1
+        """Number of returns to a checkpoint that have been executed."""
+        return len(self._versions_by_epoch) - 1
 
-    def epoch_of(self, event: int) -> int:
-        """Return the epoch of an event: records after a return to a checkpoint belong to the next one."""
-        return bisect_left(self._cuts, event)
+    def find_epoch(self, event: int) -> int:
+        """Return the epoch of an event, which is the number of returns to a checkpoint before it."""
+        return bisect_left(self._rollback_events, event)
 
-    def take_theta(self, fold: ProgramStep) -> np.ndarray:
-        """Return the version of a fragment for one fold; the last fold releases it."""
-        key = self._version_of(fold)
-        self._folds[key] -= 1
-        theta, rows = self._thetas[key]
-        if not self._folds[key]:
-            del self._thetas[key]
-        # Under gossip each learner of the merge has a row of its own; the others continue from Theta.
-        return rows.get(learner_of(fold.record.process), theta)
+    # Which steps are ready
 
-    def merged_in(self, acknowledged: ProgramStep) -> int:
-        """Return the version that holds an acknowledged copy.
+    def is_ready(self, step: ProgramStep) -> bool:
+        """Return whether a step of any process has all that it needs from other processes."""
+        record = step.record
+        if record.kind == Kind.MERGED:
+            return not any(self._iterate_missing_contributions(step))
+        if record.kind in (Kind.UPDATE_FOLDED, Kind.CONTRIBUTION_ACKNOWLEDGED):
+            epoch = self.find_epoch(step.event)
+            if epoch > self.epoch or not 0 <= record.fragment < len(self.versions):
+                return False
+            return 0 <= record.version <= self._versions_by_epoch[epoch][record.fragment]
+        if is_adoption(record, "peer"):
+            return self.states.taken(record) is not None
+        return True
 
-        That is the newest with work of this learner, up to the acknowledged version; -1 if it holds another copy.
-        """
-        r = acknowledged.record
-        merged = self._merged[self.epoch_of(acknowledged.event)][learner_of(r.process), r.fragment]
-        version, n = next((entry for entry in reversed(merged) if entry[0] <= r.version), (-1, -1))
-        return version if n == r.step else -1
-
-    def _key(self, merge: ProgramStep, c: RecordedContribution) -> ContributionKey:
-        return self.epoch_of(merge.event), c.learner, merge.record.fragment, pulled_for(merge, c), c.n
-
-    def _keep_bases(self, p: int) -> None:
-        """Keep the versions of a fragment on which a contribution to this merge or a later one rests."""
-        version = self.versions[p]
-        last_uses = self._last_uses[self.epoch, p]
-        self._kept[p] = [base for base in (*self._kept[p], version) if last_uses.get(base, -1) > version]
-        self.arithmetic.keep_bases(p, self._kept[p])
-
-    def ready(self, step: ProgramStep) -> bool:
-        """Return whether everything is there that a step needs."""
-        r = step.record
-        if r.kind == Kind.MERGED:
-            return all(self._key(step, c) in self._payloads for c in step.contributions)
-        if r.kind in (Kind.UPDATE_FOLDED, Kind.CONTRIBUTION_ACKNOWLEDGED):
-            epoch = self.epoch_of(step.event)
-            known = self._newest[epoch] if epoch <= self.epoch else [-1] * len(self.versions)
-            return 0 <= r.fragment < len(known) and 0 <= r.version <= known[r.fragment]
-        if r.kind == Kind.STATE_ADOPTED and r.reason == "peer":
-            return self.states.taken(r) is not None
-        return True  # all other steps depend only on earlier ones of their own process
-
-    def missing(self, step: ProgramStep) -> str:
-        """Return what a step waits for."""
-        r = step.record
-        if r.kind == Kind.MERGED:
-            lacking = [c for c in step.contributions if self._key(step, c) not in self._payloads]
-            names = ", ".join(f"{label_of(process_of(c.learner))} after local step {c.n}" for c in lacking)
-            return f"nothing was captured for round {r.round} by {names}"
-        if r.kind == Kind.STATE_ADOPTED:
-            return f"nothing was copied at record {r.version} of {label_of(max(r.peer, 0))}"
-        if not 0 <= r.fragment < len(self.versions):
+    def explain_not_ready(self, step: ProgramStep) -> str:
+        """Return a sentence that says what a step is waiting for."""
+        record = step.record
+        if record.kind == Kind.MERGED:
+            names = ", ".join(
+                f"{_label_contributor(missing)} after local step {missing.n}"
+                for missing in self._iterate_missing_contributions(step)
+            )
+            return f"nothing was captured for round {record.round} by {names}"
+        if record.kind == Kind.STATE_ADOPTED:
+            return f"nothing was copied at record {record.version} of {label_of(max(record.peer, 0))}"
+        if not 0 <= record.fragment < len(self.versions):
             return f"there are {len(self.versions)} fragments"
-        return f"version {r.version} was not merged, the newest is {self.versions[r.fragment]}"
+        return f"version {record.version} was not merged, the newest is {self.versions[record.fragment]}"
 
-    def captured(self, step: ProgramStep, payload: Any, same: bool) -> None:
-        """Take a contribution if some merge will use it."""
-        r = step.record
-        key = (self.epoch_of(step.event), learner_of(r.process), r.fragment, r.round, r.step)
-        if key in self._wanted:
-            self._payloads[key].append(_ReplayedPayload(r, payload, same))
+    def _iterate_missing_contributions(self, merge: ProgramStep) -> Iterator[RecordedContribution]:
+        for contribution in merge.contributions:
+            if self._name_contribution(merge, contribution) not in self._payloads:
+                yield contribution
+
+    # What learners give and take
+
+    def add_payload(self, capture: ProgramStep, payload: Any, matches_tape: bool) -> None:
+        """Keep the encoded contribution of a capture if a merge will use it."""
+        key = _name_capture(self.find_epoch(capture.event), capture.record)
+        if key in self._wanted_payloads:
+            self._payloads[key].append(_ReplayedPayload(capture.record, payload, matches_tape))
+
+    def take_params(self, fold: ProgramStep) -> np.ndarray:
+        """Return the params (size,) that a learner folds. The last fold of a version releases them."""
+        key = self._name_folded_version(fold)
+        self._folds_left[key] -= 1
+        global_params, params_by_learner = self._foldable[key]
+        if not self._folds_left[key]:
+            del self._foldable[key]
+        # Under gossip, each contributor has params of its own. The other learners continue from the global ones.
+        return params_by_learner.get(learner_of(fold.record.process), global_params)
+
+    def find_merged_version(self, acknowledgement: ProgramStep) -> int:
+        """Return the version into which an acknowledged capture was merged; -1 if it was not.
+
+        Only the learner's newest contribution up to the acknowledged version can be that capture.
+        """
+        record = acknowledgement.record
+        history = self._history_by_epoch[self.find_epoch(acknowledgement.event)]
+        local_steps = history.get((learner_of(record.process), record.fragment), {})
+        for version, local_step in reversed(local_steps.items()):
+            if version <= record.version:
+                return version if local_step == record.step else -1
+        return -1
+
+    def _name_folded_version(self, fold: ProgramStep) -> _VersionKey:
+        return self.find_epoch(fold.event), fold.record.fragment, fold.record.version
+
+    def _name_contribution(self, merge: ProgramStep, contribution: RecordedContribution) -> ContributionKey:
+        capture_round = find_capture_round(merge, contribution)
+        return self.find_epoch(merge.event), contribution.learner, merge.record.fragment, capture_round, contribution.n
+
+    def _keep_for_folds(self, fragment: int) -> None:
+        """Copy the newest version of a fragment if a learner will fold it."""
+        key = (self.epoch, fragment, self.versions[fragment])
+        if self._folds_left[key]:
+            self._foldable[key] = (self.arithmetic.theta(fragment).copy(), self.arithmetic.rows(fragment))
+
+    # The syncer's own program
 
     def execute(self, step: ProgramStep) -> None:
-        """Make a merge, keep a checkpoint, or return to one; raises `UnreplayableStep` if it cannot be done."""
+        """Take a checkpoint, return to one, or merge. Raise `UnreplayableStep` if the record makes that impossible."""
         if step.record.kind == Kind.CHECKPOINT_RECORDED:
-            self._checkpoint(step.record)
+            self._keep_checkpoint(step.record.value)
         elif step.record.kind == Kind.RESTORED:
-            self._go_back(step)
+            self._roll_back(step)
         else:
             try:
                 self._merge(step)
-            except UNFIT as error:
-                raise self.findings.impossible(step, "merge", error) from error
+            except INVALID_VALUE_ERRORS as error:
+                raise self.findings.add_unreplayable(step, "merge", error) from error
 
-    def _checkpoint(self, r: Record) -> None:
-        """Keep Theta and outer state if the run returns to this checkpoint."""
-        if r.value in self._goes_back_to:
-            merged = {key: list(entries) for key, entries in self._merged[-1].items()}
-            places = range(len(self.versions))
-            thetas = [self.arithmetic.theta(p).copy() for p in places]
-            part = SyncerArrays(thetas, [self.arithmetic.outer_state(p) for p in places])
-            self._recorded[r.value] = _SyncerCheckpoint(part, list(self.versions), merged)
+    def _start_from_checkpoint(self, start: CheckpointStart) -> None:
+        """Load a checkpoint, with the older versions and the contributions that were in flight when it was taken."""
+        self._versions_by_epoch = [list(start.syncer.versions)]
+        self._install(start.syncer.part)
+        for (fragment, version), params in start.bases.items():
+            self.arithmetic.add_base(fragment, version, params)
+            self._kept_bases[fragment].append(version)
+            if self._folds_left[0, fragment, version]:
+                self._foldable[0, fragment, version] = (params, {})
+        for capture, payload in start.in_flight:
+            self._payloads[_name_capture(0, capture)].append(_ReplayedPayload(capture, payload, matches_tape=True))
+        for number, stored in start.syncers.items():
+            self._checkpoints[number] = _SyncerCheckpoint(arrays=stored.part, versions=stored.versions, history={})
 
-    def _go_back(self, step: ProgramStep) -> None:
-        """Restore the syncer from a checkpoint, and start another epoch."""
-        number = step.record.value
-        checkpoint = self._recorded.get(number)
+    def _keep_checkpoint(self, number: float) -> None:
+        """Copy the syncer's state if the run will return to this checkpoint."""
+        if number not in self._wanted_checkpoints:
+            return
+        fragments = range(len(self.versions))
+        arrays = SyncerArrays(
+            thetas=[self.arithmetic.theta(fragment).copy() for fragment in fragments],
+            outers=[self.arithmetic.outer_state(fragment) for fragment in fragments],
+        )
+        self._checkpoints[number] = _SyncerCheckpoint(
+            arrays=arrays, versions=list(self.versions), history=deepcopy(self._history_by_epoch[-1])
+        )
+
+    def _roll_back(self, step: ProgramStep) -> None:
+        """Restore the syncer's state from a checkpoint, which starts the next epoch."""
+        record = step.record
+        checkpoint = self._checkpoints.get(record.value)
         if checkpoint is None:
-            raise self.findings.impossible(step, "tape", f"nothing was recorded for checkpoint {number:g}")
-        self._kept.clear()
-        self._newest.append(list(checkpoint.versions))
-        self._merged.append(defaultdict(list, {key: list(entries) for key, entries in checkpoint.merged.items()}))
-        for p, version in enumerate(checkpoint.versions):
-            self.arithmetic.install(p, version, checkpoint.part.thetas[p], checkpoint.part.outers[p])
-            self._keep_theta(p, version)
-        what = "hash of the restored weights and outer state"
-        self.findings.digests(step, "merge", what, step.record.digest, checkpoint.part.digest)
+            raise self.findings.add_unreplayable(step, "tape", f"nothing was recorded for checkpoint {record.value:g}")
+
+        self._versions_by_epoch.append(list(checkpoint.versions))
+        self._history_by_epoch.append(deepcopy(checkpoint.history))
+        self._kept_bases.clear()
+        self._install(checkpoint.arrays)
+        for fragment in range(len(self.versions)):
+            self._keep_for_folds(fragment)
+        self.findings.compare_digests(
+            step, "merge", "hash of the restored weights and outer state", record.digest, checkpoint.arrays.digest
+        )
+
+    def _install(self, arrays: SyncerArrays) -> None:
+        """Give the executor a checkpoint's params and outer state, as the current `versions`."""
+        for fragment, version in enumerate(self.versions):
+            self.arithmetic.install(fragment, version, arrays.thetas[fragment], arrays.outers[fragment])
 
     def _merge(self, step: ProgramStep) -> None:
-        """Merge, commit, and compare contributions, weights and results."""
-        r = step.record
-        d = cast("MergeDetail", step.record.detail)
-        p = r.fragment
-        if r.version != self.versions[p] + 1:
-            why = f"version {r.version} cannot follow version {self.versions[p]}"
-            raise self.findings.impossible(step, "tape", why)
-        if d["fresh_outer"]:
-            self.arithmetic.reset_outer(p)
-        self._keep_bases(p)
-        values = [self._decoded(step, c) for c in step.contributions]
+        """Recompute and commit a merge. Compare its contributions, their weights and its results with the record."""
+        record = step.record
+        fragment = record.fragment
+        if record.version != self.versions[fragment] + 1:
+            reason = f"version {record.version} cannot follow version {self.versions[fragment]}"
+            raise self.findings.add_unreplayable(step, "tape", reason)
+        if record.detail["fresh_outer"]:
+            self.arithmetic.reset_outer(fragment)
+        self._keep_needed_bases(fragment)
+
+        decoded = [self._decode_contribution(step, contribution) for contribution in step.contributions]
         rows = [
-            MergeRow(c.learner, theta, self._weight(step, c), c.base_version, c.steps)
-            for c, theta in zip(step.contributions, values, strict=True)
+            MergeRow(
+                learner=contribution.learner,
+                values=values,
+                weight=self._recompute_weight(step, contribution),
+                base_version=contribution.base_version,
+                steps=contribution.steps,
+            )
+            for contribution, values in zip(step.contributions, decoded, strict=True)
         ]
-        # From the record, not the configuration: settings change live. Options are recorded only where they act.
-        settings = MergeSettings(
-            r.reason,
-            d["outer"],
-            d["outer_rate"],
-            d["outer_momentum"],
-            anchor=d.get("anchor", self.config.anchor),
-            correct=d.get("correct", "none"),
-            scale=d.get("scale", 1.0),
-            shaped=d.get("shaped", False),
-            seed=self.config.seed,
-            round=r.round,
-            rate_scale=d.get("rate_scale", 1.0),
-            mixing=d.get("mixing", ()),
-            progress=d.get("progress", ()),
-            step=d.get("step"),
-            elapsed=d.get("elapsed"),
-            keeps_eval_params="eval_digest" in d,
-            time_s=d.get("time_s"),
-            tells_row_learner="time_s" in d,  # one revision brought both
-            schedule_step=d.get("schedule_step"),
-            decay_steps=d.get("decay_steps", 0.0),
-        )
+        settings = _read_merge_settings(record, self.config)
         if self.before_merge is not None:
             self.before_merge(step, rows, settings)
-        with LogCollector() as collector:
-            info = self.arithmetic.merge(p, r.version, rows, settings)
-        self.arithmetic.commit(p, r.version)
-        compare_merge(self.findings, step, info)
-        self.findings.logged(step, "merge", get_entries(d), collector.entries)
-        self.versions[p] = r.version
-        self.merges += 1
-        self._keep_theta(p, r.version)
-        for contribution in step.contributions:
-            self._payloads.pop(self._key(step, contribution), None)
-            self._merged[-1][contribution.learner, p].append((r.version, contribution.n))
 
-    def _weight(self, step: ProgramStep, c: RecordedContribution) -> float:
-        """Return the weight of a contribution by the run's rule, compared with the recorded one."""
-        if not weighs_by_counts(step.record.detail["weights_rule"]):  # the second run of the machines checks these
-            return c.weight
-        age = step.record.version - 1 - c.base_version
-        weight = weight_rule(step.record.detail["weights_rule"])(c.steps, c.tokens, age)
-        self.findings.numbers(step, "merge", f"weight of {label_of(process_of(c.learner))}", c.weight, weight)
+        with LogCollector() as collector:
+            info = self.arithmetic.merge(fragment, record.version, rows, settings)
+        self.arithmetic.commit(fragment, record.version)
+        compare_merge(self.findings, step, info)
+        self.findings.compare_logged(step, "merge", get_entries(record.detail), collector.entries)
+
+        self.versions[fragment] = record.version
+        self.merges += 1
+        self._keep_for_folds(fragment)
+        for contribution in step.contributions:
+            self._payloads.pop(self._name_contribution(step, contribution), None)
+            local_steps = self._history_by_epoch[-1].setdefault((contribution.learner, fragment), {})
+            local_steps[record.version] = contribution.n
+
+    def _keep_needed_bases(self, fragment: int) -> None:
+        """Have the executor keep the versions on which stale contributions to the next merge or a later one build."""
+        newest = self.versions[fragment]
+        self._kept_bases[fragment] = [
+            base
+            for base in (*self._kept_bases[fragment], newest)
+            if self._last_base_use.get((self.epoch, fragment, base), -1) > newest
+        ]
+        self.arithmetic.keep_bases(fragment, self._kept_bases[fragment])
+
+    def _decode_contribution(self, step: ProgramStep, contribution: RecordedContribution) -> np.ndarray:
+        """Return the decoded params (size,) of a contribution, and compare it with the record of its merge."""
+        decoded = self._decode_payload(self._name_contribution(step, contribution), contribution.digest)
+        capture = decoded.sent.capture
+        subject = f"the contribution of {_label_contributor(contribution)}"
+        compare = self.findings.compare_values
+        compare(step, "tape", f"inner steps in {subject}", contribution.steps, capture.steps)
+        compare(step, "tape", f"tokens in {subject}", contribution.tokens, capture.tokens)
+        compare(step, "tape", f"base version in {subject}", contribution.base_version, capture.base_version)
+
+        # If the learner sent the recorded bytes and the run decoded other values, then they changed on the way.
+        place = "wire" if decoded.sent.matches_tape else "learner"
+        self.findings.compare_digests(step, place, f"hash of {subject} as decoded", contribution.digest, decoded.digest)
+        return decoded.values
+
+    def _decode_payload(self, key: ContributionKey, recorded_digest: int) -> _DecodedPayload:
+        """Decode the payload of a contribution.
+
+        It may have been sent twice, once with a fault. The one with the recorded digest is chosen, or else the first.
+        """
+        candidates = []
+        for sent in self._payloads[key]:
+            capture = sent.capture
+            values = self.arithmetic.decode(capture.fragment, sent.payload, capture.reason, capture.base_version)
+            candidates.append(_DecodedPayload(sent=sent, values=values, digest=digest(values)))
+        for candidate in candidates:
+            if candidate.digest == recorded_digest:
+                return candidate
+        return candidates[0]
+
+    def _recompute_weight(self, step: ProgramStep, contribution: RecordedContribution) -> float:
+        """Return the weight of a contribution by the run's rule, and compare it with the recorded one."""
+        rule = step.record.detail["weights_rule"]
+        if not weighs_by_counts(rule):  # such a rule needs the machine's state, so the rerun of the machines checks it
+            return contribution.weight
+        staleness = step.record.version - 1 - contribution.base_version
+        weight = weight_rule(rule)(contribution.steps, contribution.tokens, staleness)
+        what = f"weight of {_label_contributor(contribution)}"
+        self.findings.compare_numbers(step, "merge", what, contribution.weight, weight)
         return weight
 
-    def _decoded(self, step: ProgramStep, c: RecordedContribution) -> np.ndarray:
-        """Return a contribution's decoded parameters, compared with the tape."""
-        candidates: list[tuple[_ReplayedPayload, np.ndarray, int]] = []
-        for sent in self._payloads[self._key(step, c)]:
-            r = sent.captured
-            values = self.arithmetic.decode(r.fragment, sent.payload, r.reason, r.base_version)
-            candidates.append((sent, values, digest(values)))
-        # a copy may have been sent twice for one round, once with a fault on it
-        sent, values, decoded = next((entry for entry in candidates if entry[2] == c.digest), candidates[0])
-        who = label_of(process_of(c.learner))
-        r = sent.captured
-        for what, recorded, computed in (
-            ("inner steps", c.steps, r.steps),
-            ("tokens", c.tokens, r.tokens),
-            ("base version", c.base_version, r.base_version),
-        ):
-            self.findings.values(step, "tape", f"{what} in the contribution of {who}", recorded, computed)
-        what = f"hash of the contribution of {who} as decoded"
-        # If the learner sent the recorded bytes and they decode to other values, they changed on the way.
-        self.findings.digests(step, "wire" if sent.same else "learner", what, c.digest, decoded)
-        return values
 
-    def _keep_theta(self, p: int, version: int) -> None:
-        if self._folds[self.epoch, p, version]:
-            self._thetas[self.epoch, p, version] = (self.arithmetic.theta(p).copy(), self.arithmetic.rows(p))
+def _name_capture(epoch: int, capture: Record) -> ContributionKey:
+    return epoch, learner_of(capture.process), capture.fragment, capture.round, capture.step
+
+
+def _label_contributor(contribution: RecordedContribution) -> str:
+    return label_of(process_of(contribution.learner))
+
+
+def _read_merge_settings(record: Record, config: RunConfig) -> MergeSettings:
+    """Return the settings of a recorded merge.
+
+    They come from the record, because settings can change during a run. It has an option only if that has an effect.
+    """
+    detail = cast("MergeDetail", record.detail)
+    return MergeSettings(
+        merge=record.reason,
+        outer=detail["outer"],
+        outer_rate=detail["outer_rate"],
+        outer_momentum=detail["outer_momentum"],
+        anchor=detail.get("anchor", config.anchor),
+        correct=detail.get("correct", "none"),
+        scale=detail.get("scale", 1.0),
+        shaped=detail.get("shaped", False),
+        seed=config.seed,
+        round=record.round,
+        rate_scale=detail.get("rate_scale", 1.0),
+        mixing=detail.get("mixing", ()),
+        progress=detail.get("progress", ()),
+        step=detail.get("step"),
+        elapsed=detail.get("elapsed"),
+        keeps_eval_params="eval_digest" in detail,
+        time_s=detail.get("time_s"),
+        tells_row_learner="time_s" in detail,  # one revision of the rules brought both
+        schedule_step=detail.get("schedule_step"),
+        decay_steps=detail.get("decay_steps", 0.0),
+    )
