@@ -15,8 +15,10 @@ import pytest
 from workbench.config import from_toml
 from workbench.protocol.records import SYNCER, Kind, Record
 from workbench.protocol.rules import FIRST, NEWEST
+from workbench.replay import machines
 from workbench.replay.machines import Rerun
 from workbench.tape import Input, JournalContents, read_journal
+from workbench.tape.journal.rerun import decode_input, decode_syncer_input
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.lifecycle import resume_run
 from workbench.virtual.world import World
@@ -80,3 +82,8 @@ def test_the_machine_reproduces_a_released_journal_with_a_corrupted_learner(tmp_
     report = rerun_of(contents.records, contents.header["config"]).run(contents.inputs)
     assert report.equal, report.first_difference
     assert {record.kind for record in contents.records} >= {Kind.SETTING_CHANGED, Kind.STATE_SENT}, "both decided then"
+
+
+@pytest.mark.parametrize(("name", "function"), [("decoded", decode_input), ("decoded_input", decode_syncer_input)])
+def test_the_released_decoders_of_inputs_can_be_imported_from_their_first_module(name: str, function: Any) -> None:
+    assert getattr(machines, name) is function

@@ -1179,6 +1179,10 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
     "replay.execution": {"Walk": "ProgramCursor"},
     "replay.extent": {"checked_merge": "resolve_merge", "past_of": "find_causal_past"},
     "replay.learners": {"Copies": "ReplayedCaptures", "Copy": "ReplayedCapture", "Others": "ReplayPeers"},
+    "replay.machines": {
+        "decoded": "tape.journal.rerun.decode_input",
+        "decoded_input": "tape.journal.rerun.decode_syncer_input",
+    },
     "replay.parallel": {
         "Captured": "WorkerCapture",
         "Done": "WorkerDone",
