@@ -26,7 +26,7 @@ from workbench.analysis.tables import tables_of_records
 from workbench.config import ConfigError
 from workbench.protocol.records import Kind
 from workbench.tape import open_tape
-from workbench.views.figure_style import AxisSpec, FigureStyle, _band_labels
+from workbench.views.figure_style import AxisSpec, FigureStyle, _place_band_labels
 from workbench.views.palette import LIGHT, THEMES
 from workbench.views.sources import EventBand, bands, span_s
 
@@ -285,9 +285,9 @@ def test_names_of_faults_never_lie_over_each_other_or_beyond_the_edge() -> None:
     injected = [EventBand(3, "slow", "slow L0", 1.0 + n / 100, 2.0) for n in range(8)]
     across = AxisSpec("time_s", "time [s]", 0.0, 10.0)
     look = FigureStyle.of(640, 260, "light")
-    labels = _band_labels(injected, across, look)
+    labels = _place_band_labels(injected, across, look)
     assert [label.line for label in labels] == list(range(7)) and labels[-1].text == "and 2 more"
-    [label] = _band_labels([EventBand(3, "slow", "slow L0", 9.9, 10.0)], across, look)
+    [label] = _place_band_labels([EventBand(3, "slow", "slow L0", 9.9, 10.0)], across, look)
     assert (label.x, label.align) == (9.9, "right")
 
 

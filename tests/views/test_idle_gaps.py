@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from tests.analysis.runs import began, ended, joined, merged, step
 from workbench import views
 from workbench.analysis.tables import Tables, tables_of_records
-from workbench.views.lanes import KEPT, NONE, IdleGaps, LaneWindow, idle_gaps, squeezed, ticks
+from workbench.views.lanes import KEPT, NONE, IdleGaps, LaneWindow, idle_gaps, place_ticks, squeeze_tables
 from workbench.views.palette import LIGHT
 
 
@@ -50,13 +50,13 @@ def test_a_gap_is_where_nobody_with_a_lane_does_anything(idle: Tables) -> None:
 
 def test_steps_keep_their_length_and_what_comes_later_moves_together(idle: Tables) -> None:
     gaps = idle_gaps(idle, window(0.0, 5.0, 0, 1), 0.5)
-    moved = squeezed(idle, gaps)
+    moved = squeeze_tables(idle, gaps)
     for table in (idle, moved):
         length = (table["steps"]["end_ns"] - table["steps"]["start_ns"]) * 1e-9
         assert length.round(6).tolist() == [1.0, 1.0, 0.2, 1.0, 1.0]
     last = moved.since_began(moved["steps"]["end_ns"]).max()
     assert last == pytest.approx(5.0 - (1.0 + 1.8) + 2 * KEPT * 0.5)
-    named = {text: place for place, text in ticks(gaps, window(0.0, 5.0, 0, 1))}
+    named = {text: place for place, text in place_ticks(gaps, window(0.0, 5.0, 0, 1))}
     assert named["0"] == 0.0 and named["5"] == pytest.approx(last) and "3" not in named
 
 

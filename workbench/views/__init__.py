@@ -1,7 +1,8 @@
 """Figures of runs as HoloViews objects (Bokeh): ``wb.views.loss(tape)``.
 
 The first argument is an open tape, a run folder, a run, or the Dataset that the figure draws. ``width``, ``height``
-[pixels] and ``theme`` go by name. Names load their module at first use, so a process that trains loads nothing of this.
+[pixels] and ``theme`` are keywords. Each name loads its module at its first use, so a process that trains loads no
+plotting library.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ FIGURES = {
     "traffic": "stacks",
     "norms": "curves",
 }
-"""Module of each figure, in the order of a page."""
+"""The figures of a single run, in the order of a page, each with its module."""
 
 __all__ = [
     "FIGURES",
@@ -74,7 +75,7 @@ __all__ = [
     "waits",
 ]
 
-_HOMES = FIGURES | {
+_MODULES = FIGURES | {
     "described": "alt_text",
     "save": "alt_text",
     "to_html": "alt_text",
@@ -97,9 +98,9 @@ _HOMES = FIGURES | {
 if not TYPE_CHECKING:  # a type checker would accept any name
 
     def __getattr__(name: str) -> Any:
-        if name not in _HOMES:
+        if name not in _MODULES:
             raise AttributeError(f"module 'workbench.views' has no attribute {name!r}; it has {', '.join(__all__)}")
-        value = getattr(importlib.import_module(f"workbench.views.{_HOMES[name]}"), name)
+        value = getattr(importlib.import_module(f"workbench.views.{_MODULES[name]}"), name)
         globals()[name] = value
         return value
 

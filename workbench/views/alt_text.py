@@ -1,4 +1,4 @@
-"""Figures with a sentence that says what they show and their numbers as a table, in notebooks and as an HTML file."""
+"""Describe a figure with a sentence and a table of its numbers, and save figures as a page or an image."""
 
 from __future__ import annotations
 
@@ -30,71 +30,86 @@ if TYPE_CHECKING:
 ROWS_MAX = 40
 """Most rows of a layer's table; of more data, evenly spread rows are kept."""
 HIDDEN = ("index", "level_0")
+"""Columns that hold only a table's index."""
 
 
 def caption(name: str) -> str:
-    """Return a sentence that says what a figure shows."""
-    lines = (getattr(views, name).__doc__ or "").strip().splitlines()
-    return lines[0] if lines else ""
+    """Return the sentence that says what a figure shows, which is the first line of its docstring."""
+    docstring = getattr(views, name).__doc__ or ""
+    return docstring.strip().partition("\n")[0]
 
 
 def figure_table_html(figure: Any) -> Markup:
-    """Return a table for each layer with data."""
+    """Return a table for each layer of a Bokeh figure that has data. A grid gets a heading for each panel."""
     if isinstance(figure, GridPlot):
-        panels: list[Any] = [child[0] for child in figure.children if isinstance(child[0], Plot)]
+        panels: list[Any] = [panel for panel, *_position in figure.children if isinstance(panel, Plot)]
         return join(html("<h3>{}</h3>{}", panel.title.text, figure_table_html(panel)) for panel in panels)
-    labels = {
-        id(renderer): item.label.value
-        for legend in figure.legend
-        for item in legend.items
-        for renderer in item.renderers
-    }
-    seen: set[int] = set()
-    parts = []
-    for renderer in (candidate for candidate in figure.renderers if isinstance(candidate, GlyphRenderer)):
-        source: Any = renderer.data_source
-        if "image" in source.data and id(source) not in seen:
-            seen.add(id(source))
-            parts += [_image(np.asarray(image, float), _names(figure)) for image in source.data["image"]]
+
+    labels = {}
+    for legend in figure.legend:
+        for item in legend.items:
+            labels |= dict.fromkeys(item.renderers, item.label.value)
+
+    seen_sources = set()  # layers may share their data
+    tables = []
+    for renderer in figure.renderers:
+        if not isinstance(renderer, GlyphRenderer) or renderer.data_source in seen_sources:
             continue
-        columns = {name: np.asarray(values) for name, values in source.data.items() if name not in HIDDEN}
-        columns = {name: values for name, values in columns.items() if values.ndim == 1 and values.dtype != object}
-        if id(source) not in seen and columns and len(next(iter(columns.values()))):
-            seen.add(id(source))
-            parts.append(_table(str(labels.get(id(renderer), "")) or "rows", columns))
-    return join(parts) or html('<p class="quiet">This figure has no table; its numbers are in the CSV export.</p>')
+        source: Any = renderer.data_source
+        seen_sources.add(source)
+        if "image" in source.data:
+            tables += [_tabulate_image(np.asarray(image, float), figure) for image in source.data["image"]]
+        else:
+            tables.append(_tabulate_columns(source.data, label=str(labels.get(renderer, "")) or "rows"))
+    return join(tables) or html('<p class="quiet">This figure has no table; its numbers are in the CSV export.</p>')
 
 
-def _names(figure: Any) -> dict[int, str]:
-    """Return the names of an image's rows, from the axis."""
-    written = [axis.major_label_overrides for axis in figure.left if axis.major_label_overrides]
-    return {round(at): str(text) for at, text in (written[0] if written else {}).items()}
+def _read_row_names(figure: Any) -> dict[int, str]:
+    """Return the labels on the y axis by their positions, if they are not plain numbers."""
+    for axis in figure.left:
+        if axis.major_label_overrides:
+            return {round(position): str(text) for position, text in axis.major_label_overrides.items()}
+    return {}
 
 
-def _image(image: Any, names: dict[int, str]) -> str:
-    """Return a row for each row of an image with data, the uppermost first."""
+def _tabulate_image(image: Any, figure: Any) -> str:
+    """Return a table that summarises each row of a heat map that has data, the uppermost first; "" if none has."""
+    names = _read_row_names(figure)
     rows = []
-    for number, values in reversed(list(enumerate(image))):
-        finite = values[np.isfinite(values)] if values.ndim == 1 else values[:0]
-        if len(finite):
-            stats = (len(finite), finite.min(), finite.mean(), finite.max())
-            rows.append((_text(names.get(number, number)), *map(_text, stats)))
-    heads = ("row", "cells", "least", "mean", "most")
-    return data_table(heads, rows, caption="each row of the picture") if rows else ""
+    for number, values in enumerate(image):
+        finite = values[np.isfinite(values)]
+        if values.ndim == 1 and len(finite):
+            cells = (names.get(number, number), len(finite), finite.min(), finite.mean(), finite.max())
+            rows.append(list(map(_format_cell, cells)))
+    if not rows:
+        return ""
+    return data_table(("row", "cells", "least", "mean", "most"), rows[::-1], caption="each row of the picture")
 
 
-def _table(label: str, columns: dict[str, Any]) -> str:
-    count = min(len(values) for values in columns.values())
-    kept = evenly(count, ROWS_MAX).tolist()
-    rows = [[_text(values[row]) for values in columns.values()] for row in kept]
-    more = f", subsampled ({count - len(kept):,} not shown)" if count > len(kept) else ""
-    return data_table([word(name) for name in columns], rows, caption=f"{label}{more}")
+def _tabulate_columns(data: dict[str, Any], label: str) -> str:
+    """Return a table of at most `ROWS_MAX` rows of a layer's plain columns; "" if it has no such data."""
+    columns = {}
+    for name, values in data.items():
+        column = np.asarray(values)
+        if name not in HIDDEN and column.ndim == 1 and column.dtype != object:
+            columns[name] = column
+    count = min(map(len, columns.values()), default=0)
+    if not count:
+        return ""
+
+    kept = evenly(count, ROWS_MAX)
+    rows = [[_format_cell(column[row]) for column in columns.values()] for row in kept]
+    if count > len(kept):
+        label += f", subsampled ({count - len(kept):,} not shown)"
+    return data_table([word(name) for name in columns], rows, caption=label)
 
 
-def _text(value: Any) -> str:
-    if isinstance(value, float | np.floating):
-        return f"{value:.4g}" if np.isfinite(value) else "–"
-    return str(value)
+def _format_cell(value: Any) -> str:
+    if not isinstance(value, float | np.floating):
+        return str(value)
+    if np.isfinite(value):
+        return f"{value:.4g}"
+    return "–"
 
 
 def described(name: str, source: FigureSource, **options: Any) -> pn.Column:
@@ -103,20 +118,21 @@ def described(name: str, source: FigureSource, **options: Any) -> pn.Column:
     Parameters
     ----------
     name : str
-        Of a figure, as in ``"goodput"``.
-    source : tape, run folder, run
-        Source of the figure.
-    options
-        Of the figure.
+        The name of a figure in `FIGURES`, such as ``"goodput"``.
+    source : tape, run folder or run
+        The run to draw.
+    **options
+        Arguments of that figure.
 
     Returns
     -------
     panel.Column
+        The figure above its sentence and its table.
 
     Raises
     ------
     ConfigError
-        There is no such figure, or it cannot be drawn from this.
+        There is no such figure, or it cannot be drawn from this source.
     """
     if name not in views.FIGURES:
         raise ConfigError(f"there is no figure {name!r}; there are {', '.join(views.FIGURES)}")
@@ -124,17 +140,20 @@ def described(name: str, source: FigureSource, **options: Any) -> pn.Column:
 
     from workbench.views import figure_style  # it loads the backend
 
-    drawn = figure_style.rendered(getattr(views, name)(source, **options))
+    figure = figure_style.rendered(getattr(views, name)(source, **options))
     return pn.Column(
-        pn.pane.Bokeh(drawn, sizing_mode="stretch_width"),
-        pn.pane.HTML(words_html(caption(name), drawn), sizing_mode="stretch_width"),
+        pn.pane.Bokeh(figure, sizing_mode="stretch_width"),
+        pn.pane.HTML(words_html(caption(name), figure), sizing_mode="stretch_width"),
         sizing_mode="stretch_width",
     )
 
 
 def words_html(sentence: str, figure: Any) -> Markup:
-    paragraph = html("<p>{}</p>", sentence) if sentence else ""
-    return join([paragraph, details("its numbers as a table", figure_table_html(figure))])
+    """Return a sentence, unless it is empty, above the folded tables of a Bokeh figure."""
+    tables = details("its numbers as a table", figure_table_html(figure))
+    if not sentence:
+        return tables
+    return html("<p>{}</p>{}", sentence, tables)
 
 
 FigureLike = Any
@@ -177,29 +196,48 @@ def to_html(
     Parameters
     ----------
     figures : figure, or mapping of heading to figure
+        The figures, from top to bottom.
     title : str
-        Of the page.
-    theme : str
-        Of the page; that of the figures is their own.
+        The title of the page.
+    theme : {"light", "dark"}
+        Colours of the page. The figures keep their own.
     before : str
         HTML that stands above the figures.
     sentences : mapping of heading to str, optional
         Sentences that say what the figures show.
+
+    Returns
+    -------
+    str
+        The HTML of the whole page, with Bokeh's script in it.
     """
     from workbench.views import figure_style  # it loads the backend
 
     colours = theme_of(theme)
-    named: Mapping[str, Any] = figures if isinstance(figures, Mapping) else {"": figures}
-    models = {str(number): figure_style.rendered(figure) for number, figure in enumerate(named.values())}
-    script, parts = components(models) if models else ("", {})
+    if not isinstance(figures, Mapping):
+        figures = {"": figures}
+    sentences = sentences or {}
+    models = [figure_style.rendered(figure) for figure in figures.values()]
+    script, placeholders = components(models) if models else ("", ())
+
     body = [Markup(before)]
-    for key, heading in zip(models, named, strict=True):
+    for heading, model, placeholder in zip(figures, models, placeholders, strict=True):
         if heading:
             body.append(html("<h2>{}</h2>", heading))
-        body += [Markup(parts[key]), words_html((sentences or {}).get(heading, ""), models[key])]
-    library = (Path(bokehjs_path()) / "js" / "bokeh.min.js").read_text(encoding="utf-8")  # others need files beside it
-    looks = {"ground": colours.ground, "text": colours.text}
-    return str(html(PAGE, title=title, library=Markup(library), script=Markup(script), body=join(body, "\n"), **looks))
+        body += [Markup(placeholder), words_html(sentences.get(heading, ""), model)]
+
+    # Bokeh's other bundles would need files beside the page.
+    library = Path(bokehjs_path(), "js", "bokeh.min.js").read_text(encoding="utf-8")
+    page = html(
+        PAGE,
+        title=title,
+        ground=colours.ground,
+        text=colours.text,
+        library=Markup(library),
+        script=Markup(script),
+        body=join(body, "\n"),
+    )
+    return str(page)
 
 
 def save(figures: FigureLike, path: str | PathLike[str], title: str = "workbench", theme: str = "light") -> Path:
@@ -212,7 +250,12 @@ def save(figures: FigureLike, path: str | PathLike[str], title: str = "workbench
     path : path
         Ends in .pdf, .png, .svg or .html.
     title, theme : str
-        Of an HTML page (`to_html`); figures keep their own.
+        Of an HTML page, as in `to_html`. The figures keep their own.
+
+    Returns
+    -------
+    pathlib.Path
+        The file that was written. One that existed is replaced.
 
     Raises
     ------

@@ -21,7 +21,7 @@ from workbench.views import static
 from workbench.views.lanes import swimlanes
 from workbench.views.learner_grid import GridFrame, grid_images, grid_svg
 from workbench.views.palette import theme_of
-from workbench.views.sources import FigureSource, load_source, span_s
+from workbench.views.sources import FigureSource, load_source, measure_run_s
 from workbench.views.status import STATES, cell, then_cells
 
 WIDTH = 640
@@ -29,6 +29,7 @@ WIDTH = 640
 LANES_WIDTH = 1000
 """Default width of the lanes [pixels]."""
 COLOURS = 128
+"""Size of a GIF's palette."""
 DURATION_MAX_S = 20.0
 """Longest animation at its usual speed [s]."""
 FRAMES_MAX = 1500
@@ -38,14 +39,26 @@ WHAT = ("lanes", "grid")
 
 
 class GridAnimation:
-    """Pictures of the learner grid, from one time of a tape to another. Raises ConfigError: numbers that make no GIF,
-    or one with too many pictures.
+    """Pictures of the learner grid, from one time of a tape to another.
 
-    start_s, end_s: [s from the start of training]; the whole run by default
-    speed: seconds of the run in one of the GIF; by default what makes it `DURATION_MAX_S` long, and never less than 1
-    per_second: frames in a second of the GIF
-    theme: ``light`` or ``dark``
-    width: [pixels]
+    Parameters
+    ----------
+    source : tape, run folder or run
+    start_s, end_s : float, optional
+        [s from the start of training]; the whole run by default.
+    speed : float, optional
+        Seconds of the run in one second of the GIF. By default the GIF lasts `DURATION_MAX_S`, or as long as the run if
+        that is shorter.
+    per_second : float
+        Frames in a second of the GIF.
+    theme : {"light", "dark"}
+    width : int
+        [pixels]
+
+    Raises
+    ------
+    ConfigError
+        The numbers make no GIF, or one with too many frames.
     """
 
     def __init__(
@@ -58,54 +71,75 @@ class GridAnimation:
         theme: str = "light",
         width: int = WIDTH,
     ) -> None:
-        self._tape = _tape(source)
+        self._tape = _load_tape(source)
         self._theme = theme_of(theme)
         self._width = width
-        self._name = _name(self._tape)
-        self.start_s, self.end_s = _span(self._tape, start_s, end_s)
+        self._name = _name_run(self._tape)
+        self.start_s, self.end_s = _choose_span(self._tape, start_s, end_s)
+
         length_s = self.end_s - self.start_s
-        self.speed = max(1.0, length_s / DURATION_MAX_S) if speed is None else speed
-        if not self.speed > 0 or not 0 < per_second <= PER_SECOND_MAX:
-            allowed = f"above 0, and above 0 up to {PER_SECOND_MAX:g}"
-            raise ConfigError(f"speed = {self.speed:g}, per_second = {per_second:g}; allowed: {allowed}")
+        if speed is None:
+            speed = max(1.0, length_s / DURATION_MAX_S)
+        if not (speed > 0 and 0 < per_second <= PER_SECOND_MAX):
+            raise ConfigError(
+                f"speed = {speed:g}, per_second = {per_second:g}; "
+                f"allowed: above 0, and above 0 up to {PER_SECOND_MAX:g}"
+            )
+        self.speed = speed
         self.every_s = 1.0 / per_second
-        self.count = 1 + round(length_s / self.speed * per_second)
+        self.count = 1 + round(length_s / speed * per_second)
         if self.count > FRAMES_MAX:
-            helps = f"give a speed of {length_s * per_second / (FRAMES_MAX - 1):.3g}"
-            raise ConfigError(f"{self.count:,} frames are too many for a GIF; allowed: {FRAMES_MAX:,}, {helps}")
-        events = self._tape["events"].dataset
-        times = np.asarray(tables_of(self._tape).since_began(events["time_ns"].values), float)
-        self._until_s = np.maximum.accumulate(times)
+            raise ConfigError(
+                f"{self.count:,} frames are too many for a GIF; allowed: {FRAMES_MAX:,}, "
+                f"give a speed of {length_s * per_second / (FRAMES_MAX - 1):.3g}"
+            )
+
+        # The times of a tape's events may step back, so each is raised to the latest before it.
+        event_s = tables_of(self._tape).since_began(self._tape["events"].dataset["time_ns"].values)
+        self._reached_s = np.maximum.accumulate(event_s)
 
     def frames(self) -> Iterator[GridFrame]:
+        """Yield all frames, at equal distances from the start to the end."""
         for number in range(self.count):
             progress = number / max(1, self.count - 1)
             yield self.frame(self.start_s + progress * (self.end_s - self.start_s), progress)
 
     def frame(self, time_s: float, progress: float | None = None) -> GridFrame:
-        event = int(np.clip(np.searchsorted(self._until_s, time_s, "right") - 1, 0, len(self._until_s) - 1))
-        return self.at(event, time_s, progress)
+        """Return the frame of the last event up to a time [s]. ``progress`` is as in `GridFrame`."""
+        event_count = int(self._reached_s.searchsorted(time_s, "right"))
+        return self.at(max(event_count - 1, 0), time_s, progress)
 
     def at(self, event: int, time_s: float | None = None, progress: float | None = None) -> GridFrame:
+        """Return the frame of an event. Its title names ``time_s``, by default the time of the event."""
         moment = self._tape.wb.at(event)
-        heading = f"{self._name} · {self._until_s[event] if time_s is None else time_s:.1f} s"
-        return GridFrame(f"{heading} · {moment.merges:,} merges", then_cells(moment), progress)
+        if time_s is None:
+            time_s = self._reached_s[event]
+        title = f"{self._name} · {time_s:.1f} s · {moment.merges:,} merges"
+        return GridFrame(title=title, cells=then_cells(moment), progress=progress)
 
     def svg_text(self, frame: GridFrame) -> str:
         return grid_svg(frame, self._theme, self._width)
 
     def write(self, path: Path) -> None:
         """Write all frames as a GIF."""
-        every_state = [cell(f"L{n}", state, n, 0.0, 1.0, []) for n, state in enumerate(STATES)]
-        (sample,) = grid_images([GridFrame(self._name, every_state, 0.5)], self._theme, self._width)
-        write_gif(grid_images(list(self.frames()), self._theme, self._width), sample, self.every_s, path)
+        # A frame with a learner in every state has all colours that the palette needs.
+        cells = [cell(f"L{number}", state, number, 0.0, 1.0, []) for number, state in enumerate(STATES)]
+        [sample] = grid_images([GridFrame(title=self._name, cells=cells, progress=0.5)], self._theme, self._width)
+        images = grid_images(list(self.frames()), self._theme, self._width)
+        write_gif(images, sample, self.every_s, path)
 
 
 def write_gif(images: Iterable[Image.Image], sample: Image.Image, every_s: float, path: Path) -> None:
-    """Write RGB images of one size as a GIF that loops.
+    """Write images as a GIF that loops.
 
-    sample: has all their colours; with one palette no colour flickers, and only what changes is stored
-    every_s: how long each image is shown [s]
+    Parameters
+    ----------
+    images : iterable of PIL.Image.Image
+        RGB, all of one size.
+    sample : PIL.Image.Image
+        An image with all their colours. With one palette for all, no colour flickers, and only changes are stored.
+    every_s : float
+        The time for which each image is shown [s].
     """
     palette = sample.quantize(COLOURS, Image.Quantize.FASTOCTREE)
     first, *others = (image.quantize(palette=palette, dither=Image.Dither.NONE) for image in images)
@@ -119,19 +153,26 @@ def gif(source: FigureSource, path: str | PathLike[str], *, force: bool = False,
     Parameters
     ----------
     source : tape, run folder or run
+        The run to draw.
     path : path
         Ends in .gif.
     force : bool
-        Replace what is there.
+        Whether to replace a file that exists.
     **options
-        As `GridAnimation` takes them: ``start_s``, ``end_s``, ``speed``, ``per_second``, ``theme``, ``width``.
+        ``start_s`` and ``end_s`` [s from the start of training], ``speed`` (seconds of the run in one of the GIF),
+        ``per_second`` (frames), ``theme`` and ``width`` [pixels]. See `GridAnimation`.
+
+    Returns
+    -------
+    pathlib.Path
+        The file that was written.
 
     Raises
     ------
     ConfigError
-        Another ending, a name that is taken, or numbers that make no GIF.
+        For another suffix, a file that exists, or numbers that make no GIF.
     """
-    target = _target(path, ".gif", force)
+    target = _prepare_output(path, ".gif", force)
     animation = GridAnimation(source, **options)
     with target as partial:
         animation.write(partial)
@@ -147,21 +188,28 @@ def svg(
     Parameters
     ----------
     source : tape, run folder or run
+        The run to draw.
     path : path
         Ends in .svg.
     what : str
-        ``lanes``, or ``grid``: at the end of the time that is shown.
+        ``lanes``, or ``grid`` for the learners at ``end_s``.
     force : bool
-        Replace what is there.
+        Whether to replace a file that exists.
     **options
-        ``start_s``, ``end_s`` [s from the start of training], ``theme``, ``width`` [pixels]; of lanes ``learners``.
+        ``start_s`` and ``end_s`` [s from the start of training], ``theme`` and ``width`` [pixels]. Lanes also take
+        ``learners``, as in `swimlanes`.
+
+    Returns
+    -------
+    pathlib.Path
+        The file that was written.
 
     Raises
     ------
     ConfigError
-        Another ending, a name that is taken, or nothing that can be drawn.
+        For another suffix, a file that exists, or a source with nothing to draw.
     """
-    target = _target(path, ".svg", force)
+    target = _prepare_output(path, ".svg", force)
     text = svg_text(source, what, **options)
     with target as partial:
         partial.write_text(text, encoding="utf-8")
@@ -173,12 +221,12 @@ def svg_text(source: FigureSource, what: str = "lanes", **options: Any) -> str:
     if what not in WHAT:
         raise ConfigError(f"what = {what!r}; allowed: {', '.join(WHAT)}")
     if what == "grid":
-        animation = GridAnimation(source, **options, speed=1e12)
+        animation = GridAnimation(source, **options, speed=1e12)  # so that no run has too many frames
         return animation.svg_text(animation.frame(animation.end_s))
-    return _lanes(_tape(source), **options)
+    return _draw_lanes_svg(_load_tape(source), **options)
 
 
-def _lanes(
+def _draw_lanes_svg(
     tape: xr.DataTree,
     start_s: float | None = None,
     end_s: float | None = None,
@@ -186,19 +234,19 @@ def _lanes(
     width: int | None = None,
     learners: Sequence[int] | None = None,
 ) -> str:
-    low, high = _span(tape, start_s, end_s)
-    figure = swimlanes(tape, start_s=low, end_s=high, learners=learners, theme=theme, width=width or LANES_WIDTH)
-    return static.svg_text({f"{_name(tape)} · {low:.2f} to {high:.2f} s": figure})
+    start_s, end_s = _choose_span(tape, start_s, end_s)
+    figure = swimlanes(tape, start_s=start_s, end_s=end_s, learners=learners, theme=theme, width=width or LANES_WIDTH)
+    return static.svg_text({f"{_name_run(tape)} · {start_s:.2f} to {end_s:.2f} s": figure})
 
 
-def _target(path: str | PathLike[str], suffix: str, force: bool) -> AtomicOutput:
+def _prepare_output(path: str | PathLike[str], suffix: str, force: bool) -> AtomicOutput:
     target = local_path(path)
     if target.suffix != suffix:
         raise ConfigError(f"{target} does not end in {suffix}; type {target.with_suffix(suffix)}")
     return AtomicOutput(target, folder=False, force=force)
 
 
-def _tape(source: FigureSource) -> xr.DataTree:
+def _load_tape(source: FigureSource) -> xr.DataTree:
     tape = load_source(source)
     if not isinstance(tape, xr.DataTree):
         raise ConfigError("pictures are drawn from a whole tape; give a tape, a run folder or a run")
@@ -207,17 +255,20 @@ def _tape(source: FigureSource) -> xr.DataTree:
     return tape
 
 
-def _span(tape: xr.DataTree, start_s: float | None, end_s: float | None) -> tuple[float, float]:
-    run_span = span_s(tape) or (0.0, 1.0)
-    low = run_span[0] if start_s is None else start_s
-    high = run_span[1] if end_s is None else end_s
-    if not low < high:
-        raise ConfigError(f"from {low:g} s to {high:g} s is an empty range; the run is {run_span[1]:.1f} s long")
-    return low, high
+def _choose_span(tape: xr.DataTree, start_s: float | None, end_s: float | None) -> tuple[float, float]:
+    """Return the start and the end of what is shown [s]; None stands for that end of the run."""
+    run_s = measure_run_s(tape)
+    if start_s is None:
+        start_s = 0.0
+    if end_s is None:
+        end_s = run_s
+    if not start_s < end_s:
+        raise ConfigError(f"from {start_s:g} s to {end_s:g} s is an empty range; the run is {run_s:.1f} s long")
+    return start_s, end_s
 
 
-def _name(tape: xr.DataTree) -> str:
-    """Return the run's name with a detail that distinguishes it."""
+def _name_run(tape: xr.DataTree) -> str:
+    """Return the run's name, followed by its preset and its seed if they are recorded."""
     config = tomllib.loads(str(tape.attrs.get("config") or ""))
-    named = [f"{key} {config[key]}" for key in ("preset", "seed") if config.get(key, "") != ""]
-    return " · ".join([str(tape.name or "run"), *named])
+    details = [f"{key} {config[key]}" for key in ("preset", "seed") if config.get(key, "") != ""]
+    return " · ".join([str(tape.name or "run"), *details])

@@ -1,4 +1,4 @@
-"""Figures over the staleness of contributions."""
+"""Figures over the staleness of contributions: its distribution, and how useful stale work is."""
 
 from __future__ import annotations
 
@@ -16,14 +16,17 @@ from workbench.views.figure_style import (
     AxisSpec,
     FigureStyle,
     HatchHook,
+    Layers,
     axis,
     chart,
-    dims,
+    draw_dots,
+    draw_zero_line,
+    fill,
     line,
     margin_notes,
     public_figure,
 )
-from workbench.views.palette import line_colour
+from workbench.views.palette import Theme, line_colour
 from workbench.views.sources import FigureSource, LoadedSource, dataset, find_absences, load_source
 
 GROUP_WIDTH = 0.8
@@ -41,50 +44,67 @@ def ages(
 
     Parameters
     ----------
-    source : tape, run folder, run, or Dataset of ``tape.wb.staleness()`` or ``tape.wb.usefulness()``
-        The last has only merged work.
-    width, height, theme : optional
-        Size [pixels]; ``light`` or ``dark``.
+    source : tape, run folder, run or Dataset
+        The run to draw, or its ``tape.wb.staleness()`` or ``tape.wb.usefulness()``. The last has only merged work.
+    width, height : int, optional
+        Size [pixels]. Without a width the figure fills the available space.
+    theme : {"light", "dark"}
+        Colours of the figure.
+
+    Returns
+    -------
+    holoviews.Overlay
+        The figure. A notebook shows it, and `save` writes it to a file.
     """
-    given = load_source(source)
+    source = load_source(source)
     style = FigureStyle.of(width, height, theme)
-    age, learner, is_merged = _read_ages(given)
-    learners = np.unique(learner).tolist()
-    keys = ["age", "contributions", "right", "top"]
-    layers = []
-    heights = []
-    dropped = []
-    for place, m in enumerate(learners):
-        values, bar, counts = np.unique(age[learner == m], return_inverse=True, return_counts=True)
-        merged = np.bincount(bar, is_merged[learner == m])
-        left = values + GROUP_WIDTH * (place / len(learners) - 0.5)
-        right = left + GROUP_WIDTH / len(learners)
-        bars = hv.Rectangles((left, np.zeros(len(left)), right, counts), keys, label=f"L{m}")
-        layers.append(bars.opts(color=line_colour(style.theme, m), line_alpha=0, show_legend=True, backend="bokeh"))
-        heights += counts.tolist()
-        dropped += np.stack([left, merged, right, counts], 1)[merged < counts].tolist()
-    if dropped:
-        hatch = HatchHook(style.theme, colour=style.theme.text)
-        veil = {"color": style.theme.ground, "fill_alpha": 0.45, "line_alpha": 0, "hooks": [hatch]}
-        layers.append(hv.Rectangles(dropped, keys, label="dropped").opts(**veil, show_legend=True, backend="bokeh"))
-    across, ticks = _age_axis(age)
-    absences = [f"L{m}: {text}" for m, text in find_absences(given).items()]
-    up = axis("contributions", "contributions", heights, zero=True, room=0.2 if absences else 0.05)
+    staleness, learners, is_merged = _read_staleness(source)
+    layers, bar_heights = _draw_bars(staleness, learners, is_merged, style.theme)
+
+    absences = [f"L{learner}: {text}" for learner, text in find_absences(source).items()]
+    if len(absences) > ABSENCES_MAX:
+        absences[ABSENCES_MAX:] = [f"and {len(absences) - ABSENCES_MAX} more"]
+    x_axis, ticks = _build_staleness_axis(staleness)
+    y_axis = axis("contributions", "contributions", bar_heights, zero=True, room=0.2 if absences else 0.05)
+    axes = x_axis, y_axis
     if absences and layers:
-        if len(absences) > ABSENCES_MAX:
-            absences[ABSENCES_MAX:] = [f"and {len(absences) - ABSENCES_MAX} more"]
-        layers.append(margin_notes([(0.92 * up.high, "; ".join(absences))], (across, up), style.theme))
-    return chart(layers, style, "Staleness of contributions", (across, up), empty="no work arrived", more=ticks)
+        layers.append(margin_notes([(0.92 * y_axis.high, "; ".join(absences))], axes, style.theme))
+    return chart(layers, style, "Staleness of contributions", axes, empty="no work arrived", more=ticks)
 
 
-def _read_ages(source: LoadedSource) -> tuple[Array, Array, Array]:
+def _read_staleness(source: LoadedSource) -> tuple[Array, Array, Array]:
     """Return the known staleness of contributions, their learners, and whether they were merged; (contribution,)."""
-    if isinstance(source, xr.Dataset) and "age" in source:
+    if isinstance(source, xr.Dataset) and "age" in source:  # of `tape.wb.usefulness`
         data = source.dropna("contribution", subset=["age"])
         return data["age"].values, data["learner"].values, np.ones(data["age"].size, bool)
     data = dataset(source, "staleness", "staleness_all")
     data = data.isel(contribution=np.isfinite(data["staleness_all"].values) & (data["fate"].values != OPEN))
     return data["staleness_all"].values, data["learner"].values, data["merged"].values
+
+
+def _draw_bars(staleness: Array, learners: Array, is_merged: Array, theme: Theme) -> tuple[Layers, list[int]]:
+    """Return a histogram for each learner, side by side, and the heights of all bars; arrays are (contribution,)."""
+    drawn_learners = np.unique(learners).tolist()
+    corners = ["age", "contributions", "right", "top"]
+    layers = []
+    bar_heights = []
+    dropped_boxes = []
+    for position, learner in enumerate(drawn_learners):
+        is_own = learners == learner
+        centres, bar_indices, counts = np.unique(staleness[is_own], return_inverse=True, return_counts=True)
+        merged_counts = np.bincount(bar_indices, is_merged[is_own])
+        left = centres + GROUP_WIDTH * (position / len(drawn_learners) - 0.5)
+        right = left + GROUP_WIDTH / len(drawn_learners)
+        bars = hv.Rectangles((left, np.zeros_like(left), right, counts), corners, label=f"L{learner}")
+        layers.append(fill(bars, line_colour(theme, learner), show_legend=True))
+        bar_heights += counts.tolist()
+        dropped_boxes += np.stack([left, merged_counts, right, counts], 1)[merged_counts < counts].tolist()
+
+    if dropped_boxes:
+        boxes = hv.Rectangles(dropped_boxes, corners, label="dropped")
+        hatch = HatchHook(theme, colour=theme.text)
+        layers.append(fill(boxes, theme.ground, fill_alpha=0.45, hooks=[hatch], show_legend=True))
+    return layers, bar_heights
 
 
 @public_figure
@@ -95,41 +115,52 @@ def usefulness(
 
     Parameters
     ----------
-    source : tape, run folder, run, or Dataset of ``tape.wb.usefulness()`` or of ``wb.geometry(run)``
-        With the last it is the cosine to the outer step, which a contribution that was merged alone has too.
-    width, height, theme : optional
-        Size [pixels]; ``light`` or ``dark``.
+    source : tape, run folder, run or Dataset
+        The run to draw, its ``tape.wb.usefulness()``, or ``wb.geometry(run)``. For the last, the cosine to the outer
+        step is drawn, which a contribution that was merged alone has too.
+    width, height : int, optional
+        Size [pixels]. Without a width the figure fills the available space.
+    theme : {"light", "dark"}
+        Colours of the figure.
+
+    Returns
+    -------
+    holoviews.Overlay
+        The figure. A notebook shows it, and `save` writes it to a file.
     """
     if isinstance(source, xr.Dataset) and "cosine_to_update" in source:
         data = source
-        name = "cosine_to_update"
+        cosines = data["cosine_to_update"].values
         label = "cosine to the outer step"
     else:
         data = dataset(load_source(source), "usefulness", "age", "cosine")
-        name = "cosine"
+        cosines = data["cosine"].values
         label = "cosine to the others"
-    age = data["age"].values
-    cosine = data[name].values
     style = FigureStyle.of(width, height, theme)
-    was_merged = np.isfinite(age)
-    measured = was_merged & np.isfinite(cosine)
-    age = age[measured]
-    cosine = cosine[measured]
-    values = np.unique(age)
-    quartiles = np.array([np.quantile(cosine[age == value], (0.25, 0.5, 0.75)) for value in values]).reshape(-1, 3)
-    across, ticks = _age_axis(age)
-    axes = across, axis("cosine", label, np.append(quartiles, 0.0))
-    low, median, high = quartiles.T
-    colour = line_colour(style.theme, 0)
-    boxes = hv.Rectangles((values - 0.1, low, values + 0.1, high), ["age", "cosine", "right", "top"], label="quartiles")
-    layers = [
-        boxes.opts(color=colour, alpha=0.25, line_alpha=0, show_legend=True, backend="bokeh"),
-        line(values, median, axes, "median", colour),
-        hv.Scatter((values, median), *dims(*axes), label="median").opts(color=colour, size=7, backend="bokeh"),
+    staleness = data["age"].values
+    was_merged = np.isfinite(staleness)
+    levels = np.unique(staleness[was_merged & np.isfinite(cosines)])
+    quartiles = [
+        np.quantile(cosines[(staleness == level) & np.isfinite(cosines)], (0.25, 0.5, 0.75)) for level in levels
     ]
-    alone = "no merge had two contributions; pass wb.geometry(run) for the cosine to the outer step"
-    empty = alone if was_merged.any() else "nothing was merged"
-    return chart(layers if len(values) else [], style, "Cosine similarity by staleness", axes, empty=empty, more=ticks)
+    x_axis, ticks = _build_staleness_axis(levels)
+    axes = x_axis, axis("cosine", label, np.append(quartiles, 0.0))
+
+    layers = []
+    if quartiles:
+        low, median, high = np.transpose(quartiles)
+        colour = line_colour(style.theme, 0)
+        corners = ["age", "cosine", "right", "top"]
+        boxes = hv.Rectangles((levels - 0.1, low, levels + 0.1, high), corners, label="quartiles")
+        layers = [
+            fill(boxes, colour, alpha=0.25, show_legend=True),
+            line(levels, median, axes, "median", colour),
+            draw_dots((levels, median), axes, colour, label="median", size=7),
+        ]
+    empty = "nothing was merged"
+    if was_merged.any():
+        empty = "no merge had two contributions; pass wb.geometry(run) for the cosine to the outer step"
+    return chart(layers, style, "Cosine similarity by staleness", axes, empty=empty, more=ticks)
 
 
 @public_figure
@@ -143,47 +174,60 @@ def loss_gain(
 
     Parameters
     ----------
-    source : tape, run folder, run, or Dataset of ``tape.wb.loss_gain_by_staleness()`` or ``usefulness(loss=True)``
-        A run is measured at all merges that hold fresh and stale work, unless that was done before.
-    width, height, theme : optional
-        Size [pixels]; ``light`` or ``dark``.
+    source : tape, run folder, run or Dataset
+        The run to draw, or its ``tape.wb.loss_gain_by_staleness()`` or ``tape.wb.usefulness(loss=True)``. A run is
+        measured at all merges that hold fresh and stale work, unless that was done before.
+    width, height : int, optional
+        Size [pixels]. Without a width the figure fills the available space.
+    theme : {"light", "dark"}
+        Colours of the figure.
+
+    Returns
+    -------
+    holoviews.Overlay
+        The figure. A notebook shows it, and `save` writes it to a file.
     """
-    gains = _compared_gains(source)
+    gains = _read_gains(load_source(source))
     style = FigureStyle.of(width, height, theme)
-    staleness, difference, low, high, merges = (
-        gains[name].values for name in ("staleness", "difference", "low", "high", "merges")
-    )
-    across = AxisSpec("age", "staleness [versions]", 0.5, staleness.max(initial=1) + 0.5)
-    axes = across, axis("loss_gain", "gain, stale minus fresh [nat]", np.r_[0.0, difference, low, high])
+    staleness = gains["staleness"].values
+    difference = gains["difference"].values
+    low = gains["low"].values
+    high = gains["high"].values
+    merges = gains["merges"].values
+    x_axis = AxisSpec("age", "staleness [versions]", low=0.5, high=staleness.max(initial=1) + 0.5)
+    axes = x_axis, axis("loss_gain", "gain, stale minus fresh [nat]", np.r_[0.0, difference, low, high])
+
+    title = "Loss gain within merges, 95 % intervals"
+    if "approximation" in gains.attrs:
+        title = "Approximate loss gain within merges, 95 % intervals"
+    if not len(staleness):
+        return chart([], style, title, axes, empty="no measured merge has both fresh and stale work")
+
     colour = line_colour(style.theme, 0)
-    corners = np.stack([staleness - 0.04, low, staleness + 0.04, high], 1)[np.isfinite(low)]
-    boxes = hv.Rectangles(corners, ["age", "loss_gain", "right", "top"])
-    points = hv.Scatter((staleness, difference, merges), *dims(*axes, "merges"))
+    intervals = np.stack([staleness - 0.04, low, staleness + 0.04, high], 1)[np.isfinite(low)]
     layers = [
-        line(np.array([across.low, across.high]), np.zeros(2), axes, "", style.theme.faint, width=1),
-        boxes.opts(color=colour, alpha=0.3, line_alpha=0, backend="bokeh"),
-        points.opts(color=colour, size=7, tools=["hover"], backend="bokeh"),
+        draw_zero_line(axes, style.theme.faint),
+        fill(hv.Rectangles(intervals, ["age", "loss_gain", "right", "top"]), colour, alpha=0.3),
+        draw_dots((staleness, difference, merges), axes, colour, "merges", size=7, tools=["hover"]),
     ]
     ticks = [(int(versions), f"{versions} (n = {count})") for versions, count in zip(staleness, merges, strict=True)]
-    title = f"{'Approximate loss' if 'approximation' in gains.attrs else 'Loss'} gain within merges, 95 % intervals"
-    if not ticks:
-        return chart([], style, title, axes, empty="no measured merge has both fresh and stale work")
-    return chart(layers, style, title, axes, more={"xticks": ticks[:: 1 + 2 * len(ticks) // TICKS_MAX]})
+    stride = 1 + 2 * len(ticks) // TICKS_MAX  # these labels are long, so half as many fit
+    return chart(layers, style, title, axes, more={"xticks": ticks[::stride]})
 
 
-def _compared_gains(source: FigureSource) -> xr.Dataset:
-    run = load_source(source)
-    if not isinstance(run, xr.Dataset):
-        return loss_gain_by_staleness(run)
-    if "stale_gain" in run:
-        return run
-    if "loss_gain" not in run:
+def _read_gains(source: LoadedSource) -> xr.Dataset:
+    """Return the Dataset of ``tape.wb.loss_gain_by_staleness()`` from any source of `loss_gain`."""
+    if not isinstance(source, xr.Dataset):
+        return loss_gain_by_staleness(source)
+    if "stale_gain" in source:
+        return source
+    if "loss_gain" not in source:
         raise ConfigError("the Dataset has no loss_gain; expected one of tape.wb.usefulness(loss=True)")
-    return gains_within_merges(dataset(run, "usefulness", "staleness", "merge"))
+    return gains_within_merges(dataset(source, "usefulness", "staleness", "merge"))
 
 
-def _age_axis(age: Array) -> tuple[AxisSpec, dict[str, Any]]:
-    """Return the axis, and the option that puts its ticks on whole numbers."""
-    oldest = int(age.max(initial=1))
-    ticks = list(range(0, oldest + 1, 1 + oldest // TICKS_MAX))
-    return AxisSpec("age", "staleness [versions]", -0.5, oldest + 0.5), {"xticks": ticks}
+def _build_staleness_axis(staleness: Array) -> tuple[AxisSpec, dict[str, Any]]:
+    """Return an axis from 0 to the highest staleness, and the option that puts its ticks on whole numbers."""
+    highest = int(staleness.max(initial=1))
+    ticks = list(range(0, highest + 1, 1 + highest // TICKS_MAX))
+    return AxisSpec("age", "staleness [versions]", low=-0.5, high=highest + 0.5), {"xticks": ticks}

@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Any
-
 import holoviews as hv
 import numpy as np
 import pandas as pd
 
 from workbench.analysis.statistics import mean_interval
 from workbench.errors import ConfigError
-from workbench.views.figure_style import AxisSpec, FigureStyle, axis, chart, dims, line, public_figure
-from workbench.views.palette import line_colour, line_dash
+from workbench.views.figure_style import (
+    AxisPair,
+    FigureStyle,
+    Layers,
+    axis,
+    chart,
+    draw_error_bars,
+    line,
+    public_figure,
+)
+from workbench.views.palette import Theme, line_colour, line_dash
 
 COLUMNS = ("scenario", "method", "seed", "time_s", "bytes_sent", "val_loss")
 HEIGHT = 400
+"""Default height of a panel [pixels]."""
 SHOWN = 0.85
 """Share of the mean losses that the axis holds; the first, highest ones would squeeze the rest."""
 MEGABYTE = 1e6
@@ -27,55 +34,76 @@ def loss_against_costs(
 ) -> hv.Layout:
     """Draw each method's mean validation loss against time and against bytes, with a row for each scenario.
 
+    A bar at the end of a line is the 95 % interval of the mean over seeds.
+
     Parameters
     ----------
     curves : pandas.DataFrame
-        Columns ``scenario``, ``method``, ``seed``, ``time_s``, ``bytes_sent`` and ``val_loss``; all seeds of a method
-        have the same times. With a column ``bytes_down``, what the syncer sent counts too. A bar at the end of a line
-        is the 95 % interval of the mean.
-    width, height, theme : optional
-        Size of a panel [pixels]; ``light`` or ``dark``.
+        Has the columns ``scenario``, ``method``, ``seed``, ``time_s``, ``bytes_sent`` and ``val_loss``. All seeds of a
+        method have the same times. With a column ``bytes_down``, the bytes that the syncer sent count too.
+    width, height : int, optional
+        Size of a panel [pixels].
+    theme : {"light", "dark"}
+        Colours of the figure.
+
+    Returns
+    -------
+    holoviews.Layout
+        Two panels for each scenario: time on the left, and bytes on the right.
+
+    Raises
+    ------
+    ConfigError
+        A column is missing.
     """
-    if missing := [name for name in COLUMNS if name not in curves]:
-        raise ConfigError(f"the curves lack the columns {', '.join(missing)}; expected {', '.join(COLUMNS)}")
+    missing = ", ".join(name for name in COLUMNS if name not in curves)
+    if missing:
+        raise ConfigError(f"the curves lack the columns {missing}; expected {', '.join(COLUMNS)}")
     style = FigureStyle.of(width, height, theme, HEIGHT)
     methods = list(curves["method"].unique())
     curves = curves.assign(megabytes=(curves["bytes_sent"] + curves.get("bytes_down", 0)) / MEGABYTE)
-    bytes_label = "sent up and down [MB]" if "bytes_down" in curves else "sent by all learners [MB]"
+    bytes_label = "sent by all learners [MB]"
+    if "bytes_down" in curves:
+        bytes_label = "sent up and down [MB]"
+
     panels = []
     for scenario, runs in curves.groupby("scenario", sort=False):
         means = runs.groupby(["method", "time_s"], sort=False)[["megabytes", "val_loss"]].mean().reset_index()
-        last = means.groupby("method")["val_loss"].last()
-        up = axis(f"loss {scenario}", "validation loss [nats]", [*last, means["val_loss"].quantile(SHOWN)], room=0.12)
-        for column, across in (
-            ("time_s", axis("time_s", "time [s]", means["time_s"])),
-            ("megabytes", axis("megabytes", bytes_label, means["megabytes"], log=True)),
-        ):
-            layers = list(_layers(runs, means, methods, column, (across, up), style))
-            on_the_right = column == "megabytes"
-            options: dict[str, Any] = {"legend": on_the_right, "tight": not on_the_right, "more": {"logx": across.log}}
-            panels.append(chart(layers, style, str(scenario), (across, up), **options))
+        final_losses = means.groupby("method")["val_loss"].last()
+        highest_loss = means["val_loss"].quantile(SHOWN)
+        loss_axis = axis(f"loss {scenario}", "validation loss [nats]", [*final_losses, highest_loss], room=0.12)
+        time_axis = axis("time_s", "time [s]", means["time_s"])
+        bytes_axis = axis("megabytes", bytes_label, means["megabytes"], log=True)
+        for cost_axis in (time_axis, bytes_axis):
+            axes = cost_axis, loss_axis
+            layers = _draw_methods(runs, means, methods, axes, style.theme)
+            has_legend = cost_axis is bytes_axis  # the right panel has it for both
+            options = {"logx": cost_axis.log}
+            panels.append(
+                chart(layers, style, str(scenario), axes, legend=has_legend, tight=not has_legend, more=options)
+            )
     return hv.Layout(panels).cols(2)
 
 
-def _layers(
-    runs: pd.DataFrame,
-    means: pd.DataFrame,
-    methods: list[str],
-    column: str,
-    axes: tuple[AxisSpec, AxisSpec],
-    style: FigureStyle,
-) -> Iterator[hv.Element]:
+def _draw_methods(runs: pd.DataFrame, means: pd.DataFrame, methods: list[str], axes: AxisPair, theme: Theme) -> Layers:
+    """Draw the mean loss of each method of a scenario, with its final interval over the seeds in ``runs``.
+
+    The key of the x axis names the column of the cost. ``methods`` are those of all scenarios, so that each keeps its
+    colour.
+    """
+    cost_axis, _ = axes
+    layers = []
     for number, method in enumerate(methods):
         curve = means[means["method"] == method]
-        colour = line_colour(style.theme, number)
         if curve.empty:
             continue
-        costs = curve[column].to_numpy()
+        colour = line_colour(theme, number)
+        costs = curve[cost_axis.key].to_numpy()
         losses = curve["val_loss"].to_numpy()
-        yield line(costs, losses, axes, method, colour, width=1.5, line_dash=line_dash(style.theme, number))
-        last = runs[(runs["method"] == method) & (runs["time_s"] == curve["time_s"].max())]
-        mean, low, _ = mean_interval(last["val_loss"].tolist())
+        layers.append(line(costs, losses, axes, method, colour, width=1.5, line_dash=line_dash(theme, number)))
+
+        final_rows = runs[(runs["method"] == method) & (runs["time_s"] == curve["time_s"].max())]
+        mean, low, _ = mean_interval(final_rows["val_loss"].tolist())
         if np.isfinite(low):
-            bar = hv.ErrorBars([(costs[-1], mean, mean - low)], *dims(*axes, "interval half-width"))
-            yield bar.opts(color=colour, line_width=1, lower_head=None, upper_head=None, backend="bokeh")
+            layers.append(draw_error_bars([(costs[-1], mean, mean - low)], axes, colour))
+    return layers

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from typing import Any
+from functools import partial
+from typing import NamedTuple
 
 import holoviews as hv
 import numpy as np
@@ -14,10 +15,23 @@ from workbench.analysis.metrics.availability import fleet_of, self_stops
 from workbench.analysis.metrics.loss_curves import AXES, interpolate_cost
 from workbench.analysis.statistics import grouped_spread
 from workbench.analysis.tables import NS, Array, Tables, tables_of, unit_of
+from workbench.analysis.training_metrics import MetricCurve
 from workbench.config import RunConfig
 from workbench.errors import ConfigError
 from workbench.utils.formatting import percent
-from workbench.views.figure_style import AxisSpec, FigureStyle, axis, chart, dims, line, public_figure, time_axis
+from workbench.views.figure_style import (
+    AxisPair,
+    FigureStyle,
+    Layers,
+    axis,
+    chart,
+    dims,
+    draw_dots,
+    fill,
+    line,
+    public_figure,
+    time_axis,
+)
 from workbench.views.lines import FAINT, check_smooth, min_max, smoothed
 from workbench.views.palette import VERMILLION, Theme, line_colour, line_dash
 from workbench.views.run_sets import loss_of_runs
@@ -26,11 +40,13 @@ from workbench.views.sources import (
     FigureSource,
     LoadedSource,
     dataset,
+    is_run_set,
     load_source,
     marks,
-    merged_s,
+    measure_run_s,
+    move_bands,
     open_if_study,
-    placed,
+    read_merge_times_s,
     several,
     span_s,
     tables,
@@ -45,6 +61,29 @@ X_LABELS = {
     "bytes_sent": "bytes sent by learners",
     "bytes_total": "bytes in both directions",
 }
+"""The label of each x axis over which a loss can be drawn."""
+COUNTS = {"alive": "process alive", "reachable": "connected", "contributed": "in the merge"}
+"""The label of each variable that `participation` draws."""
+BINS = 240
+POINTS_MAX = 800
+"""Most points of a learner's line."""
+LINES_MAX = 14
+"""Most learners with a line each. More are drawn as their median, in a band from their minimum to their maximum."""
+BOUND_SAMPLES = 120
+"""Number of times at which `waits` computes the liveness bound."""
+
+
+class _Spread(NamedTuple):
+    """A line over time with a band around it; each array is (point,)."""
+
+    time_s: Array
+    middle: Array
+    low: Array
+    high: Array
+
+
+CurveArrays = dict[str, _Spread]
+"""Lines by their labels."""
 
 
 @public_figure
@@ -61,88 +100,117 @@ def loss(
 
     Parameters
     ----------
-    source : tape, run folder, run, Dataset of ``tape.wb.efficiency()``; or several, by name or in a list
-        Or the Dataset of `workbench.open_runs` or of a sweep: each setting is then the mean of its seeds, in a band
-        from the lowest to the highest, over tokens processed or time.
+    source : tape, run folder, run or Dataset; or a list or dict of them
+        The runs to draw, or their ``tape.wb.efficiency()``. The keys of a dict name the lines. For the Dataset of
+        `workbench.open_runs` or of a sweep, each setting is drawn as the mean of its seeds, in a band from the lowest
+        to the highest, over tokens processed or time.
     x : str
         ``tokens_processed``, ``tokens_merged``, ``time_s``, ``merges``, ``rounds``, ``bytes_sent`` or ``bytes_total``.
     smooth : float
-        Weight of the past in a moving average, drawn over the line; 0: none.
-    width, height, theme : optional
-        Size [pixels]; ``light`` or ``dark``.
+        Decay of a moving average that is drawn over each line, below 1. With 0 there is none.
+    width, height : int, optional
+        Size [pixels]. Without a width the figure fills the available space.
+    theme : {"light", "dark"}
+        Colours of the figure.
+
+    Returns
+    -------
+    holoviews.Overlay
+        The figure. A notebook shows it, and `save` writes it to a file.
 
     Raises
     ------
     ConfigError
         For another ``x`` or ``smooth``, or a source that has no loss.
+
+    Examples
+    --------
+    >>> import workbench as wb
+    >>> figure = wb.views.loss("data/demo-tape", x="time_s")
+    >>> figure.get_dimension("time_s").label
+    'training time [s]'
     """
     if x not in AXES:
         raise ConfigError(f"x = {x!r}; allowed: {', '.join(AXES)}")
     check_smooth(smooth)
     style = FigureStyle.of(width, height, theme)
     source = open_if_study(source)
-    if isinstance(source, xr.Dataset) and "run" in source and not _is_one_folder(source["run"]):
+    if is_run_set(source) and not _is_one_folder(source["run"]):
         if smooth:
             raise ConfigError("smooth is for single runs; the mean over seeds is drawn as it is")
         return loss_of_runs(source, x, X_LABELS[x], style)
+
     runs = several(source)
-    curves = {name: _curve(run, x) for name, run in runs.items()}
-    spans = [span_s(run) or () for run in runs.values()] if x == "time_s" else []  # losses end before their runs do
-    across = axis(x, X_LABELS[x], np.concatenate([*(at for at, _ in curves.values()), *spans]), room=0.02)
-    unit = " or ".join(dict.fromkeys("nats" if isinstance(run, xr.Dataset) else unit_of(run) for run in runs.values()))
-    axes = across, axis("loss", f"validation loss [{unit}]", np.concatenate([values for _, values in curves.values()]))
-    layers: list[hv.Element] = []
-    injected: list[EventBand] = []
-    if any(len(at) for at, _ in curves.values()):
-        for number, (name, (at, values)) in enumerate(curves.items()):
-            label = name if len(curves) > 1 else "validation loss"
-            layers += _with_mean(at, values, axes, label, style.theme, number, smooth, width=2)
-            points = hv.Scatter((at, values), *dims(*axes))
+    curves = {name: _read_loss_curve(run, x) for name, run in runs.items()}
+    positions = [curve.x for curve in curves.values()]
+    has_losses = any(map(len, positions))
+    if x == "time_s":  # the axis covers each whole run, which lasts beyond its last evaluation
+        positions += [np.array(span_s(run) or ()) for run in runs.values()]
+    losses = np.concatenate([curve.y for curve in curves.values()])
+    unit = " or ".join(dict.fromkeys(map(_get_loss_unit, runs.values())))
+    axes = axis(x, X_LABELS[x], np.concatenate(positions), room=0.02), axis("loss", f"validation loss [{unit}]", losses)
+
+    layers: Layers = []
+    bands = []
+    if has_losses:
+        if len(runs) == 1:
+            [(name, run)] = runs.items()
+            curves = {"validation loss": curves[name]}
+            bands = _read_bands(run, x)
+        for number, (label, curve) in enumerate(curves.items()):
+            layers += _draw_with_average(curve, axes, label, style.theme, number, smooth, width=2)
             colour = line_colour(style.theme, number)
-            strength = FAINT if smooth else 1.0
-            layers.append(points.opts(color=colour, alpha=strength, size=5, tools=["hover"], backend="bokeh"))
-        injected = _on(next(iter(runs.values())), across) if len(runs) == 1 else []
-    named = len(curves) > 1 or smooth > 0
-    return chart(layers, style, "Validation loss", axes, injected, empty="nothing was evaluated", legend=named)
+            layers.append(draw_dots((curve.x, curve.y), axes, colour, alpha=_fade(smooth), size=5, tools=["hover"]))
+    has_legend = len(runs) > 1 or smooth > 0
+    return chart(layers, style, "Validation loss", axes, bands, empty="nothing was evaluated", legend=has_legend)
 
 
 def _is_one_folder(folders: xr.DataArray) -> bool:
     return folders.size == 1 and os.path.isdir(str(folders.item()))
 
 
-def _with_mean(
-    at: Array,
-    values: Array,
-    axes: tuple[AxisSpec, AxisSpec],
+def _get_loss_unit(source: LoadedSource) -> str:
+    if isinstance(source, xr.Dataset):
+        return "nats"
+    return unit_of(source)
+
+
+def _read_loss_curve(source: LoadedSource, x: str) -> MetricCurve:
+    efficiency = dataset(source, "efficiency", "loss", x)
+    order = np.argsort(efficiency[x].values, kind="stable")
+    return MetricCurve(x=efficiency[x].values[order].astype(float), y=efficiency["loss"].values[order].astype(float))
+
+
+def _read_bands(source: LoadedSource, x: str) -> list[EventBand]:
+    """Return the faults and the changes of settings at their positions on the axis ``x``."""
+    if x == "time_s":
+        return marks(source)
+    return move_bands(marks(source), lambda time_s: interpolate_cost(tables(source, "loss"), x, time_s))
+
+
+def _fade(smooth: float, opacity: float = 1.0) -> float:
+    """Return the opacity of raw values, which are faint if a moving average is drawn over them."""
+    if smooth:
+        return FAINT
+    return opacity
+
+
+def _draw_with_average(
+    curve: MetricCurve,
+    axes: AxisPair,
     label: str,
     theme: Theme,
     number: int,
     smooth: float,
     width: float = 1.5,
-    stairs: str = "linear",
-) -> list[hv.Element]:
-    """Return a line in the colour of its number, and its moving average if it is smoothed."""
-    line_options: dict[str, Any] = {"line_dash": line_dash(theme, number), "width": width}
-    colour = line_colour(theme, number)
-    layers = [
-        line(at, values, axes, label, colour, alpha=FAINT if smooth else 1.0, interpolation=stairs, **line_options)
-    ]
-    return layers + (
-        [line(at, smoothed(values, smooth), axes, f"{label}, smoothed", colour, **line_options)] if smooth else []
-    )
-
-
-def _curve(source: LoadedSource, x: str) -> tuple[np.ndarray, np.ndarray]:
-    efficiency = dataset(source, "efficiency", "loss", x)
-    order = np.argsort(efficiency[x].values, kind="stable")
-    return efficiency[x].values[order].astype(float), efficiency["loss"].values[order].astype(float)
-
-
-def _on(source: LoadedSource, across: AxisSpec) -> list[EventBand]:
-    """Return the faults and changes on the x axis."""
-    if across.key == "time_s":
-        return marks(source)
-    return placed(marks(source), lambda at_s: interpolate_cost(tables(source, "loss"), across.key, at_s))
+    interpolation: str = "linear",
+) -> Layers:
+    """Draw a line in the colour and dashes of its ``number``, and with ``smooth`` also its moving average."""
+    draw = partial(line, axes=axes, colour=line_colour(theme, number), line_dash=line_dash(theme, number), width=width)
+    layers = [draw(curve.x, curve.y, label=label, alpha=_fade(smooth), interpolation=interpolation)]
+    if smooth:
+        layers.append(draw(curve.x, smoothed(curve.y, smooth), label=f"{label}, smoothed"))
+    return layers
 
 
 @public_figure
@@ -159,37 +227,47 @@ def norms(
     Parameters
     ----------
     source : tape, run folder or run
+        The run to draw.
     smooth : float
-        Weight of the past in a moving average over all fragments, drawn over the norms; 0: none.
-    width, height, theme : optional
-        Size [pixels]; ``light`` or ``dark``.
+        Decay of a moving average over all fragments that is drawn over the norms, below 1. With 0 there is none.
+    width, height : int, optional
+        Size [pixels]. Without a width the figure fills the available space.
+    theme : {"light", "dark"}
+        Colours of the figure.
+
+    Returns
+    -------
+    holoviews.Overlay
+        The figure. A notebook shows it, and `save` writes it to a file.
     """
     check_smooth(smooth)
     style = FigureStyle.of(width, height, theme)
-    run_tables = tables(source, "norms")
-    values = run_tables["merges"]["norm"].astype(float)
-    finite = np.isfinite(values) & (values > 0)
-    at = merged_s(run_tables)[finite]
-    values = values[finite]
-    fragment = run_tables["merges"]["fragment"][finite]
-    across = time_axis(*(span_s(load_source(source)) or (0.0, 1.0)))
-    axes = across, axis("outer_norm", "outer gradient norm", values, log=True)
-    layers: list[hv.Element] = []
+    run = tables(source, "norms")
+    values = run["merges"]["norm"].astype(float)
+    fits_log_axis = np.isfinite(values) & (values > 0)
+    values = values[fits_log_axis]
+    time_s = read_merge_times_s(run)[fits_log_axis]
+    fragments = run["merges"]["fragment"][fits_log_axis]
+    axes = time_axis(0.0, measure_run_s(run)), axis("outer_norm", "outer gradient norm", values, log=True)
+
+    layers = []
     if len(values):
         kept = min_max(values)
-        points = hv.Scatter((at[kept], values[kept], fragment[kept]), *dims(*axes, "fragment"), label="one merge")
-        colour = line_colour(style.theme, 5)
-        strength = FAINT if smooth else 0.5
-        layers.append(points.opts(color=colour, alpha=strength, size=4, tools=["hover"], backend="bokeh"))
+        dots = draw_dots(
+            (time_s[kept], values[kept], fragments[kept]),
+            axes,
+            line_colour(style.theme, 5),
+            "fragment",
+            label="one merge",
+            alpha=_fade(smooth, opacity=0.5),
+            size=4,
+            tools=["hover"],
+        )
+        layers.append(dots)
         if smooth:
-            mean = smoothed(values, smooth)[kept]
-            colour = line_colour(style.theme, 0)
-            layers.append(line(at[kept], mean, axes, "moving average", colour))
-    title = "Outer gradient norms"
-    return chart(layers, style, title, axes, marks(load_source(source)), empty="no norms were recorded")
-
-
-COUNTS = {"alive": "process alive", "reachable": "connected", "contributed": "in the merge"}
+            average = smoothed(values, smooth)
+            layers.append(line(time_s[kept], average[kept], axes, "moving average", line_colour(style.theme, 0)))
+    return chart(layers, style, "Outer gradient norms", axes, marks(run), empty="no norms were recorded")
 
 
 @public_figure
@@ -200,40 +278,53 @@ def participation(
 
     Parameters
     ----------
-    source : tape, run folder, run, or Dataset of ``tape.wb.participation()`` (which knows rounds, no times)
-    width, height, theme : optional
-        Size [pixels]; ``light`` or ``dark``.
+    source : tape, run folder, run or Dataset
+        The run to draw, or its ``tape.wb.participation()``. That has no times, so it is drawn over rounds.
+    width, height : int, optional
+        Size [pixels]. Without a width the figure fills the available space.
+    theme : {"light", "dark"}
+        Colours of the figure.
+
+    Returns
+    -------
+    holoviews.Overlay
+        The figure. A notebook shows it, and `save` writes it to a file.
     """
     style = FigureStyle.of(width, height, theme)
-    given = load_source(source)
-    counts = dataset(given, "participation", *COUNTS)
-    if (span := span_s(given)) is not None:
-        across = time_axis(*span)
-        at = merged_s(tables_of(given))  # type: ignore[arg-type]
+    source = load_source(source)
+    counts = dataset(source, "participation", *COUNTS)
+    if isinstance(source, xr.Dataset):
+        positions = counts["round"].values.astype(float)
+        x_axis = axis("rounds", "round (global step)", positions, room=0.01)
     else:
-        at = counts["round"].values.astype(float)
-        across = axis("rounds", "round (global step)", at, room=0.01)
-    axes = across, axis("learners", "learners", [0, max(counts.sizes.get("learner", 0), 1)], zero=True, room=0.12)
+        positions = read_merge_times_s(source)
+        x_axis = time_axis(0.0, measure_run_s(source))
+    axes = x_axis, axis("learners", "learners", [1, counts.sizes.get("learner", 0)], zero=True, room=0.12)
+
     layers = []
-    for (name, label), width_, number in zip(COUNTS.items(), (5, 2.5, 1.5), (6, 5, 0), strict=True):
-        kept = min_max(counts[name].values)
-        colour = line_colour(style.theme, number)
-        values = counts[name].values[kept]
-        layers.append(line(at[kept], values, axes, label, colour, width=width_, interpolation="steps-post"))
-    share = float(counts["of_possible"]) if "of_possible" in counts else float("nan")
+    if len(positions):
+        # The lines often coincide, so each is thinner than the one behind it.
+        for name, line_width, colour_number in (("alive", 5, 6), ("reachable", 2.5, 5), ("contributed", 1.5, 0)):
+            values = counts[name].values
+            kept = min_max(values)
+            colour = line_colour(style.theme, colour_number)
+            layers.append(
+                line(
+                    positions[kept],
+                    values[kept],
+                    axes,
+                    COUNTS[name],
+                    colour,
+                    width=line_width,
+                    interpolation="steps-post",
+                )
+            )
+
     title = "Learners at each merge"
-    title += "" if np.isnan(share) else f" (participation {percent(share)})"
-    return chart(layers if len(at) else [], style, title, axes, marks(given), empty="nothing was merged")
-
-
-BINS = 240
-POINTS_MAX = 800
-"""Most points of a learner's line."""
-LINES_MAX = 14
-"""Most learners with a line each; more are shown as the median between smallest and largest."""
-
-CurveArrays = dict[str, tuple[Array, Array, Array, Array]]
-"""Time, middle, low and high of each line, by name."""
+    share = float(counts.get("of_possible", np.nan))
+    if not np.isnan(share):
+        title += f" (participation {percent(share)})"
+    return chart(layers, style, title, axes, marks(source), empty="nothing was merged")
 
 
 @public_figure
@@ -251,30 +342,43 @@ def step_times(
     Parameters
     ----------
     source : tape, run folder or run
+        The run to draw.
     bins : int
-        Parts of equal length into which the run is cut.
+        Number of equally long parts into which the run is cut.
     smooth : float
-        Weight of the past in a moving average, drawn over each line; 0: none.
-    width, height, theme : optional
-        Size [pixels]; ``light`` or ``dark``.
+        Decay of a moving average that is drawn over each line, below 1. With 0 there is none.
+    width, height : int, optional
+        Size [pixels]. Without a width the figure fills the available space.
+    theme : {"light", "dark"}
+        Colours of the figure.
+
+    Returns
+    -------
+    holoviews.Overlay
+        The figure. A notebook shows it, and `save` writes it to a file.
     """
     check_smooth(smooth)
     style = FigureStyle.of(width, height, theme)
-    given = load_source(source)
-    steps = (run_tables := tables(given, "step_times"))["steps"]
-    at = run_tables.since_began(steps["end_ns"])
-    took = (steps["end_ns"] - steps["start_ns"]) * NS * 1e3
-    low, high = span_s(given) or (0.0, 1.0)
-    edges = np.linspace(low, max(high, low + 1e-9), bins + 1)
-    learners = np.unique(steps["learner"]).tolist()
-    groups = [(f"L{m}", steps["learner"] == m) for m in learners]
-    if len(groups) > LINES_MAX:
-        groups = [(f"{len(groups)} learners", np.ones(len(at), bool))]
-    lines = {name: _binned(at[rows], took[rows], edges) for name, rows in groups}
-    highest = np.concatenate([[], *(most for *_, most in lines.values())])
-    axes = time_axis(low, high), axis("step_ms", "step time [ms]", highest, zero=True)
-    layers = _drawn(lines, axes, style.theme, "steps-pre", smooth)
-    return chart(layers, style, "Step time", axes, marks(given), empty="no steps were taken")
+    run = tables(source, "step_times")
+    steps = run["steps"]
+    end_s = run.since_began(steps["end_ns"])
+    duration_ms = (steps["end_ns"] - steps["start_ns"]) * NS * 1e3
+    run_s = measure_run_s(run)
+    edges_s = np.linspace(0.0, max(run_s, 1e-9), bins + 1)
+
+    learners = np.unique(steps["learner"])
+    lines = {}
+    if len(learners) > LINES_MAX:
+        lines[f"{len(learners)} learners"] = _summarize_bins(end_s, duration_ms, edges_s)
+    else:
+        for learner in learners:
+            is_own = steps["learner"] == learner
+            lines[f"L{learner}"] = _summarize_bins(end_s[is_own], duration_ms[is_own], edges_s)
+
+    longest_ms = np.concatenate([[], *(spread.high for spread in lines.values())])
+    axes = time_axis(0.0, run_s), axis("step_ms", "step time [ms]", longest_ms, zero=True)
+    layers = _draw_spreads(lines, axes, style.theme, "steps-pre", smooth)
+    return chart(layers, style, "Step time", axes, marks(run), empty="no steps were taken")
 
 
 @public_figure
@@ -285,55 +389,68 @@ def behind(
 
     Parameters
     ----------
-    source : tape, run folder, run, or Dataset of ``tape.wb.behind()``
-    width, height, theme : optional
-        Size [pixels]; ``light`` or ``dark``.
+    source : tape, run folder, run or Dataset
+        The run to draw, or its ``tape.wb.behind()``.
+    width, height : int, optional
+        Size [pixels]. Without a width the figure fills the available space.
+    theme : {"light", "dark"}
+        Colours of the figure.
+
+    Returns
+    -------
+    holoviews.Overlay
+        The figure. A notebook shows it, and `save` writes it to a file.
     """
     style = FigureStyle.of(width, height, theme)
-    given = load_source(source)
-    data = dataset(given, "behind", "behind")
-    at = data["time_s"].values
-    values = data["behind"].values
-    span = span_s(given)
-    across = time_axis(*(span or (float(at.min(initial=0.0)), float(at.max(initial=1.0)))))
-    axes = across, axis("behind", "versions behind", values, zero=True)
-    lines: CurveArrays = {}
-    if values.shape[1] > LINES_MAX and len(at):
-        lines[f"{values.shape[1]} learners"] = (at, np.median(values, 1), values.min(1), values.max(1))
-    elif len(at):
-        for m, series in enumerate(values.T):
-            kept = min_max(series, POINTS_MAX)
-            lines[f"L{m}"] = (at[kept], series[kept], series[kept], series[kept])
-    layers = _drawn(lines, axes, style.theme, "steps-post")
+    source = load_source(source)
+    data = dataset(source, "behind", "behind")
+    time_s = data["time_s"].values
+    versions = data["behind"].values  # (time, learner)
+    span = span_s(source) or (float(time_s.min(initial=0.0)), float(time_s.max(initial=1.0)))
+    axes = time_axis(*span), axis("behind", "versions behind", versions, zero=True)
+
+    time_count, learner_count = versions.shape
+    lines = {}
+    if time_count and learner_count > LINES_MAX:
+        spread = _Spread(time_s, middle=np.median(versions, 1), low=versions.min(1), high=versions.max(1))
+        lines[f"{learner_count} learners"] = spread
+    elif time_count:
+        for learner, values in enumerate(versions.T):
+            kept = min_max(values, POINTS_MAX)
+            values = values[kept]
+            lines[f"L{learner}"] = _Spread(time_s[kept], middle=values, low=values, high=values)
+
+    layers = _draw_spreads(lines, axes, style.theme, "steps-post")
     title = "Versions behind the syncer (mean over fragments)"
-    return chart(layers, style, title, axes, marks(given), empty="nothing was merged")
+    return chart(layers, style, title, axes, marks(source), empty="nothing was merged")
 
 
-def _binned(at: Array, values: Array, edges: Array) -> tuple[Array, Array, Array, Array]:
-    """Return median, smallest and largest value of each part that has one."""
-    where = np.clip(np.searchsorted(edges, at, "right") - 1, 0, len(edges) - 2)
-    stats = grouped_spread(values, where, len(edges) - 1)
-    lowest = np.full(len(edges) - 1, np.inf)
-    np.minimum.at(lowest, where, values)
-    some = stats["count"] > 0
-    return edges[1:][some], stats["median"][some], lowest[some], stats["max"][some]
+def _summarize_bins(time_s: Array, values: Array, edges_s: Array) -> _Spread:
+    """Return the median, minimum and maximum of the values in each bin that has any, at the end of the bin."""
+    bin_count = len(edges_s) - 1
+    bins = np.clip(np.searchsorted(edges_s, time_s, "right") - 1, 0, bin_count - 1)
+    stats = grouped_spread(values, bins, bin_count)
+    minima = np.full(bin_count, np.inf)
+    np.minimum.at(minima, bins, values)
+    is_filled = stats["count"] > 0
+    return _Spread(
+        time_s=edges_s[1:][is_filled],
+        middle=stats["median"][is_filled],
+        low=minima[is_filled],
+        high=stats["max"][is_filled],
+    )
 
 
-def _drawn(
-    lines: CurveArrays, axes: tuple[AxisSpec, AxisSpec], theme: Theme, stairs: str, smooth: float = 0.0
-) -> list[hv.Element]:
-    layers: list[hv.Element] = []
-    for number, (name, (at, middle, low, high)) in enumerate(lines.items()):
+def _draw_spreads(lines: CurveArrays, axes: AxisPair, theme: Theme, interpolation: str, smooth: float = 0.0) -> Layers:
+    """Draw each line over its band, if that has any width."""
+    layers = []
+    for number, (label, (time_s, middle, low, high)) in enumerate(lines.items()):
         if (high > low).any():
-            area = hv.Area((at, low, high), *dims(*axes, "most"))
-            colour = line_colour(theme, number)
-            layers.append(area.opts(color=colour, fill_alpha=0.15, line_alpha=0, backend="bokeh"))
-        layers += _with_mean(at, middle, axes, name, theme, number, smooth, stairs=stairs)
+            band = hv.Area((time_s, low, high), *dims(*axes, "most"))
+            layers.append(fill(band, line_colour(theme, number), fill_alpha=0.15))
+        curve = MetricCurve(x=time_s, y=middle)
+        layers += _draw_with_average(curve, axes, label, theme, number, smooth, interpolation=interpolation)
     return layers
-
-
-BOUND_SAMPLES = 120
-"""Number of times at which B is computed."""
 
 
 @public_figure
@@ -353,46 +470,67 @@ def waits(
     Parameters
     ----------
     source : tape, run folder or run
+        The run to draw.
     config : RunConfig, optional
-        Configuration of the run; by default the tape's own.
-    width, height, theme : optional
-        Size [pixels]; ``light`` or ``dark``.
+        The configuration from which B is computed; by default the tape's own.
+    width, height : int, optional
+        Size [pixels]. Without a width the figure fills the available space.
+    theme : {"light", "dark"}
+        Colours of the figure.
+
+    Returns
+    -------
+    holoviews.Overlay
+        The figure. A notebook shows it, and `save` writes it to a file.
     """
     style = FigureStyle.of(width, height, theme)
-    given = load_source(source)
-    run_tables = tables(given, "waits")
-    at, wait = _waits(run_tables)
-    low, high = span_s(given) or (0.0, 1.0)
-    times_s = np.linspace(low, high, BOUND_SAMPLES)
-    began = run_tables.span_ns[0]
-    fleet = fleet_of(tables_of(run_tables, config))
-    bound = np.array([fleet.bound(time_ns) for time_ns in (began + times_s / NS).astype(np.int64).tolist()])
-    holds = np.isfinite(bound)
-    axes = time_axis(low, high), axis("wait_s", "time to the next merge [s]", np.r_[wait, bound[holds]], log=True)
+    run = tables(source, "waits")
+    start_s, wait_s = _measure_waits(run)
+
+    run_s = measure_run_s(run)
+    sample_s = np.linspace(0.0, run_s, BOUND_SAMPLES)
+    sample_ns = (run.span_ns[0] + sample_s / NS).astype(np.int64)
+    fleet = fleet_of(tables_of(run, config))
+    bound_s = np.array([fleet.bound(time_ns) for time_ns in sample_ns.tolist()])
+    has_bound = np.isfinite(bound_s)
+    y_axis = axis("wait_s", "time to the next merge [s]", np.r_[wait_s, bound_s], log=True)
+    axes = time_axis(0.0, run_s), y_axis
+
     layers = []
-    if len(wait):
-        kept = min_max(wait)
-        at = at[kept]
-        wait = wait[kept]
-        long = wait > np.interp(at, times_s, np.where(holds, bound, np.inf))
-        for mask, label, colour in ((~long, "wait", line_colour(style.theme, 5)), (long, "longer than B", VERMILLION)):
-            if mask.any():
-                ends = at[mask], np.full(mask.sum(), axes[1].low), at[mask], wait[mask]
-                stems = hv.Segments(ends, [axes[0].key, "from", "until", axes[1].key], label=label)
+    if len(wait_s):
+        kept = min_max(wait_s)
+        start_s = start_s[kept]
+        wait_s = wait_s[kept]
+        is_long = wait_s > np.interp(start_s, sample_s, np.where(has_bound, bound_s, np.inf))
+        for rows, label, colour in (
+            (~is_long, "wait", line_colour(style.theme, 5)),
+            (is_long, "longer than B", VERMILLION),
+        ):
+            if rows.any():
+                ends = start_s[rows], np.full(rows.sum(), y_axis.low), start_s[rows], wait_s[rows]
+                stems = hv.Segments(ends, ["time_s", "from", "until", "wait_s"], label=label)
                 layers.append(stems.opts(color=colour, line_width=1.5, backend="bokeh"))
-        bound_line = line(
-            times_s[holds], bound[holds], axes, "bound B", style.theme.text, width=1.5, line_dash="dashed"
+        layers.append(
+            line(
+                sample_s[has_bound],
+                bound_s[has_bound],
+                axes,
+                "bound B",
+                style.theme.text,
+                width=1.5,
+                line_dash="dashed",
+            )
         )
-        layers.append(bound_line)
     title = "Time between merges, and the liveness bound B"
-    return chart(layers, style, title, axes, marks(given), empty="fewer than two merges")
+    return chart(layers, style, title, axes, marks(run), empty="fewer than two merges")
 
 
-def _waits(run_tables: Tables) -> tuple[Array, Array]:
-    began, closed = run_tables.span_ns
-    merged = np.sort(run_tables.events["time_ns"][run_tables["merges"]["event"]])
-    edges = np.unique(np.clip(merged, began, closed))
-    if len(edges) < 2:
+def _measure_waits(run: Tables) -> tuple[Array, Array]:
+    """Return the start and the length of each wait between two merges [s], less the pauses of the syncer, (wait,)."""
+    merged_ns = run.events["time_ns"][run["merges"]["event"]]
+    edges_ns = np.unique(np.clip(merged_ns, *run.span_ns))
+    if len(edges_ns) < 2:
         return np.zeros(0), np.zeros(0)
-    stopped = spans.covered(self_stops(run_tables), edges[:-1], edges[1:])
-    return np.asarray(run_tables.since_began(edges[:-1])), np.maximum(np.diff(edges) - stopped, 1) * NS
+    paused_ns = spans.covered(self_stops(run), edges_ns[:-1], edges_ns[1:])
+    wait_ns = np.maximum(np.diff(edges_ns) - paused_ns, 1)  # a logarithmic axis has no place for 0
+    return run.since_began(edges_ns[:-1]), wait_ns * NS

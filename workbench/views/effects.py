@@ -16,7 +16,7 @@ from workbench.effects.wording import label_change
 from workbench.errors import ConfigError
 from workbench.utils.formatting import plural
 from workbench.views import markup
-from workbench.views.figure_style import AxisSpec, FigureStyle, axis, chart, dims, line
+from workbench.views.figure_style import AxisPair, FigureStyle, Layers, axis, chart, dims, fill, line
 from workbench.views.palette import line_colour, line_dash
 from workbench.views.result import result_html
 from workbench.views.sources import plain_name
@@ -44,7 +44,15 @@ class _CostCurves(NamedTuple):
 def draw_costs(source: xr.Dataset, variable: str, style: FigureStyle) -> hv.Overlay:
     """Draw the loss with each change minus that without it, around a zero line, with its confidence band.
 
-    As in the sentence, what lies above zero is a cost. The mean ends where an arm has diverged or ended.
+    As in the finding, what lies above zero is a cost. The mean ends where an arm has diverged or ended.
+
+    Parameters
+    ----------
+    source : xarray.Dataset
+        A result of `workbench.effect`, also one that was saved and opened again.
+    variable : str
+        One of `CURVES`.
+    style : FigureStyle
     """
     if variable not in CURVES:
         raise ConfigError(f"{variable!r} is not a curve of an effect; allowed: {', '.join(CURVES)}")
@@ -52,9 +60,11 @@ def draw_costs(source: xr.Dataset, variable: str, style: FigureStyle) -> hv.Over
     changes = [_compute_cost_curves(row, variable) for row in effect.rows if row.sizes["pair"]]
     axes = _build_axes(changes, unit=source[variable].attrs.get("units", "nats"))
 
-    layers: list[hv.Element] = []
+    layers: Layers = []
     if changes:
-        layers.append(_draw_zero_line(changes, axes, style))
+        merges = np.concatenate([curves.merges for curves in changes])
+        ends = np.array([merges.min(), merges.max()], float)
+        layers.append(line(ends, np.zeros(2), axes, "", style.theme.text, width=1))  # the zero line
     for position, curves in enumerate(changes):
         layers += _draw_change(curves, position, axes, style, is_alone=len(changes) == 1)
 
@@ -85,7 +95,7 @@ def _compute_cost_curves(row: Effect, variable: str) -> _CostCurves:
     return _CostCurves(label=label_change(row), merges=merges, by_pair=costs, mean=mean, low=low, high=high)
 
 
-def _build_axes(changes: list[_CostCurves], unit: str) -> tuple[AxisSpec, AxisSpec]:
+def _build_axes(changes: list[_CostCurves], unit: str) -> AxisPair:
     """Return the axes of merges and cost, with room for 0, every pair and every band."""
     merges: list[Array] = [np.empty(0)]
     costs: list[Array] = [np.zeros(1)]
@@ -97,15 +107,7 @@ def _build_axes(changes: list[_CostCurves], unit: str) -> tuple[AxisSpec, AxisSp
     return merge_axis, cost_axis
 
 
-def _draw_zero_line(changes: list[_CostCurves], axes: tuple[AxisSpec, AxisSpec], style: FigureStyle) -> hv.Element:
-    merges = np.concatenate([curves.merges for curves in changes])
-    ends = np.array([merges.min(), merges.max()], float)
-    return line(ends, np.zeros(2), axes, "", style.theme.text, width=1)
-
-
-def _draw_change(
-    curves: _CostCurves, position: int, axes: tuple[AxisSpec, AxisSpec], style: FigureStyle, is_alone: bool
-) -> list[hv.Element]:
+def _draw_change(curves: _CostCurves, position: int, axes: AxisPair, style: FigureStyle, is_alone: bool) -> Layers:
     """Draw the band and the mean of a change, in the colour and dash of its ``position`` among all.
 
     One that ``is_alone`` in the figure needs no label, and has room for a thin line for each pair.
@@ -114,12 +116,12 @@ def _draw_change(
     dash = line_dash(style.theme, position)
     label = "" if is_alone else plain_name(curves.label)
 
-    layers: list[hv.Element] = []
+    layers: Layers = []
     has_interval = np.isfinite(curves.low)
     if has_interval.any():
         columns = (curves.merges[has_interval], curves.low[has_interval], curves.high[has_interval])
         band = hv.Area(columns, *dims(*axes, "upper end"), label=label)
-        layers.append(band.opts(color=colour, fill_alpha=0.18, line_alpha=0, backend="bokeh"))
+        layers.append(fill(band, colour, fill_alpha=0.18))
     if is_alone:
         for pair_costs in curves.by_pair:
             layers.append(line(curves.merges, pair_costs, axes, "", colour, width=0.75, alpha=0.4))

@@ -1,4 +1,8 @@
-"""Parts that all figures share: size, theme, axes with units, bands for faults, a text where there are no data."""
+"""The parts that all figures share.
+
+A figure chooses its two axes with `axis`, draws its data as layers (`line`, `draw_dots`, `series_layers`, ...), and
+hands both to `chart`. That adds the size, the theme, the bands of faults, and a text if there are no data.
+"""
 
 from __future__ import annotations
 
@@ -22,13 +26,14 @@ from workbench.views.sources import SETTING, EventBand
 from workbench.views.title_wrapping import wrap_title_in_browser
 
 HEIGHT = 260
+"""Default height of a figure [pixels]."""
 
-# An axis whose largest number lies between these has the usual ticks.
+# An axis keeps Bokeh's format of ticks if its largest magnitude lies between these.
 PLAIN_LOW = 0.05
 PLAIN_HIGH = 1e4
 
 NAMES_MAX = 16
-"""Most faults with a name; of more only the colour is shown."""
+"""Most faults that are named above the data. If there are more, only their bands are drawn."""
 LINES_MIN = 3
 """Lines of names that even a low figure may have above its data."""
 NAMES_SHARE_MAX = 0.5
@@ -36,19 +41,26 @@ NAMES_SHARE_MAX = 0.5
 LINE_HEIGHT = 12
 """Height of such a line [pixels]."""
 LETTER_WIDTH = 6
-"""Width of a letter [pixels]."""
+"""Width of a letter in such a line [pixels]."""
 
-# Room around the data [pixels], equal for all figures so that their axes align.
+# Margins beside the data [pixels]. They are equal for all figures, so that their axes align.
 LEFT = 66
 RIGHT = 175
-NAMES_WIDTH = 100
-AROUND = 85
-USUAL_WIDTH = 640
-
 TIGHT_RIGHT = 24
+"""Right margin of a figure without a legend beside it [pixels]."""
+NAMES_WIDTH = 100
+"""Width of the labels of a legend beside the data [pixels]."""
+AROUND = 85
+"""Height above and below the data together [pixels]."""
+USUAL_WIDTH = 640
+"""Width that is assumed for a figure that fills the available space [pixels]."""
 NARROW_WIDTH = 480
 """Width below which a figure keeps no room for a legend that it does not have, and has fewer ticks [pixels]."""
 NARROW_TICKS = 3
+ROW_HEIGHT = 22
+"""Height of a row in a figure with one row for each process [pixels]."""
+ROWS_AROUND = 105
+"""Height of such a figure above and below its rows [pixels]."""
 TOOLS = ["xpan", "xwheel_zoom", "box_zoom", "reset", "save"]
 
 Arguments = ParamSpec("Arguments")
@@ -60,10 +72,10 @@ if not hv.extension._loaded:
 
 
 def public_figure(draw: Callable[Arguments, Drawn]) -> Callable[Arguments, Drawn]:
-    """Let a function of `workbench.views` tell a user of matplotlib what to type in place of ``ax``."""
+    """Decorate a figure of `workbench.views`, so that it tells a user of matplotlib what to type in place of ``ax``."""
 
     @functools.wraps(draw)
-    def checked(*args: Arguments.args, **kwargs: Arguments.kwargs) -> Drawn:
+    def refuse_ax_or_draw(*args: Arguments.args, **kwargs: Arguments.kwargs) -> Drawn:
         if "ax" in kwargs:
             name = f"wb.views.{draw.__name__}"
             raise TypeError(
@@ -74,11 +86,11 @@ def public_figure(draw: Callable[Arguments, Drawn]) -> Callable[Arguments, Drawn
             )
         return draw(*args, **kwargs)
 
-    return checked
+    return refuse_ax_or_draw
 
 
 class FigureStyle(NamedTuple):
-    """Size [pixels] and theme of a figure; without a width it fills the available space."""
+    """The size [pixels] and the theme of a figure. Without a width it fills the available space."""
 
     width: int | None
     height: int
@@ -86,13 +98,38 @@ class FigureStyle(NamedTuple):
 
     @classmethod
     def of(cls, width: int | None, height: int | None, theme: str, usual: int = HEIGHT) -> FigureStyle:
-        return cls(width, usual if height is None else height, theme_of(theme))
+        """Build a style from the arguments of a public figure.
+
+        Parameters
+        ----------
+        width, height : int or None
+            Size [pixels].
+        theme : str
+            ``light`` or ``dark``.
+        usual : int
+            The height to take if ``height`` is None.
+        """
+        if height is None:
+            height = usual
+        return cls(width=width, height=height, theme=theme_of(theme))
+
+
+# Axes
 
 
 class AxisSpec(NamedTuple):
-    """An axis: its name with the unit, its range, whether it is logarithmic.
+    """One axis of a figure.
 
-    key: axes of one key move together in a layout
+    Attributes
+    ----------
+    key
+        Name of its HoloViews dimension. In a layout, axes with the same key pan and zoom together.
+    label
+        Text beside the axis, with the unit.
+    low, high
+        Its range.
+    log
+        Whether it is logarithmic.
     """
 
     key: str
@@ -101,53 +138,273 @@ class AxisSpec(NamedTuple):
     high: float
     log: bool = False
 
-    def formatter(self) -> dict[str, Any]:
-        """Return the format of ticks: thousands separated, few digits for small numbers."""
-        most = max(abs(self.low), abs(self.high))
-        if self.log or PLAIN_LOW <= most < PLAIN_HIGH:
+    def formatter(self, option: str = "") -> dict[str, Any]:
+        """Return a format of ticks that separates thousands or shortens small numbers, as the value of ``option``.
+
+        The result is empty if Bokeh's own format will do.
+        """
+        magnitude = max(abs(self.low), abs(self.high))
+        if self.log or PLAIN_LOW <= magnitude < PLAIN_HIGH:
             return {}
-        if most >= PLAIN_HIGH:
-            return {"": NumeralTickFormatter(format="0,0")}
-        return {"": BasicTickFormatter(power_limit_low=-6)}
+        if magnitude >= PLAIN_HIGH:
+            return {option: NumeralTickFormatter(format="0,0")}
+        return {option: BasicTickFormatter(power_limit_low=-6)}
+
+
+AxisPair = tuple[AxisSpec, AxisSpec]
+"""The x axis and the y axis."""
+Layers = list[hv.Element]
+"""The layers of a figure, from back to front."""
 
 
 def time_axis(low: float, high: float) -> AxisSpec:
-    """Return the axis of time from the start of training [s]."""
-    low, high = padded(low, high, 0.0)
-    return AxisSpec("time_s", "training time [s]", low, high)
+    """Return the axis of time from the start of training, from ``low`` to ``high`` [s]."""
+    return AxisSpec("time_s", "training time [s]", *pad_range(low, high, room=0.0))
+
+
+def rows_axis(rows: Sequence[str]) -> AxisSpec:
+    """Return a y axis with a row of height 1 for each name. The centre of the lowest row is at 0."""
+    return AxisSpec("rows", "", low=-0.5, high=max(len(rows), 1) - 0.5)
+
+
+def choose_height(rows: int) -> int:
+    """Return the default height of a figure with this many rows [pixels]."""
+    return min(ROWS_AROUND + ROW_HEIGHT * max(rows, 2), 900)
 
 
 def axis(key: str, label: str, values: Any, *, zero: bool = False, log: bool = False, room: float = 0.05) -> AxisSpec:
-    """Return an axis with some room around the values, which may be none, one, equal or not finite."""
-    finite = np.asarray(values, float).ravel()
-    finite = finite[np.isfinite(finite) & ((finite > 0) | (not log))]
-    if not len(finite):
-        return AxisSpec(key, label, *((0.1, 10.0) if log else (0.0, 1.0)), log)
-    low = float(finite.min())
-    high = float(finite.max())
+    """Return an axis whose range holds some values.
+
+    Parameters
+    ----------
+    key, label : str
+        As in `AxisSpec`.
+    values : array_like
+        Of any shape. They may be empty or all equal, and those that are not finite are ignored.
+    zero : bool
+        Whether a linear axis includes 0. It then has room only at its upper end.
+    log : bool
+        Whether the axis is logarithmic. It then ignores values of 0 or less.
+    room : float
+        Margin of a linear axis, as a share of the range of the values.
+    """
+    values = np.asarray(values, float)
+    values = values[np.isfinite(values)]
     if log:
-        return AxisSpec(key, label, low / (1.2 if high > low else 2.0), high * (1.2 if high > low else 2.0), log)
-    if zero:
-        low = min(low, 0.0)
-        high = max(high, 0.0)
-        high = high if high > low else low + 1.0
-        return AxisSpec(key, label, low, high + room * (high - low))
-    return AxisSpec(key, label, *padded(low, high, room))
+        return _fit_log_axis(key, label, values[values > 0])
+    if not len(values):
+        return AxisSpec(key, label, low=0.0, high=1.0)
+
+    low = float(values.min())
+    high = float(values.max())
+    if not zero:
+        return AxisSpec(key, label, *pad_range(low, high, room))
+
+    low = min(low, 0.0)
+    high = max(high, 0.0)
+    if high == low:  # all values are 0
+        high = 1.0
+    return AxisSpec(key, label, low=low, high=high + room * (high - low))
 
 
-def padded(low: float, high: float, room: float = 0.05) -> tuple[float, float]:
-    """Widen a range at both ends; a single point gets a tenth of its value."""
+def _fit_log_axis(key: str, label: str, values: Array) -> AxisSpec:
+    if not len(values):
+        return AxisSpec(key, label, low=0.1, high=10.0, log=True)
+    low = float(values.min())
+    high = float(values.max())
+    margin_factor = 1.2 if high > low else 2.0
+    return AxisSpec(key, label, low=low / margin_factor, high=high * margin_factor, log=True)
+
+
+def pad_range(low: float, high: float, room: float = 0.05) -> tuple[float, float]:
+    """Widen a range at both ends by the share ``room``. A single point is widened by a tenth of its value."""
     if high > low:
-        return low - room * (high - low), high + room * (high - low)
-    half = 0.1 * abs(low) or 0.5
-    return low - half, high + half
+        margin = room * (high - low)
+    elif low == 0:
+        margin = 0.5
+    else:
+        margin = 0.1 * abs(low)
+    return low - margin, high + margin
+
+
+# Layers
+
+
+def dims(x: AxisSpec, y: AxisSpec, *more: str) -> tuple[list[hv.Dimension], list[hv.Dimension]]:
+    """Return the key and value dimensions of a layer. ``more`` names its further columns, which show on hover."""
+    return [hv.Dimension(x.key, label=x.label)], [hv.Dimension(y.key, label=y.label), *map(hv.Dimension, more)]
+
+
+def line(
+    at: Array, values: Array, axes: AxisPair, label: str, colour: str, *, width: float = 2, **options: Any
+) -> hv.Curve:
+    """Draw a line.
+
+    Parameters
+    ----------
+    at, values : array (point,)
+        Positions on the x axis and on the y axis.
+    label : str
+        Its entry in the legend; "" for none.
+    width : float
+        [pixels]
+    **options
+        Further Bokeh options of a HoloViews ``Curve``.
+    """
+    curve = hv.Curve((at, values), *dims(*axes), label=label)
+    return curve.opts(color=colour, line_width=width, backend="bokeh", **options)
+
+
+def draw_zero_line(axes: AxisPair, colour: str, **options: Any) -> hv.Curve:
+    """Draw a thin line at y = 0 across the whole x axis."""
+    x_axis, _ = axes
+    return line(np.array([x_axis.low, x_axis.high]), np.zeros(2), axes, "", colour, width=1, **options)
+
+
+def draw_dots(columns: Any, axes: AxisPair, colour: str, *more: str, label: str = "", **options: Any) -> hv.Scatter:
+    """Draw a dot for each point.
+
+    Parameters
+    ----------
+    columns : tuple of arrays (point,), or list of rows
+        The x and y of each point, and a value for each name in ``more``, which shows on hover.
+    label : str
+        The entry in the legend; "" for none.
+    **options
+        Further Bokeh options of a HoloViews ``Scatter``, such as ``size``.
+    """
+    return hv.Scatter(columns, *dims(*axes, *more), label=label).opts(color=colour, backend="bokeh", **options)
+
+
+def draw_error_bars(columns: Any, axes: AxisPair, colour: str, width: float = 1) -> hv.ErrorBars:
+    """Draw a vertical bar for each interval.
+
+    Parameters
+    ----------
+    columns : tuple of arrays (point,), or list of rows
+        The x of each interval, its centre, and half its width.
+    width : float
+        Of a bar [pixels].
+    """
+    bars = hv.ErrorBars(columns, *dims(*axes, "interval half-width"))
+    # Bokeh would draw the heads in black, whatever the colour and the theme.
+    return bars.opts(color=colour, line_width=width, lower_head=None, upper_head=None, backend="bokeh")
+
+
+def fill(shapes: hv.Element, colour: str, **options: Any) -> hv.Element:
+    """Give areas or boxes a colour and further Bokeh options, and no outline."""
+    return shapes.opts(color=colour, line_alpha=0, backend="bokeh", **options)
+
+
+class Series(NamedTuple):
+    """A line with a band around it.
+
+    Attributes
+    ----------
+    number
+        Chooses its colour and its dashes.
+    label
+        Its entry in the legend.
+    x, mean, low, high : array (point,)
+        The positions, and at each one the line and the two ends of the band.
+    high_name
+        Name of the band's upper end in a table of the figure.
+    """
+
+    number: int
+    label: str
+    x: Array
+    mean: Array
+    low: Array
+    high: Array
+    high_name: str = "maximum"
+
+
+def series_layers(series: Series, axes: AxisPair, theme: Theme, dash: str | None = None) -> Iterator[hv.Element]:
+    """Yield the band of a series, if it has any width, and its line. A single point also gets a dot.
+
+    Parameters
+    ----------
+    dash : str, optional
+        A Bokeh ``line_dash``; by default that of the series' number.
+    """
+    colour = line_colour(theme, series.number)
+    dash = dash or line_dash(theme, series.number)
+    if (series.high > series.low).any():
+        band = hv.Area((series.x, series.low, series.high), *dims(*axes, series.high_name), label=series.label)
+        yield fill(band, colour, fill_alpha=0.18)
+    yield line(series.x, series.mean, axes, series.label, colour, width=1.5, line_dash=dash, tools=["hover"])
+    if len(series.x) == 1:
+        yield draw_dots((series.x, series.mean), axes, colour, size=5)
+
+
+def margin_notes(notes: Sequence[tuple[float, str]], axes: AxisPair, theme: Theme) -> hv.Labels:
+    """Draw texts that end at the right edge of a figure. Each note is a position on the y axis and a text."""
+    x, y = axes
+    right = x.high - 0.01 * (x.high - x.low)
+    labels = hv.Labels([(right, height, text) for height, text in notes], [x.key, y.key], "text")
+    return labels.opts(text_color=theme.text, text_font_size="9pt", text_align="right", backend="bokeh")
+
+
+def grid(values: Array, x: AxisSpec, low: float, high: float) -> hv.Image:
+    """Draw a heat map on a `rows_axis`.
+
+    Parameters
+    ----------
+    values : array (row, column)
+        The first row is on top. NaN is transparent.
+    x : AxisSpec
+    low, high : float
+        The left edge of the first column and the right edge of the last.
+    """
+    bounds = (low, -0.5, high, len(values) - 0.5)
+    return hv.Image(np.asarray(values, float), [x.key, "rows"], ["value"], bounds=bounds)
+
+
+def shade_image(image: hv.Image, theme: Theme, high: float, is_count: bool = False) -> hv.Image:
+    """Colour a heat map with the theme's ramp, and put a colour bar beside it.
+
+    Parameters
+    ----------
+    high : float
+        The value of the ramp's last colour. The first stands for 0.
+    is_count : bool
+        Whether the values are whole numbers. The ticks of the bar then are too.
+    """
+    if not high > 0:
+        high = 1.0
+    colours = list(theme.ramp)
+    limits = (0.0, high)
+    if is_count and high < len(colours):  # a colour for each count, with its tick in the middle
+        colours = [colours[round(place)] for place in np.linspace(0, len(colours) - 1, int(high) + 1)]
+        limits = (-0.5, high + 0.5)
+    return image.opts(
+        cmap=colours,
+        clim=limits,
+        colorbar=True,
+        clabel=" ",
+        colorbar_opts={
+            "width": 10,
+            "padding": 4,
+            "major_label_text_color": theme.text,
+            "background_fill_color": theme.ground,
+            "major_tick_line_color": theme.faint,
+            "formatter": NumeralTickFormatter(format="0,0.[000]"),
+            "ticker": BasicTicker(desired_num_ticks=4, min_interval=int(is_count)),
+        },
+        tools=["hover"],
+        backend="bokeh",
+    )
+
+
+# The whole figure
 
 
 def chart(
     layers: Sequence[hv.Element],
     style: FigureStyle,
     title: str,
-    axes: tuple[AxisSpec, AxisSpec],
+    axes: AxisPair,
     bands: Sequence[EventBand] = (),
     *,
     empty: str = "",
@@ -156,30 +413,39 @@ def chart(
     more: dict[str, Any] | None = None,
     tight: bool = False,
 ) -> hv.Overlay:
-    """Put a figure together.
+    """Put a figure together from its layers.
 
-    layers: from back to front
-    axes: x and y
-    bands: faults, drawn behind everything; positions on the x axis
-    empty: text shown if there are no layers
-    legend: whether layers are named beside the figure
-    rows: processes with a row of height 1, the first on top: a fault of one is drawn in its row alone
-    more: other options of the whole
-    tight: a panel of a grid, with its legend inside and no room kept beside it
+    Parameters
+    ----------
+    layers : sequence of holoviews.Element
+        From back to front.
+    bands : sequence of EventBand
+        Faults and changes of settings, with their positions on the x axis. They are drawn behind all layers.
+    empty : str
+        The text to show if there are no layers.
+    legend : bool
+        Whether the layers that have a label are listed.
+    rows : sequence of str
+        Names of the processes on a `rows_axis`, the first on top. A fault of one is drawn in its row alone.
+    more : dict, optional
+        Bokeh options of the overlay, which replace those chosen here.
+    tight : bool
+        For a panel of a grid: the legend stands inside, and no room is kept beside the data.
     """
     ensure_scripts()
     x, y = axes
     is_narrow = style.width is not None and style.width < NARROW_WIDTH
     has_legend = legend and any(layer.label for layer in layers)
-    is_frame_wide = is_narrow and not has_legend
-    names = _band_labels(bands, x, style, TIGHT_RIGHT if is_frame_wide else RIGHT)
-    y = _with_room(y, style, max((name.line for name in names), default=-1) + 1)
-    heights = {name: len(rows) - 1 - row for row, name in enumerate(rows)}
-    behind = _grounds(bands, axes, style.theme, heights)
-    overlay = hv.Overlay([*behind, *(layers or [_centred_label(empty, x, y, style.theme)])])
-    size = {"width": style.width} if style.width else {"responsive": True, "min_width": 320}
+    has_small_margin = is_narrow and not has_legend
+    band_labels = _place_band_labels(bands, x, style, has_small_margin)
+    y = _add_room_for_labels(y, style, band_labels)
+
+    row_heights = {name: len(rows) - 1 - row for row, name in enumerate(rows)}
+    background = _draw_bands(bands, axes, style.theme, row_heights)
+    if not layers:
+        layers = [_draw_centred_text(empty, x, y, style.theme)]
+
     options: dict[str, Any] = {
-        **size,
         "height": style.height,
         "title": title.replace("{", "{{").replace("}", "}}"),  # HoloViews takes it for a template
         "xlabel": x.label,
@@ -193,16 +459,21 @@ def chart(
         "default_tools": TOOLS,
         "active_tools": ["xpan"],
         "fontsize": {"title": 11, "labels": 9, "ticks": 9, "legend": 9},
-        **{f"xformatter{key}": value for key, value in x.formatter().items()},
-        **{f"yformatter{key}": value for key, value in y.formatter().items()},
-        "hooks": [ThemeHook(style.theme, names, tight or is_frame_wide, is_narrow)],
+        "hooks": [ThemeHook(style.theme, names=band_labels, tight=tight or has_small_margin, is_narrow=is_narrow)],
         "backend": "bokeh",
-        **(more or {}),
+        **x.formatter("xformatter"),
+        **y.formatter("yformatter"),
     }
+    if style.width:
+        options.update(width=style.width)
+    else:
+        options.update(responsive=True, min_width=320)
+    if more:
+        options |= more
     if y.key == "rows":
-        options["yticks"] = [(height, name) for name, height in heights.items()] or [(0, "")]
-        options["gridstyle"] = {"ygrid_line_alpha": 0}
-    return overlay.opts(hv.opts.Overlay(**options))
+        row_ticks = [(height, name) for name, height in row_heights.items()]
+        options.update(yticks=row_ticks or [(0, "")], gridstyle={"ygrid_line_alpha": 0})
+    return hv.Overlay([*background, *layers]).opts(hv.opts.Overlay(**options))
 
 
 def rendered(figure: Any) -> Any:
@@ -223,98 +494,57 @@ def draw_on_canvas(figure: Plot) -> None:
         figure.output_backend = "canvas"
 
 
-def dims(x: AxisSpec, y: AxisSpec, *more: str) -> tuple[list[hv.Dimension], list[hv.Dimension]]:
-    """Return the dimensions of a layer: the two axes, and values shown on hover."""
-    return [hv.Dimension(x.key, label=x.label)], [hv.Dimension(y.key, label=y.label), *map(hv.Dimension, more)]
-
-
-def line(
-    at: Array,
-    values: Array,
-    axes: tuple[AxisSpec, AxisSpec],
-    label: str,
-    colour: str,
-    *,
-    width: float = 2,
-    **options: Any,
-) -> hv.Curve:
-    return hv.Curve((at, values), *dims(*axes), label=label).opts(
-        color=colour, line_width=width, backend="bokeh", **options
-    )
-
-
-class Series(NamedTuple):
-    """A line with its band, all (point,); ``number`` chooses its colour."""
-
-    number: int
-    label: str
-    x: Array
-    mean: Array
-    low: Array
-    high: Array
-    high_name: str = "maximum"
-
-
-def series_layers(
-    series: Series, axes: tuple[AxisSpec, AxisSpec], theme: Theme, dash: str = ""
-) -> Iterator[hv.Element]:
-    """Yield the band of a series, if it has any width, and its line."""
-    colour = line_colour(theme, series.number)
-    dash = dash or line_dash(theme, series.number)
-    if (series.high > series.low).any():
-        band = hv.Area((series.x, series.low, series.high), *dims(*axes, series.high_name), label=series.label)
-        yield band.opts(color=colour, fill_alpha=0.18, line_alpha=0, backend="bokeh")
-    yield line(series.x, series.mean, axes, series.label, colour, width=1.5, line_dash=dash, tools=["hover"])
-    if len(series.x) == 1:
-        yield hv.Scatter((series.x, series.mean), *dims(*axes)).opts(color=colour, size=5, backend="bokeh")
-
-
-def _grounds(
-    bands: Sequence[EventBand], axes: tuple[AxisSpec, AxisSpec], theme: Theme, rows: dict[str, int]
-) -> list[Any]:
-    """Return faint bands for faults, in the row of their process if it has one, and dashed lines for changed settings.
-
-    A fault that acts once gets a visible width.
-    """
-    x, y = axes
-    least = 0.002 * (x.high - x.low)
-    strength = 0.12 if theme.name == "light" else 0.2
-    style = {"color": VERMILLION, "alpha": strength, "line_alpha": 0, "apply_ranges": False, "backend": "bokeh"}
-    changed = [band.start_s for band in bands if band.kind == SETTING]
-    through = []
-    boxes = []
-    for band in (band for band in bands if band.kind != SETTING):
-        end_s = max(band.end_s, band.start_s + least)
-        row = rows.get(label_of(band.process))
-        if row is None:
-            through.append((band.start_s, end_s, band.name))
-        else:
-            boxes.append((band.start_s, row - 0.5, end_s, row + 0.5, band.name))
-    spans = hv.VSpans(through, [f"{x.key}_from", f"{x.key}_to"], "fault").opts(**style)
-    keys = [f"{x.key}_from", f"{y.key}_from", f"{x.key}_to", f"{y.key}_to"]
-    layers = [spans, hv.Rectangles(boxes, keys, "fault").opts(**style)] if boxes else [spans]
-    if changed:
-        dashes = {"color": theme.faint, "line_dash": "dashed", "apply_ranges": False, "backend": "bokeh"}
-        layers.append(hv.VLines(changed, f"{x.key}_at").opts(**dashes))
-    return layers
-
-
-def _centred_label(text: str, x: AxisSpec, y: AxisSpec, theme: Theme) -> hv.Labels:
-    middle = (y.low * y.high) ** 0.5 if y.log else (y.low + y.high) / 2
+def _draw_centred_text(text: str, x: AxisSpec, y: AxisSpec, theme: Theme) -> hv.Labels:
+    middle = (y.low + y.high) / 2
+    if y.log:
+        middle = (y.low * y.high) ** 0.5
     label = hv.Labels([((x.low + x.high) / 2, middle, text)], [x.key, y.key], "text")
     return label.opts(text_color=theme.faint, text_font_size="11pt", backend="bokeh")
 
 
-def margin_notes(notes: Sequence[tuple[float, str]], axes: tuple[AxisSpec, AxisSpec], theme: Theme) -> hv.Labels:
-    """Return texts that end at the right edge of a figure, each given with its place on the y axis."""
+# Faults and changes of settings
+
+
+def _draw_bands(bands: Sequence[EventBand], axes: AxisPair, theme: Theme, row_heights: dict[str, int]) -> Layers:
+    """Draw a faint band for each fault, in the row of its process if that has one, and a line for each change."""
     x, y = axes
-    right = x.high - 0.01 * (x.high - x.low)
-    labels = hv.Labels([(right, height, text) for height, text in notes], [x.key, y.key], "text")
-    return labels.opts(text_color=theme.text, text_font_size="9pt", text_align="right", backend="bokeh")
+    width_min = 0.002 * (x.high - x.low)  # so that a fault that acts once is visible
+    changes = []
+    full_spans = []
+    row_boxes = []
+    for band in bands:
+        if band.kind == SETTING:
+            changes.append(band.start_s)
+            continue
+        end = max(band.end_s, band.start_s + width_min)
+        height = row_heights.get(label_of(band.process))
+        if height is None:
+            full_spans.append((band.start_s, end, band.name))
+        else:
+            row_boxes.append((band.start_s, height - 0.5, end, height + 0.5, band.name))
+
+    shapes: Layers = [hv.VSpans(full_spans, [f"{x.key}_from", f"{x.key}_to"], "fault")]
+    if row_boxes:
+        corners = [f"{x.key}_from", f"{y.key}_from", f"{x.key}_to", f"{y.key}_to"]
+        shapes.append(hv.Rectangles(row_boxes, corners, "fault"))
+    opacity = 0.12 if theme.name == "light" else 0.2
+    layers = [fill(shape, VERMILLION, alpha=opacity, apply_ranges=False) for shape in shapes]
+    if changes:
+        lines = hv.VLines(changes, f"{x.key}_at")
+        layers.append(lines.opts(color=theme.faint, line_dash="dashed", apply_ranges=False, backend="bokeh"))
+    return layers
 
 
 class BandLabel(NamedTuple):
-    """The name of a fault or change. Its ``align`` edge stands at the event's ``x``, at any width and zoom."""
+    """The name of a fault or a change, at the upper edge of a figure.
+
+    Attributes
+    ----------
+    line
+        Its line of text, counted from the top.
+    x, align
+        The event's position on the x axis, and the end of the text that stays there at any width and zoom.
+    """
 
     text: str
     line: int
@@ -323,12 +553,66 @@ class BandLabel(NamedTuple):
 
     @property
     def offset(self) -> int:
-        return 2 if self.align == "left" else -2
+        """Distance of the text from ``x``, to the right [pixels]."""
+        if self.align == "left":
+            return 2
+        return -2
+
+
+def _place_band_labels(
+    bands: Sequence[EventBand], x: AxisSpec, style: FigureStyle, has_small_margin: bool = False
+) -> list[BandLabel]:
+    """Put the name of each band into the first line that has room for it, and count the others in a last line."""
+    if len(bands) > NAMES_MAX:
+        return []
+    right_px = TIGHT_RIGHT if has_small_margin else RIGHT
+    frame_width_px = max((style.width or USUAL_WIDTH) - LEFT - right_px, 100)
+    letter_width = (x.high - x.low) * LETTER_WIDTH / frame_width_px  # in the unit of the axis, as all widths below
+    line_count = max(LINES_MIN, int(NAMES_SHARE_MAX * (style.height - AROUND) / LINE_HEIGHT) - 1)  # less the last line
+
+    line_ends = [-np.inf] * line_count
+    labels = []
+    for band in bands:
+        width = letter_width * (len(band.name) + 1)
+        left = band.start_s
+        align: Literal["left", "right"] = "left"
+        if x.high - left < min(width, left - x.low):  # it does not fit on the right, and the left has more room
+            left -= width
+            align = "right"
+        for number, line_end in enumerate(line_ends):
+            if left > line_end:
+                line_ends[number] = left + width
+                labels.append(BandLabel(band.name, line=number, x=band.start_s, align=align))
+                break
+
+    if len(labels) < len(bands):
+        labels.append(BandLabel(f"and {len(bands) - len(labels)} more", line=line_count, x=x.high, align="right"))
+    return labels
+
+
+def _add_room_for_labels(y: AxisSpec, style: FigureStyle, labels: list[BandLabel]) -> AxisSpec:
+    """Extend the y axis upward, so that the names of bands do not cover the data."""
+    line_count = max((label.line + 1 for label in labels), default=0)
+    share = min(NAMES_SHARE_MAX, line_count * LINE_HEIGHT / max(style.height - AROUND, 50))
+    if y.log:
+        return y._replace(high=y.high * (y.high / y.low) ** (share / (1 - share)))
+    return y._replace(high=y.high + (y.high - y.low) * share / (1 - share))
+
+
+# Hooks, which HoloViews calls with the Bokeh figure. `workbench.views.static` reads their fields for matplotlib.
 
 
 @dataclass(frozen=True, eq=False)
 class ThemeHook:
-    """Hook that gives a figure its colours, and writes the names of faults at its upper edge."""
+    """A hook that gives a figure its colours and margins, and writes the names of faults at its upper edge.
+
+    Attributes
+    ----------
+    tight
+        Whether no room for a legend is kept beside the data.
+    is_narrow
+        Whether the x axis has fewer ticks.
+    """
 
     theme: Theme
     names: Sequence[BandLabel]
@@ -342,119 +626,49 @@ class ThemeHook:
         if figure.title is not None:
             figure.title.text_font_style = "normal"
             wrap_title_in_browser(figure)
+
         for legend in figure.legend:
-            legend.padding = 0
-            legend.spacing = 1
+            legend.update(padding=0, spacing=1)
             if legend in figure.right:
-                legend.location = "top_left"
-                legend.label_width = NAMES_WIDTH
+                legend.update(location="top_left", label_width=NAMES_WIDTH)
             elif self.tight:
                 legend.background_fill_alpha = 0.6
+
         figure.min_border_left = LEFT
         figure.min_border_right = TIGHT_RIGHT if self.tight else RIGHT
-        if self.is_narrow and isinstance(ticker := figure.xaxis[0].ticker, BasicTicker):
-            ticker.desired_num_ticks = NARROW_TICKS
-        figure.toolbar.autohide = True
-        figure.toolbar.logo = None
+        if self.is_narrow:
+            ticker = figure.xaxis[0].ticker
+            if isinstance(ticker, BasicTicker):
+                ticker.desired_num_ticks = NARROW_TICKS
+        figure.toolbar.update(autohide=True, logo=None)
+
         for name in self.names:
-            top = Node(target="frame", symbol="top", offset=2 + LINE_HEIGHT * name.line)
-            label = Label(x=name.x, y=top, text=name.text, text_align=name.align, x_offset=name.offset)
-            label.update(text_baseline="top", text_color=self.theme.text, text_font_size="8pt")
+            label = Label(
+                x=name.x,
+                y=Node(target="frame", symbol="top", offset=2 + LINE_HEIGHT * name.line),
+                text=name.text,
+                text_align=name.align,
+                x_offset=name.offset,
+                text_baseline="top",
+                text_color=self.theme.text,
+                text_font_size="8pt",
+            )
             figure.add_layout(label)
-
-
-def _band_labels(bands: Sequence[EventBand], x: AxisSpec, style: FigureStyle, right: int = RIGHT) -> list[BandLabel]:
-    """Return the names for which there is room, and a count of the others; nothing if there are too many.
-
-    right: room beside the data [pixels]
-    """
-    if len(bands) > NAMES_MAX:
-        return []
-    letter = (x.high - x.low) * LETTER_WIDTH / max((style.width or USUAL_WIDTH) - LEFT - right, 100)
-    lines = max(LINES_MIN, int(NAMES_SHARE_MAX * (style.height - AROUND) / LINE_HEIGHT) - 1)  # one is for the count
-    reach = [-np.inf] * lines
-    labels = []
-    for band in bands:
-        width = letter * (len(band.name) + 1)
-        runs_right = x.high - band.start_s >= min(width, band.start_s - x.low)
-        left = band.start_s if runs_right else band.start_s - width
-        line = next((n for n, end in enumerate(reach) if left > end), None)
-        if line is not None:
-            reach[line] = left + width
-            labels.append(BandLabel(band.name, line, band.start_s, "left" if runs_right else "right"))
-    if unnamed := len(bands) - len(labels):
-        labels.append(BandLabel(f"and {unnamed} more", lines, x.high, "right"))
-    return labels
-
-
-def _with_room(y: AxisSpec, style: FigureStyle, lines: int) -> AxisSpec:
-    part = min(NAMES_SHARE_MAX, lines * LINE_HEIGHT / max(style.height - AROUND, 50))
-    if y.log:
-        return y._replace(high=y.high * (y.high / y.low) ** (part / (1 - part)))
-    return y._replace(high=y.high + (y.high - y.low) * part / (1 - part))
-
-
-ROW_HEIGHT = 22
-ROWS_AROUND = 105
-"""Height of a figure above and below its rows [pixels]."""
-
-
-def rows_axis(rows: Sequence[str]) -> AxisSpec:
-    """Return an axis with rows of height 1."""
-    return AxisSpec("rows", "", -0.5, max(len(rows), 1) - 0.5)
-
-
-def height_of(rows: int) -> int:
-    """Return the usual height of a figure with this many rows [pixels]."""
-    return min(ROWS_AROUND + ROW_HEIGHT * max(rows, 2), 900)
-
-
-def grid(values: Array, x: AxisSpec, low: float, high: float) -> hv.Image:
-    """Return an image of (row, column), the first row on top, from ``low`` to ``high`` on the x axis; NaN is
-    transparent.
-    """
-    bounds = (low, -0.5, high, len(values) - 0.5)
-    return hv.Image(np.asarray(values, float), [x.key, "rows"], ["value"], bounds=bounds)
-
-
-def shaded(image: hv.Image, theme: Theme, high: float, is_count: bool = False) -> hv.Image:
-    """Colour an image from 0 to ``high``, with a scale beside the figure; that of a count has whole ticks."""
-    high = high if high > 0 else 1.0
-    colours = list(theme.ramp)
-    limits = (0.0, high)
-    if is_count and high < len(colours):  # a colour for each count, with its tick in the middle
-        colours = [colours[round(place)] for place in np.linspace(0, len(colours) - 1, int(high) + 1)]
-        limits = (-0.5, high + 0.5)
-    return image.opts(
-        cmap=colours,
-        clim=limits,
-        colorbar=True,
-        clabel=" ",
-        colorbar_opts={
-            "width": 10,
-            "padding": 4,
-            "major_label_text_color": theme.text,
-            "background_fill_color": theme.ground,
-            "major_tick_line_color": theme.faint,
-            "formatter": NumeralTickFormatter(format="0,0.[000]"),
-            "ticker": BasicTicker(desired_num_ticks=4, min_interval=1 if is_count else 0),
-        },
-        tools=["hover"],
-        backend="bokeh",
-    )
 
 
 @dataclass(frozen=True)
 class HatchHook:
-    """Hook that hatches boxes, so that they differ by more than colour; faintly, unless it has a ``colour``."""
+    """A hook that hatches boxes, so that they differ by more than colour. Without a ``colour`` it does so faintly."""
 
     theme: Theme
     colour: str | None = None
 
     def __call__(self, plot: Any, element: Any) -> None:
+        if self.colour:
+            stripes = {"hatch_color": self.colour, "hatch_alpha": 1.0, "hatch_scale": 16}
+        else:
+            stripes = {"hatch_color": self.theme.text, "hatch_alpha": 0.5, "hatch_scale": 8}
         renderer = plot.handles["glyph_renderer"]
-        colour = self.colour or self.theme.text
-        stripes = {"hatch_alpha": 1.0, "hatch_scale": 16} if self.colour else {"hatch_alpha": 0.5, "hatch_scale": 8}
         for glyph in (renderer.glyph, renderer.muted_glyph, renderer.nonselection_glyph, renderer.selection_glyph):
             if isinstance(glyph, Glyph):
-                glyph.update(hatch_pattern="/", hatch_color=colour, hatch_weight=1, **stripes)
+                glyph.update(hatch_pattern="/", hatch_weight=1, **stripes)

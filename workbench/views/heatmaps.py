@@ -2,26 +2,30 @@
 
 from __future__ import annotations
 
+import math
 from functools import partial
 
 import holoviews as hv
 import numpy as np
+import xarray as xr
 
 from workbench.analysis.metrics.contribution_staleness import DEFINITIONS
-from workbench.analysis.tables import Array, tables_of
+from workbench.analysis.tables import Array
 from workbench.errors import ConfigError
 from workbench.tape.schema import OPEN
 from workbench.views.figure_style import (
     AxisSpec,
     FigureStyle,
     HatchHook,
+    Layers,
     chart,
+    choose_height,
+    fill,
     grid,
-    height_of,
     margin_notes,
     public_figure,
     rows_axis,
-    shaded,
+    shade_image,
 )
 from workbench.views.lines import stretches
 from workbench.views.palette import ORANGE, Theme
@@ -30,15 +34,20 @@ from workbench.views.sources import (
     FigureSource,
     dataset,
     find_absences,
+    find_rounds,
     load_source,
     marks,
-    merged_s,
-    placed,
-    rounds_at,
+    move_bands,
+    read_merge_times_s,
 )
 
 BOXES_MAX = 4000
+"""Most boxes that `contributions` draws. Beyond that it draws a heat map of at most `COLUMNS_MAX` columns."""
 COLUMNS_MAX = 400
+CELLS_MAX = 400
+"""Most columns of the heat map of `staleness`."""
+
+# The states of a learner at a merge, and their labels
 IN, IN_ANYHOW, LEFT_OUT, ABSENT = range(4)
 WORDS = ("merged", "merged, syncing or faulty", "excluded", "down, syncing or faulty")
 
@@ -51,59 +60,77 @@ def contributions(
 
     Parameters
     ----------
-    source : tape, run folder, run, or Dataset of ``tape.wb.participation()``
-    width, height, theme : optional
-        Size [pixels]; ``light`` or ``dark``.
+    source : tape, run folder, run or Dataset
+        The run to draw, or its ``tape.wb.participation()``.
+    width, height : int, optional
+        Size [pixels]. Without a width the figure fills the available space.
+    theme : {"light", "dark"}
+        Colours of the figure.
+
+    Returns
+    -------
+    holoviews.Overlay
+        The figure. A notebook shows it, and `save` writes it to a file.
     """
-    given = load_source(source)
-    data = dataset(given, "participation", "included", "expected")
-    included = data["included"].values
-    expected = data["expected"].values
-    states = np.where(included, np.where(expected, IN, IN_ANYHOW), np.where(expected, LEFT_OUT, ABSENT))
-    merges, learners = states.shape
-    labels = [f"L{m}" for m in range(learners)]
-    style = FigureStyle.of(width, height, theme, usual=height_of(learners))
-    axes = AxisSpec("merges", "merge", 0.0, max(merges, 1)), rows_axis(labels)
-    boxes = [(row, *stretches(states[:, row])) for row in range(learners)]
-    title = "Participation in each merge"
-    if sum(len(start) for _, start, *_ in boxes) > BOXES_MAX:
-        width_ = -(-merges // COLUMNS_MAX)
-        image = grid(_shares(included, width_).T, axes[0], 0.0, width_ * -(-merges // width_))
-        layers = [shaded(image, style.theme, 1.0)]
-        title = f"Participation by learner ({width_} merges per cell)"
+    source = load_source(source)
+    data = dataset(source, "participation", "included", "expected")
+    is_included = data["included"].values
+    is_expected = data["expected"].values
+    states = np.where(is_included, np.where(is_expected, IN, IN_ANYHOW), np.where(is_expected, LEFT_OUT, ABSENT))
+    merge_count, learner_count = states.shape
+    rows = [f"L{learner}" for learner in range(learner_count)]
+    style = FigureStyle.of(width, height, theme, usual=choose_height(learner_count))
+    x_axis = AxisSpec("merges", "merge", low=0.0, high=max(merge_count, 1))
+
+    box_count = learner_count + np.count_nonzero(np.diff(states, axis=0))  # each change of state begins another box
+    if merge_count and box_count > BOXES_MAX:
+        merges_per_cell = math.ceil(merge_count / COLUMNS_MAX)
+        shares = _average_in_cells(is_included, merges_per_cell)
+        image = grid(shares.T, x_axis, low=0.0, high=merges_per_cell * len(shares))
+        layers: Layers = [shade_image(image, style.theme, high=1.0)]
+        title = f"Participation by learner ({merges_per_cell} merges per cell)"
     else:
-        layers = [_layer(boxes, state, axes, style.theme) for state in range(len(WORDS))]
-        layers = [layer for layer in layers if len(layer)]
-    injected = placed(marks(given), lambda at_s: np.searchsorted(merged_s(tables_of(given)), at_s)) if merges else []  # type: ignore[arg-type]
-    return chart(layers, style, title, axes, injected, empty="nothing was merged", rows=labels)
+        layers = _draw_states(states, style.theme)
+        title = "Participation in each merge"
+
+    bands = []
+    if merge_count and not isinstance(source, xr.Dataset):
+        bands = move_bands(marks(source), read_merge_times_s(source).searchsorted)
+    return chart(layers, style, title, (x_axis, rows_axis(rows)), bands, empty="nothing was merged", rows=rows)
 
 
-def _layer(
-    boxes: list[tuple[int, Array, Array, Array]], state: int, axes: tuple[AxisSpec, AxisSpec], theme: Theme
-) -> hv.Rectangles:
-    """Return the boxes of one state; those of learners outside the merge are hatched."""
-    parts = []
-    for row, start, stop, value in boxes:
-        in_state = value == state
-        y = len(boxes) - 1 - row
-        parts += [
-            (a, y - 0.42, b, y + 0.42) for a, b in zip(start[in_state].tolist(), stop[in_state].tolist(), strict=True)
-        ]
-    rectangles = hv.Rectangles(parts, [axes[0].key, "from", "until", axes[1].key], label=WORDS[state])
-    colour = (theme.lines[0], theme.lines[5], ORANGE, theme.grid)[state]
-    return rectangles.opts(
-        color=colour, line_alpha=0, hooks=[HatchHook(theme)] if state >= LEFT_OUT else [], backend="bokeh"
-    )
+def _draw_states(states: Array, theme: Theme) -> Layers:
+    """Draw a layer of boxes for each state in ``states``, (merge, learner). Those outside the merge are hatched."""
+    colours = {IN: theme.lines[0], IN_ANYHOW: theme.lines[5], LEFT_OUT: ORANGE, ABSENT: theme.grid}
+    layers = []
+    for state, colour in colours.items():
+        corners = _find_boxes(state == states.T, half_height=0.42)
+        if not corners:
+            continue
+        hooks = []
+        if state in (LEFT_OUT, ABSENT):
+            hooks.append(HatchHook(theme))
+        boxes = hv.Rectangles(corners, ["merges", "from", "until", "rows"], label=WORDS[state])
+        layers.append(fill(boxes, colour, hooks=hooks))
+    return layers
 
 
-def _shares(included: Array, width: int) -> Array:
-    """Return each learner's mean over stretches of merges, (stretch, learner)."""
-    starts = np.arange(0, len(included), width)
-    lengths = np.diff(np.r_[starts, len(included)])
-    return np.asarray(np.add.reduceat(included.astype(float), starts, axis=0) / lengths[:, None])
+def _find_boxes(is_set: Array, half_height: float) -> list[tuple[int, float, int, float]]:
+    """Return left, bottom, right and top of each stretch of set cells, (row, column). The first row is on top."""
+    boxes = []
+    for row, cells in enumerate(is_set):
+        y = len(is_set) - 1 - row
+        for start, stop, value in zip(*stretches(cells), strict=True):
+            if value:
+                boxes.append((start, y - half_height, stop, y + half_height))
+    return boxes
 
 
-CELLS_MAX = 400
+def _average_in_cells(is_included: Array, merges_per_cell: int) -> Array:
+    """Return the share of each cell's merges that a learner is in, (cell, learner). The last cell may have fewer."""
+    starts = np.arange(0, len(is_included), merges_per_cell)
+    lengths = np.diff(starts, append=len(is_included))
+    return np.asarray(np.add.reduceat(is_included.astype(float), starts) / lengths[:, None])
 
 
 @public_figure
@@ -121,12 +148,20 @@ def staleness(
 
     Parameters
     ----------
-    source : tape, run folder, run, or Dataset of ``tape.wb.staleness()``
+    source : tape, run folder, run or Dataset
+        The run to draw, or its ``tape.wb.staleness()``.
     measure : str
-        ``versions`` is staleness. The others draw a quantity beside it: ``steps`` (local steps), ``rounds`` and
-        ``seconds`` (base age), ``lag`` (merge lag), for merged work only; see docs/analyse/metrics.md.
-    width, height, theme : optional
-        Size [pixels]; ``light`` or ``dark``.
+        ``versions`` is staleness. The others draw a related quantity, for merged work only: ``steps`` (local steps),
+        ``rounds`` and ``seconds`` (base age), and ``lag`` (merge lag). See docs/analyse/metrics.md.
+    width, height : int, optional
+        Size [pixels]. Without a width the figure fills the available space.
+    theme : {"light", "dark"}
+        Colours of the figure.
+
+    Returns
+    -------
+    holoviews.Overlay
+        The figure. A notebook shows it, and `save` writes it to a file.
 
     Raises
     ------
@@ -135,84 +170,99 @@ def staleness(
     """
     if measure not in DEFINITIONS:
         raise ConfigError(f"measure = {measure!r}; allowed: {', '.join(DEFINITIONS)}")
-    given = load_source(source)
-    data = dataset(given, "staleness", measure)
-    is_merged = data["merge"].values >= 0
-    inside = is_merged
-    column = data[measure]
-    if measure == "versions" and "staleness_all" in data:
-        inside = data["fate"].values != OPEN
-        column = data["staleness_all"]
-    learner = data["learner"].values[inside]
-    rounds = data["round"].values[inside]
-    values, unit = _scaled(column.values[inside].astype(float), DEFINITIONS[measure].unit)
-    is_dropped = ~is_merged[inside]
-    absences = find_absences(given)
-    labels = [f"L{m}" for m in range(max([int(learner.max(initial=-1)), *absences]) + 1)]
-    style = FigureStyle.of(width, height, theme, usual=height_of(len(labels)))
-    low, step, columns = _columns(rounds)
-    across = AxisSpec("rounds", "round (global step)", low, low + step * columns)
-    layers = []
+    name, definition, unit = DEFINITIONS[measure]
+    source = load_source(source)
+    work, variable = _select_drawn_work(dataset(source, "staleness", measure), measure)
+    learners = work["learner"].values
+    rounds = work["round"].values
+    is_dropped = work["merge"].values < 0
+    values, unit_text = _scale_to_readable_unit(work[variable].values.astype(float), unit)
+
+    absences = find_absences(source)
+    last_learner = max([int(learners.max(initial=-1)), *absences])
+    rows = [f"L{learner}" for learner in range(last_learner + 1)]
+    style = FigureStyle.of(width, height, theme, usual=choose_height(len(rows)))
+    left, column_width, column_count, rounds_per_column = _choose_columns(rounds)
+    x_axis = AxisSpec("rounds", "round (global step)", low=left, high=left + column_width * column_count)
+    axes = x_axis, rows_axis(rows)
+
+    layers: Layers = []
     if np.isfinite(values).any():
-        cells = np.full((len(labels), columns), -np.inf)
-        places = learner, ((rounds - low) // step).astype(np.int64)
-        np.fmax.at(cells, places, values)
-        image = grid(np.where(np.isfinite(cells), cells, np.nan), across, low, across.high)
-        layers.append(shaded(image, style.theme, float(np.nanmax(np.r_[values, 0.0])), is_count=not unit))
+        cell_indices = learners, ((rounds - left) // column_width).astype(np.int64)
+        maxima = np.full((len(rows), column_count), np.nan)
+        np.fmax.at(maxima, cell_indices, values)
+        image = grid(maxima, x_axis, left, x_axis.high)
+        layers.append(shade_image(image, style.theme, float(np.nanmax(values)), is_count=not unit_text))
         if is_dropped.any():
-            balance = np.zeros(cells.shape)  # a cell of several contributions shows what became of most
-            np.add.at(balance, places, np.where(is_dropped, 1, -1))
-            layers.append(_hatch_cells(np.isfinite(cells) & (balance >= 0), across, style.theme))
+            balance = np.zeros(maxima.shape)  # a cell of several contributions shows what became of most
+            np.add.at(balance, cell_indices, np.where(is_dropped, 1, -1))
+            layers.append(_hatch_cells(np.isfinite(maxima) & (balance >= 0), x_axis, style.theme))
         if absences:
-            notes = [(len(labels) - 1 - m, text) for m, text in absences.items()]
-            layers.append(margin_notes(notes, (across, rows_axis(labels)), style.theme))
-    each = "" if step == _least(rounds) else f", maximum over {step / _least(rounds):.0f} rounds"
-    name, definition, _ = DEFINITIONS[measure]
-    injected = placed(marks(given), partial(rounds_at, given)) if len(values) else []
-    keys = []
+            notes = [(last_learner - learner, text) for learner, text in absences.items()]
+            layers.append(margin_notes(notes, axes, style.theme))
+
+    bands = []
+    if len(values) and not isinstance(source, xr.Dataset):
+        bands = move_bands(marks(source), partial(find_rounds, source))
+    empty = "nothing was merged"
+    if len(values):
+        empty = f"the {name} of what was merged is unknown"
+
+    remarks = []
     if is_dropped.any():
         definition = "merges of the fragment since the base"
-        keys.append("hatched: dropped")
-    if layers and any(band.kind != SETTING for band in injected):
-        keys.append(f"pale red: no {'work' if measure == 'versions' else 'merged work'} during a fault")
-    title = f"{name.capitalize()}{unit}: {definition}{each}"
-    if keys:
-        title += f" ({'; '.join(keys)})"
-    empty = f"the {name} of what was merged is unknown" if len(values) else "nothing was merged"
-    return chart(layers, style, title, (across, rows_axis(labels)), injected, empty=empty, legend=False, rows=labels)
+        remarks.append("hatched: dropped")
+    if layers and any(band.kind != SETTING for band in bands):
+        remarks.append(f"pale red: no {'work' if measure == 'versions' else 'merged work'} during a fault")
+    title = f"{name.capitalize()}{unit_text}: {definition}"
+    if rounds_per_column > 1:
+        title += f", maximum over {rounds_per_column} rounds"
+    if remarks:
+        title += f" ({'; '.join(remarks)})"
+    return chart(layers, style, title, axes, bands, empty=empty, legend=False, rows=rows)
 
 
-def _hatch_cells(is_hatched: Array, across: AxisSpec, theme: Theme) -> hv.Rectangles:
-    """Return hatching over some cells of a grid, (row, column), which leaves their colours as they are."""
-    edges = np.linspace(across.low, across.high, is_hatched.shape[1] + 1)
-    boxes = []
-    for y, cells in enumerate(is_hatched[::-1]):
-        for start, stop, is_set in zip(*stretches(cells), strict=True):
-            if is_set:
-                boxes.append((edges[start], y - 0.5, edges[stop], y + 0.5))
-    rectangles = hv.Rectangles(boxes, [across.key, "from", "until", "rows"], label="dropped")
-    hatch = HatchHook(theme, colour=ORANGE)  # it must show on both ends of the scale
-    return rectangles.opts(color="#00000000", line_alpha=0, hooks=[hatch], backend="bokeh")
+def _select_drawn_work(data: xr.Dataset, measure: str) -> tuple[xr.Dataset, str]:
+    """Return the contributions that have a measure, and its variable. Only staleness is known for dropped work."""
+    if measure == "versions" and "staleness_all" in data:
+        return data.isel(contribution=data["fate"].values != OPEN), "staleness_all"
+    return data.isel(contribution=data["merge"].values >= 0), measure
 
 
-def _scaled(values: Array, unit: str) -> tuple[Array, str]:
-    """Return values in a readable unit, and the unit in brackets."""
+def _scale_to_readable_unit(values: Array, unit: str) -> tuple[Array, str]:
+    """Return values and their unit as it follows a name. Times that are all below a second become milliseconds."""
     if unit == "1":
         return values, ""
-    return (values * 1e3, " [ms]") if np.nanmax(np.r_[values, 0.0]) < 1.0 else (values, f" [{unit}]")
+    if (values >= 1.0).any():
+        return values, f" [{unit}]"
+    return values * 1e3, " [ms]"
 
 
-def _least(rounds: Array) -> float:
-    """Return the least distance between two rounds."""
-    return float(np.diff(np.unique(rounds)).min(initial=2**31)) if len(np.unique(rounds)) > 1 else 1.0
+def _choose_columns(rounds: Array) -> tuple[float, float, int, int]:
+    """Cut the range of some rounds into at most `CELLS_MAX` columns.
 
-
-def _columns(rounds: Array) -> tuple[float, float, int]:
-    """Return the first round less half a column, the rounds in a column, and the number of columns."""
+    Returns
+    -------
+    left, column_width : float
+        The left edge of the first column, and the width of each [global steps].
+    column_count, rounds_per_column : int
+    """
+    rounds = np.unique(rounds)
     if not len(rounds):
-        return 0.0, 1.0, 1
-    least = _least(rounds)
-    count = int((rounds.max() - rounds.min()) / least) + 1
-    step = least * -(-count // CELLS_MAX)
-    low = float(rounds.min()) - least / 2
-    return low, step, int((rounds.max() - low) // step) + 1
+        return 0.0, 1.0, 1, 1
+    spacing = float(min(np.diff(rounds), default=1))  # rounds are numbered by their global steps
+    round_count = int(np.ptp(rounds) / spacing) + 1
+    rounds_per_column = math.ceil(round_count / CELLS_MAX)
+    column_width = spacing * rounds_per_column
+    left = float(rounds[0]) - spacing / 2
+    return left, column_width, int((rounds[-1] - left) // column_width) + 1, rounds_per_column
+
+
+def _hatch_cells(is_hatched: Array, x_axis: AxisSpec, theme: Theme) -> hv.Element:
+    """Draw hatching over some cells of a heat map, (row, column), which leaves their colours as they are."""
+    edges = np.linspace(x_axis.low, x_axis.high, is_hatched.shape[1] + 1)
+    corners = [(edges[start], bottom, edges[stop], top) for start, bottom, stop, top in _find_boxes(is_hatched, 0.5)]
+    corners.sort(key=lambda box: box[1])  # from the lowest row up
+    boxes = hv.Rectangles(corners, [x_axis.key, "from", "until", "rows"], label="dropped")
+    hatch = HatchHook(theme, colour=ORANGE)  # it must show on both ends of the scale
+    return fill(boxes, "#00000000", hooks=[hatch])

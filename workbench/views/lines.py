@@ -1,4 +1,4 @@
-"""Points of a line: fewer for the same picture, and moving averages of them."""
+"""Arithmetic on the points of a line: downsampling that keeps its picture, and moving averages."""
 
 from __future__ import annotations
 
@@ -14,9 +14,10 @@ POINTS_MAX = 2000
 
 
 def min_max(y: Array, most: int = POINTS_MAX) -> Array:
-    """Return the indices of at most ``most`` points: smallest and largest value of each stretch, and both ends.
+    """Return the indices of at most ``most`` points that keep a line's spikes, in order.
 
-    NaN is kept where a stretch holds nothing else.
+    The line is cut into equal stretches. The minimum and the maximum of each are kept, and both ends of the line. NaN
+    is kept only where a stretch holds nothing else.
 
     >>> spike = np.r_[np.zeros(500), 9.0, np.zeros(500)]
     >>> kept = min_max(spike, 10)
@@ -26,29 +27,34 @@ def min_max(y: Array, most: int = POINTS_MAX) -> Array:
     count = len(y)
     if count <= most:
         return np.arange(count)
-    edges = np.linspace(0, count, max(2, (most - 2) // 2) + 1).astype(np.int64)
+    stretch_count = max(2, (most - 2) // 2)
+    edges = np.linspace(0, count, stretch_count + 1).astype(np.int64)
+    stretch_of_point = np.repeat(np.arange(stretch_count), np.diff(edges))
+
+    # Sorted by stretch and then by value, each stretch begins with its extreme.
     values = np.asarray(y, float)
-    low = np.where(np.isnan(values), np.inf, values)
-    high = np.where(np.isnan(values), -np.inf, values)
-    stretch = np.repeat(np.arange(len(edges) - 1), np.diff(edges))
-    lowest = np.lexsort((low, stretch))[edges[:-1]]
-    highest = np.lexsort((-high, stretch))[edges[:-1]]
-    return np.unique(np.r_[0, lowest, highest, count - 1])
+    starts = edges[:-1]
+    minima = np.lexsort((np.where(np.isnan(values), np.inf, values), stretch_of_point))[starts]
+    maxima = np.lexsort((np.where(np.isnan(values), np.inf, -values), stretch_of_point))[starts]
+    return np.unique(np.r_[0, minima, maxima, count - 1])
 
 
 def evenly(count: int, most: int = POINTS_MAX) -> Array:
-    """Return at most ``most`` evenly spread indices, both ends included, for data that only rise."""
-    return np.unique(np.linspace(0, count - 1, min(count, most)).astype(np.int64)) if count else np.arange(0)
+    """Return at most ``most`` evenly spread indices below ``count``, both ends included, for data without spikes."""
+    return np.unique(np.linspace(0, count - 1, min(count, most)).astype(np.int64))
 
 
 def stretches(values: Array) -> tuple[Array, Array, Array]:
-    """Return runs of equal values.
+    """Find the stretches of equal consecutive values.
 
     Returns
     -------
-    start, stop : ndarray (run,)
-    value : ndarray (run,)
+    start, stop : ndarray (stretch,)
+        The first index of each, and the first behind it.
+    value : ndarray (stretch,)
 
+    Examples
+    --------
     >>> [part.tolist() for part in stretches(np.array([1, 1, 0, 0, 0]))]
     [[0, 2], [2, 5], [1, 0]]
     """
@@ -59,17 +65,26 @@ def stretches(values: Array) -> tuple[Array, Array, Array]:
 
 
 def covered(low: Array, high: Array, edges: Array) -> Array:
-    """Return the share of each bin that boxes cover, (bin,) from 0 to 1; the boxes are in order and do not overlap."""
+    """Return the share of each bin that some spans cover, (bin,), from 0 to 1.
+
+    Parameters
+    ----------
+    low, high : array (span,)
+        Starts and ends of the spans, which are in order and do not overlap.
+    edges : array (bin + 1,)
+    """
     if not len(low):
         return np.zeros(len(edges) - 1)
     high = np.maximum(high, low)
     lengths = high - low
+
+    # The length covered so far rises within a span and is level between two, so it can be interpolated.
     knots = high.repeat(2)
     knots[0::2] = low
-    so_far = lengths.cumsum().repeat(2)
-    so_far[0::2] -= lengths
-    at_edges = np.interp(edges, np.maximum.accumulate(knots), so_far)
-    shares: Array = (at_edges[1:] - at_edges[:-1]) / (edges[1:] - edges[:-1])
+    covered_at_knots = lengths.cumsum().repeat(2)
+    covered_at_knots[0::2] -= lengths
+    covered_at_edges = np.interp(edges, np.maximum.accumulate(knots), covered_at_knots)
+    shares: Array = np.diff(covered_at_edges) / np.diff(edges)
     return shares.clip(0.0, 1.0)
 
 
@@ -81,11 +96,17 @@ def smoothed(values: Array, smooth: float) -> Array:
     """Return the exponential moving average, in which every value has its full weight from the start.
 
     ``m_n = sum_i smooth^(n - i) v_i / sum_i smooth^(n - i)`` over the finite values up to n. So a series of equal
-    values stays as it is (the correction of Adam, Kingma and Ba 2015). Raises ConfigError: for another ``smooth``.
+    values stays as it is (the correction of Adam, Kingma and Ba 2015).
 
-    values: (value,) values that are not finite are skipped
-    smooth: weight of the past, from 0 (the values themselves) to below 1
+    Parameters
+    ----------
+    values : array (value,)
+        Those that are not finite are skipped. The average is NaN before the first finite one.
+    smooth : float
+        The decay, from 0, which gives the values themselves, to below 1. Any other raises `ConfigError`.
 
+    Examples
+    --------
     >>> smoothed(np.array([2.0, 2.0, 2.0]), 0.9).tolist(), smoothed(np.array([0.0, 3.0]), 0.5).tolist()
     ([2.0, 2.0, 2.0], [0.0, 2.0])
     """
@@ -104,6 +125,6 @@ def smoothed(values: Array, smooth: float) -> Array:
 
 
 def check_smooth(smooth: float) -> None:
-    """Raise a ConfigError unless ``smooth`` is valid."""
+    """Raise `ConfigError` unless ``smooth`` is a valid decay of `smoothed`."""
     if not 0 <= smooth < 1:
         raise ConfigError(f"smooth = {smooth!r}; allowed: 0 (as it is) to below 1, as in smooth=0.9")

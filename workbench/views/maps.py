@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import textwrap
-from collections.abc import Iterator, Sequence
 from typing import Any
 
 import holoviews as hv
@@ -13,7 +12,7 @@ from workbench.reporting.finding import PROVISOS
 from workbench.reporting.result_table import ResultRow
 from workbench.sweeps.maps import StudyMap, judge_map
 from workbench.sweeps.regimes import BETTER, FAILED, WORSE
-from workbench.views.figure_style import AxisSpec, FigureStyle, chart, public_figure
+from workbench.views.figure_style import AxisSpec, FigureStyle, Layers, chart, fill, public_figure
 from workbench.views.palette import BLUE, PURPLE, VERMILLION, Theme
 from workbench.views.run_sets import open_study, require_number
 from workbench.views.sources import plain_name
@@ -29,6 +28,8 @@ LETTERS_MAX = 20
 """Longest line of a label."""
 NOTE_LETTERS_MAX = 70
 """Longest line of a note below the axis."""
+
+# Opacity of a tile
 FAINTEST = 0.2
 STRONGEST = 0.55
 DECADES = 2
@@ -53,13 +54,21 @@ def regime_map(
 
     Parameters
     ----------
-    source : Dataset of `workbench.sweep` or `workbench.example_map`, or the source of `workbench.open_runs`
+    source : Dataset, or any source of `workbench.open_runs`
+        The runs, as from `workbench.sweep` or `workbench.example_map`.
     variable : str
-        The figure to compare, such as ``goodput``.
+        The value to compare, such as ``goodput``.
     over : str, optional
         The setting that is the choice; by default the first. The other one is the regime.
-    width, height, theme : optional
-        Size [pixels]; ``light`` or ``dark``.
+    width, height : int, optional
+        Size [pixels].
+    theme : {"light", "dark"}
+        Colours of the figure.
+
+    Returns
+    -------
+    holoviews.Overlay
+        The figure. A notebook shows it, and `save` writes it to a file.
 
     Raises
     ------
@@ -74,58 +83,89 @@ def regime_map(
 def draw_map(
     study: StudyMap, width: int | None = None, height: int | None = None, theme: str = "light", provisos: bool = True
 ) -> hv.Overlay:
-    """Draw a judged map; with ``provisos`` its gravest caveats and what else varies stand below it."""
-    choices = [cell.name for cell in study.regimes[0].cells]
-    width = width or max(WIDTH_MIN_PX, AXES_PX + TILE_WIDTH_PX * len(study.regimes))
-    style = FigureStyle.of(width, height, theme, AXES_PX + TILE_HEIGHT_PX * len(choices))
-    below = [name_setting(study.regime_key), *(_list_provisos(study) if provisos else ())]
-    across = AxisSpec("regime", plain_name("\n".join(below)), -0.5, len(study.regimes) - 0.5)
-    down = AxisSpec("choice", plain_name(name_setting(study.choice_key)), 0.5 - len(choices), 0.5)
-    ticks = {
-        "xticks": [(column, _wrap_label(regime.name)) for column, regime in enumerate(study.regimes)],
+    """Draw a judged map, with a column for each regime and a row for each choice.
+
+    Parameters
+    ----------
+    study : StudyMap
+    width, height, theme : optional
+        As in `regime_map`. By default the size follows from the number of tiles.
+    provisos : bool
+        Whether its gravest caveats, and the other settings that vary, are listed below the x axis.
+    """
+    regimes = study.regimes
+    choices = [cell.name for cell in regimes[0].cells]
+    width = width or max(WIDTH_MIN_PX, AXES_PX + TILE_WIDTH_PX * len(regimes))
+    style = FigureStyle.of(width, height, theme, usual=AXES_PX + TILE_HEIGHT_PX * len(choices))
+
+    label_lines = [name_setting(study.regime_key)]
+    if provisos:
+        label_lines += _list_provisos(study)
+    x_axis = AxisSpec("regime", plain_name("\n".join(label_lines)), low=-0.5, high=len(regimes) - 0.5)
+    y_axis = AxisSpec("choice", plain_name(name_setting(study.choice_key)), low=0.5 - len(choices), high=0.5)
+    options = {
+        "xticks": [(column, _wrap_label(regime.name)) for column, regime in enumerate(regimes)],
         "yticks": [(-row, _wrap_label(name)) for row, name in enumerate(choices)],
+        "show_grid": False,
+        "default_tools": ["save"],
+        "active_tools": [],
+        "shared_axes": False,
     }
-    tiles = [
-        (column, -row, cell) for column, regime in enumerate(study.regimes) for row, cell in enumerate(regime.cells)
-    ]
     title = plain_name(f"Paired difference in {study.quantity}, with 95 % intervals")
-    options = {**ticks, "show_grid": False, "default_tools": ["save"], "active_tools": [], "shared_axes": False}
-    layers = list(_draw_tiles(tiles, style.theme))
-    return chart(layers, style, title, (across, down), legend=False, more=options, tight=True)
+    layers = _draw_tiles(study, style.theme)
+    return chart(layers, style, title, (x_axis, y_axis), legend=False, more=options, tight=True)
 
 
-def _list_provisos(study: StudyMap) -> Iterator[str]:
-    for code, text in (
-        PROVISOS | {"missing_data": "judged from an incomplete Dataset", "grid_edge": "tuned at an edge"}
-    ).items():
-        if names := [regime.name for regime in study.regimes if code in dict(regime.finding.caveats)]:
-            yield f"({text})" if len(names) == len(study.regimes) else f"({'; '.join(names)}: {text})"
+def _list_provisos(study: StudyMap) -> list[str]:
+    """Return a line for each grave caveat, with its regimes unless all have it, and lines for what else varies."""
+    texts = PROVISOS | {"missing_data": "judged from an incomplete Dataset", "grid_edge": "tuned at an edge"}
+    lines = []
+    for code, text in texts.items():
+        names = [regime.name for regime in study.regimes if code in dict(regime.finding.caveats)]
+        if len(names) == len(study.regimes):
+            lines.append(f"({text})")
+        elif names:
+            lines.append(f"({'; '.join(names)}: {text})")
     if study.varied:
         settings = ", ".join(setting.name for setting in study.varied)
-        yield from textwrap.wrap(f"(also varied: {settings})", NOTE_LETTERS_MAX)
+        lines += textwrap.wrap(f"(also varied: {settings})", NOTE_LETTERS_MAX)
+    return lines
 
 
 def _wrap_label(label: str) -> str:
     return plain_name(textwrap.fill(label, LETTERS_MAX, max_lines=3, placeholder="…"))
 
 
-def _draw_tiles(tiles: Sequence[tuple[int, int, ResultRow]], theme: Theme) -> Iterator[hv.Element]:
-    largest = max((abs(cell.difference) for *_, cell in tiles if cell.outcome in (BETTER, WORSE)), default=0.0)
-    boxes = [(x - 0.485, y - 0.465, x + 0.485, y + 0.465, _shade_tile(cell, largest, theme)) for x, y, cell in tiles]
-    rectangles = hv.Rectangles(boxes, ["regime", "choice", "regime_end", "choice_end"], "shade")
-    yield rectangles.opts(color="shade", line_alpha=0, backend="bokeh")
-    outcomes = [(x, y + 0.16, cell.outcome) for x, y, cell in tiles]
-    numbers = [(x, y - 0.18, cell.difference_text or cell.value) for x, y, cell in tiles]
+def _draw_tiles(study: StudyMap, theme: Theme) -> Layers:
+    """Draw a tile for each cell, with its outcome above its number. The first row is at y = 0, and the others below."""
+    tiles = [(x, -row, cell) for x, regime in enumerate(study.regimes) for row, cell in enumerate(regime.cells)]
+    largest = max((abs(cell.difference) for _, _, cell in tiles if cell.outcome in (BETTER, WORSE)), default=0.0)
+    boxes = []
+    outcomes = []
+    numbers = []
+    for x, y, cell in tiles:
+        boxes.append((x - 0.485, y - 0.465, x + 0.485, y + 0.465, _shade_tile(cell, largest, theme)))
+        outcomes.append((x, y + 0.16, cell.outcome))
+        numbers.append((x, y - 0.18, cell.difference_text or cell.value))
+
+    layers = [fill(hv.Rectangles(boxes, ["regime", "choice", "regime_end", "choice_end"], "shade"), "shade")]
     for texts, size in ((outcomes, "11pt"), (numbers, "9pt")):
         labels = hv.Labels(texts, ["regime", "choice"], "text")
-        yield labels.opts(text_color=theme.text, text_font_size=size, background_fill_alpha=0, backend="bokeh")
+        layers.append(labels.opts(text_color=theme.text, text_font_size=size, background_fill_alpha=0, backend="bokeh"))
+    return layers
 
 
 def _shade_tile(cell: ResultRow, largest: float, theme: Theme) -> str:
-    """Return a colour as #RRGGBBAA: a translucent tile suits either theme of the page that shows it."""
-    opacity = 0.06 if cell.is_reference else FAINTEST
+    """Return a colour as #RRGGBBAA: a translucent tile suits either theme of the page that shows it.
+
+    ``largest`` is the magnitude of the largest conclusive difference in the map.
+    """
+    opacity = FAINTEST
+    if cell.is_reference:
+        opacity = 0.06
     if cell.outcome == FAILED:
         opacity = STRONGEST
     elif cell.outcome in (BETTER, WORSE):
-        opacity += (STRONGEST - FAINTEST) * max(0.0, 1 + math.log10(abs(cell.difference) / largest) / DECADES)
+        strength = 1 + math.log10(abs(cell.difference) / largest) / DECADES
+        opacity += (STRONGEST - FAINTEST) * max(0.0, strength)
     return f"{COLOURS.get(cell.outcome, theme.faint)}{round(255 * opacity):02x}"

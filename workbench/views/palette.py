@@ -22,9 +22,16 @@ PURPLE = "#CC79A7"
 class Theme(NamedTuple):
     """Colours of a figure.
 
-    ground, text, grid, faint: background, letters and axes, grid lines, and what stands behind the data
-    lines: colours of lines, in order; all stand out from the background
-    ramp: from nothing to much
+    Attributes
+    ----------
+    ground, text, grid
+        Of the background, of letters, and of grid lines.
+    faint
+        Of axes, and of whatever stands behind the data.
+    lines
+        Of lines, in order. All stand out from the background.
+    ramp
+        Of a heat map, from its lowest value to its highest.
     """
 
     name: str
@@ -37,22 +44,22 @@ class Theme(NamedTuple):
 
 
 LIGHT = Theme(
-    "light",
-    "#ffffff",
-    "#24292f",
-    "#e7eaee",
-    "#9aa4af",
-    (BLUE, ORANGE, GREEN, PURPLE, VERMILLION, SKY, "#6e7781"),
-    ("#e8f2fa", "#b9d9ee", "#7fbbe0", "#3f94c8", "#0072B2", "#004a78"),
+    name="light",
+    ground="#ffffff",
+    text="#24292f",
+    grid="#e7eaee",
+    faint="#9aa4af",
+    lines=(BLUE, ORANGE, GREEN, PURPLE, VERMILLION, SKY, "#6e7781"),
+    ramp=("#e8f2fa", "#b9d9ee", "#7fbbe0", "#3f94c8", "#0072B2", "#004a78"),
 )
 DARK = Theme(
-    "dark",
-    "#16191d",
-    "#dfe4ea",
-    "#2b3138",
-    "#7d8792",
-    (SKY, ORANGE, "#2bbd93", PURPLE, "#f07a2a", YELLOW, "#b4bcc6"),
-    ("#1b3243", "#1f5375", "#2478a8", "#3d9bd1", "#7cc4ee", "#cdeaff"),
+    name="dark",
+    ground="#16191d",
+    text="#dfe4ea",
+    grid="#2b3138",
+    faint="#7d8792",
+    lines=(SKY, ORANGE, "#2bbd93", PURPLE, "#f07a2a", YELLOW, "#b4bcc6"),
+    ramp=("#1b3243", "#1f5375", "#2478a8", "#3d9bd1", "#7cc4ee", "#cdeaff"),
 )
 THEMES = {theme.name: theme for theme in (LIGHT, DARK)}
 QUIET = {"light": "#57606a", "dark": "#a3adb8"}
@@ -81,7 +88,7 @@ FATES = {
 
 
 def theme_of(name: str) -> Theme:
-    """Return the theme of this name. Raises ConfigError: for another name."""
+    """Return the theme of this name, or raise `ConfigError`."""
     if name not in THEMES:
         raise ConfigError(f"theme = {name!r}; allowed: {', '.join(THEMES)}")
     return THEMES[name]
@@ -94,10 +101,12 @@ def line_colour(theme: Theme, number: int) -> str:
 
 def line_dash(theme: Theme, number: int) -> str:
     """Return the dashes of a line by its number: they distinguish lines of one colour."""
-    return ("solid", "dashed", "dotted", "dotdash")[number // len(theme.lines) % 4]
+    repetition = number // len(theme.lines)  # of its colour
+    return ("solid", "dashed", "dotted", "dotdash")[repetition % 4]
 
 
 def apply_theme(figure: Any, theme: Theme) -> None:
+    """Give a Bokeh figure the colours of a theme."""
     figure.background_fill_color = figure.border_fill_color = theme.ground
     figure.outline_line_color = theme.grid
     if figure.title is not None:

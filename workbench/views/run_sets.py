@@ -27,12 +27,16 @@ from workbench.sweeps.pairs import find_dimension
 from workbench.sweeps.verdicts import pair_level, read_judged_losses, verdict
 from workbench.views.effects import draw_costs
 from workbench.views.figure_style import (
+    AxisPair,
     AxisSpec,
     FigureStyle,
+    Layers,
     Series,
     axis,
     chart,
-    dims,
+    draw_dots,
+    draw_error_bars,
+    draw_zero_line,
     line,
     public_figure,
     series_layers,
@@ -47,12 +51,41 @@ ValueNames = Mapping[str, Sequence[str]]
 """By dimension, a name for each of its values, in the order of its coordinate."""
 
 
-def by_setting(
-    runs: xr.Dataset, apart: tuple[str, ...], value_names: ValueNames | None = None
-) -> Iterator[tuple[str, xr.Dataset]]:
-    """Yield a label and the runs of each combination along the dimensions ``apart``.
+def open_study(source: Any, variable: str = "val_loss") -> xr.Dataset:
+    """Return a Dataset, its file, or any source of `open_runs` on a grid, for a figure of one ``variable``."""
+    if is_saved(source):
+        source = load_saved(source, variable)
+    if isinstance(source, xr.Dataset):
+        return on_grid(update_study(source))
+    return on_grid(open_runs(source))
 
-    The label names each value that varies: as in ``value_names``, or else as "key=value" or by its run's folder.
+
+def require_number(runs: xr.Dataset, variable: str) -> xr.DataArray:
+    """Return a variable that has one number for each run, or raise `ConfigError`."""
+    numeric = [str(name) for name, column in runs.items() if column.dtype.kind == "f"]
+    if variable not in numeric:
+        raise ConfigError(f"{variable!r} is not a number of these runs; allowed: {', '.join(numeric)}")
+    column = runs[variable]
+    for dim in (TARGET, *CURVES):
+        if dim in column.dims:
+            raise ConfigError(f"{variable} has a value for each {dim}; choose one, as in runs.sel({dim}=…)")
+    refuse_repeated_runs(column)
+    return column
+
+
+def by_setting(
+    runs: xr.Dataset, apart: Sequence[str], value_names: ValueNames | None = None
+) -> Iterator[tuple[str, xr.Dataset]]:
+    """Yield a label and the runs of each combination of settings.
+
+    Parameters
+    ----------
+    runs : xarray.Dataset
+    apart : sequence of str
+        The dimensions whose values are combined. The last one changes fastest.
+    value_names : mapping, optional
+        Names of values for the label. Without one, a value is named as "key=value", or a run by its folder. A
+        dimension with a single value is not named.
     """
     varied_dims = [dim for dim in apart if runs.sizes[dim] > 1]
     for index in np.ndindex(*(runs.sizes[dim] for dim in apart)):
@@ -69,6 +102,13 @@ def by_setting(
         yield plain_name(", ".join(labels)), cell
 
 
+def _list_settings(column: xr.DataArray) -> list[str]:
+    return [str(dim) for dim in column.dims if dim != SEED]
+
+
+# Loss curves
+
+
 def loss_of_runs(
     runs: xr.Dataset,
     x: str,
@@ -78,51 +118,88 @@ def loss_of_runs(
     logged: str = "",
     value_names: ValueNames | None = None,
 ) -> hv.Overlay:
-    """Draw the mean validation loss of each setting in a band from its lowest to its highest seed.
+    """Draw the mean validation loss of each setting, in a band from its lowest to its highest seed.
 
-    A line ends with its shortest seed: beyond that the mean would jump. Failed runs are left out, and counted.
-    With ``colour_by`` the colour tells that setting's value, and the dashes tell the others.
-    The variable ``logged`` is drawn in place of the loss. ``value_names`` replace "key=value" in the legend.
+    A line ends with its shortest seed, since beyond that the mean would jump. Failed runs are left out, and counted.
+
+    Parameters
+    ----------
+    runs : xarray.Dataset
+        Of a sweep or of `workbench.open_runs`. If it lacks the curves, they are read from the runs' folders.
+    x, x_label : str
+        The dimension on the x axis, ``tokens_processed`` or ``time_s``, and its label.
+    style : FigureStyle
+    colour_by : str, optional
+        A setting whose value chooses the colour. The dashes then tell the other settings apart.
+    logged : str, optional
+        A logged value to draw in place of the loss.
+    value_names : mapping, optional
+        Names of values that replace "key=value" in the legend.
     """
     if x not in CURVES:
         raise ConfigError(f"x = {x!r}; allowed for many runs: {', '.join(CURVES)}")
-    runs = runs if CURVES[x] in runs else open_runs(runs)
-    name = logged + SUFFIXES[x] if logged else CURVES[x]
-    title = plain_name(logged) or "validation loss"
-    if x not in runs[name].dims:
+    if CURVES[x] not in runs:
+        runs = open_runs(runs)
+    if logged:
+        variable = logged + SUFFIXES[x]
+        quantity = y_label = plain_name(logged)
+    else:
+        variable = CURVES[x]
+        quantity = "validation loss"
+        y_label = plain_name(f"{quantity} [{runs[variable].attrs.get('units', 'nats')}]")
+    if x not in runs[variable].dims:
         raise ConfigError(f"one {x} is selected, which leaves no curve to draw; wb.views.effect draws such values")
+
     points = runs[x].values
-    apart = tuple(str(dim) for dim in runs[name].dims if dim not in (SEED, x))
-    lines = {}
-    for number, (label, cell) in enumerate(by_setting(runs, apart, value_names)):
-        seeds = np.atleast_2d(cell[name].transpose(..., x).values)
-        curves = seeds[np.isfinite(seeds).any(1)]
-        shared = np.isfinite(curves).all(0)
-        count = f"n={len(curves)}" if len(curves) == len(seeds) else f"n={len(curves)} of {len(seeds)}"
-        label = label or title
-        if len(curves):
-            lines[number] = (f"{label} ({count})" if len(seeds) > 1 else label, points[shared], curves[:, shared])
-    values = np.concatenate([[], *(curves.ravel() for *_, curves in lines.values())])
-    unit = runs[name].attrs.get("units", "nats")
-    axes = (
-        axis(x, x_label, points, room=0.02),
-        axis("loss", title if logged else plain_name(f"{title} [{unit}]"), values),
-    )
-    layers: list[hv.Element] = []
-    for number, (label, at, curves) in lines.items():
-        colour = number
-        dash = ""
-        if colour_by in apart:
-            sizes = [runs.sizes[dim] for dim in apart]
-            index = [int(place) for place in np.unravel_index(number, sizes)]
-            colour = index.pop(apart.index(colour_by))
-            sizes.pop(apart.index(colour_by))
-            dash = DASHES[int(np.ravel_multi_index(index, sizes)) % len(DASHES)] if index else DASHES[0]
-        series = Series(colour, label, at, curves.mean(0), curves.min(0), curves.max(0))
+    sizes = {dim: runs.sizes[dim] for dim in _list_settings(runs[variable]) if dim != x}
+    all_series = []
+    for number, (label, cell) in enumerate(by_setting(runs, list(sizes), value_names)):
+        curves = np.atleast_2d(cell[variable].transpose(..., x).values)  # (seed, point)
+        if np.isfinite(curves).any():
+            all_series.append(_average_seeds(number, label or quantity, points, curves))
+    bounds = np.concatenate([[], *(np.r_[series.low, series.high] for series in all_series)])
+    axes = axis(x, x_label, points, room=0.02), axis("loss", y_label, bounds)
+
+    layers: Layers = []
+    for series in all_series:
+        dash = None
+        if colour_by in sizes:
+            colour_number, dash = _choose_colour_and_dash(series.number, sizes, colour_by)
+            series = series._replace(number=colour_number)
         layers += series_layers(series, axes, style.theme, dash)
-    has_losses = "val_loss" in runs and bool(runs["val_loss"].notnull().any()) and not len(points)
-    empty = "the curves were not saved, and the runs' folders are gone" if has_losses else "nothing was evaluated"
+
+    empty = "nothing was evaluated"
+    if "val_loss" in runs and runs["val_loss"].notnull().any() and not len(points):
+        empty = "the curves were not saved, and the runs' folders are gone"
     return chart(layers, style, "Validation loss", axes, empty=empty)
+
+
+def _average_seeds(number: int, label: str, points: Array, curves: Array) -> Series:
+    """Return the mean of those ``curves``, (seed, point), that have any value, at the points that they all have."""
+    seed_count = len(curves)
+    curves = curves[np.isfinite(curves).any(1)]
+    if len(curves) < seed_count:
+        label += f" (n={len(curves)} of {seed_count})"
+    elif seed_count > 1:
+        label += f" (n={seed_count})"
+    is_shared = np.isfinite(curves).all(0)
+    curves = curves[:, is_shared]
+    return Series(number, label, x=points[is_shared], mean=curves.mean(0), low=curves.min(0), high=curves.max(0))
+
+
+def _choose_colour_and_dash(number: int, sizes: dict[str, int], colour_by: str) -> tuple[int, str]:
+    """Return the colour's number and the dashes of the combination ``number``, as `by_setting` counts them."""
+    positions = np.unravel_index(number, list(sizes.values()))
+    dash_number = 0  # counts the combinations of the other settings
+    for dim, position in zip(sizes, map(int, positions), strict=True):
+        if dim == colour_by:
+            colour_number = position
+        else:
+            dash_number = dash_number * sizes[dim] + position
+    return colour_number, DASHES[dash_number % len(DASHES)]
+
+
+# A final value over a setting
 
 
 @public_figure
@@ -143,13 +220,21 @@ def effect(
 
     Parameters
     ----------
-    source : Dataset of `workbench.sweep` or `workbench.open_runs`, or the source of `workbench.open_runs`
+    source : Dataset, or any source of `workbench.open_runs`
+        The runs, as from `workbench.sweep` or `workbench.open_runs`, or a result of `workbench.effect`.
     variable : str
-        The figure, such as ``goodput``, or ``tokens_to_loss`` of a selected ``target_loss``.
+        The value to draw, such as ``goodput``, or ``tokens_to_loss`` of a selected ``target_loss``.
     over : str, optional
-        The setting; by default the one with the most values.
-    width, height, theme : optional
-        Size [pixels]; ``light`` or ``dark``.
+        The setting on the x axis; by default the one with the most values.
+    width, height : int, optional
+        Size [pixels]. Without a width the figure fills the available space.
+    theme : {"light", "dark"}
+        Colours of the figure.
+
+    Returns
+    -------
+    holoviews.Overlay
+        The figure. A notebook shows it, and `save` writes it to a file.
 
     Raises
     ------
@@ -157,23 +242,41 @@ def effect(
         The runs lack the variable or the setting, or form no grid.
     """
     if isinstance(source, xr.Dataset) and "loss_difference" in source:
-        curve = "loss_difference" if variable == "val_loss" else variable
-        return draw_costs(source, curve, FigureStyle.of(width, height, theme))
+        if variable == "val_loss":
+            variable = "loss_difference"
+        return draw_costs(source, variable, FigureStyle.of(width, height, theme))
+
     runs = open_study(source, variable)
     variable = resolve_bytes(runs, variable)
     column = require_number(runs, variable)
-    settings = [str(dim) for dim in column.dims if dim != SEED]
+    settings = _list_settings(column)
     if not settings:
         raise ConfigError("no setting differs between these runs, so there is no effect to draw")
-    key = find_dimension(over, column) if over else max(settings, key=column.sizes.__getitem__)
-    heading = f"Effect of {plain_name(documented_key(key))} (95 % intervals)"
-    return _over_setting(runs, variable, key, FigureStyle.of(width, height, theme), heading)
+    key = max(settings, key=column.sizes.__getitem__)
+    if over:
+        key = find_dimension(over, column)
+    title = f"Effect of {plain_name(documented_key(key))} (95 % intervals)"
+    return _draw_over_setting(runs, variable, key, FigureStyle.of(width, height, theme), title)
 
 
 def paired_differences(runs: xr.Dataset, variable: str, over: str, reference: Any = None) -> tuple[xr.Dataset, Any]:
-    """Return a variable minus that of the same seed at a reference value, and that value.
+    """Subtract from a variable that of the same seed at a reference value of a setting.
 
-    Other settings are averaged over, as in a verdict. By default the reference is the best value, or else the first.
+    Parameters
+    ----------
+    runs : xarray.Dataset
+    variable : str
+    over : str
+        The setting. Other settings are averaged over, as in a verdict.
+    reference : optional
+        A value of the setting. By default it is the best one, or the first if the variable has no better direction.
+
+    Returns
+    -------
+    differences : xarray.Dataset
+        Has the ``variable``, over the setting and the seeds.
+    reference
+        The value that was taken.
     """
     column = runs[variable]
     if reference is None and column.attrs.get("better") in ("lower", "higher"):
@@ -181,9 +284,11 @@ def paired_differences(runs: xr.Dataset, variable: str, over: str, reference: An
         reference = (answer.finding.leading or answer.between)[0]
     elif reference is None:
         reference = column[over].values[0]
-    means = column.mean([dim for dim in column.dims if dim not in (over, SEED)], skipna=False)
+
     if judged_as(runs, variable) == "val_loss":
         means = read_judged_losses(runs, over, reference, variable)
+    else:
+        means = column.mean([dim for dim in column.dims if dim not in (over, SEED)], skipna=False)
     differences = means - means.sel({over: reference}, drop=True)
     return xr.Dataset({variable: differences.assign_attrs(column.attrs, long_name="difference")}), reference
 
@@ -191,98 +296,91 @@ def paired_differences(runs: xr.Dataset, variable: str, over: str, reference: An
 def differences_of_runs(
     runs: xr.Dataset, variable: str, over: str, style: FigureStyle, reference: Any = None
 ) -> hv.Overlay:
-    """Draw `paired_differences` with the intervals of the findings: a bar that crosses zero is inconclusive."""
+    """Draw paired differences with the intervals of the findings, so a bar that crosses zero is inconclusive.
+
+    Parameters
+    ----------
+    runs, variable, over, reference
+        As in `paired_differences`.
+    style : FigureStyle
+    """
     differences, reference = paired_differences(runs, variable, over, reference)
-    heading = f"Paired difference from {plain_name(str(reference))}"
-    return _over_setting(differences, variable, over, style, heading, pair_level(runs[variable]))
+    title = f"Paired difference from {plain_name(reference)}"
+    return _draw_over_setting(differences, variable, over, style, title, paired_level=pair_level(runs[variable]))
 
 
-def _over_setting(
-    runs: xr.Dataset,
-    variable: str,
-    key: str,
-    style: FigureStyle,
-    heading: str,
-    paired_level: float | None = None,
+def _draw_over_setting(
+    runs: xr.Dataset, variable: str, key: str, style: FigureStyle, title: str, paired_level: float | None = None
 ) -> hv.Overlay:
-    """Draw seeds, means and 95 % intervals; with ``paired_level``, differences around zero at that coverage."""
+    """Draw the seeds of a variable, their means and their 95 % intervals over the setting ``key``.
+
+    With ``paired_level``, the variable holds paired differences. They get intervals of that coverage and a zero line.
+    """
     column = runs[variable]
-    labels = runs[key].values.tolist()
-    settings = [str(dim) for dim in column.dims if dim != SEED]
+    values = runs[key].values.tolist()
+    other_settings = [dim for dim in _list_settings(column) if dim != key]
+    seeds_by_label = {}  # (value, seed)
+    intervals_by_label = {}  # (value, 3)
+    for label, cell in by_setting(runs, other_settings):
+        seeds = cell[variable].transpose(key, ...).values.astype(float).reshape(len(values), -1)
+        seeds_by_label[label] = seeds
+        intervals_by_label[label] = np.array([_estimate_interval(row, paired_level) for row in seeds])
 
-    def interval(seeds: Array) -> tuple[float, float, float]:
-        if paired_level is None:
-            return mean_interval(seeds.tolist())
-        return mean_interval(seeds[np.isfinite(seeds)].tolist(), paired_level)
-
-    cells = by_setting(runs, tuple(dim for dim in settings if dim != key))
-    series = {
-        label: cell[variable].transpose(key, ...).values.astype(float).reshape(len(labels), -1) for label, cell in cells
-    }
-    intervals = {label: np.array([interval(seeds) for seeds in values]) for label, values in series.items()}
-    title = column.attrs.get("long_name", variable)
+    y_label = column.attrs.get("long_name", variable)
     unit = column.attrs.get("units", "1")
-    shown = np.concatenate([values.ravel() for values in (*series.values(), *intervals.values())])
-    up = axis(
-        variable if variable.isidentifier() else "value",
-        plain_name(title if unit == "1" else f"{title} [{unit}]"),
-        shown,
-    )
-    across, places, options = _setting_axis(key, labels)
-    layers: list[hv.Element] = []
-    for number, (label, values) in enumerate(series.items()):
-        at = places if are_numbers(labels) else places + SIDE_BY_SIDE * (number - (len(series) - 1) / 2) / len(series)
-        order = np.argsort(at)
-        colour = line_colour(style.theme, number)
-        layers += _marks(at[order], values[order], intervals[label][order], (across, up), label, colour)
-        if are_numbers(labels) and paired_level is None:
-            layers.append(line(at[order], intervals[label][order, 0], (across, up), label, colour, width=1.5))
+    if unit != "1":
+        y_label = f"{y_label} [{unit}]"
+    all_numbers = np.hstack([*seeds_by_label.values(), *intervals_by_label.values()])
+    y_axis = axis(variable if variable.isidentifier() else "value", plain_name(y_label), all_numbers)
+    x_axis, positions, options = _build_setting_axis(key, values)
+    axes = x_axis, y_axis
+
+    layers = []
     if paired_level is not None:
-        ends = np.array([across.low, across.high])
-        layers.insert(0, line(ends, np.zeros(2), (across, up), "", "#888888", width=1, line_dash="dashed"))
-    drawn = layers if np.isfinite(shown).any() else []
+        layers.append(draw_zero_line(axes, "#888888", line_dash="dashed"))
+    order = np.argsort(positions)
+    series_count = len(seeds_by_label)
+    for number, (label, seeds) in enumerate(seeds_by_label.items()):
+        x = positions[order]
+        if not are_numbers(values):
+            x += SIDE_BY_SIDE * (number - (series_count - 1) / 2) / series_count
+        colour = line_colour(style.theme, number)
+        intervals = intervals_by_label[label][order]
+        layers += _draw_seeds_and_means(x, seeds[order], intervals, axes, label, colour)
+        if are_numbers(values) and paired_level is None:
+            layers.append(line(x, intervals[:, 0], axes, label, colour, width=1.5))  # through the means
+
+    if not np.isfinite(all_numbers).any():
+        layers = []
     empty = f"no run has a {plain_name(variable)}"
-    return chart(drawn, style, heading, (across, up), empty=empty, legend=len(series) > 1, more=options)
+    return chart(layers, style, title, axes, empty=empty, legend=series_count > 1, more=options)
 
 
-def open_study(source: Any, variable: str = "val_loss") -> xr.Dataset:
-    """Return a Dataset, its file, or any source of `open_runs` on a grid, for a figure of one ``variable``."""
-    source = load_saved(source, variable) if is_saved(source) else source
-    return on_grid(update_study(source) if isinstance(source, xr.Dataset) else open_runs(source))
+def _estimate_interval(seeds: Array, paired_level: float | None) -> tuple[float, float, float]:
+    """Return the mean of some seeds and the ends of its interval. Only paired differences skip failed seeds."""
+    if paired_level is None:
+        return mean_interval(seeds.tolist())
+    return mean_interval(seeds[np.isfinite(seeds)].tolist(), paired_level)
 
 
-def require_number(runs: xr.Dataset, variable: str) -> xr.DataArray:
-    """Return a variable that has one number for each run, or raise `ConfigError`."""
-    known = [str(name) for name, column in runs.items() if column.dtype.kind == "f"]
-    if variable not in known:
-        raise ConfigError(f"{variable!r} is not a number of these runs; allowed: {', '.join(known)}")
-    for name in (TARGET, *CURVES):
-        if name in runs[variable].dims:
-            raise ConfigError(f"{variable} has a value for each {name}; choose one, as in runs.sel({name}=…)")
-    refuse_repeated_runs(runs[variable])
-    return runs[variable]
+def _build_setting_axis(key: str, values: list[Any]) -> tuple[AxisSpec, Array, dict[str, Any]]:
+    """Return the axis of a setting, the position of each value on it, and the options that the figure needs for it."""
+    label = plain_name(documented_key(key))
+    if are_numbers(values):
+        positions = np.array(values, float)
+        is_log = key in LEARNING_RATES and bool(positions.min() > 0)
+        return axis(plain_name(key), label, positions, log=is_log), positions, {"logx": is_log}
+    x_axis = AxisSpec(plain_name(key), label, low=-0.5, high=len(values) - 0.5)
+    ticks = list(enumerate(map(plain_name, values)))
+    return x_axis, np.arange(len(values), dtype=float), {"xticks": ticks}
 
 
-def _setting_axis(key: str, labels: list[Any]) -> tuple[AxisSpec, Array, dict[str, Any]]:
-    """Return the axis of a setting, the place of each value on it, and the options of the figure."""
-    title = plain_name(documented_key(key))
-    if are_numbers(labels):
-        places = np.array(labels, float)
-        across = axis(plain_name(key), title, places, log=key in LEARNING_RATES and bool(places.min() > 0))
-        return across, places, {"logx": across.log}
-    across = AxisSpec(plain_name(key), title, -0.5, len(labels) - 0.5)
-    return across, np.arange(len(labels), dtype=float), {"xticks": list(enumerate(map(plain_name, labels)))}
-
-
-def _marks(
-    at: Array, values: Array, intervals: Array, axes: tuple[AxisSpec, AxisSpec], label: str, colour: str
-) -> Iterator[hv.Element]:
-    """Yield the seeds, the intervals and the means of a series; values (value, seed), intervals (value, 3)."""
+def _draw_seeds_and_means(x: Array, seeds: Array, intervals: Array, axes: AxisPair, label: str, colour: str) -> Layers:
+    """Draw one series. ``x`` is (value,), ``seeds`` is (value, seed), and ``intervals`` is (value, 3)."""
     mean, low, high = intervals.T
-    seeds = hv.Scatter((np.repeat(at, values.shape[1]), values.ravel()), *dims(*axes))
-    yield seeds.opts(color=colour, alpha=0.35, size=5, backend="bokeh")
-    if (known := np.isfinite(low)).any():
-        bars = hv.ErrorBars((at[known], mean[known], (high - mean)[known]), *dims(*axes, "interval half-width"))
-        # Bokeh draws the heads in black, whatever the colour and the theme.
-        yield bars.opts(color=colour, line_width=1.5, lower_head=None, upper_head=None, backend="bokeh")
-    yield hv.Scatter((at, mean), *dims(*axes), label=label).opts(color=colour, size=9, tools=["hover"], backend="bokeh")
+    layers = [draw_dots((x.repeat(seeds.shape[1]), seeds.ravel()), axes, colour, alpha=0.35, size=5)]
+    has_interval = np.isfinite(low)
+    if has_interval.any():
+        layers.append(draw_error_bars(np.stack([x, mean, high - mean], 1)[has_interval], axes, colour, width=1.5))
+    layers.append(draw_dots((x, mean), axes, colour, label=label, size=9, tools=["hover"]))
+    return layers

@@ -1,4 +1,4 @@
-"""Figure of a verdict's sample efficiency."""
+"""The figure of a verdict's sample efficiency: the tokens that each side saves to reach a loss."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from workbench.effects.result import Effect
 from workbench.errors import ConfigError
 from workbench.reporting.finding import Finding, SavingCurve
 from workbench.sweeps.verdicts import Verdict, verdict
-from workbench.views.figure_style import FigureStyle, Series, axis, chart, line, public_figure, series_layers
+from workbench.views.figure_style import FigureStyle, Series, axis, chart, draw_zero_line, public_figure, series_layers
 from workbench.views.sources import plain_name
 
 
@@ -27,36 +27,58 @@ def tokens_saved(
 
     Parameters
     ----------
-    source : result of `workbench.verdict`, `workbench.what_if` or `workbench.effect`, or the runs of a verdict
+    source : result, or runs
+        A result of `workbench.verdict`, `workbench.what_if` or `workbench.effect`, or the runs of a verdict.
     over : str, optional
-        For runs, the setting; by default the first that varies. Other settings are averaged over.
-    width, height, theme : optional
-        Size [pixels]; ``light`` or ``dark``.
+        For runs, the setting to compare; by default the first that varies. Other settings are averaged over.
+    width, height : int, optional
+        Size [pixels]. Without a width the figure fills the available space.
+    theme : {"light", "dark"}
+        Colours of the figure.
+
+    Returns
+    -------
+    holoviews.Overlay
+        The figure. A notebook shows it, and `save` writes it to a file.
 
     Raises
     ------
     ConfigError
         The runs lack the setting, no setting differs, or they have several points of a trend.
     """
-    finding = source if isinstance(source, Finding | Effect) else getattr(source, "finding", None)
-    if finding is None:
+    style = FigureStyle.of(width, height, theme)
+    if isinstance(source, Finding | Effect):
+        return savings_figure(source.tokens_saved, style)
+    finding = getattr(source, "finding", None)
+    if finding is None:  # runs that are not judged yet
         source = verdict(source, key=over)
         finding = source.finding
     if isinstance(source, Verdict) and source.trends:
         raise ConfigError("tokens are saved at one point of a trend; choose one with sel", key="along")
-    return savings_figure(finding.tokens_saved, FigureStyle.of(width, height, theme))
+    return savings_figure(finding.tokens_saved, style)
 
 
 def savings_figure(curves: Sequence[SavingCurve], style: FigureStyle) -> hv.Overlay:
-    losses = [loss for curve in curves for loss in curve.target_loss]
-    shown = [0.0, *(tokens for curve in curves for tokens in (*curve.tokens, *curve.low, *curve.high))]
-    axes = axis("target_loss", "target loss", losses, room=0.02), axis("tokens_saved", "tokens saved", shown, room=0.2)
-    layers: list[hv.Element] = []
-    if curves:
-        layers.append(line(np.array([axes[0].low, axes[0].high]), np.zeros(2), axes, "", style.theme.text, width=1))
+    """Draw each curve in the band of its interval, around a zero line."""
+    losses: list[float] = []
+    savings = [0.0]
     for curve in curves:
-        at, tokens, low, high = np.array([curve.target_loss, curve.tokens, curve.low, curve.high])
-        series = Series(curve.position, plain_name(curve.name), at, tokens, low, high, "upper end")
+        losses += curve.target_loss
+        savings += [*curve.tokens, *curve.low, *curve.high]
+    axes = (
+        axis("target_loss", "target loss", losses, room=0.02),
+        axis("tokens_saved", "tokens saved", savings, room=0.2),
+    )
+    if not curves:
+        return chart(
+            [], style, "Tokens saved", axes, empty="no comparable curves:\nset until.tokens,\nor lower eval_every"
+        )
+
+    layers = [draw_zero_line(axes, style.theme.text)]
+    for curve in curves:
+        x, mean, low, high = np.array([curve.target_loss, curve.tokens, curve.low, curve.high])
+        series = Series(
+            curve.position, plain_name(curve.name), x=x, mean=mean, low=low, high=high, high_name="upper end"
+        )
         layers += series_layers(series, axes, style.theme)
-    title = f"Tokens saved vs {plain_name(curves[0].against)}" if curves else "Tokens saved"
-    return chart(layers, style, title, axes, empty="no comparable curves:\nset until.tokens,\nor lower eval_every")
+    return chart(layers, style, f"Tokens saved vs {plain_name(curves[0].against)}", axes)

@@ -1,10 +1,14 @@
-"""Sources of figures, and the data read from them."""
+"""Open whatever a user passes to a figure, and read the data that several figures need.
+
+A figure accepts a tape, a run folder, a run, or the Dataset of the analysis that it draws. A Dataset knows nothing
+beyond its variables, so a figure that is drawn from one has no bands of faults.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
-from os import PathLike, fspath
+from os import PathLike
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -30,17 +34,28 @@ from workbench.views.status import fault_name
 LoadedSource = xr.DataTree | xr.Dataset | Tables
 """A tape, a Dataset of an analysis, or tables."""
 FigureSource = Any
-"""`LoadedSource`, the folder of a run, or an object with a ``tape``: a run, a counterfactual."""
+"""A `LoadedSource`, the folder of a run, or an object with a ``tape``, such as a run or a what-if."""
+SETTING = "setting"
+"""The kind of an `EventBand` that is a change of settings."""
 
 
 class EventBand(NamedTuple):
     """A fault that acted, or a change of settings.
 
-    process: its target, by process number
-    kind: ``kill``, ``nan``, …, or `SETTING`
-    name: ``kill L1``, ``merge = mean``
-    start_s, end_s: from the start of training [s]; a fault lasts until its target is back in merges
-    acted_until_s: the end of its injection, if that is known
+    Times are seconds from the start of training, until `move_bands` turns them into positions on another axis.
+
+    Attributes
+    ----------
+    process
+        Process number of its target.
+    kind
+        The kind of fault, such as ``kill`` or ``nan``, or `SETTING`.
+    name
+        Its label, such as ``kill L1`` or ``merge = mean``.
+    start_s, end_s
+        A fault lasts until its target is back in merges.
+    acted_until_s
+        The end of its injection; infinite if that is unknown.
     """
 
     process: int
@@ -51,121 +66,175 @@ class EventBand(NamedTuple):
     acted_until_s: float = np.inf
 
 
+# Opening
+
+
 def load_source(source: FigureSource) -> LoadedSource:
-    """Open a run folder, or the tape of an object that has one. Raises ConfigError: the object cannot be drawn;
-    TapeError: there is no tape.
+    """Return the tape of a run folder or of an object that has one. A source that is loaded is returned as it is.
+
+    Raises
+    ------
+    ConfigError
+        The object cannot be drawn.
+    TapeError
+        The folder has no tape.
     """
     source = open_if_study(source)
-    if isinstance(source, xr.Dataset) and "run" in source:
-        return load_source(_only_run(source["run"]))
+    if is_run_set(source):
+        return load_source(_get_only_folder(source["run"]))
     if isinstance(source, LoadedSource):
         return source
     if hasattr(source, "tape"):
         tape: xr.DataTree = source.tape
         return tape
     if isinstance(source, str | PathLike):
-        return open_tape(Path(fspath(source)))
+        return open_tape(Path(source))
     raise ConfigError(f"a {type(source).__name__} cannot be drawn; give a tape, a run folder or a run")
 
 
 def open_if_study(source: FigureSource) -> FigureSource:
     """Return a saved study, or one without the variable ``run``, as `open_runs` does; any other source as it is."""
     lacks_folders = isinstance(source, xr.Dataset) and RUN_RECORD in source and "run" not in source
-    return open_runs(source) if lacks_folders or is_saved(source) else source
+    if lacks_folders or is_saved(source):
+        return open_runs(source)
+    return source
 
 
-def _only_run(folders: xr.DataArray) -> str:
-    """Return the folder of the one run that is selected from a sweep, or from `workbench.open_runs`."""
+def is_run_set(source: FigureSource) -> bool:
+    """Return whether a source is a Dataset of a sweep or of `workbench.open_runs`, whose ``run`` holds the folders."""
+    return isinstance(source, xr.Dataset) and "run" in source
+
+
+def is_list(source: FigureSource) -> bool:
+    """Return whether a source is a sequence of runs, and not a single run that is a named tuple."""
+    return isinstance(source, Sequence) and not isinstance(source, str) and not hasattr(type(source), "tape")
+
+
+def several(source: FigureSource) -> dict[str, LoadedSource]:
+    """Load a mapping of sources, a sequence of them or a single one, and return them by their names in a legend."""
+    if isinstance(source, Mapping) and not isinstance(source, LoadedSource):  # trees and tables are mappings too
+        return {plain_name(name): load_source(run) for name, run in source.items()}
+    if not is_list(source):
+        source = [source]
+
+    runs_by_name: dict[str, LoadedSource] = {}
+    for run in map(load_source, source):
+        name = "run"
+        if isinstance(run, xr.DataTree) and run.name:
+            name = plain_name(run.name)
+        if name in runs_by_name:
+            name += f" ({len(runs_by_name) + 1})"
+        runs_by_name[name] = run
+    return runs_by_name
+
+
+def _get_only_folder(folders: xr.DataArray) -> str:
+    """Return the folder of the one run that is selected from a run set."""
     if folders.size != 1:
-        first = {str(dim): folders[dim].values.tolist()[0] for dim in folders.dims if folders.sizes[dim] > 1}
-        raise ConfigError(f"this figure draws one run, not {folders.size}; select it, as in runs.sel({first})")
+        example = {str(dim): folders[dim].values.tolist()[0] for dim in folders.dims if folders.sizes[dim] > 1}
+        raise ConfigError(f"this figure draws one run, not {folders.size}; select it, as in runs.sel({example})")
     if not folders.item():
         raise ConfigError("this figure is drawn from a tape, and no run folder has the selected settings and seed")
     return str(folders.item())
 
 
-def several(source: FigureSource) -> dict[str, LoadedSource]:
-    """Return one or more sources by name, from a mapping, a sequence or a single one."""
-    if isinstance(source, Mapping) and not isinstance(source, LoadedSource):  # trees and tables are mappings too
-        return {plain_name(name): load_source(run) for name, run in source.items()}
-    if is_list(source):
-        by_name: dict[str, LoadedSource] = {}
-        for run in map(load_source, source):
-            name = _name(run)
-            by_name[name if name not in by_name else f"{name} ({len(by_name) + 1})"] = run
-        return by_name
-    single = load_source(source)
-    return {_name(single): single}
-
-
-def is_list(source: FigureSource) -> bool:
-    """Return whether a source is a sequence of runs; a run may itself be a named tuple."""
-    return isinstance(source, Sequence) and not isinstance(source, str) and not hasattr(type(source), "tape")
-
-
-def _name(source: LoadedSource) -> str:
-    return plain_name(source.name) if isinstance(source, xr.DataTree) and source.name else "run"
-
-
 def plain_name(name: Any) -> str:
-    """Return a name without signs of mathematics, for which a page would load a typesetter."""
-    text = re.sub(r"\S+", lambda word: printable(word[0]), str(name))  # HoloViews fails on control characters
-    return re.sub(r"\\+(?=[\[(])", "", re.sub(r"\$(?=\$)", "$ ", text))
+    """Return a name that is safe to draw: without control characters, and without the delimiters of LaTeX.
+
+    HoloViews fails on the former, and for the latter a page would load a typesetter.
+    """
+    text = re.sub(r"\S+", lambda word: printable(word[0]), str(name))
+    text = re.sub(r"\$(?=\$)", "$ ", text)  # "$$"
+    return re.sub(r"\\+(?=[\[(])", "", text)  # "\[" and "\("
+
+
+# Reading
 
 
 def dataset(source: LoadedSource, analysis: str, *needed: str, **options: Any) -> xr.Dataset:
-    """Return the Dataset that a figure draws: the source itself, or the analysis of that name. Raises ConfigError: a
-    Dataset of another analysis.
+    """Return the Dataset that a figure draws: the source itself if it is one, or else an analysis of it.
+
+    Parameters
+    ----------
+    analysis : str
+        Name of a method of ``tape.wb``.
+    *needed : str
+        Variables that the figure reads.
+    **options
+        Arguments of the analysis.
+
+    Raises
+    ------
+    ConfigError
+        The source is a Dataset that lacks a needed variable.
     """
     if not isinstance(source, xr.Dataset):
-        dataset: xr.Dataset = ACCESSORS[analysis](source, **options)
-        return dataset
-    missing = [name for name in needed if name not in source]
+        result: xr.Dataset = ACCESSORS[analysis](source, **options)
+        return result
+    missing = ", ".join(name for name in needed if name not in source)
     if missing:
-        has = ", ".join(map(str, source.data_vars)) or "nothing"
-        raise ConfigError(f"the Dataset has no {', '.join(missing)}, only {has}; expected one of tape.wb.{analysis}()")
+        present = ", ".join(map(str, source.data_vars)) or "nothing"
+        raise ConfigError(f"the Dataset has no {missing}, only {present}; expected one of tape.wb.{analysis}()")
     return source
 
 
+def tables(source: FigureSource, figure: str) -> Tables:
+    """Return the tables of a source. For a Dataset, which has none, raise a `ConfigError` that names the ``figure``."""
+    source = load_source(source)
+    if isinstance(source, xr.Dataset):
+        raise ConfigError(f"{figure} is drawn from a whole tape, not from a Dataset; type wb.views.{figure}(tape)")
+    return tables_of(source)
+
+
+def measure_run_s(source: xr.DataTree | Tables) -> float:
+    """Return the time from the start of training to the end of the run [s]."""
+    began_ns, closed_ns = tables_of(source).span_ns
+    return (closed_ns - began_ns) * NS
+
+
+def span_s(source: LoadedSource) -> tuple[float, float] | None:
+    """Return the start of training, which is 0, and the end of the run [s]; None for a Dataset."""
+    if isinstance(source, xr.Dataset):
+        return None
+    return 0.0, measure_run_s(source)
+
+
+def read_merge_times_s(source: xr.DataTree | Tables) -> Array:
+    """Return the time of each merge [s from the start of training], (merge,)."""
+    run = tables_of(source)
+    return np.asarray(run.since_began(run["events"]["time_ns"][run["merges"]["event"]]))
+
+
+def find_rounds(source: xr.DataTree | Tables, time_s: Array) -> Array:
+    """Return the highest round that was merged by each time [s]; -1 before the first merge."""
+    highest_rounds = np.r_[-1, np.maximum.accumulate(tables_of(source)["merges"]["round"])]
+    merge_counts = np.searchsorted(read_merge_times_s(source), time_s, "right")
+    return np.asarray(highest_rounds[merge_counts])
+
+
 def find_absences(source: LoadedSource) -> dict[int, str]:
-    """Return the learners whose work does not arrive, with that in words; a Dataset knows of none."""
+    """Return a text for each learner whose work no longer arrives; none for a Dataset."""
     if isinstance(source, xr.Dataset):
         return {}
     rows = summarize_learners(tables_of(source))
     return {row["learner"]: format_staleness(row) for row in rows if row["absent_since_s"] is not None}
 
 
-def tables(source: FigureSource, figure: str) -> Tables:
-    """Return the tables of a source. Raises ConfigError: it is a Dataset, which has none."""
-    given = load_source(source)
-    if isinstance(given, xr.Dataset):
-        raise ConfigError(f"{figure} is drawn from a whole tape, not from a Dataset; type wb.views.{figure}(tape)")
-    return tables_of(given)
-
-
-def span_s(source: LoadedSource) -> tuple[float, float] | None:
-    """Return the time from the start of training (0) to the end of the run [s]; None for a Dataset."""
-    if isinstance(source, xr.Dataset):
-        return None
-    began, closed = tables_of(source).span_ns
-    return 0.0, (closed - began) * NS
-
-
 def bands(source: LoadedSource) -> list[EventBand]:
-    """Return the faults that acted, each until its target is back in merges, in order of time; none for a Dataset."""
+    """Return the faults that acted, in order of time; none for a Dataset."""
     if isinstance(source, xr.Dataset):
         return []
-    run_tables = tables_of(source)
+    run = tables_of(source)
     return [
         EventBand(
-            span.process,
-            span.kind,
-            fault_name(span.kind, span.process),
-            float(run_tables.since_began(span.start_ns)),
-            float(run_tables.since_began(span.end_ns)),
-            float(run_tables.since_began(span.injection_end_ns)),
+            process=span.process,
+            kind=span.kind,
+            name=fault_name(span.kind, span.process),
+            start_s=float(run.since_began(span.start_ns)),
+            end_s=float(run.since_began(span.end_ns)),
+            acted_until_s=float(run.since_began(span.injection_end_ns)),
         )
-        for span in fault_spans(run_tables)
+        for span in fault_spans(run)
     ]
 
 
@@ -174,32 +243,19 @@ def marks(source: LoadedSource) -> list[EventBand]:
     if isinstance(source, xr.Dataset):
         return []
     changes = [
-        EventBand(SYNCER, SETTING, tape_text.change(row), row["time_s"], row["time_s"])
+        EventBand(process=SYNCER, kind=SETTING, name=tape_text.change(row), start_s=row["time_s"], end_s=row["time_s"])
         for row in settings_changed(tables_of(source))
     ]
-    return sorted([*bands(source), *changes], key=lambda band: band.start_s)
+    return sorted(bands(source) + changes, key=lambda band: band.start_s)
 
 
-def placed(injected: Sequence[EventBand], place: Callable[[Array], Array]) -> list[EventBand]:
-    """Return bands on another axis: ``place`` takes times [s from the start of training] to places."""
+def move_bands(injected: Sequence[EventBand], place: Callable[[Array], Array]) -> list[EventBand]:
+    """Move bands to another axis. ``place`` maps an array of times [s from the start of training] to positions."""
+    if not injected:
+        return []
     times_s = np.array([(band.start_s, band.end_s, min(band.acted_until_s, band.end_s)) for band in injected])
-    moved = np.asarray(place(times_s), float).tolist() if len(injected) else []
-    return [EventBand(band.process, band.kind, band.name, *at) for band, at in zip(injected, moved, strict=True)]
-
-
-SETTING = "setting"
-"""Kind of a `EventBand` that is a change of settings."""
-
-
-def rounds_at(source: LoadedSource, time_s: Array) -> Array:
-    """Return the round of the newest merge at each time, -1 before the first."""
-    run_tables = tables_of(source)  # type: ignore[arg-type]
-    times = merged_s(run_tables)
-    rounds = run_tables["merges"]["round"]
-    reached = np.r_[-1, np.maximum.accumulate(rounds)] if len(times) else np.array([-1])
-    return np.asarray(reached[np.searchsorted(times, time_s, "right")])
-
-
-def merged_s(source: Tables) -> Array:
-    """Return the time of each merge [s from the start of training], (merge,)."""
-    return np.asarray(source.since_began(source["events"]["time_ns"][source["merges"]["event"]]))
+    positions = np.asarray(place(times_s), float).tolist()
+    return [
+        band._replace(start_s=start, end_s=end, acted_until_s=acted_until)
+        for band, (start, end, acted_until) in zip(injected, positions, strict=True)
+    ]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from typing import NamedTuple
 
 import holoviews as hv
 import numpy as np
@@ -11,13 +11,33 @@ from workbench.analysis.metrics.exchanges import has_syncer, link_bytes
 from workbench.analysis.tables import Array
 from workbench.tape.slices.merged_work import has_entered_merge
 from workbench.utils.formatting import speed_unit
-from workbench.views.figure_style import AxisSpec, FigureStyle, axis, chart, dims, public_figure, time_axis
+from workbench.views.figure_style import (
+    AxisPair,
+    FigureStyle,
+    Layers,
+    axis,
+    chart,
+    dims,
+    fill,
+    public_figure,
+    time_axis,
+)
 from workbench.views.lines import evenly
 from workbench.views.palette import CAUSES, FATES, GREEN, ORANGE
-from workbench.views.sources import FigureSource, dataset, load_source, marks, span_s, tables
+from workbench.views.sources import FigureSource, dataset, load_source, marks, measure_run_s, span_s, tables
 from workbench.views.tape_text import word
 
 BINS = 60
+POINTS = 400
+"""Most merges at which `tokens` draws the stack."""
+
+
+class _StackPart(NamedTuple):
+    """One area of a stack. Its ``heights`` count from the top of the area below it, and NaN counts as 0."""
+
+    label: str
+    colour: str
+    heights: Array
 
 
 @public_figure
@@ -28,45 +48,34 @@ def goodput(
 
     Parameters
     ----------
-    source : tape, run folder, run, or Dataset of ``tape.wb.goodput_over_time()``
+    source : tape, run folder, run or Dataset
+        The run to draw, or its ``tape.wb.goodput_over_time()``.
     bins : int
-        Parts of equal length into which the run is cut.
-    width, height, theme : optional
-        Size [pixels]; ``light`` or ``dark``.
+        Number of equally long parts into which the run is cut. A Dataset keeps its own.
+    width, height : int, optional
+        Size [pixels]. Without a width the figure fills the available space.
+    theme : {"light", "dark"}
+        Colours of the figure.
+
+    Returns
+    -------
+    holoviews.Overlay
+        The figure. A notebook shows it, and `save` writes it to a file.
     """
     style = FigureStyle.of(width, height, theme)
-    given = load_source(source)
-    shares = dataset(given, "goodput_over_time", "goodput", "badput", bins=bins)
-    edges = np.r_[shares["start_s"].values, shares["end_s"].values[-1:]]
-    across = time_axis(float(edges[0]), float(edges[-1])) if len(edges) else time_axis(0.0, 1.0)
-    axes = across, axis("share", "share of allocated time", [0.0, 1.0], zero=True, room=0.0)
-    parts = [("goodput", GREEN, shares["goodput"].values)]
-    parts += [(name, CAUSES[name], shares["badput"].sel(cause=name).values) for name in shares["cause"].values.tolist()]
-    layers = _stacked(parts, edges, axes, stairs=True)
-    return chart(layers, style, "Goodput and badput", axes, marks(given), empty="no learner has joined")
+    source = load_source(source)
+    shares = dataset(source, "goodput_over_time", "goodput", "badput", bins=bins)
+    edges_s = np.r_[shares["start_s"].values, shares["end_s"].values[-1:]]
+    x_axis = time_axis(0.0, 1.0)
+    if len(edges_s):
+        x_axis = time_axis(float(edges_s[0]), float(edges_s[-1]))
+    axes = x_axis, axis("share", "share of allocated time", [0.0, 1.0], room=0.0)
 
-
-def _stacked(
-    parts: Iterable[tuple[str, str, Array]], at: Array, axes: tuple[AxisSpec, AxisSpec], *, stairs: bool
-) -> list[hv.Element]:
-    """Return an area for each part (name, colour, heights) on top of the one before; parts of nothing are left out.
-
-    ``stairs``: ``at`` holds the edges between which a height is level, not its places.
-    """
-    floor = np.zeros(len(at) - stairs)
-    layers = []
-    for name, colour, part in parts:
-        if not np.nansum(part) > 0:
-            continue
-        top = floor + np.nan_to_num(part)
-        ends = (np.repeat(at, 2)[1:-1], np.repeat(floor, 2), np.repeat(top, 2)) if stairs else (at, floor, top)
-        area = hv.Area(ends, *dims(*axes, "top"), label=name)
-        layers.append(area.opts(color=colour, fill_alpha=0.85, line_alpha=0, backend="bokeh"))
-        floor = top
-    return layers
-
-
-POINTS = 400
+    parts = [_StackPart("goodput", GREEN, shares["goodput"].values)]
+    for cause in shares["cause"].values.tolist():
+        parts.append(_StackPart(cause, CAUSES[cause], shares["badput"].sel(cause=cause).values))
+    layers = _draw_stairs(parts, edges_s, axes)
+    return chart(layers, style, "Goodput and badput", axes, marks(source), empty="no learner has joined")
 
 
 @public_figure
@@ -82,25 +91,38 @@ def tokens(
 
     Parameters
     ----------
-    source : tape, run folder, run, or Dataset of ``tape.wb.token_fates()``
+    source : tape, run folder, run or Dataset
+        The run to draw, or its ``tape.wb.token_fates()``.
     share : bool
-        Shares of what was processed so far, instead of numbers.
-    width, height, theme : optional
-        Size [pixels]; ``light`` or ``dark``.
+        Whether to draw shares of the tokens processed so far, instead of their numbers.
+    width, height : int, optional
+        Size [pixels]. Without a width the figure fills the available space.
+    theme : {"light", "dark"}
+        Colours of the figure.
+
+    Returns
+    -------
+    holoviews.Overlay
+        The figure. A notebook shows it, and `save` writes it to a file.
     """
     style = FigureStyle.of(width, height, theme)
-    given = load_source(source)
-    fates = dataset(given, "token_fates", "tokens", "share")
-    kept = evenly(fates.sizes["merge"], POINTS)
-    at = fates["time_s"].values[kept]
-    across = time_axis(*(span_s(given) or (0.0, float(at.max(initial=1.0)))))
-    values = np.nan_to_num(fates["share" if share else "tokens"].values[kept])
-    label = "share of the tokens processed" if share else "tokens processed"
-    key, room = ("token_share", 0.0) if share else ("tokens", 0.03)
-    axes = across, axis(key, label, values.sum(1), zero=True, room=room)
-    named = zip(fates["fate"].values.tolist(), values.T, strict=True)
-    layers = _stacked([(word(name), FATES[name], part) for name, part in named], at, axes, stairs=False)
-    return chart(layers, style, "Where the tokens went", axes, marks(given), empty="nothing was merged")
+    source = load_source(source)
+    fates = dataset(source, "token_fates", "tokens", "share")
+    fates = fates.isel(merge=evenly(fates.sizes["merge"], POINTS))
+    time_s = fates["time_s"].values
+    if share:
+        heights = np.nan_to_num(fates["share"].values)  # (merge, fate)
+        y_axis = axis("token_share", "share of the tokens processed", heights.sum(1), zero=True, room=0.0)
+    else:
+        heights = np.nan_to_num(fates["tokens"].values)
+        y_axis = axis("tokens", "tokens processed", heights.sum(1), zero=True, room=0.03)
+    span = span_s(source) or (0.0, float(time_s.max(initial=1.0)))
+    axes = time_axis(*span), y_axis
+
+    names = fates["fate"].values.tolist()
+    parts = [_StackPart(word(fate), FATES[fate], column) for fate, column in zip(names, heights.T, strict=True)]
+    layers = _draw_stack(parts, time_s, axes)
+    return chart(layers, style, "Where the tokens went", axes, marks(source), empty="nothing was merged")
 
 
 @public_figure
@@ -114,37 +136,70 @@ def traffic(
     Parameters
     ----------
     source : tape, run folder or run
+        The run to draw.
     bins : int
-        Parts of equal length into which the run is cut.
-    width, height, theme : optional
-        Size [pixels]; ``light`` or ``dark``.
+        Number of equally long parts into which the run is cut.
+    width, height : int, optional
+        Size [pixels]. Without a width the figure fills the available space.
+    theme : {"light", "dark"}
+        Colours of the figure.
+
+    Returns
+    -------
+    holoviews.Overlay
+        The figure. A notebook shows it, and `save` writes it to a file.
     """
     style = FigureStyle.of(width, height, theme)
-    run_tables = tables(source, "traffic")
-    rows = run_tables["contributions"]
-    here = (rows["arrival_ns"] >= 0) & (rows["bytes"] > 0)
-    low, high = span_s(load_source(source)) or (0.0, 1.0)
-    edges = np.linspace(low, high if high > low else low + 1.0, bins + 1)
-    at = run_tables.since_began(rows["arrival_ns"])
-    size = rows["bytes"]
-    merged = has_entered_merge(rows)
-    label = "contributions received"
-    title = "Contributions on the wire"
-    if not has_syncer(run_tables):
-        events, size = link_bytes(run_tables)
-        at = run_tables.since_began(run_tables.events["time_ns"][events])
-        here = size > 0
-        merged = here
+    run = tables(source, "traffic")
+    if has_syncer(run):
+        contributions = run["contributions"]
+        time_ns = contributions["arrival_ns"]
+        size_bytes = contributions["bytes"]
+        is_counted = (time_ns >= 0) & (size_bytes > 0)
+        is_merged = has_entered_merge(contributions)
+        label = "contributions received"
+        title = "Contributions on the wire"
+    else:
+        events, size_bytes = link_bytes(run)
+        time_ns = run.events["time_ns"][events]
+        is_counted = size_bytes > 0
+        is_merged = is_counted
         label = "sent to peers"
         title = "Bytes on logical links, emulated"
-    taken, left = (
-        np.histogram(at[mask], edges, weights=size[mask])[0] / np.diff(edges)
-        for mask in (here & merged, here & ~merged)
-    )
-    scale, unit = speed_unit(float(np.r_[taken, left].max(initial=0.0)))
-    axes = time_axis(low, high), axis("bytes_per_s", f"{label} [{unit}]", (taken + left) / scale, zero=True)
-    parts = [("merged", GREEN, taken / scale), ("not merged", ORANGE, left / scale)]
-    layers = _stacked(parts, edges, axes, stairs=True)
-    total_speed, whole_unit = speed_unit(float(size[here].sum()))
-    title = f"{title}: {size[here].sum() / total_speed:,.3g} {whole_unit.removesuffix('/s')} in total"
-    return chart(layers, style, title, axes, marks(load_source(source)), empty="no contribution arrived")
+
+    run_s = measure_run_s(run)
+    edges_s = np.linspace(0.0, run_s if run_s > 0 else 1.0, bins + 1)
+
+    def measure_bytes_per_s(rows: Array) -> Array:
+        bin_bytes, _ = np.histogram(run.since_began(time_ns[rows]), edges_s, weights=size_bytes[rows])
+        return np.asarray(bin_bytes / np.diff(edges_s))
+
+    merged = measure_bytes_per_s(is_counted & is_merged)
+    unmerged = measure_bytes_per_s(is_counted & ~is_merged)
+    scale, unit = speed_unit(float(np.r_[merged, unmerged].max(initial=0.0)))
+    axes = time_axis(0.0, run_s), axis("bytes_per_s", f"{label} [{unit}]", (merged + unmerged) / scale, zero=True)
+    parts = [_StackPart("merged", GREEN, merged / scale), _StackPart("not merged", ORANGE, unmerged / scale)]
+
+    total_bytes = float(size_bytes[is_counted].sum())
+    total_scale, total_unit = speed_unit(total_bytes)
+    title += f": {total_bytes / total_scale:,.3g} {total_unit.removesuffix('/s')} in total"
+    return chart(_draw_stairs(parts, edges_s, axes), style, title, axes, marks(run), empty="no contribution arrived")
+
+
+def _draw_stack(parts: list[_StackPart], time_s: Array, axes: AxisPair) -> Layers:
+    """Draw each part on top of the one before, with one height at each time. Empty parts are left out."""
+    floor = np.zeros(len(time_s))
+    layers = []
+    for label, colour, heights in parts:
+        if np.nansum(heights) > 0:
+            top = floor + np.nan_to_num(heights)
+            area = hv.Area((time_s, floor, top), *dims(*axes, "top"), label=label)
+            layers.append(fill(area, colour, fill_alpha=0.85))
+            floor = top
+    return layers
+
+
+def _draw_stairs(parts: list[_StackPart], edges_s: Array, axes: AxisPair) -> Layers:
+    """Draw a stack whose parts have one height for each bin, which is level between the bin's edges."""
+    at_both_edges = [part._replace(heights=part.heights.repeat(2)) for part in parts]
+    return _draw_stack(at_both_edges, edges_s.repeat(2)[1:-1], axes)

@@ -1,12 +1,14 @@
 """Figures as PDF, PNG and SVG, through HoloViews' matplotlib backend.
 
-A figure is defined once, with Bokeh options. This module translates them.
+A figure is defined once, with Bokeh options. `render` translates those of each layer to matplotlib's, and draws by
+itself what the Bokeh hooks of `workbench.views.figure_style` would: the theme, hatching, and the names of faults.
 """
 
 from __future__ import annotations
 
 import base64
 import io
+import math
 import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -24,7 +26,7 @@ from matplotlib.ticker import EngFormatter, LogFormatter, MaxNLocator
 from workbench.errors import ConfigError
 from workbench.views.figure_style import HEIGHT, LINE_HEIGHT, PLAIN_HIGH, HatchHook, ThemeHook
 from workbench.views.markup import html
-from workbench.views.palette import Theme, theme_of
+from workbench.views.palette import Theme, line_colour, theme_of
 from workbench.views.static_layout import fit_panel, wrap_titles
 
 METADATA: dict[str, dict[str, None]] = {
@@ -47,31 +49,47 @@ SHARED_OPTIONS = (
 )
 """Plot options that mean the same in both backends."""
 FILLED = (hv.Area, hv.Rectangles, hv.VSpans, hv.HSpans, hv.Spread, hv.Histogram)
+"""Elements that are drawn as areas."""
+
+Options = dict[str, Any]
+LegendHandles = dict[str, Any]
+"""The samples of a legend, by their labels."""
 
 _lock = threading.Lock()  # rcParams are global, and the pages export from several threads
 
 
 def render(figure: Any, format: str, *, theme: str = "light", dpi: int = 200) -> bytes:
-    """Return a figure, a layout, or figures by heading as ``pdf``, ``png`` or ``svg``.
+    """Return the bytes of an image file.
 
-    ``theme`` applies to figures that have none of their own.
+    Parameters
+    ----------
+    figure : figure, layout, or mapping of heading to figure
+    format : {"pdf", "png", "svg"}
+    theme : {"light", "dark"}
+        For figures that have none of their own.
+    dpi : int
+        Resolution of a PNG, and of heat maps in the other formats.
     """
-    panels, columns = _panels(figure)
-    options = [_bokeh_options(panel) for panel in panels]
-    finish = _hook(options[0], ThemeHook)
-    colours = finish.theme if finish else theme_of(theme)
-    rows = -(-len(panels) // columns)
-    width = max(panel.get("width") or (WIDTH if columns == 1 else PANEL_WIDTH) for panel in options)
-    height = max(panel.get("height") or HEIGHT for panel in options)
+    panels, columns = _list_panels(figure)
+    rows = math.ceil(len(panels) / columns)
+    all_options = [_get_bokeh_options(panel) for panel in panels]
+    theme_hook = _find_hook(all_options[0], ThemeHook)
+    colours = theme_hook.theme if theme_hook else theme_of(theme)
+    default_width = WIDTH if columns == 1 else PANEL_WIDTH
+    width = max(options.get("width") or default_width for options in all_options)
+    height = max(options.get("height") or HEIGHT for options in all_options)
+
     with themed_figure(columns * width, rows * height, colours, layout="constrained") as canvas:
         axes = [canvas.add_subplot(rows, columns, number + 1) for number in range(len(panels))]
-        # The first panel comes last: HoloViews' spans overwrite the labels of a figure's first axes.
-        legends = [_draw(panel, ax, colours) for panel, ax in zip(panels[::-1], axes[::-1], strict=True)][::-1]
-        has_shared_legend = isinstance(figure, hv.Layout) and _add_shared_legend(canvas, legends)
+        # The first panel is drawn last: HoloViews' spans overwrite the labels of a figure's first axes.
+        legends = [_draw_panel(panel, ax, colours) for panel, ax in zip(panels[::-1], axes[::-1], strict=True)]
+        legends.reverse()
+        if isinstance(figure, hv.Layout) and _add_shared_legend(canvas, legends):
+            legends = [{} for _ in panels]
+
         titles = {}
-        for ax, legend, panel_options in zip(axes, legends, options, strict=True):
-            position = panel_options.get("legend_position", "right")
-            handles = {} if has_shared_legend else legend
+        for ax, handles, options in zip(axes, legends, all_options, strict=True):
+            position = options.get("legend_position", "right")
             titles[ax] = fit_panel(ax, ax.get_title("left"), handles, position, width, height)
         wrap_titles(canvas, titles, columns)
         return encode(canvas, format, dpi)
@@ -80,7 +98,7 @@ def render(figure: Any, format: str, *, theme: str = "light", dpi: int = 200) ->
 @contextmanager
 def themed(theme: Theme) -> Iterator[None]:
     """Give matplotlib the colours and fonts of a theme; other threads wait meanwhile."""
-    with _lock, mpl.rc_context(_rc_params(theme)):
+    with _lock, mpl.rc_context(_build_rc_params(theme)):
         yield
 
 
@@ -114,24 +132,31 @@ def svg_element(document: bytes) -> str:
     return '<svg role="img"' + document.decode().partition("<svg")[2]
 
 
-def _panels(figure: Any) -> tuple[list[Any], int]:
-    """Return the panels of a figure, and how many stand in a row."""
-    if isinstance(figure, hv.Layout | hv.NdLayout) and len(figure):
-        return [panel for item in figure for panel in _panels(item)[0]], figure.shape[1]
+def _list_panels(figure: Any) -> tuple[list[Any], int]:
+    """Return the panels of a figure, and how many stand in a row. Those of a mapping get its headings as titles."""
     if isinstance(figure, hv.Element | hv.Overlay | hv.NdOverlay):
         return [figure], 1
+
+    panels = []
+    if isinstance(figure, hv.Layout | hv.NdLayout) and len(figure):
+        for item in figure:
+            parts, _ = _list_panels(item)
+            panels += parts
+        return panels, figure.shape[1]
+
     if not isinstance(figure, Mapping) or not figure:
         raise ConfigError(f"a {type(figure).__name__} cannot be saved as an image; give a figure of wb.views")
-    panels = []
     for heading, item in figure.items():
-        parts, _ = _panels(item)
+        parts, _ = _list_panels(item)
         for part in parts:
-            title = heading if len(parts) == 1 else f"{heading}: {_bokeh_options(part).get('title', '')}"
+            title = heading
+            if len(parts) > 1:
+                title = f"{heading}: {_get_bokeh_options(part).get('title', '')}"
             panels.append(part.opts(title=title, backend="bokeh", clone=True))
     return panels, 1
 
 
-def _rc_params(theme: Theme) -> Any:
+def _build_rc_params(theme: Theme) -> Any:
     return {
         **dict.fromkeys(("figure.facecolor", "axes.facecolor", "savefig.facecolor"), theme.ground),
         **dict.fromkeys(("text.color", "axes.labelcolor", "xtick.color", "ytick.color"), theme.text),
@@ -146,66 +171,78 @@ def _rc_params(theme: Theme) -> Any:
     }
 
 
-def _bokeh_options(obj: Any) -> dict[str, Any]:
+def _get_bokeh_options(obj: Any) -> Options:
     return dict(obj.opts.get(backend="bokeh", defaults=False).kwargs)
 
 
-def _hook(options: Mapping[str, Any], kind: type) -> Any:
+def _find_hook(options: Options, kind: type) -> Any:
+    """Return the first Bokeh hook of a type, or None."""
     return next((hook for hook in options.get("hooks", ()) if isinstance(hook, kind)), None)
 
 
-def _draw(panel: Any, ax: Axes, theme: Theme) -> dict[str, Any]:
-    """Draw a panel into ``ax``; return its legend entries by label."""
-    layers = _labelled_layers(panel)
-    options = _bokeh_options(layers[0][1]) | _bokeh_options(panel)
-    labels = list(dict.fromkeys(label for label, _ in layers))
-    legend = {}
+# One panel
+
+
+def _draw_panel(panel: Any, ax: Axes, theme: Theme) -> LegendHandles:
+    """Draw a panel into ``ax``, and return the entries for its legend."""
+    labels, layers = zip(*_flatten_layers(panel), strict=True)
+    layer_options = [_get_bokeh_options(layer) for layer in layers]
+    options = layer_options[0] | _get_bokeh_options(panel)
+
+    distinct_labels = list(dict.fromkeys(labels))
+    handles = {}
     elements = []
-    for label, layer in layers:
-        style = _style(layer, theme.lines[labels.index(label) % len(theme.lines)])
-        elements.append(_with_options(layer.clone(link=False), style | _shared(_bokeh_options(layer))))
+    for label, layer, bokeh in zip(labels, layers, layer_options, strict=True):
+        style = _translate_style(layer, bokeh, default_colour=line_colour(theme, distinct_labels.index(label)))
+        elements.append(_apply_options(layer.clone(link=False), style | _select_shared(bokeh)))
         if label and options.get("show_legend", True):
-            legend[label] = _legend_handle(layer, style)
-    frame = {"title": "", "aspect": "auto", "show_legend": False, "sublabel_format": "", "bgcolor": theme.ground}
+            handles[label] = _make_legend_handle(layer, style)
+
     overlay = hv.Overlay(elements) if len(elements) > 1 else elements[0]
-    if isinstance(overlay, hv.Bars):  # their groups are no layers, so HoloViews has to name them
-        frame["show_legend"] = True
-    MPLRenderer.get_plot(_with_options(overlay, _shared(options) | frame), fig=ax.figure, axis=ax)
+    frame_options = {
+        "title": "",
+        "aspect": "auto",
+        "show_legend": isinstance(overlay, hv.Bars),  # their groups are no layers, so HoloViews has to name them
+        "sublabel_format": "",
+        "bgcolor": theme.ground,
+    }
+    MPLRenderer.get_plot(_apply_options(overlay, _select_shared(options) | frame_options), fig=ax.figure, axis=ax)
     if options.get("logy"):  # HoloViews sets the scale before the limits, which fails for a panel without data
         ax.set_yscale("log")
         if "ylim" not in options:
             ax.autoscale(axis="y")
     ax.set_title(options.get("title", "").replace("{{", "{").replace("}}", "}"), loc="left")
-    if scales := [scale for _, layer in layers if (scale := _bokeh_options(layer)).get("colorbar")]:
-        _add_colorbar(ax, scales[-1].get("colorbar_opts", {}).get("ticker"))
+
+    heat_maps = [bokeh for bokeh in layer_options if bokeh.get("colorbar")]
+    if heat_maps:
+        _add_colorbar(ax, heat_maps[-1])
     _format_ticks(ax, options)
-    if finish := _hook(options, ThemeHook):
-        if all(_bokeh_options(layer).get("background_fill_alpha", 1) for _, layer in layers):
-            _back_texts(ax, finish)
-        _name_faults(ax, finish)
-    return legend
+    theme_hook = _find_hook(options, ThemeHook)
+    if theme_hook:
+        if all(bokeh.get("background_fill_alpha", 1) for bokeh in layer_options):
+            _add_text_backgrounds(ax, theme_hook.theme)
+        _name_faults(ax, theme_hook)
+    return handles
 
 
-def _add_colorbar(ax: Axes, bokeh_ticker: Any) -> None:
-    is_count = getattr(bokeh_ticker, "min_interval", 0) >= 1
-    ticks = MaxNLocator(nbins=5, integer=True) if is_count else None
-    ax.figure.colorbar((ax.images or ax.collections)[-1], cax=ax.inset_axes((1.02, 0, 0.02, 1)), ticks=ticks)
-
-
-def _labelled_layers(obj: Any, label: str = "") -> list[tuple[str, Any]]:
+def _flatten_layers(obj: Any, label: str = "") -> Iterator[tuple[str, Any]]:
+    """Yield each element of nested overlays with its label, which within an ``NdOverlay`` is its key."""
     if isinstance(obj, hv.NdOverlay):
-        return [pair for key, item in obj.data.items() for pair in _labelled_layers(item, ", ".join(map(str, key)))]
-    if isinstance(obj, hv.Overlay):
-        return [pair for item in obj for pair in _labelled_layers(item, label)]
-    return [(label or obj.label, obj)]
+        for key, item in obj.data.items():
+            yield from _flatten_layers(item, ", ".join(map(str, key)))
+    elif isinstance(obj, hv.Overlay):
+        for item in obj:
+            yield from _flatten_layers(item, label)
+    else:
+        yield label or obj.label, obj
 
 
-def _shared(options: Mapping[str, Any]) -> dict[str, Any]:
+def _select_shared(options: Options) -> Options:
     return {name: options[name] for name in SHARED_OPTIONS if name in options}
 
 
-def _with_options(obj: Any, options: Mapping[str, Any]) -> Any:
-    """Apply those matplotlib options that this type of object has."""
+def _apply_options(obj: Any, options: Options) -> Any:
+    """Return a copy of an object with those of the matplotlib options that its type has."""
     groups = hv.Store.options("matplotlib")[type(obj).__name__].groups
     allowed = {name for group in groups.values() for name in group.allowed_keywords.values}
     known = {name: value for name, value in options.items() if name in allowed and value is not None}
@@ -214,67 +251,62 @@ def _with_options(obj: Any, options: Mapping[str, Any]) -> Any:
     return obj.opts(**known, backend="matplotlib", clone=True)
 
 
-def _style(element: Any, default_colour: str) -> dict[str, Any]:
-    """Translate the Bokeh style of an element."""
-    bokeh = _bokeh_options(element)
-    colour = bokeh.get("color") or bokeh.get("fill_color") or bokeh.get("line_color")
-    style = {"alpha": bokeh.get("fill_alpha", bokeh.get("alpha")), "cmap": bokeh.get("cmap")}
-    if isinstance(element, hv.Bars) and element.ndims > 1:
-        return style | {"color": colour}
-    colour = default_colour if colour is None else colour
-    linewidth = POINTS_PER_PIXEL * bokeh.get("line_width", 2)
+def _translate_style(element: Any, bokeh: Options, default_colour: str) -> Options:
+    """Return the matplotlib style of an element with the options ``bokeh``. None leaves an option at its default."""
     if isinstance(element, hv.Labels):
         size = float(bokeh.get("text_font_size", "9pt").removesuffix("pt"))
         return {"color": bokeh.get("text_color"), "size": size, "horizontalalignment": bokeh.get("text_align")}
+
+    colour = bokeh.get("color") or bokeh.get("fill_color") or bokeh.get("line_color")
+    style = {"alpha": bokeh.get("fill_alpha", bokeh.get("alpha")), "cmap": bokeh.get("cmap")}
+    if isinstance(element, hv.Bars) and element.ndims > 1:  # without a colour, each group gets its own
+        return style | {"color": colour}
+    if colour is None:
+        colour = default_colour
+    linewidth = POINTS_PER_PIXEL * bokeh.get("line_width", 2)
+
     if isinstance(element, hv.Area | hv.Spread | hv.Histogram):  # each backend has a default for one of these colours
-        return style | {"color": colour, "facecolor": colour, "linewidth": 0}
-    if isinstance(element, FILLED):
-        outlined = "line_color" in bokeh and bokeh.get("line_alpha") != 0
-        hatch = _hook(bokeh, HatchHook)
-        return style | {
-            "facecolor": colour,
-            "edgecolor": (hatch.colour or hatch.theme.faint) if hatch else bokeh.get("line_color", colour),
-            "linewidth": linewidth if outlined else 0,
-            "hatch": "////" if hatch else None,
-        }
-    if isinstance(element, hv.Scatter | hv.Points):
-        size = (POINTS_PER_PIXEL * bokeh.get("size", 5)) ** 2
-        return style | {"color": colour, "s": size, "marker": MARKERS.get(bokeh.get("marker", ""), "o")}
-    if isinstance(element, hv.ErrorBars):
-        return style | {"edgecolor": colour, "linewidth": linewidth}
-    return style | {"color": colour, "linewidth": linewidth, "linestyle": DASHES.get(str(bokeh.get("line_dash")), "-")}
+        style.update(color=colour, facecolor=colour, linewidth=0)
+    elif isinstance(element, FILLED):
+        style.update(facecolor=colour, edgecolor=bokeh.get("line_color", colour), linewidth=0)
+        if "line_color" in bokeh and bokeh.get("line_alpha") != 0:
+            style.update(linewidth=linewidth)
+        hatch = _find_hook(bokeh, HatchHook)
+        if hatch:  # matplotlib hatches in the colour of the edge
+            style.update(hatch="////", edgecolor=hatch.colour or hatch.theme.faint)
+    elif isinstance(element, hv.Scatter | hv.Points):
+        area = (POINTS_PER_PIXEL * bokeh.get("size", 5)) ** 2
+        style.update(color=colour, s=area, marker=MARKERS.get(bokeh.get("marker", ""), "o"))
+    elif isinstance(element, hv.ErrorBars):
+        style.update(edgecolor=colour, linewidth=linewidth)
+    else:
+        style.update(color=colour, linewidth=linewidth, linestyle=DASHES.get(str(bokeh.get("line_dash")), "-"))
+    return style
 
 
-def _legend_handle(element: Any, style: Mapping[str, Any]) -> Any:
-    colour = style.get("facecolor") or style.get("color") or style.get("edgecolor")
-    colour = colour if isinstance(colour, str) and mpl.colors.is_color_like(colour) else "grey"  # mapped from data
-    if isinstance(element, FILLED):
-        return Patch(facecolor=colour, alpha=style["alpha"], hatch=style.get("hatch"))
-    linestyle: Any = "" if "marker" in style else style.get("linestyle", "-")
-    return Line2D([], [], color=colour, alpha=style.get("alpha"), marker=style.get("marker"), linestyle=linestyle)
-
-
-def _add_shared_legend(canvas: Figure, legends: list[dict[str, Any]]) -> bool:
-    """Put one legend below a grid if its panels all have the same; return whether they do."""
-    filled = [legend for legend in legends if legend]
-    if len(filled) < 2 or any(list(legend) != list(filled[0]) for legend in filled):
-        return False
-    for columns in (3, 2, 1):
-        shared = canvas.legend(list(filled[0].values()), list(filled[0]), loc="outside lower center", ncols=columns)
-        if columns == 1 or shared.get_window_extent().width <= canvas.bbox.width:
-            break
-        shared.remove()
-    return True
+def _add_colorbar(ax: Axes, bokeh: Options) -> None:
+    """Put a colour bar beside the last heat map, with whole ticks if its options ``bokeh`` ask for them."""
+    bokeh_ticker = bokeh.get("colorbar_opts", {}).get("ticker")
+    ticks = None
+    if getattr(bokeh_ticker, "min_interval", 0) >= 1:
+        ticks = MaxNLocator(nbins=5, integer=True)
+    heat_maps = ax.images or ax.collections
+    ax.figure.colorbar(heat_maps[-1], cax=ax.inset_axes((1.02, 0, 0.02, 1)), ticks=ticks)
 
 
 class _DecimalLogFormatter(LogFormatter):
+    """A formatter that labels the same ticks as matplotlib's, but with plain decimals."""
+
     def __call__(self, x: float, pos: int | None = None) -> str:
-        return f"{x:g}" if super().__call__(x, pos) else ""
+        if super().__call__(x, pos):
+            return f"{x:g}"
+        return ""
 
 
-def _format_ticks(ax: Axes, options: Mapping[str, Any]) -> None:
-    for name, axis in (("x", ax.xaxis), ("y", ax.yaxis)):
-        if f"{name}ticks" in options:
+def _format_ticks(ax: Axes, options: Options) -> None:
+    """Write the ticks of a logarithmic axis as decimals, and large ones with a prefix. Labelled ticks stay."""
+    for option, axis in (("xticks", ax.xaxis), ("yticks", ax.yaxis)):
+        if option in options:
             axis.minorticks_off()
             if not isinstance(axis.get_major_formatter(), LogFormatter):
                 continue
@@ -285,14 +317,55 @@ def _format_ticks(ax: Axes, options: Mapping[str, Any]) -> None:
             axis.set_major_formatter(EngFormatter(sep=""))
 
 
-def _back_texts(ax: Axes, finish: ThemeHook) -> None:
+def _add_text_backgrounds(ax: Axes, theme: Theme) -> None:
+    """Bring the texts of a panel to the front, on translucent boxes, so that they can be read over the data."""
     for text in ax.texts:
         text.set_zorder(len(ax.get_children()))
-        text.set_bbox({"facecolor": finish.theme.ground, "alpha": 0.75, "linewidth": 0, "pad": 1})
+        text.set_bbox({"facecolor": theme.ground, "alpha": 0.75, "linewidth": 0, "pad": 1})
 
 
-def _name_faults(ax: Axes, finish: ThemeHook) -> None:
-    for name in finish.names:
-        offset = name.offset, -POINTS_PER_PIXEL * (2 + LINE_HEIGHT * name.line)
-        coordinates = "data", "axes fraction"
-        ax.annotate(name.text, (name.x, 1), offset, coordinates, "offset points", ha=name.align, va="top", fontsize=8)
+def _name_faults(ax: Axes, theme_hook: ThemeHook) -> None:
+    for name in theme_hook.names:
+        ax.annotate(
+            name.text,
+            xy=(name.x, 1),
+            xycoords=("data", "axes fraction"),
+            xytext=(name.offset, -POINTS_PER_PIXEL * (2 + LINE_HEIGHT * name.line)),
+            textcoords="offset points",
+            ha=name.align,
+            va="top",
+            fontsize=8,
+        )
+
+
+# Legends
+
+
+def _make_legend_handle(element: Any, style: Options) -> Any:
+    """Return the sample of an element with this matplotlib style: a patch, a marker or a line."""
+    colour = style.get("facecolor") or style.get("color") or style.get("edgecolor")
+    if not isinstance(colour, str) or not mpl.colors.is_color_like(colour):  # it is mapped from data
+        colour = "grey"
+    if isinstance(element, FILLED):
+        return Patch(facecolor=colour, alpha=style["alpha"], hatch=style.get("hatch"))
+    linestyle: Any = style.get("linestyle", "-")
+    if "marker" in style:
+        linestyle = ""
+    return Line2D([], [], color=colour, alpha=style.get("alpha"), marker=style.get("marker"), linestyle=linestyle)
+
+
+def _add_shared_legend(canvas: Figure, legends: list[LegendHandles]) -> bool:
+    """Put one legend below a grid if several panels have one, all with the same labels; return whether they do."""
+    legends = [handles for handles in legends if handles]
+    if len(legends) < 2:
+        return False
+    first, *others = legends
+    if any(list(handles) != list(first) for handles in others):
+        return False
+
+    for columns in (3, 2, 1):  # as many as fit
+        shared = canvas.legend(list(first.values()), list(first), loc="outside lower center", ncols=columns)
+        if columns == 1 or shared.get_window_extent().width <= canvas.bbox.width:
+            break
+        shared.remove()
+    return True

@@ -21,34 +21,48 @@ CORNERS = {
 """Matplotlib's names of the values of ``legend_position`` inside the axes."""
 SIDE_SHARE_MAX = 0.45
 """Share of a panel's width above which a legend beside it moves below it."""
+
+# Room for the ticks and the label of each axis [pixels]
 Y_AXIS_WIDTH = 64
 X_AXIS_HEIGHT = 38
+
 HANDLE_WIDTH = 44
+"""Room for the sample of a line in a legend [pixels]."""
 Y_LABEL_MARGIN = 36
-"""Room for the ticks and label of each axis, for a legend's sample, and at the ends of the y label [pixels]."""
+"""Room at the ends of the y label [pixels]."""
 EDGE_MARGIN = 4
 """Room between a text and the edge of its panel [pixels]; its width differs a little between formats."""
 
 
 def fit_panel(ax: Axes, title: str, handles: Mapping[str, Any], position: str, width: float, height: float) -> Text:
-    """Add the title and the legend of a panel of this size [pixels], and return the title for `wrap_titles`.
+    """Add the title and the legend of a panel, and wrap its y label.
 
-    ``handles`` has the legend's samples by label, and ``position`` is a ``legend_position`` of HoloViews.
+    Parameters
+    ----------
+    handles : mapping
+        The legend's samples by their labels. Without any there is no legend.
+    position : str
+        A ``legend_position`` of HoloViews. A legend that is too wide to stand beside the panel moves below it.
+    width, height : float
+        Size of the panel [pixels].
+
+    Returns
+    -------
+    matplotlib.text.Text
+        The title, for `wrap_titles`.
     """
     heading = ax.set_title(title, loc="left", fontsize=10)
-    room = width - Y_AXIS_WIDTH
-    if handles and position in ("left", "right"):
+    if handles:
+        room = width - Y_AXIS_WIDTH
         legend = _add_legend(ax, handles, position, room)
-        legend_width = legend.get_window_extent().width
-        if legend_width > SIDE_SHARE_MAX * width:
+        if position in ("left", "right") and legend.get_window_extent().width > SIDE_SHARE_MAX * width:
             position = "bottom"
-    if handles and position in ("top", "bottom"):
-        legend_height = _add_wide_legend(ax, handles, position, room).get_window_extent().height
-        height -= legend_height
-        if position == "top":
-            heading = ax.set_title(title, loc="left", fontsize=10, pad=6 + legend_height * 72 / ax.figure.dpi)
-    elif handles and position not in ("left", "right"):
-        _add_legend(ax, handles, position, room)
+        if position in ("top", "bottom"):
+            columns = max(1, int(room // legend.get_window_extent().width))  # as many as fit
+            legend_height = _add_legend(ax, handles, position, room, columns).get_window_extent().height
+            height -= legend_height
+            if position == "top":
+                heading = ax.set_title(title, loc="left", fontsize=10, pad=6 + legend_height * 72 / ax.figure.dpi)
     _wrap_text(ax.yaxis.label, height - Y_LABEL_MARGIN)
     return heading
 
@@ -69,12 +83,6 @@ def wrap_titles(canvas: Figure, titles: Mapping[Axes, Text], columns: int) -> No
         _wrap_text(title, right - ax.bbox.x0)
         centre = (ax.bbox.x0 + ax.bbox.x1) / 2
         _wrap_text(ax.xaxis.label, 2 * min(centre - left, right - centre))
-
-
-def _add_wide_legend(ax: Axes, handles: Mapping[str, Any], position: str, room: float) -> Legend:
-    """Add a legend with as many columns as fit."""
-    column_width = _add_legend(ax, handles, position, room).get_window_extent().width
-    return _add_legend(ax, handles, position, room, columns=max(1, int(room // column_width)))
 
 
 def _add_legend(ax: Axes, handles: Mapping[str, Any], position: str, room: float, columns: int = 1) -> Legend:
@@ -103,11 +111,11 @@ def _add_legend(ax: Axes, handles: Mapping[str, Any], position: str, room: float
 
 def _wrap_text(text: Text, room: float) -> None:
     """Break a text into lines of at most this length [pixels]."""
-    words = text.get_text()
-    for letters in range(len(words) - 1, 8, -2):
+    original = text.get_text()
+    lines = original.replace(" [", "\n[").splitlines()  # a unit stays in one piece
+    for letters in range(len(original) - 1, 8, -2):  # ever shorter lines, until they fit
         extent = text.get_window_extent()
-        if (extent.height if text.get_rotation() else extent.width) <= room:
+        length = extent.height if text.get_rotation() else extent.width
+        if length <= room:
             return
-        # A unit stays in one piece.
-        lines = words.replace(" [", "\n[").splitlines()
         text.set_text("\n".join(textwrap.fill(line, letters) for line in lines))

@@ -27,6 +27,7 @@ class ContributionInterface(PandasInterface):
 
     @classmethod
     def init(cls, eltype: type, data: Any, kdims: Any, vdims: Any) -> Any:
+        """Return the rows of a table as a DataFrame, with the dimensions that xarray's interface finds for it."""
         if isinstance(data, pd.DataFrame):  # the result of an operation
             return super().init(eltype, data, kdims, vdims)
         if not cls.applies(data):
@@ -41,7 +42,7 @@ class ContributionInterface(PandasInterface):
 
     @classmethod
     def aggregate(cls, dataset: Any, dimensions: Any, function: Any, **kwargs: Any) -> Any:
-        """Group by any columns; that of a DataFrame takes only key dimensions."""
+        """Group by any columns. The interface of DataFrames takes only key dimensions, so they are made keys first."""
         keys = [dim for dim in dataset.vdims if dim in dimensions]
         values = [dim for dim in dataset.vdims if dim not in dimensions]
         keyed = dataset.clone(kdims=[*dataset.kdims, *keys], vdims=values)

@@ -21,8 +21,9 @@ from workbench.views.sharing.run_file import amid_worst_fault, build_redactor, t
 from workbench.views.timeline import TimelineData, timeline_data, timeline_html
 from workbench.views.timeline.embedding import FOLDER, timeline_css, timeline_script
 from workbench.views.timeline.explanation import explain_merge
+from workbench.views.timeline.model import TIME_DECIMALS, Window
 from workbench.views.timeline.picture import reasons_at, timeline_png
-from workbench.views.timeline.tracks import TIME_DECIMALS, run_span
+from workbench.views.timeline.tracks import run_span
 
 DATA_BYTES_MAX = 600_000
 """Most data in one output, as a notebook stores them. With script and picture, the output stays below 1 MB."""
@@ -33,14 +34,23 @@ DETAILS: tuple[dict[str, Any], ...] = (
 )
 """Limits of `timeline_data`, which are tried in turn until the data fit."""
 NARROWINGS_MAX = 8
+"""Most times that the window is halved if even the least detail does not fit."""
 MARK = 'class="wb-timeline"'
 """The text by which the HTML of such an output is recognised."""
 
 
 class TimelineOutput:
-    """The timeline of a tape as a notebook shows it; made by ``tape.wb.show()``, which describes the arguments.
+    """The timeline of a tape as a notebook shows it; ``tape.wb.show()`` makes it.
 
-    ``above`` is HTML that stands before the timeline.
+    Parameters
+    ----------
+    tape : xarray.DataTree
+    start_s, end_s : float, optional
+        The part of the run that is shown [s from the start of training]; all of it by default.
+    time_s : float, optional
+        Position of the cursor [s]. By default it is at a merge during the longest absence, or else at the middle one.
+    above : str
+        HTML that stands before the timeline.
     """
 
     def __init__(
@@ -52,17 +62,19 @@ class TimelineOutput:
         time_s: float | None = None,
         above: str = "",
     ) -> None:
-        window = _checked_window(tape, start_s, end_s, time_s)
-        data = _data_that_fit(tape, window, time_s)
-        self._cursor_s = _opening_time_s(data) if time_s is None else round(float(time_s), TIME_DECIMALS)
+        window = _check_window(tape, start_s, end_s, time_s)
+        data = _read_data_that_fit(tape, window, time_s)
+        if time_s is None:
+            self._cursor_s = _choose_cursor_s(data)
+        else:
+            self._cursor_s = round(float(time_s), TIME_DECIMALS)
+
         merges = data["merges"]
         row = bisect_right(merges["t"], self._cursor_s) - 1
         if row >= 0 and not data["why_unexplained"]:  # the picture shows no other reasons than these
             merges["why"][row] = explain_merge(tape, merges["number"][row])
-        left_out = [thinning_of(data)]
-        if data["window"][1] - data["window"][0] < 0.9 * (window[1] - window[0]):
-            left_out.append("{:,.1f} to {:,.1f} s is the only range shown".format(*data["window"]))
-        self._thinned = "; ".join(filter(None, left_out))
+
+        self._omissions = _describe_omissions(data, window)
         # A notebook is passed on just as a shared file is.
         self._data: TimelineData = build_redactor(tape).data(data | {"thinned": ""})
         self._png = base64.b64encode(timeline_png(self._data, self._cursor_s)).decode()
@@ -74,19 +86,21 @@ class TimelineOutput:
         return " ".join([f"Timeline from {start_s:,.1f} to {end_s:,.1f} s. {title}.", *sentences])
 
     def _repr_html_(self) -> str:
-        tag, script = _element()
-        thinned = f"{self._thinned}. For full detail, show a range: tape.wb.show(start_s, end_s)."
+        tag, script = _define_element()
+        note = ""
+        if self._omissions:
+            note = markup.note(f"{self._omissions}. For full detail, show a range: tape.wb.show(start_s, end_s).")
         output = markup.html(
             '{above}<div {mark} style="width:100%"><div class="wb-timeline-picture">'
             '<img style="max-width:100%" alt="{alt}" src="data:image/png;base64,{png}"></div>'
-            "{data}<{tag}></{tag}>{thinned}<script>{script}</script></div>",
+            "{data}<{tag}></{tag}>{note}<script>{script}</script></div>",
             above=Markup(self._above),
             mark=Markup(MARK),
             alt=repr(self),
             png=self._png,
             data=timeline_html(self._data, cursor_s=self._cursor_s),
             tag=tag,
-            thinned=markup.note(thinned) if self._thinned else "",
+            note=note,
             script=script,
         )
         return str(output)
@@ -97,7 +111,7 @@ class TimelineOutput:
 
 
 @cache
-def _element() -> tuple[str, Markup]:
+def _define_element() -> tuple[str, Markup]:
     """Return the tag of the element that draws a timeline, and the script that defines it.
 
     The tag names the version of the script, since one page may show outputs of several releases.
@@ -108,46 +122,69 @@ def _element() -> tuple[str, Markup]:
     return tag, Markup(f'(() => {{\n{script}\ndefineOutput("{tag}", {json.dumps(css)});\n}})();')
 
 
-def _checked_window(tape: xr.DataTree, start_s: Any, end_s: Any, time_s: Any) -> tuple[float, float]:
-    """Return the part of the run that was asked for [s]. Raises ConfigError: it is empty, or lacks the cursor."""
-    for name, value in (("start_s", start_s), ("end_s", end_s), ("time_s", time_s)):
+def _check_window(tape: xr.DataTree, start_s: Any, end_s: Any, time_s: Any) -> Window:
+    """Return the part of the run that was asked for [s]. Raise `ConfigError` if it is empty or lacks the cursor."""
+    for name, value in {"start_s": start_s, "end_s": end_s, "time_s": time_s}.items():
         if value is not None and not (isinstance(value, Real) and math.isfinite(value)):
             raise ConfigError(f"{name} = {value!r:.40}; allowed: a number of seconds")
-    first_s, last_s = run_span(tables_of(tape))
-    low = first_s if start_s is None else max(float(start_s), first_s)
-    high = last_s if end_s is None else min(float(end_s), last_s)
-    if low >= high:
-        raise ConfigError(f"start_s = {start_s}, end_s = {end_s}; allowed: a part of 0 to {last_s:g} s, in order")
-    if time_s is not None and not low <= time_s <= high:
-        raise ConfigError(f"time_s = {time_s}; allowed: {low:g} to {high:g} s")
-    return low, high
+
+    from_s, run_end_s = run_span(tables_of(tape))
+    until_s = run_end_s
+    if start_s is not None:
+        from_s = max(float(start_s), from_s)
+    if end_s is not None:
+        until_s = min(float(end_s), until_s)
+    if from_s >= until_s:
+        raise ConfigError(f"start_s = {start_s}, end_s = {end_s}; allowed: a part of 0 to {run_end_s:g} s, in order")
+    if time_s is not None and not from_s <= time_s <= until_s:
+        raise ConfigError(f"time_s = {time_s}; allowed: {from_s:g} to {until_s:g} s")
+    return from_s, until_s
 
 
-def _data_that_fit(tape: xr.DataTree, window: tuple[float, float], time_s: float | None) -> TimelineData:
+def _read_data_that_fit(tape: xr.DataTree, window: Window, cursor_s: float | None) -> TimelineData:
     """Return the most detailed data of at most `DATA_BYTES_MAX`."""
+    start_s, end_s = window
     for limits in DETAILS:
-        data = timeline_data(tape, *window, around_s=time_s, **limits)
-        if _stored_bytes(data) <= DATA_BYTES_MAX:
+        data = timeline_data(tape, start_s, end_s, around_s=cursor_s, **limits)
+        if _is_small_enough(data):
             return data
+
     # Faults are never thinned, so of a storm with thousands only the part around the cursor fits.
-    cursor_s = _opening_time_s(data) if time_s is None else time_s
+    if cursor_s is None:
+        cursor_s = _choose_cursor_s(data)
     for _ in range(NARROWINGS_MAX):
-        window = (window[0] + cursor_s) / 2, (window[1] + cursor_s) / 2
-        data = timeline_data(tape, *window, around_s=cursor_s, **DETAILS[-1])
-        if _stored_bytes(data) <= DATA_BYTES_MAX:
+        start_s = (start_s + cursor_s) / 2
+        end_s = (end_s + cursor_s) / 2
+        data = timeline_data(tape, start_s, end_s, around_s=cursor_s, **DETAILS[-1])
+        if _is_small_enough(data):
             break
     return data
 
 
-def _stored_bytes(data: TimelineData) -> int:
-    return len(json.dumps(timeline_html(data)))
+def _is_small_enough(data: TimelineData) -> bool:
+    return len(json.dumps(timeline_html(data))) <= DATA_BYTES_MAX  # a notebook stores its outputs as JSON
 
 
-def _opening_time_s(data: TimelineData) -> float:
-    """Return the time of a merge during the longest absence, else of the one in the middle of the window [s]."""
+def _choose_cursor_s(data: TimelineData) -> float:
+    """Return the time of a merge during the longest absence, or else of the window's middle merge [s]."""
     start_s, end_s = data["window"]
     amid_s = amid_worst_fault(data)
     if amid_s is not None and start_s <= amid_s <= end_s:
         return amid_s
-    inside = [time_s for time_s in data["merges"]["t"] if start_s <= time_s <= end_s]
-    return inside[len(inside) // 2] if inside else start_s
+    merged_s = [time_s for time_s in data["merges"]["t"] if start_s <= time_s <= end_s]
+    if not merged_s:
+        return start_s
+    return merged_s[len(merged_s) // 2]
+
+
+def _describe_omissions(data: TimelineData, asked_window: Window) -> str:
+    """Say how the data were thinned, and whether they cover less than was asked for; "" if they are complete."""
+    thinning = thinning_of(data)
+    start_s, end_s = data["window"]
+    asked_start_s, asked_end_s = asked_window
+    if end_s - start_s >= 0.9 * (asked_end_s - asked_start_s):
+        return thinning
+    narrowing = f"{start_s:,.1f} to {end_s:,.1f} s is the only range shown"
+    if thinning:
+        return f"{thinning}; {narrowing}"
+    return narrowing

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import holoviews as hv
@@ -12,10 +12,10 @@ from workbench.analysis.tables import Tables, unit_of
 from workbench.analysis.training_metrics import X_AXES, MetricCurve, curve_of, over_seeds
 from workbench.errors import ConfigError
 from workbench.views.curves import X_LABELS
-from workbench.views.figure_style import FigureStyle, Series, axis, chart, public_figure, series_layers
+from workbench.views.figure_style import AxisSpec, FigureStyle, Series, axis, chart, public_figure, series_layers
 from workbench.views.lines import check_smooth, smoothed
 from workbench.views.seed_groups import seed_groups
-from workbench.views.sources import FigureSource, marks, tables
+from workbench.views.sources import EventBand, FigureSource, marks, tables
 
 METRICS = {
     "train_loss": ("Training loss", "loss"),
@@ -27,7 +27,9 @@ METRICS = {
 """Title and y label of each metric."""
 LOSSES = ("train_loss", "val_loss")
 NOISY = ("train_loss", "grad_norm", "throughput")
+"""The metrics that ``smooth`` applies to."""
 LOGARITHMIC = ("train_loss", "val_loss", "grad_norm")
+"""The metrics that ``log`` applies to. The axes of the others begin at 0."""
 HEIGHT = 260
 """Height of a panel [pixels]."""
 LEGEND_ROW = 22
@@ -57,7 +59,8 @@ def training_curves(
 
     Parameters
     ----------
-    source : tape, run folder or run; several, by name or in a list; lists of them by name; or a Dataset of many runs
+    source : tape, run folder or run; a list or dict of them; a dict of such lists; or a Dataset of many runs
+        The runs to draw. The keys of a dict name the lines, and a list in a dict is drawn as one group of seeds.
     x : str, optional
         ``tokens_processed``, ``time_s``, ``merges`` or ``rounds``. By default tokens, or time if a run counts none.
     metrics : sequence of str, optional
@@ -65,74 +68,120 @@ def training_curves(
     group : bool
         False draws every seed by itself.
     smooth : float
-        Decay of a moving average of training loss, gradient norm and throughput; 0: none.
+        Decay of a moving average of training loss, gradient norm and throughput, below 1. With 0 there is none.
     log : bool
-        Logarithmic axes for the losses and the gradient norm. A loss that reaches 0 or less keeps a linear one.
+        Whether the losses and the gradient norm get logarithmic axes. A loss that reaches 0 or less keeps a linear one.
     columns : int
-        Panels in a row.
-    width, height, theme : optional
-        Size of a panel [pixels]; ``light`` or ``dark``.
+        Number of panels in a row.
+    width, height : int, optional
+        Size of a panel [pixels]. Without a width the grid fills the available space.
+    theme : {"light", "dark"}
+        Colours of the figure.
+
+    Returns
+    -------
+    holoviews.Layout
+        A panel for each metric.
 
     Raises
     ------
     ConfigError
         For an unknown axis or metric, or without a run.
     """
-    if metrics is None:
-        metrics = list(METRICS)
-    elif isinstance(metrics, str):
-        metrics = [metrics]
-    if not metrics or not set(metrics) <= METRICS.keys():
-        raise ConfigError(f"metrics = {metrics!r}; allowed: some of {', '.join(METRICS)}")
+    metrics = _check_metrics(metrics)
     if x not in (None, *X_AXES):
         raise ConfigError(f"x = {x!r}; allowed: {', '.join(X_AXES)}")
     if columns < 1:
         raise ConfigError(f"columns = {columns}; allowed: 1 or more")
     check_smooth(smooth)
-    groups = {
-        label: [tables(run, "training_curves") for run in members]
-        for label, members in seed_groups(source, group).items()
-    }
-    runs = [run for members in groups.values() for run in members]
+
+    groups = {}
+    runs = []
+    for label, members in seed_groups(source, group).items():
+        groups[label] = [tables(run, "training_curves") for run in members]
+        runs += groups[label]
     if not runs:
         raise ConfigError("there is no run to draw; give a tape, a run folder or several")
-    x = x or ("tokens_processed" if all((run["steps"]["tokens"] > 0).any() for run in runs) else "time_s")
+    if x is None:
+        all_count_tokens = all((run["steps"]["tokens"] > 0).any() for run in runs)
+        x = "tokens_processed" if all_count_tokens else "time_s"
 
     style = FigureStyle.of(width, height, theme, usual=max(HEIGHT, LEGEND_MARGIN + LEGEND_ROW * len(groups)))
-    series = {metric: list(_series(groups, metric, x, smooth)) for metric in metrics}
-    positions = np.concatenate([[], *(entry.x for entries in series.values() for entry in entries)])
-    x_axis = axis(x, "merges" if x == "merges" else X_LABELS[x], positions, room=0.02)
-    unit = " or ".join(dict.fromkeys(map(unit_of, runs)))
-    faulty = [bands for run in runs if x == "time_s" and (bands := marks(run))]
-    faults = faulty[0] if len(faulty) == 1 else []  # those of several runs could not be told apart
+    series_by_metric = {metric: list(_average_groups(groups, metric, x, smooth)) for metric in metrics}
+    positions = np.concatenate([[], *(series.x for all_series in series_by_metric.values() for series in all_series)])
+    x_labels = X_LABELS | {"merges": "merges"}  # these curves are not only of evaluations
+    x_axis = axis(x, x_labels[x], positions, room=0.02)
+    loss_unit = " or ".join(dict.fromkeys(map(unit_of, runs)))
+    bands = _choose_bands(runs, x)
+
     panels: list[hv.Overlay] = []
-    for metric, entries in series.items():
-        title, label = METRICS[metric]
-        values = np.concatenate([[], *(bound for entry in entries for bound in (entry.low, entry.high))])
-        scalable = metric in LOGARITHMIC
-        if metric in LOSSES and unit != "nats":  # that default also stands for a custom or imported loss of any unit
-            label = f"{label} [{unit}]"
-        is_log = log and scalable
-        if is_log and metric in LOSSES and (values <= 0).any():
-            is_log = False
-            title += " (linear, since it reaches 0 or less)"
-        axes = x_axis, axis(metric, label, values, zero=not scalable, log=is_log)
-        layers = [layer for entry in entries for layer in series_layers(entry, axes, style.theme)]
-        more: dict[str, Any] = {"legend_position": "bottom_right"} if metric == "throughput" else {}
+    for metric, all_series in series_by_metric.items():
+        title, y_axis = _build_title_and_axis(metric, all_series, loss_unit, log)
+        axes = x_axis, y_axis
+        layers = [layer for series in all_series for layer in series_layers(series, axes, style.theme)]
+        options: dict[str, Any] = {}
+        if metric == "throughput":
+            options["legend_position"] = "bottom_right"
         if panels:  # on screen one legend serves all panels; more would cover their curves
-            more["legend_opts"] = {"visible": False, "click_policy": "hide"}
-        legend = len(runs) > 1
+            options["legend_opts"] = {"visible": False, "click_policy": "hide"}
         panels.append(
-            chart(layers, style, title, axes, faults, empty="not recorded", legend=legend, more=more, tight=True)
+            chart(
+                layers, style, title, axes, bands, empty="not recorded", legend=len(runs) > 1, more=options, tight=True
+            )
         )
+
     layout = hv.Layout(panels).cols(columns)
-    return layout if width else layout.opts(sizing_mode="stretch_width", backend="bokeh")
+    if width:
+        return layout
+    return layout.opts(sizing_mode="stretch_width", backend="bokeh")
 
 
-def _series(groups: Mapping[str, Sequence[Tables]], metric: str, x: str, smooth: float) -> Iterator[Series]:
+def _check_metrics(metrics: Sequence[str] | None) -> Sequence[str]:
+    """Return the metrics to draw, of which a single one may be given without a list."""
+    if metrics is None:
+        return list(METRICS)
+    if isinstance(metrics, str):
+        metrics = [metrics]
+    if not metrics or not set(metrics) <= METRICS.keys():
+        raise ConfigError(f"metrics = {metrics!r}; allowed: some of {', '.join(METRICS)}")
+    return metrics
+
+
+def _average_groups(groups: dict[str, list[Tables]], metric: str, x: str, smooth: float) -> Iterator[Series]:
+    """Yield the mean over the seeds of each group that has recorded the metric."""
     for number, (label, runs) in enumerate(groups.items()):
-        curves = [curve for run in runs if len((curve := curve_of(run, metric, x)).x)]
-        if smooth and metric in NOISY:
-            curves = [MetricCurve(at, np.where(np.isnan(y), np.nan, smoothed(y, smooth))) for at, y in curves]
+        curves = []
+        for run in runs:
+            positions, values = curve_of(run, metric, x)
+            if smooth and metric in NOISY:
+                values = np.where(np.isnan(values), np.nan, smoothed(values, smooth))  # gaps stay gaps
+            if len(positions):
+                curves.append(MetricCurve(x=positions, y=values))
+        if len(runs) > 1:
+            label += f" (n={len(curves)})"
         if curves:
-            yield Series(number, f"{label} (n={len(curves)})" if len(runs) > 1 else label, *over_seeds(curves))
+            yield Series(number, label, *over_seeds(curves))
+
+
+def _choose_bands(runs: list[Tables], x: str) -> list[EventBand]:
+    """Return the faults and changes to draw over time, if only one run has any: several could not be told apart."""
+    if x == "time_s":
+        bands_by_run = [bands for bands in map(marks, runs) if bands]
+        if len(bands_by_run) == 1:
+            return bands_by_run[0]
+    return []
+
+
+def _build_title_and_axis(metric: str, all_series: list[Series], loss_unit: str, log: bool) -> tuple[str, AxisSpec]:
+    title, label = METRICS[metric]
+    values = np.concatenate([[], *(np.r_[series.low, series.high] for series in all_series)])
+    if metric not in LOGARITHMIC:
+        return title, axis(metric, label, values, zero=True)
+
+    if metric in LOSSES:
+        if loss_unit != "nats":  # that default also stands for a custom or imported loss of any unit
+            label += f" [{loss_unit}]"
+        if log and (values <= 0).any():
+            log = False
+            title += " (linear, since it reaches 0 or less)"
+    return title, axis(metric, label, values, log=log)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
 from typing import Any
 
 import holoviews as hv
@@ -18,13 +17,16 @@ from workbench.sweeps.value_names import name_value
 from workbench.sweeps.verdicts import Verdict, verdict
 from workbench.utils.formatting import number
 from workbench.views.figure_style import (
+    AxisPair,
     AxisSpec,
     FigureStyle,
+    Layers,
     Series,
     axis,
     chart,
-    dims,
-    line,
+    draw_dots,
+    draw_error_bars,
+    draw_zero_line,
     public_figure,
     series_layers,
 )
@@ -58,90 +60,117 @@ def trend(
 
     Parameters
     ----------
-    source : Dataset of `workbench.sweep` with ``along``, its file or folder, or a verdict with trends
+    source : Dataset, path or Verdict
+        The result of `workbench.sweep` with ``along``, its file or folder, or a verdict with trends.
         Pass a verdict to choose another reference or axis.
     variable : str
-        The figure to compare, such as ``goodput``. A verdict has its own.
-    width, height, theme : optional
-        Size [pixels]; ``light`` or ``dark``.
+        The value to compare, such as ``goodput``. A verdict has its own.
+    width, height : int, optional
+        Size [pixels].
+    theme : {"light", "dark"}
+        Colours of the figure.
+
+    Returns
+    -------
+    holoviews.Overlay
+        The figure. A notebook shows it, and `save` writes it to a file.
 
     Raises
     ------
     ConfigError
         The runs have no axis or only one arm, or the verdict has no trend.
     """
-    answer = source
-    if not isinstance(source, Verdict):
+    if isinstance(source, Verdict):
+        answer = source
+        if not answer.trends:
+            raise ConfigError("this verdict has no trend; wb.views.regime_map draws the runs of a map", key="along")
+    else:
         runs = open_study(source, variable)
         along = find_axis(runs)
         if along is None:
-            text = 'these runs were not swept along an axis; draw a verdict, as in wb.verdict(runs, along="learners")'
-            raise ConfigError(text, key="along")
+            raise ConfigError(
+                'these runs were not swept along an axis; draw a verdict, as in wb.verdict(runs, along="learners")',
+                key="along",
+            )
         answer = verdict(runs, variable, along=along)
         if not answer.trends:
             return regime_map(runs, variable, width=width, height=height, theme=theme)
-    if not answer.trends:
-        raise ConfigError("this verdict has no trend; wb.views.regime_map draws the runs of a map", key="along")
     return _draw_trends(answer, FigureStyle.of(width or WIDTH_PX, height, theme, HEIGHT_PX))
 
 
 def _draw_trends(answer: Verdict, style: FigureStyle) -> hv.Overlay:
-    places = [point.label for point in answer.trends[0].points]
-    along = answer.trends[0].along
-    axis_name = "model size [parameters]" if along == MODEL_SIZE else name_setting(along)
-    across = axis("point", plain_name(axis_name), places, log=True)
-    up, mark_heights = _fit_vertical_axis(answer)
-    axes = (across, up)
+    """Draw the trend of each arm around a zero line. All trends have the same points."""
+    first_trend = answer.trends[0]
+    positions = [point.label for point in first_trend.points]
+    x_label = name_setting(first_trend.along)
+    if first_trend.along == MODEL_SIZE:
+        x_label = "model size [parameters]"
+    y_axis, mark_heights = _fit_vertical_axis(answer)
+    axes = axis("point", plain_name(x_label), positions, log=True), y_axis
 
-    ends = np.array([across.low, across.high])
-    layers = [line(ends, np.zeros(2), axes, "", style.theme.faint, width=1, line_dash="dashed")]
-    for position, arm_trend in enumerate(answer.trends):
+    layers = [draw_zero_line(axes, style.theme.faint, line_dash="dashed")]
+    for arm, arm_trend in enumerate(answer.trends):
         name = plain_name(name_value(answer.key, arm_trend.between[0]))
-        layers += _draw_line(arm_trend, name, position, axes, style.theme)
-        layers += _mark_points(arm_trend, mark_heights[position], axes, line_colour(style.theme, position))
+        layers += _draw_gaps(arm_trend, name, arm, axes, style.theme)
+        layers += _mark_points(arm_trend, mark_heights[arm], axes, line_colour(style.theme, arm))
 
-    title = f"{FIGURES.get(answer.variable, answer.variable)} against {name_value(answer.key, answer.between[1])}"
-    options = {"logx": True, "xticks": [(place, number(place)) for place in places], "shared_axes": False}
-    return chart(layers, style, plain_name(f"Gap in {title}"), axes, more=options)
+    quantity = FIGURES.get(answer.variable, answer.variable)
+    title = plain_name(f"Gap in {quantity} against {name_value(answer.key, answer.between[1])}")
+    options = {"logx": True, "xticks": [(position, number(position)) for position in positions], "shared_axes": False}
+    return chart(layers, style, title, axes, more=options)
 
 
-def _fit_vertical_axis(answer: Verdict) -> tuple[AxisSpec, Sequence[float]]:
+def _fit_vertical_axis(answer: Verdict) -> tuple[AxisSpec, list[float]]:
     """Return an axis that includes 0, and for each trend the height of its marks above all data."""
     values = [(point.low, point.difference, point.high) for arm_trend in answer.trends for point in arm_trend.points]
-    label = f"paired difference [{answer.unit}]" if answer.unit else "paired difference"
-    up = axis("gap", plain_name(label), [*values, (0.0, 0.0, 0.0)])
-    row_height = MARK_ROOM * (up.high - up.low)
-    heights = []
+    label = "paired difference"
+    if answer.unit:
+        label += f" [{answer.unit}]"
+    y_axis = axis("gap", plain_name(label), np.append(values, 0.0))
+
+    row_height = MARK_ROOM * (y_axis.high - y_axis.low)
+    top = y_axis.high
+    mark_heights = []
     for arm_trend in answer.trends:
-        heights.append(up.high + row_height / 2)
+        mark_heights.append(top + row_height / 2)
         if any(point.left_out for point in arm_trend.points):
-            up = up._replace(high=up.high + row_height)
-    return up, heights
+            top += row_height
+    return y_axis._replace(high=top), mark_heights
 
 
-def _draw_line(
-    arm_trend: Trend, name: str, position: int, axes: tuple[AxisSpec, AxisSpec], theme: Theme
-) -> Iterator[hv.Element]:
-    """Yield the band, the line and the dots. Bars keep the interval of a point whose neighbours are left out."""
-    places, gaps, low, high = np.array([(p.label, p.difference, p.low, p.high) for p in arm_trend.points], float).T
-    colour = line_colour(theme, position)
-    fitted = np.flatnonzero(np.isfinite(gaps))
-    for stretch in np.split(fitted, np.flatnonzero(np.diff(fitted) > 1) + 1):  # Bokeh cannot fill a band with holes
-        series = Series(position, name, places[stretch], gaps[stretch], low[stretch], high[stretch], "upper end")
-        yield from series_layers(series, axes, theme)
-    if (known := np.isfinite(low)).any():
-        bars = hv.ErrorBars((places[known], gaps[known], (high - gaps)[known]), *dims(*axes, "interval half-width"))
-        yield bars.opts(color=colour, line_width=1, lower_head=None, upper_head=None, backend="bokeh")
-    yield hv.Scatter((places, gaps), *dims(*axes)).opts(color=colour, size=6, backend="bokeh")
+def _draw_gaps(arm_trend: Trend, name: str, arm: int, axes: AxisPair, theme: Theme) -> Layers:
+    """Draw an arm's band, line and dots. Bars keep the interval of a point whose neighbours are left out."""
+    rows = [(point.label, point.difference, point.low, point.high) for point in arm_trend.points]
+    x, gaps, low, high = np.array(rows, float).T
+
+    # Bokeh cannot fill a band with holes, so each stretch of consecutive points is a series of its own.
+    layers: Layers = []
+    judged = np.flatnonzero(np.isfinite(gaps))
+    for part in np.split(judged, np.flatnonzero(np.diff(judged) > 1) + 1):
+        series = Series(arm, name, x=x[part], mean=gaps[part], low=low[part], high=high[part], high_name="upper end")
+        layers += series_layers(series, axes, theme)
+
+    colour = line_colour(theme, arm)
+    has_interval = np.isfinite(low)
+    if has_interval.any():
+        layers.append(draw_error_bars(np.stack([x, gaps, high - gaps], 1)[has_interval], axes, colour))
+    layers.append(draw_dots((x, gaps), axes, colour, size=6))
+    return layers
 
 
-def _mark_points(arm_trend: Trend, height: float, axes: tuple[AxisSpec, AxisSpec], colour: str) -> Iterator[hv.Element]:
-    marks: dict[str, list[tuple[float, float]]] = {}
+def _mark_points(arm_trend: Trend, height: float, axes: AxisPair, colour: str) -> Layers:
+    """Draw a cross at ``height`` for each point that is left out, and a triangle on each that was tuned at an edge."""
+    marks_by_label: dict[str, list[tuple[float, float]]] = {}
     for point in arm_trend.points:
         if point.left_out:
-            marks.setdefault(name_exclusion(point), []).append((point.label, height))
+            marks_by_label.setdefault(name_exclusion(point), []).append((point.label, height))
         elif point.is_at_edge:
-            marks.setdefault(AT_EDGE, []).append((point.label, point.difference))
-    for label, places in marks.items():
-        shape = {"marker": "triangle", "size": 13} if label == AT_EDGE else {"marker": "x", "size": 9}
-        yield hv.Scatter(places, *dims(*axes), label=label).opts(color=colour, backend="bokeh", **shape)
+            marks_by_label.setdefault(AT_EDGE, []).append((point.label, point.difference))
+
+    layers = []
+    for label, marks in marks_by_label.items():
+        if label == AT_EDGE:
+            layers.append(draw_dots(marks, axes, colour, label=label, marker="triangle", size=13))
+        else:
+            layers.append(draw_dots(marks, axes, colour, label=label, marker="x", size=9))
+    return layers

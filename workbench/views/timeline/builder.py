@@ -30,8 +30,12 @@ from workbench.views.timeline.model import (
 class MergeSeries(NamedTuple):
     """All merges of a window in order of time, each array (merge,).
 
-    learner_count, missing_count: numbers of the learners that are in a merge, and of those that are not
-    staleness: the highest of its contributions [versions]; NaN if unknown
+    Attributes
+    ----------
+    learner_count, missing_count
+        Numbers of the learners that are in a merge, and of those that are not.
+    staleness
+        The highest of its contributions [versions]; NaN if unknown.
     """
 
     time_s: Array
@@ -51,8 +55,12 @@ class LearnerSteps(NamedTuple):
 class ContributionTimes(NamedTuple):
     """The contributions of a learner in a window.
 
-    captured_s, merged_s: (merged,); a capture that was not recorded is NaN
-    dropped_s: (dropped,)
+    Attributes
+    ----------
+    captured_s, merged_s : array (merged,)
+        Capture and merge of those that were merged. A capture that was not recorded is NaN.
+    dropped_s : array (dropped,)
+        Arrival of those that were not.
     """
 
     captured_s: Array
@@ -63,12 +71,20 @@ class ContributionTimes(NamedTuple):
 class TrackBuilder(NamedTuple):
     """Builder of tracks at one level of detail. It takes times on the clock of its source.
 
-    steps_max: most steps of all lanes that are drawn one by one
-    busy_cells: bins that all lanes share where steps are aggregated
-    busy_bins_min, busy_bins_max: limits of the bins of one lane
-    busy_decimals: of the share of a bin that is spent in steps
-    time_decimals, merge_time_decimals: of times in general, and of the marks and points that stand at a merge
-    origin_s: start of training on the source's clock
+    Attributes
+    ----------
+    steps_max
+        Most steps of all lanes that are drawn one by one.
+    busy_cells
+        Bins that all lanes share where steps are aggregated.
+    busy_bins_min, busy_bins_max
+        Limits of the bins of one lane.
+    busy_decimals
+        Of the share of a bin that is spent in steps.
+    time_decimals, merge_time_decimals
+        Of times in general, and of the marks and points that stand at a merge.
+    origin_s
+        Start of training on the source's clock.
     """
 
     steps_max: int

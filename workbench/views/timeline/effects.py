@@ -32,28 +32,32 @@ def read_tape_findings(tape: xr.DataTree) -> list[EffectFinding]:
     merges = tables_of(tape).sliced["merges"]
     if folder is None or not merges.count or not RunFolder(folder).effects.is_dir():
         return []
-    epoch = int(merges["epoch"][merges.count - 1])
-    return read_findings(folder, epoch, tape.attrs.get("run_id"))
+    last_epoch = int(merges["epoch"][merges.count - 1])
+    return read_findings(folder, last_epoch, tape.attrs.get("run_id"))
 
 
 def effect_track(finding: EffectFinding, with_table: bool = True) -> EffectTrack:
-    rows = [*finding.interim_rows, *finding.rows] if with_table and finding.rows else []
-    again = "" if finding.is_whole else "Look further"
-    if finding.while_it_lasted:
-        again = "Lasting cost"
-    if finding.pairs < PAIRS:
-        again = "Add pairs"
+    """Return a finding as a timeline shows it. Without ``with_table``, its table is empty."""
+    rows = []
+    interim = finding.interim
+    if with_table and finding.rows:
+        rows = [_to_result_row(row) for row in (*finding.interim_rows, *finding.rows)]
+        if finding.interim_rows:  # the table has them, so the sentence is not needed
+            interim = ""
+    summary = finding.summary or "answered"
+    if finding.is_outdated:
+        summary = "outdated"
     return {
         "incident": finding.incident,
         "name": finding.name,
         "sentence": finding.sentence,
-        "summary": "outdated" if finding.is_outdated else finding.summary or "answered",
+        "summary": summary,
         "remarks": _list_remarks(finding),
         "is_whole": finding.is_whole,
         "while_it_lasted": finding.while_it_lasted,
         "is_outdated": finding.is_outdated,
-        "interim": "" if rows and finding.interim_rows else finding.interim,
-        "table_html": str(table_html(ResultTable(rows=tuple(map(_to_result_row, rows)), difference_head="cost"))),
+        "interim": interim,
+        "table_html": str(table_html(ResultTable(rows=tuple(rows), difference_head="cost"))),
         "notes": finding.notes,
         "basis": finding.basis,
         "level": finding.level,
@@ -61,8 +65,21 @@ def effect_track(finding: EffectFinding, with_table: bool = True) -> EffectTrack
         "pairs": finding.pairs,
         "horizon": finding.horizon,
         "band": msgspec.structs.asdict(finding.band),
-        "again": "Ask again" if finding.is_outdated else again,
+        "again": _label_next_question(finding),
     }
+
+
+def _label_next_question(finding: EffectFinding) -> str:
+    """Return the label of the button that would improve a finding; "" if nothing would."""
+    if finding.is_outdated:
+        return "Ask again"
+    if finding.pairs < PAIRS:
+        return "Add pairs"
+    if finding.while_it_lasted:
+        return "Lasting cost"
+    if not finding.is_whole:
+        return "Look further"
+    return ""
 
 
 def _list_remarks(finding: EffectFinding) -> list[str]:

@@ -18,6 +18,7 @@ SCRIPTS = ("scales", "tracks", "staleness", "lanes", "why", "effect", "intervent
 WHAT_IF = {"light": "#8250df", "dark": "#c4a3ff"}
 """Colour of a what-if, which no learner has."""
 FAULT = {"light": "#cf222e", "dark": "#ff7b72"}
+"""Colour of a fault, by theme."""
 
 
 def timeline_script() -> str:
@@ -64,16 +65,22 @@ def timeline_html(
         The chosen learner, -1 for none.
     play : bool
         Whether it plays at once.
+
+    Returns
+    -------
+    markupsafe.Markup
+        An element that the script of `timeline_assets` turns into the timeline.
     """
-    state: dict[str, Any] = {
+    state = {
         "data": data,
         "what_ifs": list(what_ifs),
         "cursor_s": cursor_s,
         "view": view,
         "learner": learner,
+        "playing": play,
     }
     # Without a literal "<", no text of a user can end the element.
-    text = json.dumps({**state, "playing": play}, separators=(",", ":"), allow_nan=False).replace("<", "\\u003c")
+    text = json.dumps(state, separators=(",", ":"), allow_nan=False).replace("<", "\\u003c")
     return html('<div data-timeline><script type="application/json">{}</script></div>', Markup(text))
 
 

@@ -11,11 +11,11 @@ import xarray as xr
 from workbench.analysis.merge_reasons import describe_early_pull, why
 from workbench.analysis.tables import tables_of
 from workbench.config.settings_text import describe_settings
-from workbench.protocol.records import FIRST_LEARNER, SYNCER
+from workbench.protocol.records import FIRST_LEARNER, SYNCER, learner_of
 from workbench.tape.causality.queries import index_of
 from workbench.tape.causality.state_at import index_tape_states
 from workbench.views import tape_text
-from workbench.views.timeline.model import SYNCER_LANE, AbsenceText, EventCone, MergeExplanation
+from workbench.views.timeline.model import SYNCER_LANE, TIME_DECIMALS, AbsenceText, EventCone, MergeExplanation
 
 LINES_MAX = 8
 """Most causes that are kept for one merge."""
@@ -38,27 +38,35 @@ def cause_text(reason: str, settings: Mapping[str, Any]) -> str:
     >>> cause_text("not_fresh", {"grace": "fixed", "grace_s": 0.05})
     'the grace window closed first (grace = 50 ms)'
     """
-    named = {key: settings[key] for key in DECIDING_KEYS.get(reason, ()) if key in settings}
     text = CAUSES.get(reason, tape_text.word(reason))
-    if "grace" in named:
-        text = "the round did not wait" if named["grace"] == "none" else "the grace window closed first"
-    if named.get("grace") == "fixed":
-        named["grace_s"] = settings["grace_s"]
-    return f"{text} ({describe_settings(named)})" if named else text
+    deciding = {key: settings[key] for key in DECIDING_KEYS.get(reason, ()) if key in settings}
+    if not deciding:
+        return text
+
+    grace = deciding.get("grace")
+    if grace == "none":
+        text = "the round did not wait"
+    elif grace is not None:
+        text = "the grace window closed first"
+    if grace == "fixed":
+        deciding["grace_s"] = settings["grace_s"]
+    return f"{text} ({describe_settings(deciding)})"
 
 
 def cause_lines(causes: Mapping[int, str]) -> list[AbsenceText]:
-    """Return one line for each of the first causes, which are given by learner."""
-    groups: dict[str, list[int]] = {}
+    """Group absent learners by their ``causes``, and return a line for each of the first `LINES_MAX` groups."""
+    learners_by_cause: dict[str, list[int]] = {}
     for learner, cause in causes.items():
-        groups.setdefault(cause, []).append(learner)
+        learners_by_cause.setdefault(cause, []).append(learner)
 
     lines: list[AbsenceText] = []
-    for cause, learners in list(groups.items())[:LINES_MAX]:
-        each = " (each)" if len(learners) > 1 else ""  # a cause speaks of one learner
-        text = f"Without {tape_text.labels(sorted(learners))}{each}: {cause}."
-        lines.append({"learners": sorted(learners), "text": text})
-    return lines
+    for cause, learners in learners_by_cause.items():
+        learners.sort()
+        subject = tape_text.labels(learners)
+        if len(learners) > 1:  # a cause speaks of one learner
+            subject += " (each)"
+        lines.append({"learners": learners, "text": f"Without {subject}: {cause}."})
+    return lines[:LINES_MAX]
 
 
 def early_pull_lines(learners: Sequence[int]) -> list[AbsenceText]:
@@ -69,17 +77,34 @@ def early_pull_lines(learners: Sequence[int]) -> list[AbsenceText]:
 
 
 def explain_merge(tape: xr.DataTree, merge: int, first: int = -1) -> MergeExplanation:
-    """Explain a row of /merges; the reason of the learner ``first`` is never left out."""
+    """Say why each absent learner is not in a merge, and which weight each contribution has.
+
+    Parameters
+    ----------
+    tape : xarray.DataTree
+    merge : int
+        A row of /merges.
+    first : int
+        A learner whose reason comes first, so that it is never left out; -1 for none. Faults come next.
+    """
     reasons = why(tape, merge)
     absent = sorted(reasons.missed, key=lambda missed: (missed.learner != first, not missed.cause))
-    decided = [missed.decided for missed in absent if missed.reason in DECIDING_KEYS and not missed.cause]
-    book = index_tape_states(tape).settings(min(decided)) if decided else None
-    settings = book.in_force() if book else {}
-    lines = cause_lines({missed.learner: missed.cause or cause_text(missed.reason, settings) for missed in absent})
-    lines += early_pull_lines(reasons.pulled_early)
-    # The logs of another trainer give no weights.
-    taken = [(row.learner, round(row.weight, 3), row.steps) for row in reasons.taken if np.isfinite(row.weight)]
-    explanation: MergeExplanation = {"lines": lines, "taken": taken, "cone": cone_of(tape, reasons.event)}
+
+    # The reasons quote the settings that were in force when the first absence was decided.
+    deciding_events = [missed.decided for missed in absent if missed.reason in DECIDING_KEYS and not missed.cause]
+    settings = {}
+    if deciding_events:
+        book = index_tape_states(tape).settings(min(deciding_events))
+        if book:
+            settings = book.in_force()
+    causes = {missed.learner: missed.cause or cause_text(missed.reason, settings) for missed in absent}
+
+    explanation: MergeExplanation = {
+        "lines": cause_lines(causes) + early_pull_lines(reasons.pulled_early),
+        # The logs of another trainer give no weights.
+        "taken": [(row.learner, round(row.weight, 3), row.steps) for row in reasons.taken if np.isfinite(row.weight)],
+        "cone": cone_of(tape, reasons.event),
+    }
     reported = [(row.learner, row.rule_weight, row.steps) for row in reasons.taken if row.rule_weight is not None]
     add_rule_weights(explanation, reported, reasons.is_rule_silent)
     return explanation
@@ -90,7 +115,14 @@ def add_rule_weights(
 ) -> None:
     """Make an explanation show the weights that the merge rule has reported, or say that it reported none.
 
-    ``reported`` has learner, weight and local steps of each contribution, and is empty without a report.
+    Parameters
+    ----------
+    explanation : MergeExplanation
+        It is changed in place.
+    reported : sequence of tuple
+        The learner, the weight and the local steps of each contribution; empty without a report.
+    is_rule_silent : bool
+        Whether the rule may have used other weights than the syncer's, without reporting them.
     """
     if reported:
         explanation["rule"] = "reported"
@@ -101,36 +133,54 @@ def add_rule_weights(
 
 
 def cone_of(tape: xr.DataTree, event: int, depth: int = 0) -> EventCone:
-    """Return the past and future of an event, with arrows along chains of up to ``depth`` causes and effects."""
+    """Return how far the causal past and future of an event reach in each lane.
+
+    Parameters
+    ----------
+    tape : xarray.DataTree
+    event : int
+        Its number on the tape.
+    depth : int
+        Length of the chains of causes and effects that get arrows. With 0 there are none.
+    """
     index = index_of(tape)
     tables = tables_of(tape)
-    past = index.past(event)
+    past_counts = index.past(event)  # by process, how many of its events lie in the past
 
-    def time_s(time_ns: int) -> float:
-        return round(float(tables.since_began(time_ns)), 6)
+    def to_seconds(time_ns: int) -> float:
+        return round(float(tables.since_began(time_ns)), TIME_DECIMALS)
 
-    reach = []
+    cone: EventCone = {"reach": []}
     for process in np.flatnonzero(index.lengths).tolist():
-        if (lane := _lane_of(process)) is not None:
-            own = index.events.of_process(process)
-            stop = int(past[process])
-            start = index.count_unaware(process, event)
-            until_s = time_s(own.until_ns(stop - 1)) if stop > 0 else None
-            from_s = time_s(own.until_ns(start)) if start < len(own) else None
-            reach.append((lane, until_s, from_s))
-    cone: EventCone = {"reach": reach}
+        lane = _find_lane(process)
+        if lane is None:
+            continue
+        events = index.events.of_process(process)
+        past_count = int(past_counts[process])
+        past_until_s = None
+        if past_count > 0:
+            past_until_s = to_seconds(events.until_ns(past_count - 1))
+        future_start = index.count_unaware(process, event)
+        future_from_s = None
+        if future_start < len(events):
+            future_from_s = to_seconds(events.until_ns(future_start))
+        cone["reach"].append((lane, past_until_s, future_from_s))
+
     if depth > 0:
         cone["arrows"] = []
         for arrow in tape.wb.arrows(event, depth):
-            source, target = (_lane_of(int(index.process[end])) for end in (arrow.cause, arrow.effect))
-            if source is not None and target is not None:
-                cause_s, effect_s = map(time_s, tables.events["time_ns"][[arrow.cause, arrow.effect]])
-                cone["arrows"].append((cause_s, source, effect_s, target))
+            cause_lane = _find_lane(int(index.process[arrow.cause]))
+            effect_lane = _find_lane(int(index.process[arrow.effect]))
+            if cause_lane is not None and effect_lane is not None:
+                cause_s, effect_s = map(to_seconds, tables.events["time_ns"][[arrow.cause, arrow.effect]])
+                cone["arrows"].append((cause_s, cause_lane, effect_s, effect_lane))
     return cone
 
 
-def _lane_of(process: int) -> int | None:
+def _find_lane(process: int) -> int | None:
     """Return the lane of a process; the supervisor and the evaluator have none."""
     if process == SYNCER:
         return SYNCER_LANE
-    return process - FIRST_LEARNER if process >= FIRST_LEARNER else None
+    if process < FIRST_LEARNER:
+        return None
+    return learner_of(process)

@@ -40,8 +40,12 @@ class AbsenceText(TypedDict):
 class EventCone(TypedDict):
     """Causal past and future of an event.
 
-    reach: for each lane: learner, time of its last event in the past, time of its first in the future; None for none
-    arrows: from a direct cause to its effect: time and learner of both
+    Attributes
+    ----------
+    reach
+        For each lane: learner, time of its last event in the past, time of its first in the future; None for none.
+    arrows
+        From a direct cause to its effect: time and learner of both.
     """
 
     reach: list[tuple[int, float | None, float | None]]
@@ -51,9 +55,14 @@ class EventCone(TypedDict):
 class MergeExplanation(TypedDict):
     """The reasons that a merge holds what it holds.
 
-    lines: one for each cause, faults first
-    taken: learner, its weight (0 to 1) and its local steps, for each contribution
-    rule: ``reported`` if those weights are the merge rule's own; ``silent`` if it may have used others
+    Attributes
+    ----------
+    lines
+        One for each cause, faults first.
+    taken
+        Learner, its weight (0 to 1) and its local steps, for each contribution.
+    rule
+        ``reported`` if those weights are the merge rule's own; ``silent`` if it may have used others.
     """
 
     lines: list[AbsenceText]
@@ -65,14 +74,24 @@ class MergeExplanation(TypedDict):
 class MergeTrack(TypedDict):
     """Merges in order of time, a list entry for each.
 
-    number: as `tape.wb.why` takes it
-    event: its number on the tape
-    opened, quorum, grace_end: when its round was opened, and when its grace window began and ended
-    count, missing: how many learners are in it, and which are not
-    left_out: those in it to which the merge rule reported a weight of 0; absent if no merge has any
-    staleness: the highest of its contributions [versions]
-    staleness_max, count_mean, missing_mean: if merges are thinned, of all the neighbours for which each one stands
-    group_t: the time of the first of those neighbours
+    Attributes
+    ----------
+    number
+        As `tape.wb.why` takes it.
+    event
+        Its number on the tape.
+    opened, quorum, grace_end
+        When its round was opened, and when its grace window began and ended.
+    count, missing
+        How many learners are in it, and which are not.
+    left_out
+        Those in it to which the merge rule reported a weight of 0; absent if no merge has any.
+    staleness
+        The highest of its contributions [versions].
+    staleness_max, count_mean, missing_mean
+        If merges are thinned, of all the neighbours for which each one stands.
+    group_t
+        The time of the first of those neighbours.
     """
 
     number: list[int]
@@ -111,7 +130,10 @@ class StalenessMarks(TrackLine):
 class LaneStaleness(TypedDict):
     """Staleness of a learner's contributions, at the times at which they were merged or dropped.
 
-    absent_since: time from which none of its work arrives in the window; None if it still does at the end
+    Attributes
+    ----------
+    absent_since
+        Time from which none of its work arrives in the window; None if it still does at the end.
     """
 
     merged: StalenessMarks
@@ -122,11 +144,18 @@ class LaneStaleness(TypedDict):
 class LearnerLane(TypedDict):
     """The steps and contributions of a learner.
 
-    start, end: its steps
-    busy: in place of steps that are too many: the share of time in steps, in equal bins of the window
-    sent, merged: capture and merge of its merged contributions
-    dropped: arrival of contributions that were not merged
-    note: a word beside its name, such as its state
+    Attributes
+    ----------
+    start, end
+        Its steps.
+    busy
+        In place of steps that are too many: the share of time in steps, in equal bins of the window.
+    sent, merged
+        Capture and merge of its merged contributions.
+    dropped
+        Arrival of contributions that were not merged.
+    note
+        A word beside its name, such as its state.
     """
 
     learner: int
@@ -143,10 +172,16 @@ class LearnerLane(TypedDict):
 class FaultSpan(TypedDict):
     """A fault: it acts from ``start`` to ``end``, and its target is ``back`` in merges later; None: not yet.
 
-    key: its name in a what-if, as ``kill:1``
-    event: its injection on the tape
-    incident: names it alone, for "What if not?"
-    outcome: the merges that its target missed and the phases of its recovery, in words
+    Attributes
+    ----------
+    key
+        Its name in a what-if, as ``kill:1``.
+    event
+        Its injection on the tape.
+    incident
+        Names it alone, for "What if not?".
+    outcome
+        The merges that its target missed and the phases of its recovery, in words.
     """
 
     learner: int
@@ -172,11 +207,18 @@ class SettingChange(TypedDict):
 class EffectTrack(TypedDict):
     """The cost of a fault or a change; most fields are those of a `workbench.effects.findings.EffectFinding`.
 
-    t: where a proposed change acts, as long as it has no band
-    remarks: a few words each that stay beside the ``summary``, also in a collapsed row
-    table_html: its table and forest plot, from `workbench.views.result.table_html`; never read from a run's files
-    again: label of the button that would improve the answer; "" if nothing would
-    is_open, status: whether a server is computing it, and how far that is or why it stopped
+    Attributes
+    ----------
+    t
+        Where a proposed change acts, as long as it has no band.
+    remarks
+        A few words each that stay beside the ``summary``, also in a collapsed row.
+    table_html
+        Its table and forest plot, from `workbench.views.result.table_html`; never read from a run's files.
+    again
+        Label of the button that would improve the answer; "" if nothing would.
+    is_open, status
+        Whether a server is computing it, and how far that is or why it stopped.
     """
 
     incident: str
@@ -205,15 +247,26 @@ class EffectTrack(TypedDict):
 class TimelineData(TypedDict):
     """All that a timeline draws.
 
-    span: the whole run, which ``overview`` (training loss), ``faults``, ``changes`` and ``effects`` cover
-    window: the part that the other tracks cover
-    loss, validation: training and validation loss
-    logged: each value that the run logged, in the order of the menu
-    skipped: times of skipped merges in the window; of very many, only some
-    merged_shares: by learner, the share of its tokens that were merged in the whole run; None before its first step
-    left_out_shares: by learner, the part of that share which the merge rule left out; absent if it left out nothing
-    thinned: how the window was thinned; "" if it is complete
-    why_unexplained: why this tape cannot explain merges; "" if it can
+    Attributes
+    ----------
+    span
+        The whole run, which ``overview`` (training loss), ``faults``, ``changes`` and ``effects`` cover.
+    window
+        The part that the other tracks cover.
+    loss, validation
+        Training and validation loss.
+    logged
+        Each value that the run logged, in the order of the menu.
+    skipped
+        Times of skipped merges in the window; of very many, only some.
+    merged_shares
+        By learner, the share of its tokens that were merged in the whole run; None before its first step.
+    left_out_shares
+        By learner, the part of that share which the merge rule left out; absent if it left out nothing.
+    thinned
+        How the window was thinned; "" if it is complete.
+    why_unexplained
+        Why this tape cannot explain merges; "" if it can.
     """
 
     span: tuple[float, float]
@@ -238,7 +291,10 @@ class TimelineData(TypedDict):
 class WhatIfLine(TypedDict):
     """A what-if, drawn as a second line.
 
-    count: learners in its merges
+    Attributes
+    ----------
+    count
+        Learners in its merges.
     """
 
     name: str

@@ -101,6 +101,18 @@ def timeline_data(
         The only logged value that gets its points, "" for the first. By default all share a fixed number of points.
     with_shares : bool
         Whether each learner's merged share is counted, for which the whole tape is read.
+
+    Returns
+    -------
+    TimelineData
+        Plain values that JSON can hold.
+
+    Examples
+    --------
+    >>> import workbench as wb
+    >>> data = timeline_data(wb.open_tape("data/demo-tape"), 10.0, 12.0, explained=0, with_shares=False)
+    >>> data["window"], [lane["learner"] for lane in data["lanes"]]
+    ((10.0, 12.0), [0, 1, 2, 3])
     """
     tables = tables_of(tape)
     span = run_span(tables)
@@ -151,13 +163,22 @@ def timeline_data(
         data["merged_shares"] = round_for_json(make_lazy_table(tape)["merged_share"].values)
         if left_out_share(tables):
             data["left_out_shares"] = round_for_json(left_out_by_learner(tables))
-    if series := logged_series(tables):
+    series = logged_series(tables)
+    if series:
         data["logged"] = logged_lines(list(series), series.__getitem__, window, logged)
     return data
 
 
 def what_if_line(tape: xr.DataTree, name: str, verdict: str, caveats: Iterable[str] = ()) -> WhatIfLine:
-    """Return the tape of a what-if as a second line."""
+    """Return the losses and the participation of a what-if, to be drawn as second lines.
+
+    Parameters
+    ----------
+    tape : xarray.DataTree
+        The tape of the what-if.
+    name, verdict, caveats
+        Texts that the timeline shows with it.
+    """
     tables = tables_of(tape)
     span = run_span(tables)
     merge_count = tables.sliced["merges"].count
@@ -177,12 +198,17 @@ def what_if_line(tape: xr.DataTree, name: str, verdict: str, caveats: Iterable[s
 def merge_window(tape: xr.DataTree, first: int, last: int) -> Window:
     """Return the time [s] in which the merges ``first`` to ``last``, rows of /merges, were gathered and made.
 
-    Raises ConfigError: the tape has no such merges.
+    Raises
+    ------
+    ConfigError
+        The tape has no such merges.
     """
     tables = tables_of(tape)
     count = tables.sliced["merges"].count
     if not 0 <= first <= last < count:
-        allowed = f"0 to {count - 1:,}, in order" if count else "none, the run made no merge"
+        allowed = "none, the run made no merge"
+        if count:
+            allowed = f"0 to {count - 1:,}, in order"
         raise ConfigError(f"merges {first:,} to {last:,}; allowed: {allowed}")
     rows = np.arange(first, last + 1)
     opened_s = tape_merges.read_opened_s(tables, rows)
