@@ -53,7 +53,7 @@ def test_every_state_is_drawn_with_its_sign_and_colour() -> None:
 def test_the_grid_says_what_the_cells_of_the_pages_say(tape: xr.DataTree, theme: str) -> None:
     shown = texts(svg_text(tape, "grid", end_s=4.0, theme=theme))
     film = GridAnimation(tape, end_s=4.0, theme=theme)
-    event = int(np.searchsorted(film._until_s, 4.0, "right")) - 1
+    event = int(np.searchsorted(film._reached_s, 4.0, "right")) - 1
     cells = then_cells(tape.wb.at(event))
     assert len(cells) == len(tape.wb.learners)
     for learner in cells:

@@ -75,7 +75,7 @@ __all__ = [
     "waits",
 ]
 
-_MODULES = FIGURES | {
+_HOMES = FIGURES | {
     "described": "alt_text",
     "save": "alt_text",
     "to_html": "alt_text",
@@ -98,9 +98,9 @@ _MODULES = FIGURES | {
 if not TYPE_CHECKING:  # a type checker would accept any name
 
     def __getattr__(name: str) -> Any:
-        if name not in _MODULES:
+        if name not in _HOMES:
             raise AttributeError(f"module 'workbench.views' has no attribute {name!r}; it has {', '.join(__all__)}")
-        value = getattr(importlib.import_module(f"workbench.views.{_MODULES[name]}"), name)
+        value = getattr(importlib.import_module(f"workbench.views.{_HOMES[name]}"), name)
         globals()[name] = value
         return value
 

@@ -45,7 +45,7 @@ def figure_table_html(figure: Any) -> Markup:
         panels: list[Any] = [panel for panel, *_position in figure.children if isinstance(panel, Plot)]
         return join(html("<h3>{}</h3>{}", panel.title.text, figure_table_html(panel)) for panel in panels)
 
-    labels = {}
+    labels: dict[GlyphRenderer, str] = {}
     for legend in figure.legend:
         for item in legend.items:
             labels |= dict.fromkeys(item.renderers, item.label.value)

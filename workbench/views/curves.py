@@ -139,8 +139,11 @@ def loss(
         if smooth:
             raise ConfigError("smooth is for single runs; the mean over seeds is drawn as it is")
         return loss_of_runs(source, x, X_LABELS[x], style)
+    return _draw_losses(several(source), x, smooth, style)
 
-    runs = several(source)
+
+def _draw_losses(runs: dict[str, LoadedSource], x: str, smooth: float, style: FigureStyle) -> hv.Overlay:
+    """Draw a line with dots for each run, named by its key. A run that is alone is drawn with its faults."""
     curves = {name: _read_loss_curve(run, x) for name, run in runs.items()}
     positions = [curve.x for curve in curves.values()]
     has_losses = any(map(len, positions))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from functools import partial
+from typing import NamedTuple
 
 import holoviews as hv
 import numpy as np
@@ -104,7 +105,7 @@ def _draw_states(states: Array, theme: Theme) -> Layers:
     colours = {IN: theme.lines[0], IN_ANYHOW: theme.lines[5], LEFT_OUT: ORANGE, ABSENT: theme.grid}
     layers = []
     for state, colour in colours.items():
-        corners = _find_boxes(state == states.T, half_height=0.42)
+        corners = _find_boxes(np.equal(states.T, state), half_height=0.42)
         if not corners:
             continue
         hooks = []
@@ -182,21 +183,20 @@ def staleness(
     last_learner = max([int(learners.max(initial=-1)), *absences])
     rows = [f"L{learner}" for learner in range(last_learner + 1)]
     style = FigureStyle.of(width, height, theme, usual=choose_height(len(rows)))
-    left, column_width, column_count, rounds_per_column = _choose_columns(rounds)
-    x_axis = AxisSpec("rounds", "round (global step)", low=left, high=left + column_width * column_count)
-    axes = x_axis, rows_axis(rows)
+    columns = _choose_columns(rounds)
+    axes = columns.x_axis, rows_axis(rows)
 
-    layers: Layers = []
+    layers = []
     if np.isfinite(values).any():
-        cell_indices = learners, ((rounds - left) // column_width).astype(np.int64)
-        maxima = np.full((len(rows), column_count), np.nan)
+        cell_indices = learners, columns.locate(rounds)
+        maxima = np.full((len(rows), columns.column_count), np.nan)
         np.fmax.at(maxima, cell_indices, values)
-        image = grid(maxima, x_axis, left, x_axis.high)
+        image = grid(maxima, columns.x_axis, columns.left, columns.x_axis.high)
         layers.append(shade_image(image, style.theme, float(np.nanmax(values)), is_count=not unit_text))
         if is_dropped.any():
             balance = np.zeros(maxima.shape)  # a cell of several contributions shows what became of most
             np.add.at(balance, cell_indices, np.where(is_dropped, 1, -1))
-            layers.append(_hatch_cells(np.isfinite(maxima) & (balance >= 0), x_axis, style.theme))
+            layers.append(_hatch_cells(np.isfinite(maxima) & (balance >= 0), columns.x_axis, style.theme))
         if absences:
             notes = [(last_learner - learner, text) for learner, text in absences.items()]
             layers.append(margin_notes(notes, axes, style.theme))
@@ -215,8 +215,8 @@ def staleness(
     if layers and any(band.kind != SETTING for band in bands):
         remarks.append(f"pale red: no {'work' if measure == 'versions' else 'merged work'} during a fault")
     title = f"{name.capitalize()}{unit_text}: {definition}"
-    if rounds_per_column > 1:
-        title += f", maximum over {rounds_per_column} rounds"
+    if columns.rounds_per_column > 1:
+        title += f", maximum over {columns.rounds_per_column} rounds"
     if remarks:
         title += f" ({'; '.join(remarks)})"
     return chart(layers, style, title, axes, bands, empty=empty, legend=False, rows=rows)
@@ -238,24 +238,38 @@ def _scale_to_readable_unit(values: Array, unit: str) -> tuple[Array, str]:
     return values * 1e3, " [ms]"
 
 
-def _choose_columns(rounds: Array) -> tuple[float, float, int, int]:
-    """Cut the range of some rounds into at most `CELLS_MAX` columns.
+class _Columns(NamedTuple):
+    """The columns of a heat map over rounds, which are numbered by their global steps."""
 
-    Returns
-    -------
-    left, column_width : float
-        The left edge of the first column, and the width of each [global steps].
-    column_count, rounds_per_column : int
-    """
+    left: float  # edge of the first column [global steps]
+    column_width: float  # [global steps]
+    column_count: int
+    rounds_per_column: int
+
+    @property
+    def x_axis(self) -> AxisSpec:
+        right = self.left + self.column_width * self.column_count
+        return AxisSpec("rounds", "round (global step)", low=self.left, high=right)
+
+    def locate(self, rounds: Array) -> Array:
+        """Return the column of each round."""
+        return ((rounds - self.left) // self.column_width).astype(np.int64)
+
+
+def _choose_columns(rounds: Array) -> _Columns:
+    """Cut the range of some rounds into at most `CELLS_MAX` columns."""
     rounds = np.unique(rounds)
     if not len(rounds):
-        return 0.0, 1.0, 1, 1
-    spacing = float(min(np.diff(rounds), default=1))  # rounds are numbered by their global steps
+        return _Columns(left=0.0, column_width=1.0, column_count=1, rounds_per_column=1)
+    spacing = float(min(np.diff(rounds), default=1))
     round_count = int(np.ptp(rounds) / spacing) + 1
     rounds_per_column = math.ceil(round_count / CELLS_MAX)
     column_width = spacing * rounds_per_column
     left = float(rounds[0]) - spacing / 2
-    return left, column_width, int((rounds[-1] - left) // column_width) + 1, rounds_per_column
+    column_count = int((rounds[-1] - left) // column_width) + 1
+    return _Columns(
+        left=left, column_width=column_width, column_count=column_count, rounds_per_column=rounds_per_column
+    )
 
 
 def _hatch_cells(is_hatched: Array, x_axis: AxisSpec, theme: Theme) -> hv.Element:

@@ -80,9 +80,9 @@ class TrackBuilder(NamedTuple):
     busy_bins_min, busy_bins_max
         Limits of the bins of one lane.
     busy_decimals
-        Of the share of a bin that is spent in steps.
+        Decimals of the share of a bin that is spent in steps.
     time_decimals, merge_time_decimals
-        Of times in general, and of the marks and points that stand at a merge.
+        Decimals of times in general, and of the marks and points that stand at a merge.
     origin_s
         Start of training on the source's clock.
     """

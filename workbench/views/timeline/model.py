@@ -43,9 +43,10 @@ class EventCone(TypedDict):
     Attributes
     ----------
     reach
-        For each lane: learner, time of its last event in the past, time of its first in the future; None for none.
+        For each lane: its learner, the time of its last event in the past, and the time of its first in the future.
+        A time is None if there is no such event.
     arrows
-        From a direct cause to its effect: time and learner of both.
+        For each direct cause: its time and learner, and the time and learner of its effect.
     """
 
     reach: list[tuple[int, float | None, float | None]]
@@ -77,7 +78,7 @@ class MergeTrack(TypedDict):
     Attributes
     ----------
     number
-        As `tape.wb.why` takes it.
+        Its row of /merges, as `tape.wb.why` takes it.
     event
         Its number on the tape.
     opened, quorum, grace_end
@@ -89,7 +90,7 @@ class MergeTrack(TypedDict):
     staleness
         The highest of its contributions [versions].
     staleness_max, count_mean, missing_mean
-        If merges are thinned, of all the neighbours for which each one stands.
+        Only if merges are thinned: aggregates over the group of neighbours for which each merge stands.
     group_t
         The time of the first of those neighbours.
     """
@@ -179,7 +180,7 @@ class FaultSpan(TypedDict):
     event
         Its injection on the tape.
     incident
-        Names it alone, for "What if not?".
+        The identifier of this one fault, with which "What if not?" asks for its effect.
     outcome
         The merges that its target missed and the phases of its recovery, in words.
     """
@@ -294,7 +295,7 @@ class WhatIfLine(TypedDict):
     Attributes
     ----------
     count
-        Learners in its merges.
+        The number of learners in each of its merges.
     """
 
     name: str
