@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from workbench.supervisor.status import RunStatus
-from workbench.utils import formatting
+from workbench.utils.formatting import seconds
+
+NAMED_MAX = 2
+"""Most learners that are named as missing from a checkpoint."""
 
 
 def checkpoint_ages(status: RunStatus) -> str:
@@ -14,24 +17,29 @@ def checkpoint_ages(status: RunStatus) -> str:
     '3: 42 s old, without L1; mirrored 2: 64 s old'
     """
     local = status.get("checkpoint")
-    mirror = status.get("mirror")
     if not local:
         return ""
-    text = _aged(local["number"], local["age_s"])
-    if local["without"]:
-        names = ", ".join(local["without"]) if len(local["without"]) <= 2 else f"{len(local['without'])} learners"
-        text += f", without {names}"
+    text = _describe_checkpoint(local["number"], local["age_s"])
+
+    missing_learners = local["without"]
+    if len(missing_learners) > NAMED_MAX:
+        text += f", without {len(missing_learners)} learners"
+    elif missing_learners:
+        text += f", without {', '.join(missing_learners)}"
     if local["saving"] is not None:
         text += f", saving {local['saving']}"
+
+    mirror = status.get("mirror")
     if mirror and not mirror.get("standby"):
-        text += f"; mirrored {_aged(mirror.get('checkpoint'), mirror.get('checkpoint_age_s'))}"
+        text += f"; mirrored {_describe_checkpoint(mirror.get('checkpoint'), mirror.get('checkpoint_age_s'))}"
     return text
 
 
-def _aged(number: int | None, age_s: float | None) -> str:
+def _describe_checkpoint(number: int | None, age_s: float | None) -> str:
     if number is None:
         return "none yet"
     if age_s is None:
         return str(number)
-    age = f"{age_s:.0f} s" if age_s < 100 else formatting.seconds(age_s)
-    return f"{number}: {age} old"
+    if age_s < 100:
+        return f"{number}: {age_s:.0f} s old"
+    return f"{number}: {seconds(age_s)} old"

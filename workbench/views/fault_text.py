@@ -14,7 +14,7 @@ from workbench.utils.files import parse_toml
 from workbench.utils.formatting import listed
 
 NAMED_MAX = 2
-"""Most single faults that are named; more are counted by kind."""
+"""Most single faults that are named. If there are more, they are counted by kind."""
 LISTED_MAX = 6
 """Most faults of one run that a comparison lists."""
 ENDLESS_COUNT = 10**6
@@ -30,7 +30,7 @@ DETAILS = {
     "every_s": "every {} s",
     "count": "up to {} times",
 }
-"""Words for the keys of a scenario's table."""
+"""Words for the numbers in a scenario's ``[[fault]]`` table, by key."""
 
 
 def describe_faults(settings: Mapping[str, Any]) -> str:
@@ -46,70 +46,116 @@ def describe_faults(settings: Mapping[str, Any]) -> str:
 
 
 def _list_faults(settings: Mapping[str, Any]) -> Iterator[str]:
-    if under := settings.get("faults.under"):
-        yield f"the outages of {under}"
+    """Yield a phrase for each source of faults: another run's outages, chaos, single faults, and removed ones."""
+    if other_run := settings.get("faults.under"):
+        yield f"the outages of {other_run}"
     if chaos := settings.get("chaos"):
-        numbers, kinds = parse_chaos_spec(chaos)
-        yield f"{listed(kinds)} at random (MTBF {numbers['mtbi']:g} s per learner)"
-    tables = parse_toml(settings.get("faults.scenario") or "", "scenario").get("fault", [])
-    faults = [(str(table.get("kind")), _describe_table(table)) for table in tables]
-    for name in filter(None, map(IncidentName.read, settings.get(ADDED, ()))):
-        faults.append((name.kind, f"{name.kind} of {name.target} at {name.time_s:g} s"))
-    if len(faults) <= NAMED_MAX:
-        yield from (text for _, text in faults)
-    else:
-        counts = Counter(kind for kind, _ in faults)
-        yield listed([kind if count == 1 else f"{kind} ({count} times)" for kind, count in counts.items()])
+        yield _describe_chaos(chaos)
+    yield from _list_single_faults(settings)
     if removed := settings.get(WITHOUT):
         yield f"without {listed(removed)}"
 
 
-def _describe_table(table: Mapping[str, Any]) -> str:
-    words = [str(table.get("kind")), *([f"of L{table['learner']}"] if "learner" in table else [])]
+def _describe_chaos(spec: str) -> str:
+    numbers, kinds = parse_chaos_spec(spec)
+    return f"{listed(kinds)} at random (MTBF {numbers['mtbi']:g} s per learner)"
+
+
+def _list_single_faults(settings: Mapping[str, Any]) -> list[str]:
+    """Return a phrase for each fault of the scenario and each added one, or a single phrase that counts them."""
+    scenario = parse_toml(settings.get("faults.scenario") or "", "scenario")
+    kinds = []
+    phrases = []
+    for table in scenario.get("fault", []):
+        kinds.append(str(table.get("kind")))
+        phrases.append(_describe_fault_table(table))
+    for stored_name in settings.get(ADDED, ()):
+        if incident := IncidentName.read(stored_name):
+            kinds.append(incident.kind)
+            phrases.append(f"{incident.kind} of {incident.target} at {incident.time_s:g} s")
+
+    if len(phrases) <= NAMED_MAX:
+        return phrases
+    return [listed([kind if count == 1 else f"{kind} ({count} times)" for kind, count in Counter(kinds).items()])]
+
+
+def _describe_fault_table(table: Mapping[str, Any]) -> str:
+    """Return a scenario's ``[[fault]]`` table as in "kill of L1 at 5 s for 12 s"."""
+    words = [str(table.get("kind"))]
+    if "learner" in table:
+        words.append(f"of L{table['learner']}")
     for key, template in DETAILS.items():
-        if isinstance(value := table.get(key), int | float):
-            is_endless = value >= ENDLESS_COUNT if key == "count" else key in ("down_s", "for_s") and not value
-            words.append("for good" if is_endless else template.format(f"{value:,.10g}"))
+        value = table.get(key)
+        if not isinstance(value, int | float):
+            continue
+        has_endless_count = key == "count" and value >= ENDLESS_COUNT
+        has_endless_length = key in ("down_s", "for_s") and value == 0
+        if has_endless_count or has_endless_length:
+            words.append("for good")
+        else:
+            words.append(template.format(f"{value:,.10g}"))
     return " ".join(words)
 
 
 def contrast_faults(key: str, values: Sequence[Any]) -> list[str]:
     """Return each run's value of a setting of faults in words, with all parameters, since any may be what differs.
 
-    A long list begins with the faults that not all runs have, and counts its rest.
+    Parameters
+    ----------
+    key
+        The setting's key in `Comparison.settings`, such as ``faults.scenario``.
+    values
+        Its value in each run.
+
+    Returns
+    -------
+    list of str
+        A text for each run. A long one begins with the faults that not all runs have, and counts the rest.
     """
     try:
-        by_run = [_spell_out(key, value) if value else [] for value in values]
+        faults_by_run = [_list_in_full(key, value) for value in values]
     except ConfigError:  # a later release may have written them
         return [str(value or "none") for value in values]
-    shared = set.intersection(*map(set, by_run))
+
+    common_faults = set.intersection(*map(set, faults_by_run))
     texts = []
-    for faults in by_run:
+    for faults in faults_by_run:
         if len(faults) > LISTED_MAX:
-            faults.sort(key=shared.__contains__)
+            faults.sort(key=lambda fault: fault in common_faults)
             faults[LISTED_MAX:] = [f"{len(faults) - LISTED_MAX:,} more"]
         texts.append("; ".join(faults) or "none")
     return texts
 
 
-def _spell_out(key: str, value: Any) -> list[str]:
+def _list_in_full(key: str, value: Any) -> list[str]:
+    """Return a phrase with all parameters for each fault in one run's value of a setting."""
+    if not value:
+        return []
     if key == "faults.chaos":
         numbers, _ = parse_chaos_spec(value)
         defaults, _ = parse_chaos_spec(f"mtbi={numbers['mtbi']}")
         unchanged = [name for name in numbers if numbers[name] == defaults[name]]
-        return [describe_faults({"chaos": value}) + _list_other_keys(numbers, unchanged)]
-    if key != "faults.scenario":
-        return [value] if isinstance(value, str) else list(value)
-    scenario = parse_toml(value, "scenario")
-    texts = []
+        return [_add_other_keys(_describe_chaos(value), numbers, unchanged)]
+    if key == "faults.scenario":
+        return _list_scenario(parse_toml(value, "scenario"))
+    if isinstance(value, str):
+        return [value]
+    return list(value)
+
+
+def _list_scenario(scenario: Mapping[str, Any]) -> list[str]:
+    phrases = []
     for link in scenario.get("link", []):
         learners = listed([f"L{learner}" for learner in link["learners"]])
-        texts.append(f"link of {learners}{_list_other_keys(link, ['learners'])}")
+        phrases.append(_add_other_keys(f"link of {learners}", link, ["learners"]))
     for fault in scenario.get("fault", []):
-        texts.append(_describe_table(fault) + _list_other_keys(fault, ["kind", "learner", *DETAILS]))
-    return texts
+        phrases.append(_add_other_keys(_describe_fault_table(fault), fault, ["kind", "learner", *DETAILS]))
+    return phrases
 
 
-def _list_other_keys(table: Mapping[str, Any], stated: Sequence[str]) -> str:
-    others = listed([f"{key} {value}" for key, value in table.items() if key not in stated])
-    return others and f" with {others}"
+def _add_other_keys(phrase: str, table: Mapping[str, Any], omitted_keys: Sequence[str]) -> str:
+    """Return a phrase followed by the entries of a table, except those with ``omitted_keys``."""
+    entries = [f"{key} {value}" for key, value in table.items() if key not in omitted_keys]
+    if not entries:
+        return phrase
+    return f"{phrase} with {listed(entries)}"

@@ -6,32 +6,50 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from workbench.tape.outage_table import outage as table
-from workbench.utils import formatting
+from workbench.utils.formatting import at, plural, seconds
+from workbench.views.tape_text import LabelledLine
 
 if TYPE_CHECKING:
     from workbench.analysis.metrics.incident_rows import OutageRow
 
 
-def label_lines(rows: Iterable[OutageRow]) -> list[tuple[str, str]]:
-    """Return a labelled line for each outage that no injected fault explains."""
+def label_lines(rows: Iterable[OutageRow]) -> list[LabelledLine]:
+    """Return a line for each outage that no injected fault explains, labelled with its kind."""
     return [(row["kind"], describe(row)) for row in rows if row["fault"] is None]
 
 
 def describe(row: OutageRow) -> str:
-    """Return an outage as ``L1 at 5.2 s, for 12 s: it left after SIGTERM; 26 merges missed``."""
-    when = f"{row['process']} {formatting.at(row['time_s'])}, {describe_length(row)}"
-    error = f": {row['line']}" if row["line"] else ""
-    clauses = [_describe_signs(row) + error, _describe_recovery(row)]
-    return f"{when}: {'; '.join(filter(None, clauses))}"
+    """Return an outage as in "L1 at 5.2 s, for 12 s: it left after SIGTERM; 26 merges missed"."""
+    text = f"{row['process']} {at(row['time_s'])}, {describe_length(row)}: {_describe_signs(row)}"
+    if row["line"]:  # the error of its process
+        text += f": {row['line']}"
+
+    merges_missed = row["merges_missed"]
+    if merges_missed is None:  # an outage of the syncer
+        return text
+    if merges_missed == 0:
+        return f"{text}; no merge missed"
+    missed = f"{plural(merges_missed, 'merge')} missed"
+    if row["merged_again_s"] is None:
+        return f"{text}; {missed}"
+    return f"{text}; merged again after {seconds(row['merged_again_s'])}, {missed}"
 
 
 def name_process(row: OutageRow) -> str:
-    return "the syncer" if row["learner"] is None else row["process"]
+    """Return the process of an outage for use in a sentence: "L1" or "the syncer"."""
+    if row["learner"] is None:
+        return "the syncer"
+    return row["process"]
+
+
+def measure_length_s(row: OutageRow) -> float:
+    """Return the length of an outage, with the time that the run's clock did not count."""
+    return row["for_s"] + row["off_clock_s"]
 
 
 def describe_length(row: OutageRow) -> str:
-    """Return the length of an outage as ``for 12 s``."""
-    length = formatting.seconds(row["for_s"] + row["off_clock_s"])
+    """Return the length of an outage as in "for 12 s"."""
+    length = seconds(measure_length_s(row))
     if not row["is_over"]:
         return f"for the last {length}"
     if table.RESUMED in row["seen"]:  # a copy of the journal is younger than its last record
@@ -41,31 +59,25 @@ def describe_length(row: OutageRow) -> str:
 
 def _describe_signs(row: OutageRow) -> str:
     """Return what was seen of an outage, which claims no more than the tape can tell."""
-    seen = row["seen"]
-    if table.RESUMED in seen:
+    signs = row["seen"]
+    ending = row["how"]  # of the process, such as a signal or an exit code
+    if table.RESUMED in signs:
         return "the run was lost, and resumed"
-    if table.DISK_FULL in seen:
+    if table.DISK_FULL in signs:
         return "it waited for room on the disk"
+
     if row["kind"] == table.PREEMPTION:
-        signal = "Ctrl-C" if row["how"] == "interrupted" else row["how"]
-        return f"it left after {signal or 'a signal'}"
+        if ending == "interrupted":
+            return "it left after Ctrl-C"
+        return f"it left after {ending or 'a signal'}"
     if row["kind"] == table.DEATH:
-        return f"its process ended with {row['how']}" if row["how"] else "its connection closed for good"
+        if ending:
+            return f"its process ended with {ending}"
+        return "its connection closed for good"
 
     description = table.OUTAGE_KINDS[row["kind"]]
-    if table.ENDED_AS_HUNG in seen:
+    if table.ENDED_AS_HUNG in signs:
         return f"{description}, until it was ended as hung"
-    if row["how"]:
-        return f"{description}, until its process ended with {row['how']}"
+    if ending:
+        return f"{description}, until its process ended with {ending}"
     return description
-
-
-def _describe_recovery(row: OutageRow) -> str:
-    if row["merges_missed"] is None:
-        return ""
-    if not row["merges_missed"]:
-        return "no merge missed"
-    missed = f"{formatting.plural(row['merges_missed'], 'merge')} missed"
-    if row["merged_again_s"] is None:
-        return missed
-    return f"merged again after {formatting.seconds(row['merged_again_s'])}, {missed}"

@@ -18,9 +18,24 @@ if TYPE_CHECKING:
     from workbench.analysis.report_types import ImportedReport, OverviewReport, RunIncidents
     from workbench.analysis.run_summary import RunFacts
 
+STATE_TONES: dict[str, StateTone] = {"running": "live", "cut_off": "bad"}
+CHANGES_NAMED_MAX = 2
+"""Most changes of settings that a heading names."""
+
 
 class RunHeading(NamedTuple):
-    """Arguments of `workbench.views.page_parts.heading_html`, besides name and note."""
+    """The arguments of `workbench.views.page_parts.heading_html` that depend on the run's result.
+
+    Attributes
+    ----------
+    state : str
+        The word in the badge, such as "finished".
+    sentence : str
+        The result, with failures, faults and changes of settings.
+    figures : sequence of KeyFigure
+    tone : StateTone
+        The style of the badge.
+    """
 
     state: str
     sentence: str
@@ -37,108 +52,133 @@ def describe_processed(tokens: float, left_out_share: float | None) -> str:
 
 
 def heading_of(report: OverviewReport) -> RunHeading:
-    """Return the heading from a result of `workbench.analysis.reports.overview`."""
+    """Return the heading of a run, given the result of `workbench.analysis.reports.overview`."""
     run = report["run"]
-    ledger = report["ledger"]
-    losses = report["validation"]["curve"]["loss"]
-    last_loss = losses[-1] if losses else None
-    accuracy = report["validation"]["accuracy"]
-    figures = (
-        KeyFigure(
-            "validation loss",
-            _loss_text(last_loss, 3),
-            report["validation"]["unit"] if accuracy is None else f"accuracy {accuracy:.1f} %",
-            "Validation loss at the last evaluation.",
-        ),
-        KeyFigure(
-            "goodput",
-            percent(report["goodput"]["goodput"]),
-            "of the time",
-            quantity("goodput").help,
-        ),
-        KeyFigure(
-            "tokens merged",
-            percent(ledger["shares"]["merged"]),
-            describe_processed(ledger["processed"], report["left_out_share"]),
-            quantity("merged_share").help,
-        ),
-    )
-    sentence = f"{_progress(run, losses)}{_faults(report['faults'])}."
-    sentence += _outages(report["incidents"]) + _changes(report["incidents"])
-    if end := describe_end(run):
-        sentence += f" The run {end}."
+    figures = _collect_key_figures(report)
+    faults = _describe_faults(report["faults"])
     failures = incident_text.state_failures(report["failures"])
-    if run["state_reason"] in FAILED:
-        ending = f"The run {run['state_reason']} after {plural(run['merges'], 'merge')}{_faults(report['faults'])}."
-        return RunHeading(run["state_reason"], " ".join(filter(None, (ending, failures))), figures, "bad")
 
-    state = run["state"].replace("_", " ")
-    if failures is not None:
-        return RunHeading(state, f"{failures} {sentence}", figures, "bad")
-    tones: dict[str, StateTone] = {"running": "live", "cut_off": "bad"}
-    return RunHeading(state, sentence, figures, tones.get(run["state"], ""))
+    reason = run["state_reason"]
+    if reason in FAILED:
+        sentence = f"The run {reason} after {plural(run['merges'], 'merge')}{faults}."
+        if failures is not None:
+            sentence += f" {failures}"
+        return RunHeading(state=reason, sentence=sentence, figures=figures, tone="bad")
+
+    sentences = [
+        failures,
+        f"{_describe_progress(run, report['validation']['curve']['loss'])}{faults}.",
+        _describe_outages(report["incidents"]),
+        _describe_changes(report["incidents"]),
+    ]
+    if end := describe_end(run):
+        sentences.append(f"The run {end}.")
+    return RunHeading(
+        state=run["state"].replace("_", " "),
+        sentence=" ".join(sentence for sentence in sentences if sentence),
+        figures=figures,
+        tone="bad" if failures else STATE_TONES.get(run["state"], ""),
+    )
 
 
 def imported_heading(report: ImportedReport) -> RunHeading:
-    """Return the heading from a result of `workbench.analysis.reports.imported`."""
+    """Return the heading of an imported run, given the result of `workbench.analysis.reports.imported`."""
     participation = quantity("participation_of_possible")
     goodput = quantity("goodput")
     figures = (
-        KeyFigure("between syncs", seconds(report["between_syncs_s"]["median"]), "median"),
-        KeyFigure(goodput.label, goodput.text(report["goodput"]), "", goodput.help),
-        KeyFigure(participation.label, percent(report["participation_of_possible"]), "", participation.help),
+        KeyFigure(label="between syncs", value=seconds(report["between_syncs_s"]["median"]), detail="median"),
+        KeyFigure(label=goodput.label, value=percent(report["goodput"]), help=goodput.help),
+        KeyFigure(
+            label=participation.label, value=percent(report["participation_of_possible"]), help=participation.help
+        ),
     )
     counts = f"{plural(len(report['learners']), 'replica')} made {plural(report['syncs'], 'sync')}"
-    return RunHeading("imported", f"{counts}, according to the imported logs.", figures)
+    return RunHeading(state="imported", sentence=f"{counts}, according to the imported logs.", figures=figures)
 
 
-def _loss_text(loss: float | None, decimals: int) -> str:
+def _collect_key_figures(report: OverviewReport) -> Sequence[KeyFigure]:
+    validation = report["validation"]
+    losses = validation["curve"]["loss"]
+    last_loss = losses[-1] if losses else None
+    loss_detail = validation["unit"]
+    if validation["accuracy"] is not None:
+        loss_detail = f"accuracy {validation['accuracy']:.1f} %"
+
+    ledger = report["ledger"]
+    return (
+        KeyFigure(
+            label="validation loss",
+            value=_format_loss(last_loss, decimals=3),
+            detail=loss_detail,
+            help="Validation loss at the last evaluation.",
+        ),
+        KeyFigure(
+            label="goodput",
+            value=percent(report["goodput"]["goodput"]),
+            detail="of the time",
+            help=quantity("goodput").help,
+        ),
+        KeyFigure(
+            label="tokens merged",
+            value=percent(ledger["shares"]["merged"]),
+            detail=describe_processed(ledger["processed"], report["left_out_share"]),
+            help=quantity("merged_share").help,
+        ),
+    )
+
+
+def _format_loss(loss: float | None, decimals: int = 2) -> str:
     if loss is None:
         return "–"
-    return f"{loss:.{decimals}f}" if abs(loss) < 1e4 else f"{loss:.1e}"
+    if abs(loss) < 1e4:
+        return f"{loss:.{decimals}f}"
+    return f"{loss:.1e}"
 
 
-def _progress(run: RunFacts, losses: Sequence[float | None]) -> str:
+def _describe_progress(run: RunFacts, losses: Sequence[float | None]) -> str:
+    """Return the start of the sentence: what the learners did to the validation loss, or else how long they ran."""
     learners = plural(run["learners_seen"], "learner")
     merges = plural(run["merges"], "merge")
     if len(losses) < 2:
         return f"{learners} made {merges} in {seconds(run['duration_s'])}"
-    return f"{learners} took the loss from {_loss_text(losses[0], 2)} to {_loss_text(losses[-1], 2)} in {merges}"
+    return f"{learners} took the loss from {_format_loss(losses[0])} to {_format_loss(losses[-1])} in {merges}"
 
 
-def _faults(faults: Sequence[FaultOutcome]) -> str:
+def _describe_faults(faults: Sequence[FaultOutcome]) -> str:
     """Return the end of the sentence: how many faults acted, and which one made a learner miss most merges.
 
     That need not be the one that cost most loss, which only an effect can tell.
     """
-    acted = [row for row in faults if row["effect"]]
-    if not acted:
+    effective = [row for row in faults if row["effect"]]
+    if not effective:
         return ", with no faults injected"
-    longest = max(acted, key=lambda row: row.get("merges_missed", 0))
+    longest = max(effective, key=lambda row: row.get("merges_missed", 0))
     if not longest.get("merges_missed"):
-        return f", with {plural(len(acted), 'fault')}"
-    fault = incident_text.named(longest)
-    missed = plural(longest["merges_missed"], "merge")
-    if len(acted) == 1:
-        return f". One fault: {fault}, {missed} missed"
-    return f", with {len(acted):,} faults. Longest absence: {fault}, {missed} missed"
+        return f", with {plural(len(effective), 'fault')}"
+
+    absence = f"{incident_text.named(longest)}, {plural(longest['merges_missed'], 'merge')} missed"
+    if len(effective) == 1:
+        return f". One fault: {absence}"
+    return f", with {len(effective):,} faults. Longest absence: {absence}"
 
 
-def _outages(incidents: RunIncidents) -> str:
-    """Return a sentence on the outages that no fault explains, if there were any."""
-    outside = [row for row in incidents["outages"] if row["fault"] is None]
-    if not outside:
-        return ""
-    longest = max(outside, key=lambda row: row["for_s"] + row["off_clock_s"])
-    named = f"{longest['kind']} of {outage_text.name_process(longest)}, {outage_text.describe_length(longest)}"
-    if len(outside) == 1:
-        return f" One outage from outside: {named}."
-    return f" {len(outside):,} outages from outside. Longest: {named}."
+def _describe_outages(incidents: RunIncidents) -> str | None:
+    """Return a sentence on the outages that no injected fault explains; None if there were none."""
+    outages = [row for row in incidents["outages"] if row["fault"] is None]
+    if not outages:
+        return None
+    longest = max(outages, key=outage_text.measure_length_s)
+    description = f"{longest['kind']} of {outage_text.name_process(longest)}, {outage_text.describe_length(longest)}"
+    if len(outages) == 1:
+        return f"One outage from outside: {description}."
+    return f"{len(outages):,} outages from outside. Longest: {description}."
 
 
-def _changes(incidents: RunIncidents) -> str:
-    """Return a sentence on the settings that were changed live, if any were."""
-    names = [describe_settings(row["values"]) for row in incidents["settings_changed"] if row["values"]]
-    if len(names) > 2:
-        return f" Settings were changed {len(names):,} times."
-    return f" Changed live: {', then '.join(names)}." if names else ""
+def _describe_changes(incidents: RunIncidents) -> str | None:
+    """Return a sentence on the settings that were changed live; None if there were none."""
+    changes = [describe_settings(row["values"]) for row in incidents["settings_changed"] if row["values"]]
+    if not changes:
+        return None
+    if len(changes) > CHANGES_NAMED_MAX:
+        return f"Settings were changed {len(changes):,} times."
+    return f"Changed live: {', then '.join(changes)}."

@@ -24,7 +24,7 @@ ROWS_MAX = 16
 
 def format_staleness(row: LearnerStaleness) -> str:
     """Return the mean staleness of all of a learner's work, or that its work does not arrive."""
-    if not row["merged"] + row["dropped"]:
+    if not row["merged"] and not row["dropped"]:
         return NOTHING_ARRIVED
     if row["absent_since_s"] is not None:
         return f"no work since {moment(row['absent_since_s'])}"
@@ -33,8 +33,8 @@ def format_staleness(row: LearnerStaleness) -> str:
 
 def format_staleness_cells(row: LearnerStaleness) -> tuple[str, str, str]:
     """Return a learner's cells under `STALENESS_HEADS`."""
-    merged = _format_part(row["staleness_merged"], row["merged"])
-    dropped = _format_part(row["staleness_dropped"], row["dropped"])
+    merged = _format_mean_and_count(row["staleness_merged"], row["merged"])
+    dropped = _format_mean_and_count(row["staleness_dropped"], row["dropped"])
     return format_staleness(row), merged, dropped
 
 
@@ -43,29 +43,34 @@ def staleness_html(rows: Sequence[LearnerStaleness]) -> str:
     note = STALENESS_NOTE
     if len(rows) > ROWS_MAX:
         note += f" These are the {ROWS_MAX} stalest of {len(rows):,} learners."
-        rows = sorted(rows, key=_rank_learner, reverse=True)[:ROWS_MAX]
+        rows = sorted(rows, key=_rank_by_staleness, reverse=True)[:ROWS_MAX]
     cells = [(label(row["learner"]), *format_staleness_cells(row)) for row in rows]
     return html('{}<p class="quiet small">{}</p>', data_table(("learner", *STALENESS_HEADS), cells), note)
 
 
 def format_ranking(rows: Sequence[LearnerStaleness]) -> str:
     """Return the stalest learners with their staleness; those whose work does not arrive come first."""
-    ranked = sorted(rows, key=_rank_learner, reverse=True)
-    text = ", ".join(f"{label(row['learner'])} {format_staleness(row)}" for row in ranked[:NAMED_MAX])
-    if len(ranked) > NAMED_MAX:
-        text += f", and {len(ranked) - NAMED_MAX:,} more"
+    stalest = sorted(rows, key=_rank_by_staleness, reverse=True)[:NAMED_MAX]
+    text = ", ".join(f"{label(row['learner'])} {format_staleness(row)}" for row in stalest)
+    if len(rows) > NAMED_MAX:
+        text += f", and {len(rows) - NAMED_MAX:,} more"
     return text
 
 
-def _rank_learner(row: LearnerStaleness) -> float:
+def _rank_by_staleness(row: LearnerStaleness) -> float:
+    """Return a learner's sort key. One whose work no longer arrives is the stalest of all."""
     if row["absent_since_s"] is not None:
         return math.inf
     return row["staleness_all"] or 0.0
 
 
-def _format_part(mean: float | None, contributions: int) -> str:
-    return f"{_format_mean(mean)} ({contributions:,})" if contributions else "none"
+def _format_mean_and_count(mean: float | None, contributions: int) -> str:
+    if not contributions:
+        return "none"
+    return f"{_format_mean(mean)} ({contributions:,})"
 
 
 def _format_mean(mean: float | None) -> str:
-    return "unknown" if mean is None else f"{mean:.2f}"
+    if mean is None:
+        return "unknown"
+    return f"{mean:.2f}"

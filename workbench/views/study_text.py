@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import numpy as np
 import xarray as xr
 
@@ -22,34 +20,46 @@ GROUPS_MAX = 4
 
 
 def name_setting(key: str) -> str:
+    """Return the name of a setting for use in a sentence, given its stored key."""
     return PLAIN_NAMES.get(key) or documented_key(key).replace("_", " ")
 
 
 def list_remarks(runs: xr.Dataset) -> list[str]:
     """Return the lines below a study's result: its faults, and its author's attribute ``description``."""
-    return list(filter(None, [describe_study_faults(runs), str(runs.attrs.get("description", ""))]))
+    remarks = (_describe_study_faults(runs), str(runs.attrs.get("description", "")))
+    return [remark for remark in remarks if remark]
 
 
-def describe_study_faults(runs: xr.Dataset) -> str:
-    """Return a sentence on which runs had which faults; "" if none had any, or if that is unknown."""
+def _describe_study_faults(runs: xr.Dataset) -> str | None:
+    """Return a sentence on which runs had which faults; None if none had any, or if that is unknown."""
     losses = runs["val_loss"]
-    entries = list(map(decode_entry, list_texts(runs, RUN_RECORD, losses.variable)))
+    entries = [decode_entry(text) for text in list_texts(runs, RUN_RECORD, losses.variable)]
     settings = [entry.record.settings if entry else None for entry in entries]
     is_known = np.reshape([run is not None for run in settings], losses.shape)
-    faults = np.reshape([describe_faults(run or {}) for run in settings], losses.shape)
-    distinct = list(filter(None, dict.fromkeys(faults.ravel().tolist())))
-    groups = [f"in {next(_name_runs(losses, faults == text, is_known))}: {text}" for text in distinct[:GROUPS_MAX]]
+    descriptions = [describe_faults(run or {}) for run in settings]
+    distinct = [text for text in dict.fromkeys(descriptions) if text]
+    if not distinct:
+        return None
+
+    grid = np.reshape(descriptions, losses.shape)
+    clauses = [f"in {_name_runs(losses, grid == text, is_known)}: {text}" for text in distinct[:GROUPS_MAX]]
     if len(distinct) > GROUPS_MAX:
-        groups.append("and others in further runs")
-    return f"Faults {'; '.join(groups)}." if groups else ""
+        clauses.append("and others in further runs")
+    return f"Faults {'; '.join(clauses)}."
 
 
-def _name_runs(losses: xr.DataArray, is_meant: Array, is_known: Array) -> Iterator[str]:
-    """Yield names for some runs, the shortest first; both masks have the shape of the losses."""
-    if (is_meant == is_known).all():
-        yield "every run"
+def _name_runs(losses: xr.DataArray, is_selected: Array, is_known: Array) -> str:
+    """Return the shortest name for some runs: "every run", the values of one setting that select them, or a count.
+
+    Both masks have the shape of ``losses``. ``is_known`` marks the runs whose settings are known.
+    """
+    if (is_selected == is_known).all():
+        return "every run"
     for dim, positions in zip(losses.dims, np.indices(losses.shape), strict=True):
-        own = np.unique(positions[is_meant])
-        if dim not in (SEED, CHAOS) and (is_meant == (np.isin(positions, own) & is_known)).all():
-            yield quote_labels(losses[dim].values[own].tolist())
-    yield f"{is_meant.sum()} of {is_known.sum()} runs"
+        if dim in (SEED, CHAOS):
+            continue
+        selected_positions = np.unique(positions[is_selected])
+        has_selected_value = np.isin(positions, selected_positions) & is_known
+        if (is_selected == has_selected_value).all():
+            return quote_labels(losses[dim].values[selected_positions].tolist())
+    return f"{is_selected.sum()} of {is_known.sum()} runs"

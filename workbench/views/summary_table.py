@@ -13,22 +13,19 @@ from workbench.protocol.divergence import FAILED
 from workbench.protocol.failures import ROUTINE_SKIPS
 from workbench.tape.ledger.book import CUSTOM_FOLD
 from workbench.utils import formatting
-from workbench.utils.formatting import median_p95_max, percent, plural, seconds
-from workbench.views import tape_text
+from workbench.utils.formatting import byte_size, median_p95_max, percent, plural, seconds, short_unit
 from workbench.views.staleness_text import format_ranking
-from workbench.views.tape_text import label, word
-
-if TYPE_CHECKING:
-    from workbench.analysis.metrics.exchanges import ExchangesReport
-    from workbench.analysis.metrics.goodput import GoodputSummary
-    from workbench.analysis.metrics.ledger import LedgerSummary
-    from workbench.analysis.report_types import LearnerOverview, OverviewReport
-    from workbench.analysis.run_summary import RunFacts
+from workbench.views.tape_text import format_metrics, label, word
 
 if TYPE_CHECKING:
     from workbench.analysis.compare.comparison import Comparison
+    from workbench.analysis.metrics.exchanges import ExchangesReport
+    from workbench.analysis.metrics.goodput import GoodputSummary
+    from workbench.analysis.report_types import OverviewReport
+    from workbench.analysis.run_summary import RunFacts
 
 Report = Mapping[str, Any]
+"""A report of `workbench.analysis`, with the keys of ``--json``."""
 
 
 class Quantity(NamedTuple):
@@ -52,8 +49,10 @@ class Quantity(NamedTuple):
 
     def title(self, loss_unit: str = "nats") -> str:
         """Return the label with the unit, for a table of bare numbers."""
-        unit = self.unit.format(loss=formatting.short_unit(loss_unit))
-        return f"{self.label} [{unit}]" if unit else self.label
+        unit = self.unit.format(loss=short_unit(loss_unit))
+        if not unit:
+            return self.label
+        return f"{self.label} [{unit}]"
 
     def text(self, value: float | None) -> str:
         return formatting.figure_text(value, self.spec)
@@ -63,66 +62,72 @@ class Quantity(NamedTuple):
 
 
 QUANTITIES = {
-    "val_loss": Quantity("validation loss", "Validation loss before training and at the last evaluation."),
+    "val_loss": Quantity("validation loss", help="Validation loss before training and at the last evaluation."),
     "val_loss_first": Quantity("validation loss, first", spec=".4f", unit="{loss}"),
     "val_loss_last": Quantity("validation loss, last", spec=".4f", unit="{loss}"),
     "accuracy": Quantity("accuracy", spec=".1f", unit="%"),
-    "validation_metrics": Quantity("validation metrics", "Metrics of a custom loss or script at the last evaluation."),
+    "validation_metrics": Quantity(
+        "validation metrics", help="Metrics of a custom loss or script at the last evaluation."
+    ),
     "epochs": Quantity("epochs", spec=",.3f"),
-    "unread_share": Quantity("never read", "Share of the training set that no step has read.", spec=".1%"),
-    "repeated_share": Quantity("read more than once", "Share of the training set that was repeated.", spec=".1%"),
-    "merges": Quantity("merges", "Completed merges, and the length of the run."),
+    "unread_share": Quantity("never read", help="Share of the training set that no step has read.", spec=".1%"),
+    "repeated_share": Quantity("read more than once", help="Share of the training set that was repeated.", spec=".1%"),
+    "merges": Quantity("merges", help="Completed merges, and the length of the run."),
     "merged_share": Quantity(
         "merged share",
-        "Share of all processed tokens that went into a merge. "
+        help="Share of all processed tokens that went into a merge. "
         "Work that a blend or a custom fold carries over to a later merge is not counted. "
         "Work that the merge rule left out is counted, and named beside it if the rule reports its weights.",
-        ".1%",
+        spec=".1%",
     ),
     "left_out_share": Quantity(
         "left out by the rule",
-        "Share of all processed tokens that went into a merge, and to which the merge rule gave a weight of 0.",
-        ".1%",
+        help="Share of all processed tokens that went into a merge, and to which the merge rule gave a weight of 0.",
+        spec=".1%",
     ),
     "goodput": Quantity(
         "goodput",
-        "Useful time / allocated time of all learners, from the start of training to the end of the run.",
-        ".1%",
+        help="Useful time / allocated time of all learners, from the start of training to the end of the run.",
+        spec=".1%",
     ),
     "uptime": Quantity("uptime", spec=".1%"),
     "merge_availability": Quantity("merge availability", spec=".1%"),
-    "rounds": Quantity("rounds opened", "A round is opened at a global step, and may end without a merge."),
-    "participation_of_possible": Quantity("participation", "Merged contributions / (merges × learners).", ".1%"),
+    "rounds": Quantity("rounds opened", help="A round is opened at a global step, and may end without a merge."),
+    "participation_of_possible": Quantity(
+        "participation", help="Merged contributions / (merges × learners).", spec=".1%"
+    ),
     "participation": Quantity(
-        "attendance", "Merged contributions / those expected from connected, fault-free learners.", ".1%"
+        "attendance", help="Merged contributions / those expected from connected, fault-free learners.", spec=".1%"
     ),
     "staleness_versions": Quantity(
         "staleness, merged",
-        "How many versions old a contribution was when it was merged, on average; 0 is fresh.",
-        ".2f",
-        "versions",
+        help="How many versions old a contribution was when it was merged, on average; 0 is fresh.",
+        spec=".2f",
+        unit="versions",
     ),
     "staleness_dropped": Quantity(
         "staleness, dropped",
-        "How many versions old a contribution was when it was dropped, on average.",
-        ".2f",
-        "versions",
+        help="How many versions old a contribution was when it was dropped, on average.",
+        spec=".2f",
+        unit="versions",
     ),
-    "staleness_all": Quantity("staleness, all", "Mean of merged and dropped contributions.", ".2f", "versions"),
-    "stalest_learners": Quantity("stalest learners", "Mean staleness of each learner's work, merged or dropped."),
-    "local_steps": Quantity("local steps", "Mean number of local steps per merged contribution.", ".1f"),
-    "merge_lag": Quantity("merge lag", "Time from the capture of a contribution to its merge."),
+    "staleness_all": Quantity(
+        "staleness, all", help="Mean of merged and dropped contributions.", spec=".2f", unit="versions"
+    ),
+    "stalest_learners": Quantity("stalest learners", help="Mean staleness of each learner's work, merged or dropped."),
+    "local_steps": Quantity("local steps", help="Mean number of local steps per merged contribution.", spec=".1f"),
+    "merge_lag": Quantity("merge lag", help="Time from the capture of a contribution to its merge."),
     "versions_behind": Quantity(
-        "versions behind", "How far a connected learner lags the syncer, averaged over fragments."
+        "versions behind", help="How far a connected learner lags the syncer, averaged over fragments."
     ),
     "sync_latency": Quantity(
         "sync latency",
-        "Median time from the first ready learner until the update is sent. In the grace window, the syncer "
+        help="Median time from the first ready learner until the update is sent. In the grace window, the syncer "
         "waits for more learners than the quorum.",
     ),
     "payload_bytes": Quantity(
         "bytes",
-        "Payload bytes between learners and the syncer: contributions up, updates and initial weights down. Lost "
+        help="Payload bytes between learners and the syncer: contributions up, updates and initial weights down. Lost "
         "messages count; headers and learner states do not.",
     ),
     "time_s": Quantity("training time", spec=",.2f", unit="s"),
@@ -161,10 +166,13 @@ def quantity(key: str) -> Quantity:
 def comparison_row(comparison: Comparison, key: str) -> list[str]:
     """Return the title of a quantity and its final value in each run, with the difference to the first run."""
     compared = quantity(key)
-    first, *others = (compared.text(run[key]) for run in comparison.figures)
-    differences = map(compared.difference_text, comparison.differences[key][1:])
-    cells = [f"{value} ({change})" if change else value for value, change in zip(others, differences, strict=True)]
-    return [compared.title(comparison.unit), first, *cells]
+    cells = [compared.title(comparison.unit), compared.text(comparison.figures[0][key])]
+    for figures, difference in zip(comparison.figures[1:], comparison.differences[key][1:], strict=True):
+        cell = compared.text(figures[key])
+        if difference is not None:
+            cell += f" ({compared.difference_text(difference)})"
+        cells.append(cell)
+    return cells
 
 
 class SummaryRow(NamedTuple):
@@ -173,7 +181,7 @@ class SummaryRow(NamedTuple):
     Attributes
     ----------
     key : str
-        Of `quantity`.
+        The key of its `quantity`, which gives the label and the help.
     value : str
     unit : str
         Words that follow the value in a line of the terminal.
@@ -211,40 +219,50 @@ def summary_rows(report: OverviewReport) -> dict[str, SummaryRow]:
     report : mapping
         Result of `workbench.analysis.reports.overview`.
     """
+    skipped_merges = sum(report["failures"]["skipped_merges"].values())
+    uptime = percent(report["goodput"]["uptime"])
     rows = [
-        *_training(report),
-        _merges(report["run"]),
-        _merged_share(report["ledger"], report["learners"], report["left_out_share"]),
-        _goodput(report["goodput"]),
-        SummaryRow("uptime", percent(report["goodput"]["uptime"]), "of the time, at least one learner made progress"),
+        *_summarize_training(report),
+        _summarize_merges(report["run"]),
+        _summarize_merged_share(report),
+        _summarize_goodput(report["goodput"]),
+        SummaryRow("uptime", uptime, unit="of the time, at least one learner made progress"),
         _merge_availability(report),
-        participation_row(report["participation"], sum(report["failures"]["skipped_merges"].values())),
-        _sync_latency(report["rounds"]),
-        staleness_row(report["staleness"]),
-        dropped_staleness_row(report["staleness"]),
-        *_beside_staleness(report["staleness"]),
-        *_exchanges(report["exchanges"]),
+        participation_row(report["participation"], skipped_merges),
+        _summarize_sync_latency(report["rounds"]),
+        *_summarize_staleness(report["staleness"]),
+        *_summarize_traffic(report["exchanges"]),
+        *_summarize_policies(report["exchanges"]),
     ]
     return {row.key: row for row in rows}
 
 
-def _training(report: OverviewReport) -> Iterator[SummaryRow]:
+# Training and its length
+
+
+def _summarize_training(report: OverviewReport) -> Iterator[SummaryRow]:
+    """Yield the validation loss, and the accuracy, further metrics and epochs of a run that has them."""
     validation = report["validation"]
-    losses = validation["curve"]["loss"]
-    accuracy = validation["accuracy"]
-    first = f"{losses[0]:.3f} → " if len(losses) > 1 else ""
-    value = f"{first}{losses[-1]:.3f}" if losses else "–"
-    yield SummaryRow("val_loss", value, formatting.short_unit(validation["unit"]))
-    if accuracy is not None:
-        yield SummaryRow("accuracy", f"{accuracy:.1f} %", "of the validation images")
-    if metrics := validation["metrics"]:
-        yield SummaryRow("validation_metrics", tape_text.format_metrics(metrics))
+    yield SummaryRow("val_loss", _format_loss_change(validation["curve"]["loss"]), unit=short_unit(validation["unit"]))
+    if validation["accuracy"] is not None:
+        yield SummaryRow("accuracy", f"{validation['accuracy']:.1f} %", unit="of the validation images")
+    if validation["metrics"]:
+        yield SummaryRow("validation_metrics", format_metrics(validation["metrics"]))
     if epochs := report.get("epochs"):
-        value = f"{epochs:,.0f}" if epochs >= 100 else f"{epochs:.3g}"
-        yield SummaryRow("epochs", value, details=_describe_coverage(report))
+        spec = ",.0f" if epochs >= 100 else ".3g"
+        yield SummaryRow("epochs", format(epochs, spec), details=_describe_coverage(report))
+
+
+def _format_loss_change(losses: Sequence[float | None]) -> str:
+    if not losses:
+        return "–"
+    if len(losses) == 1:
+        return f"{losses[0]:.3f}"
+    return f"{losses[0]:.3f} → {losses[-1]:.3f}"
 
 
 def _describe_coverage(report: OverviewReport) -> tuple[str, ...]:
+    """Return a clause on how evenly the training set was read, if that is known."""
     unread_share = report.get("unread_share")
     if unread_share is None:
         return ()
@@ -252,7 +270,8 @@ def _describe_coverage(report: OverviewReport) -> tuple[str, ...]:
     return (f"{percent(unread_share)} of the training set never read, {repeated} more than once",)
 
 
-def _merges(run: RunFacts) -> SummaryRow:
+def _summarize_merges(run: RunFacts) -> SummaryRow:
+    """Return the number of merges, with the planned number if the run has not reached it."""
     value = f"{run['merges']:,}"
     progress = RunProgress(**run["progress"])
     if progress.unit == "merges" and progress.total is not None and progress.total > run["merges"]:
@@ -260,29 +279,45 @@ def _merges(run: RunFacts) -> SummaryRow:
     return SummaryRow("merges", value)
 
 
-def _merged_share(ledger: LedgerSummary, learners: Sequence[LearnerOverview], left_out: float | None) -> SummaryRow:
+# Use of tokens and of time
+
+
+def _summarize_merged_share(report: OverviewReport) -> SummaryRow:
     """Return the merged share of the run, with that of the learner that has the lowest, and what the rule left out."""
+    ledger = report["ledger"]
+    learners = report["learners"]
+    details = []
+
     shares = [(row["merged_share"], row["learner"]) for row in learners if row["merged_share"] is not None]
-    details: tuple[str, ...] = ()
     if len(shares) > 1:
-        share, learner = min(shares)
-        details = (f"lowest: {label(learner)} with {percent(share)}",)
-    if left_out:
-        most = max(learners, key=lambda row: row["left_out_share"] or 0.0)
-        details += (f"the merge rule left out {percent(left_out)} of all tokens, most of {label(most['learner'])}",)
-    if unknown := sum(row["share"] or 0.0 for row in ledger["reasons"] if row["reason"] == CUSTOM_FOLD):
-        details += (f"the custom fold may have kept {percent(unknown)} more",)
-    return SummaryRow("merged_share", percent(ledger["shares"]["merged"]), "of the tokens processed", details)
+        lowest_share, learner = min(shares)
+        details.append(f"lowest: {label(learner)} with {percent(lowest_share)}")
+    if left_out_share := report["left_out_share"]:
+        learner = max(learners, key=lambda row: row["left_out_share"] or 0.0)["learner"]
+        details.append(f"the merge rule left out {percent(left_out_share)} of all tokens, most of {label(learner)}")
+    custom_fold_share = sum(row["share"] or 0.0 for row in ledger["reasons"] if row["reason"] == CUSTOM_FOLD)
+    if custom_fold_share:
+        details.append(f"the custom fold may have kept {percent(custom_fold_share)} more")
+
+    merged_share = percent(ledger["shares"]["merged"])
+    return SummaryRow("merged_share", merged_share, unit="of the tokens processed", details=tuple(details))
 
 
-def _goodput(goodput: GoodputSummary) -> SummaryRow:
-    by_share = sorted(((share or 0.0, cause) for cause, share in goodput["badput"].items()), reverse=True)
-    causes = [f"{cause} {percent(share)}" for share, cause in by_share if share >= BADPUT_MIN]
-    details = (f"badput: {', '.join(causes)}",) if causes else ()
-    return SummaryRow("goodput", percent(goodput["goodput"]), details=details)
+def _summarize_goodput(goodput: GoodputSummary) -> SummaryRow:
+    """Return the goodput with the causes of badput, the largest first."""
+    row = SummaryRow("goodput", percent(goodput["goodput"]))
+    badput = [(share, cause) for cause, share in goodput["badput"].items() if share and share >= BADPUT_MIN]
+    if not badput:
+        return row
+    causes = ", ".join(f"{cause} {percent(share)}" for share, cause in sorted(badput, reverse=True))
+    return row._replace(details=(f"badput: {causes}",))
+
+
+# Rounds
 
 
 def _merge_availability(report: OverviewReport) -> SummaryRow:
+    """Return the merge availability. A run that failed or never merged gets an explanation in place of a share."""
     run = report["run"]
     if run["state_reason"] in FAILED:
         value = f"nothing merged after merge {run['merges']:,}: the run {run['state_reason']}"
@@ -294,11 +329,11 @@ def _merge_availability(report: OverviewReport) -> SummaryRow:
 
 
 def availability(rounds: Report) -> str:
-    """Return merge availability with the longest wait for a merge, from the report of rounds."""
+    """Return the merge availability with the longest wait for a merge, given the report of rounds."""
     text = percent(rounds["merge_availability"])
-    waits = rounds["between_merges_s"]
-    if waits["count"]:
-        text += f", longest wait for a merge {seconds(waits['max'])}"
+    waits_s = rounds["between_merges_s"]
+    if waits_s["count"]:
+        text += f", longest wait for a merge {seconds(waits_s['max'])}"
     if reason := not_due(rounds):
         text += f" ({reason})"
     if rounds["late_s"]:
@@ -307,98 +342,149 @@ def availability(rounds: Report) -> str:
 
 
 def not_due(report: Report) -> str:
-    """Return why the longest wait does not count against availability; "" if it does, or if none was long."""
-    waited = report["between_merges_s"]
-    due_s = max([report["gaps_from_s"], *(row["gap_s"] for row in report["gaps"])])
-    if not waited["count"] or waited["max"] <= UNLIKE * due_s:
+    """Return why the longest wait for a merge does not count against availability, given the report of rounds.
+
+    Only time in which a merge was due counts. The result is "" unless the wait was much longer than any such stretch.
+    """
+    waits_s = report["between_merges_s"]
+    longest_due_s = max([report["gaps_from_s"], *(row["gap_s"] for row in report["gaps"])])
+    if not waits_s["count"] or waits_s["max"] <= UNLIKE * longest_due_s:
         return ""
-    due = seconds(due_s)
+    bound = seconds(longest_due_s)
     if report["skipped"].keys() - ROUTINE_SKIPS:
-        return f"merges were skipped, or no quorum was available; no round with a quorum waited longer than {due}"
-    return f"no quorum was available; with a quorum, no wait exceeded {due}"
+        return f"merges were skipped, or no quorum was available; no round with a quorum waited longer than {bound}"
+    return f"no quorum was available; with a quorum, no wait exceeded {bound}"
 
 
 def participation_row(participation: Report, skipped_merges: int = 0) -> SummaryRow:
+    """Return the share of all possible contributions that were merged, given the report of participation."""
     counts = f"{participation['contributed']:,} of {participation['possible']:,}"
     details = []
     if skipped_merges:
         details.append(f"not counting {plural(skipped_merges, 'skipped merge')}")
-    if excluded := [f"{word(reason)} {number:,}" for reason, number in participation["left_out"].items()]:
-        details.append(f"excluded: {', '.join(excluded)}")
+    exclusions = ", ".join(f"{word(reason)} {count:,}" for reason, count in participation["left_out"].items())
+    if exclusions:
+        details.append(f"excluded: {exclusions}")
     return SummaryRow(
-        "participation_of_possible",
-        percent(participation["of_possible"]),
-        f"of all possible contributions ({counts})",
-        tuple(details),
+        key="participation_of_possible",
+        value=percent(participation["of_possible"]),
+        unit=f"of all possible contributions ({counts})",
+        details=tuple(details),
         caption=f"{counts} possible",
     )
 
 
 def of_expected(report: Report) -> str:
+    """Return the attendance, given the report of participation."""
     counts = f"{report['included']:,} of {report['expected']:,}"
     return f"attendance {percent(report['participation'])} of the expected contributions ({counts})"
 
 
-def _sync_latency(rounds: Report) -> SummaryRow:
-    total_s, grace_s = (rounds["durations_s"][state]["median"] for state in ("total", "grace"))
-    caption = "no merge" if total_s is None else f"grace window: {seconds(grace_s)} of it"
-    return SummaryRow("sync_latency", seconds(total_s), caption=caption)
+def _summarize_sync_latency(rounds: Report) -> SummaryRow:
+    durations_s = rounds["durations_s"]
+    latency_s = durations_s["total"]["median"]
+    caption = "no merge"
+    if latency_s is not None:
+        caption = f"grace window: {seconds(durations_s['grace']['median'])} of it"
+    return SummaryRow("sync_latency", seconds(latency_s), caption=caption)
+
+
+# Staleness
+
+
+def _summarize_staleness(staleness: Report) -> Iterator[SummaryRow]:
+    """Yield the staleness of merged and dropped work, the stalest learners, and the other measures of delay."""
+    yield staleness_row(staleness)
+    yield dropped_staleness_row(staleness)
+    learners = staleness["learners"]
+    if any(row["staleness_all"] or row["absent_since_s"] is not None for row in learners):
+        yield SummaryRow("stalest_learners", format_ranking(learners))
+
+    steps = median_p95_max(staleness["all"]["steps"], between="/")
+    yield SummaryRow("local_steps", steps, unit="per contribution (median/p95/max)")
+    lag_ms = median_p95_max(staleness["all"]["lag"], formatting.milliseconds, between="/")
+    yield SummaryRow("merge_lag", lag_ms, unit="ms (median/p95/max)")
+    versions_behind = median_p95_max(staleness["behind_all"], formatting.tenths, between="/")
+    yield SummaryRow("versions_behind", versions_behind, unit="(median/p95/max)")
 
 
 def staleness_row(staleness: Report) -> SummaryRow:
-    stale = f"{staleness['stale']:,} of {plural(staleness['contributions'], 'merged contribution')} stale"
+    """Return the mean staleness of merged contributions, given the report of staleness."""
+    counts = f"{staleness['stale']:,} of {plural(staleness['contributions'], 'merged contribution')} stale"
     if staleness["stale"]:
-        stale += f", by at most {staleness['all']['versions']['max']:g}"
+        counts += f", by at most {staleness['all']['versions']['max']:g}"
     mean = quantity("staleness_versions").text(staleness["mean"])
-    return SummaryRow("staleness_versions", mean, "versions on average", (stale,), caption=stale)
+    return SummaryRow("staleness_versions", mean, unit="versions on average", details=(counts,), caption=counts)
 
 
 def dropped_staleness_row(staleness: Report) -> SummaryRow:
+    """Return the mean staleness of dropped contributions, given the report of staleness."""
     dropped = staleness["dropped"]
     if not dropped["count"]:
-        return SummaryRow("staleness_dropped", "–", "(nothing was dropped)", caption="nothing was dropped")
-    count = f"{plural(dropped['count'], 'contribution')}, max {dropped['max']:g}"
+        return SummaryRow("staleness_dropped", "–", unit="(nothing was dropped)", caption="nothing was dropped")
+    counts = f"{plural(dropped['count'], 'contribution')}, max {dropped['max']:g}"
     mean = quantity("staleness_dropped").text(dropped["mean"])
-    return SummaryRow("staleness_dropped", mean, "versions on average", (count,), caption=count)
+    return SummaryRow("staleness_dropped", mean, unit="versions on average", details=(counts,), caption=counts)
 
 
-def _beside_staleness(staleness: Report) -> Iterator[SummaryRow]:
-    if any(row["staleness_all"] or row["absent_since_s"] is not None for row in staleness["learners"]):
-        yield SummaryRow("stalest_learners", format_ranking(staleness["learners"]))
-    spreads = staleness["all"]
-    steps = median_p95_max(spreads["steps"], between="/")
-    yield SummaryRow("local_steps", steps, "per contribution (median/p95/max)")
-    yield SummaryRow("merge_lag", median_p95_max(spreads["lag"], formatting.milliseconds, "/"), "ms (median/p95/max)")
-    behind = median_p95_max(staleness["behind_all"], formatting.tenths, "/")
-    yield SummaryRow("versions_behind", behind, "(median/p95/max)")
+# Communication and policies
 
 
-def _exchanges(exchanges: ExchangesReport) -> Iterator[SummaryRow]:
-    """Yield the bytes up and down, and what a topology, a trigger or a work policy did."""
-    if traffic := exchanges["payload_bytes"]:
-        up, down = (formatting.byte_size(traffic[direction], "MB", ",.2f") for direction in ("up", "down"))
-        yield SummaryRow("payload_bytes", f"{up} up, {down} down", "between all learners and the syncer")
+def _summarize_traffic(exchanges: ExchangesReport) -> Iterator[SummaryRow]:
+    """Yield the bytes to and from the syncer, and what an emulated topology sent and achieved."""
+    if payload_bytes := exchanges["payload_bytes"]:
+        value = f"{_format_megabytes(payload_bytes['up'])} up, {_format_megabytes(payload_bytes['down'])} down"
+        yield SummaryRow("payload_bytes", value, unit="between all learners and the syncer")
     if exchanges["emulated"]:
         yield SummaryRow("emulated", "; ".join(exchanges["emulated"]))
-    sent = formatting.byte_size(exchanges["bytes_sent"], "MB", ",.2f")
+
+    sent = _format_megabytes(exchanges["bytes_sent"])
     if exchanges["topology"] != STAR:
-        yield SummaryRow("sent_by_learners", sent, f"to each other, as topology = {exchanges['topology']}")
+        yield SummaryRow("sent_by_learners", sent, unit=f"to each other, as topology = {exchanges['topology']}")
     elif exchanges["emulated"] or exchanges["declined_rounds"] is not None:
         yield SummaryRow("sent_by_learners", sent)
-    if (distance := exchanges["consensus_distance"]) is not None:
-        yield SummaryRow("consensus_distance", f"{distance:.3g}", "at the end", ("loss of the averaged model",))
+
+    distance = exchanges["consensus_distance"]
+    if distance is not None:
+        yield SummaryRow(
+            "consensus_distance", f"{distance:.3g}", unit="at the end", details=("loss of the averaged model",)
+        )
+
+
+def _format_megabytes(size_bytes: float) -> str:
+    return byte_size(size_bytes, "MB", ",.2f")
+
+
+def _summarize_policies(exchanges: ExchangesReport) -> Iterator[SummaryRow]:
+    """Yield what a trigger and a work policy did: declined rounds, changed settings, batch sizes and deadlines."""
     if exchanges["declined_rounds"] is not None:
         yield SummaryRow("trigger", f"declined {plural(exchanges['declined_rounds'], 'round')}")
-    if steered := exchanges.get("steered"):
-        changes = plural(sum(row["times"] for row in steered), "change")
-        last = {row["key"]: row["last"] for row in steered}
-        rounded = {key: f"{value:.4g}" if isinstance(value, float) else value for key, value in last.items()}
-        idle = [
-            f"{documented_key(row['key'])} has no effect with {row['idle_with']}" for row in steered if row["idle_with"]
-        ]
-        yield SummaryRow("policy", changes, "of settings", (f"the last to {describe_settings(rounded)}", *idle))
-    if exchanges["sequences"] and len(set(exchanges["sequences"])) > 1:
-        yield SummaryRow("batch", "{} to {}".format(*exchanges["sequences"]), "sequences per step")
+    if steered_settings := exchanges.get("steered"):
+        yield _summarize_steered_settings(steered_settings)
+
+    if exchanges["sequences"]:
+        smallest_batch, largest_batch = exchanges["sequences"]
+        if smallest_batch != largest_batch:
+            yield SummaryRow("batch", f"{smallest_batch} to {largest_batch}", unit="sequences per step")
     if exchanges["steps_cut_off"]:
-        done = f"{percent(exchanges['mean_progress'])} of all steps' work was done by the deadline"
-        yield SummaryRow("deadlines", f"cut off {plural(exchanges['steps_cut_off'], 'step')}", details=(done,))
+        work_done = f"{percent(exchanges['mean_progress'])} of all steps' work was done by the deadline"
+        yield SummaryRow("deadlines", f"cut off {plural(exchanges['steps_cut_off'], 'step')}", details=(work_done,))
+
+
+def _summarize_steered_settings(rows: Sequence[Report]) -> SummaryRow:
+    """Return how often a policy changed settings, their last values, and which of them had no effect."""
+    last_values = {}
+    idle_notes = []
+    for row in rows:
+        value = row["last"]
+        if isinstance(value, float):
+            value = f"{value:.4g}"
+        last_values[row["key"]] = value
+        if row["idle_with"]:
+            idle_notes.append(f"{documented_key(row['key'])} has no effect with {row['idle_with']}")
+    return SummaryRow(
+        key="policy",
+        value=plural(sum(row["times"] for row in rows), "change"),
+        unit="of settings",
+        details=(f"the last to {describe_settings(last_values)}", *idle_notes),
+    )

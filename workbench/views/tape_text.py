@@ -13,8 +13,17 @@ from workbench.config.script_trust import value_as_text
 from workbench.config.settings_text import describe_settings
 from workbench.utils.formatting import figure_text
 
+LabelledLine = tuple[str, str]
+"""A short label and a text. A line with an empty label continues the one before it."""
+
 METRICS_MAX = 8
-"""Validation metrics that a summary names."""
+"""Most validation metrics that a summary names."""
+LABELS_MAX = 8
+"""Most learners that a list names."""
+SKIPPED_NAMED_MAX = 8
+"""Most skipped evaluations that a note names."""
+USUAL_WORDS = {"left_out": "excluded", "not_fresh": "too late", "pull_limit": "timed out", "healing": "syncing weights"}
+"""Short words for the stored codes that would be unclear as they are."""
 REASONS = {
     # why a contribution is not merged, or a learner is left out
     "not_ready": "it had not reached the round's step",
@@ -67,78 +76,98 @@ REASONS = {
     "restart": "again, from its journal",
     "resume": "the run continues",
 }
-"""Reasons of all kinds of record; a missing one is shown as it is (an exit code, a signal, a sentence)."""
+"""Clause for each stored reason. Any other reason, such as an exit code or a signal, is shown as it is."""
+
+
+# Reasons
 
 
 def because(reason: str) -> str:
-    """Return a reason in words.
+    """Return a stored reason as a clause, followed by its code.
 
     >>> because("pull_limit"), because("SIGKILL")
     ('its contribution did not arrive in time (pull_limit)', 'SIGKILL')
     """
-    return f"{REASONS[reason]} ({reason})" if reason in REASONS else reason
+    if reason not in REASONS:
+        return reason
+    return f"{REASONS[reason]} ({reason})"
 
 
-USUAL_WORDS = {"left_out": "excluded", "not_fresh": "too late", "pull_limit": "timed out", "healing": "syncing weights"}
+def explain_cause(cause: str) -> str:
+    """Return a stored reason as a clause without its code, or as `word` does if it has no clause."""
+    return REASONS.get(cause, word(cause))
 
 
 def word(reason: str) -> str:
+    """Return a stored code in a word or two, as "timed out" for ``pull_limit``."""
     return USUAL_WORDS.get(reason, reason.replace("_", " "))
 
 
+# Learners and lists
+
+
 def label(learner: int | None) -> str:
-    """Return a learner's label, the syncer's for None."""
-    return "syncer" if learner is None else f"L{learner}"
-
-
-LABELS_MAX = 8
+    """Return a learner's name, such as ``L2``. None stands for the syncer."""
+    if learner is None:
+        return "syncer"
+    return f"L{learner}"
 
 
 def labels(learners: Sequence[int]) -> str:
-    """Return the names of learners, or just how many there are if more than `LABELS_MAX`."""
-    return ", ".join(map(label, learners)) if len(learners) <= LABELS_MAX else f"{len(learners)} learners"
+    """Return the names of learners, or just their number if there are more than `LABELS_MAX`."""
+    if len(learners) > LABELS_MAX:
+        return f"{len(learners)} learners"
+    return ", ".join(map(label, learners))
+
+
+def join_first(texts: Sequence[str], named_max: int) -> str:
+    """Join the first ``named_max`` texts with commas, and count the others.
+
+    >>> join_first(["a", "b", "c", "d"], 2)
+    'a, b and 2 more'
+    """
+    line = ", ".join(texts[:named_max])
+    if len(texts) > named_max:
+        line += f" and {len(texts) - named_max} more"
+    return line
+
+
+# Settings and progress
 
 
 def setting_text(key: str, value: Any, sign: str = " = ") -> str:
-    """Return a setting with its value; ``rounds`` says what it counts.
+    """Return a setting as a user would type it. For ``rounds``, add that it counts merges.
 
+    Parameters
+    ----------
+    key
+        The stored key, which is shown under its documented name.
+    value
+        The stored value.
+    sign
+        The text between name and value.
+
+    Examples
+    --------
     >>> setting_text("rounds", 86), setting_text("period", 6, " ")
     ('rounds = 86 merges', 'sync_interval 6')
     """
     value = as_typed(key, value)
-    unit = " merges" if key == "rounds" and value != "none" else ""
-    return f"{documented_key(key)}{sign}{value_as_text(value)}{unit}"
-
-
-SKIPPED_NAMED_MAX = 8
-
-
-def evaluation_notes(report: Mapping[str, Any]) -> Iterator[str]:
-    """Yield what a run's validation curve lacks, and what is approximate; ``report`` is of `validation.report`."""
-    if skipped := report.get("skipped"):
-        merges = ", ".join(map(str, skipped[:SKIPPED_NAMED_MAX])) + (", …" if skipped[SKIPPED_NAMED_MAX:] else "")
-        yield f"{len(skipped):,} skipped, at merge {merges}; workbench evaluate RUN computes them"
-    if approximation := report.get("approximation"):
-        yield f"those made after the run are {approximation}"
-
-
-def describe_progress(run: Mapping[str, Any]) -> str:
-    """Return how far a run has come in words, given its `run_summary.facts`."""
-    return merges_and_progress_text(run["merges"], RunProgress(**run["progress"]))
-
-
-def describe_end(run: Mapping[str, Any]) -> str | None:
-    """Return which limit ended a run, given its `run_summary.facts` (see `end_text`)."""
-    return end_text(RunLength(**run["limits"]), run["state_reason"])
+    text = f"{documented_key(key)}{sign}{value_as_text(value)}"
+    if key == "rounds" and value != "none":
+        text += " merges"
+    return text
 
 
 def first_settings(run: Mapping[str, Any]) -> str:
-    """Return the first values of the main settings that ended otherwise; ``run`` is of `run_summary.facts`."""
+    """Return the initial values of the main settings that changed during a run, given its `run_summary.facts`."""
     return describe_settings({key: value for key, value in run["config"].items() if value != run["config_last"][key]})
 
 
 def change(detail: Mapping[str, Any]) -> str:
-    """Return a change of settings, or of the shares of a global batch.
+    """Return in words what a record of a change has changed, given its detail.
+
+    That is the learning rate schedule, the work of some learners, their shares of a global batch, or settings.
 
     >>> change({"values": {}, "shares": [[0, 2], [1, 1]]})
     'micro-batches L0 2, L1 1'
@@ -152,34 +181,59 @@ def change(detail: Mapping[str, Any]) -> str:
     if detail.get("values") and "assignments" in detail:
         return f"{describe_settings(detail['values'])} by the work policy"
     if detail.get("who") == "work" or "assignments" in detail:
-        return f"the work of {labels([row[0] for row in detail.get('assignments', ())]) or 'the learners'}"
-    shares = dict(detail.get("shares", ()))
+        learners = [learner for learner, *_ in detail.get("assignments", ())]
+        return f"the work of {labels(learners) or 'the learners'}"
+
+    micro_batches = dict(detail.get("shares", ()))  # by learner
     if detail.get("in_turn"):
-        return f"{sum(shares.values())} micro-batches, assigned round-robin to {labels(sorted(shares))}"
-    if shares:
-        return "micro-batches " + ", ".join(f"{label(learner)} {count}" for learner, count in shares.items())
+        return f"{sum(micro_batches.values())} micro-batches, assigned round-robin to {labels(sorted(micro_batches))}"
+    if micro_batches:
+        return "micro-batches " + ", ".join(f"{label(learner)} {count}" for learner, count in micro_batches.items())
     return describe_settings(detail.get("values") or {}) or "no shares of the global batch"
 
 
+def describe_progress(run: Mapping[str, Any]) -> str:
+    """Return how far a run has come, given its `run_summary.facts`."""
+    return merges_and_progress_text(run["merges"], RunProgress(**run["progress"]))
+
+
+def describe_end(run: Mapping[str, Any]) -> str | None:
+    """Return which limit ended a run, given its `run_summary.facts` (see `end_text`)."""
+    return end_text(RunLength(**run["limits"]), run["state_reason"])
+
+
+# Validation
+
+
+def evaluation_notes(report: Mapping[str, Any]) -> Iterator[str]:
+    """Yield notes on the evaluations that were skipped or are approximate, given the result of `validation.report`."""
+    if skipped := report.get("skipped"):
+        merges = ", ".join(map(str, skipped[:SKIPPED_NAMED_MAX]))
+        if len(skipped) > SKIPPED_NAMED_MAX:
+            merges += ", …"
+        yield f"{len(skipped):,} skipped, at merge {merges}; workbench evaluate RUN computes them"
+    if approximation := report.get("approximation"):
+        yield f"those made after the run are {approximation}"
+
+
 def format_metrics(metrics: Mapping[str, float | None]) -> str:
-    """Return the validation metrics of a custom loss or a script as one line; of many, only the first.
+    """Return the first validation metrics of a custom loss or a script as one line.
 
     >>> format_metrics({"accuracy": 0.97222, "top5": None})
     'accuracy 0.9722, top5 none'
     """
-    texts = [f"{name} {figure_text(value, '.4g')}" for name, value in metrics.items()]
-    line = ", ".join(texts[:METRICS_MAX])
-    if len(texts) > METRICS_MAX:
-        line += f" and {len(texts) - METRICS_MAX} more"
-    return line
+    return join_first([f"{name} {figure_text(value, '.4g')}" for name, value in metrics.items()], METRICS_MAX)
 
 
 def validation_set_text(validation_set: Mapping[str, Any] | None) -> str:
+    """Return the size and the hash of a validation set, given its ``sequences``, ``context`` and ``digest``."""
     if validation_set is None:
         return "an unknown validation set"
-    sequences, context, digest = (validation_set[key] for key in ("sequences", "context", "digest"))
+    sequences = validation_set["sequences"]
+    sequence_length = validation_set["context"]
+    short_digest = validation_set["digest"][:8]
     if not sequences:  # only a script knows its data
-        return f"the validation set of its script (hash {digest[:8]})"
-    if not context:
-        return f"{sequences:,} examples of its validation split (hash {digest[:8]})"
-    return f"{sequences:,} validation sequences of {context} tokens (hash {digest[:8]})"
+        return f"the validation set of its script (hash {short_digest})"
+    if not sequence_length:
+        return f"{sequences:,} examples of its validation split (hash {short_digest})"
+    return f"{sequences:,} validation sequences of {sequence_length} tokens (hash {short_digest})"

@@ -24,12 +24,17 @@ def format_score(value: float, stderr: float | None) -> str:
 
 
 def state_chance(chance: float) -> str:
+    """Return the warning for a score that is no better than ``chance``, the score of random guesses."""
     return f"no better than chance ({chance:.4g})"
 
 
 def name_metric(name: str, better: str | None) -> str:
     """Return the name of a score with an arrow in its better direction, as lm-eval's tables have it."""
-    return name + {"higher": " ↑", "lower": " ↓"}.get(better or "", "")
+    if better == "higher":
+        return f"{name} ↑"
+    if better == "lower":
+        return f"{name} ↓"
+    return name
 
 
 def describe_compared(score: ComparedScore | None) -> list[str]:
