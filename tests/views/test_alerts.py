@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from workbench.dashboard.alerts import notify
-from workbench.views.status import DEAD_S, FREE_LEAST, OPT_STATE_S, STALLED_S, Alert, AlertTracker
+from workbench.views.status.alerts import DEAD_S, FREE_BYTES_MIN, OPT_STATE_S, STALLED_S, Alert, AlertTracker
 
 FINE = {"state": "running", "connected": True, "healed": True, "loss": 2.0, "number": 1}
 
@@ -31,7 +31,7 @@ def test_alerts_name_what_lasts_and_nothing_else() -> None:
     )
     assert [alert.kind for alert in raised] == ["stalled", "diverging", "starved", "disk"]
     assert "skipped round 9" in raised[0].text and "try overlap = 7" in raised[2].text
-    assert [alert.kind for alert in alerts.on_status(status(99.0, 3, {}, val_loss=9.0), free=FREE_LEAST)] == [
+    assert [alert.kind for alert in alerts.on_status(status(99.0, 3, {}, val_loss=9.0), free=FREE_BYTES_MIN)] == [
         "diverging"
     ]
     assert not alerts.on_status(status(100.0, 4, {}, val_loss=2.0))
