@@ -33,47 +33,74 @@ def share(
     Parameters
     ----------
     source : tape, run folder or run; or a sweep, its folder, its saved Dataset, or a list of runs
+        The run or the runs to share.
     out : path, optional
-        Ends in .html; by default the name of the run's folder, in the current one.
+        The file to write, which must end in .html. By default it is named after the source, in the current folder.
     merges : (int or None, int or None), optional
-        First and last merge of a run's timeline, numbered as there. That of a long run is thinned, and says how.
+        The first and the last merge of a run's timeline, numbered as the timeline numbers them. None stands for an end
+        of the run. The timeline of a long run is thinned, and says how.
     note : str, optional
         Text for the reader; by default the note in the folder.
     force : bool
         Replace an existing file.
 
+    Returns
+    -------
+    pathlib.Path
+        The file that was written.
+
     Raises
     ------
     ConfigError
-        Another ending, a name that is taken, or a range without merges.
+        ``out`` does not end in .html or exists already, or the range holds no merge.
     TapeError
         There is no tape.
     """
-    return write_shared(source, out, merges=merges, note=note, force=force)[0]
+    path, _ = write_shared(source, out, merges=merges, note=note, force=force)
+    return path
 
 
 def write_shared(
     source: FigureSource, out: str | PathLike[str] | None, *, merges: MergeRange | None, note: str | None, force: bool
 ) -> tuple[Path, SharedFile]:
-    """Do what `share` does; also return the content."""
-    target = None if out is None else _target(out, force)  # a wrong name is refused before the work
+    """Do what `share` does, and also return what was written.
+
+    Parameters
+    ----------
+    source, out, merges, note, force
+        As for `share`.
+
+    Returns
+    -------
+    path : pathlib.Path
+    shared : SharedFile
+    """
+    output = None
+    if out is not None:  # a wrong name is refused before the work
+        output = _prepare_output(out, force)
+    shared = _render_source(source, merges, note)
+    if output is None:
+        output = _prepare_output(f"{shared.name}.html", force)
+    with output as partial_path:
+        partial_path.write_text(shared.text, encoding="utf-8", errors="replace")
+    return output.path, shared
+
+
+def _render_source(source: FigureSource, merges: MergeRange | None, note: str | None) -> SharedFile:
     if is_sweep(source):
         if merges is not None:
             raise ConfigError("a range of merges is for one run; share that run's folder, or leave the range out")
-        shared = sweep_file(source, note)
-    else:
-        tape = load_source(source)
-        if not isinstance(tape, xr.DataTree):
-            raise ConfigError("this table is not a study: it has no seed; give a tape, a run folder or a sweep")
-        folder = folder_of(tape)
-        shared = run_file(tape, folder.name if folder else str(tape.name or "run"), merges=merges, note=note)
-    target = target or _target(f"{shared.name}.html", force)
-    with target as partial:
-        partial.write_text(shared.text, encoding="utf-8", errors="replace")
-    return target.path, shared
+        return sweep_file(source, note)
+
+    tape = load_source(source)
+    if not isinstance(tape, xr.DataTree):
+        raise ConfigError("this table is not a study: it has no seed; give a tape, a run folder or a sweep")
+    folder = folder_of(tape)
+    name = folder.name if folder else tape.name or "run"
+    return run_file(tape, name, merges=merges, note=note)
 
 
-def _target(out: str | PathLike[str], force: bool) -> AtomicOutput:
+def _prepare_output(out: str | PathLike[str], force: bool) -> AtomicOutput:
     path = local_path(out, "--out")
     if path.suffix.lower() != ".html":
         raise ConfigError(f"--out {path} does not end in .html; type {path.parent / (path.stem or 'run')}.html")

@@ -6,7 +6,7 @@ import json
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, LiteralString, NamedTuple
 
 from markupsafe import Markup
 
@@ -17,6 +17,7 @@ from workbench.views.timeline import timeline_assets, timeline_html
 
 HERE = Path(__file__).parent
 POLICY = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; img-src data:"
+"""Content security policy of the file."""
 FIGURE_SIZE: dict[str, Any] = {"width": 620, "height": 250}
 """Size of a figure [pixels]; two stand in a row."""
 THEMED_COLOURS = {LIGHT.ground: "card", LIGHT.text: "text", LIGHT.grid: "hair"}
@@ -55,22 +56,32 @@ PAGE = """<!DOCTYPE html>
 
 
 def document(title: str, parts: Iterable[str], kind: str = "shared") -> str:
-    """Return a whole HTML file; ``kind`` is the class of its body."""
+    """Return a whole HTML file, with its styles and scripts inlined.
+
+    Parameters
+    ----------
+    title
+        The title of the browser's tab.
+    parts
+        The content, as text or `Markup`.
+    kind
+        The CSS class of the body.
+    """
     page = html(
         PAGE,
         policy=POLICY,
         title=title,
-        style=Markup(variables_css() + PARTS_CSS) + _asset("document.css"),
-        theme=_asset("theme.js"),
+        style=Markup(variables_css() + PARTS_CSS) + _read_asset("document.css"),
+        theme=_read_asset("theme.js"),
         kind=kind,
         body=join(parts, "\n"),
         timeline=timeline_assets(),
-        script=_asset("tabs.js"),
+        script=_read_asset("tabs.js"),
     )
     return str(page)
 
 
-def _asset(name: str) -> Markup:
+def _read_asset(name: str) -> Markup:
     return Markup((HERE / name).read_text(encoding="utf-8"))
 
 
@@ -78,32 +89,50 @@ def card(title: str, *parts: str) -> Markup:
     """Return a card; nothing if all its parts are empty."""
     if not any(parts):
         return Markup()
-    return html('<section class="card">{}{}</section>', html("<h2>{}</h2>", title) if title else "", join(parts))
+    content = join(parts)
+    if title:
+        content = html("<h2>{}</h2>", title) + content
+    return html('<section class="card">{}</section>', content)
 
 
 def columns(*parts: str) -> Markup:
-    return html('<div class="columns">{}</div>', join(parts)) if any(parts) else Markup()
+    """Return parts side by side; nothing if all are empty."""
+    return _wrap_unless_empty('<div class="columns">{}</div>', join(parts))
 
 
 def note_html(note: str) -> Markup:
-    return html('<p class="note">{}</p>', note) if note else Markup()
+    """Return the author's note to the reader; nothing if it is empty."""
+    return _wrap_unless_empty('<p class="note">{}</p>', note)
 
 
 def remark(text: str) -> Markup:
-    return html('<p class="remark">{}</p>', text) if text else Markup()
+    """Return a side remark; nothing if it is empty."""
+    return _wrap_unless_empty('<p class="remark">{}</p>', text)
 
 
 def definitions(rows: Iterable[tuple[str, str]]) -> Markup:
-    """Return names with their values, one a line."""
+    """Return names with their values, one a line; nothing if there are none."""
     items = join(html("<dt>{}</dt><dd>{}</dd>", name, value) for name, value in rows)
-    return html("<dl>{}</dl>", items) if items else Markup()
+    return _wrap_unless_empty("<dl>{}</dl>", items)
+
+
+def _wrap_unless_empty(template: LiteralString, content: str) -> Markup:
+    if not content:
+        return Markup()
+    return html(template, content)
 
 
 class TimelineTab(NamedTuple):
     """One of several runs or scenes that take turns in a timeline.
 
-    text: stands above the timeline
-    state: what the timeline's ``update`` is given; at least ``data``
+    Attributes
+    ----------
+    name : str
+        The words on the tab.
+    text : str
+        Text or `Markup` that stands above the timeline.
+    state : mapping
+        The argument of the timeline's ``update`` in the browser. It has at least ``data``.
     """
 
     name: str
@@ -112,7 +141,7 @@ class TimelineTab(NamedTuple):
 
 
 def tabbed_timeline(label: str, tabs: Sequence[TimelineTab]) -> Markup:
-    """Return one timeline below a row of tabs; the first is open."""
+    """Return one timeline below a row of tabs, with the first open. ``label`` names the row for screen readers."""
     buttons = join(html('<button type="button" role="tab">{}</button>', tab.name) for tab in tabs)
     texts = join(html('<div class="tab-text" hidden>{}</div>', tab.text) for tab in tabs)
     # Without a literal "<", no text of a user can end the element.
@@ -132,7 +161,8 @@ def figure_html(figure: Any, caption: str) -> Markup:
     """Return a figure of `workbench.views` in the light theme as inline SVG that follows the reader's theme."""
     from workbench.views import static
 
-    svg = static.svg_text(figure).replace('<svg role="img"', str(html('<svg role="img" aria-label="{}"', caption)), 1)
+    labelled_tag = html('<svg role="img" aria-label="{}"', caption)
+    svg = static.svg_text(figure).replace('<svg role="img"', labelled_tag, 1)
     for colour, variable in THEMED_COLOURS.items():
         svg = re.sub(rf'(style="[^"]*?(?:fill|stroke): ){colour}', rf"\1var(--wb-{variable})", svg)
     return html("<figure>{}<figcaption>{}</figcaption></figure>", Markup(svg), caption)

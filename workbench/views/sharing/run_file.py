@@ -26,7 +26,7 @@ from workbench.errors import ConfigError
 from workbench.tape import being_written
 from workbench.tape.notes import read_note
 from workbench.tape.run_files import folder_of
-from workbench.utils import formatting
+from workbench.utils.formatting import moment
 from workbench.utils.keys.redactor import KeyRedactor
 from workbench.views import incident_text
 from workbench.views.alt_text import caption
@@ -56,7 +56,17 @@ FIGURES = ("goodput", "tokens")
 
 
 class SharedFile(NamedTuple):
-    """The HTML of a run or sweep, its name, and how it was thinned ("" if it was not)."""
+    """A run or a sweep as one HTML file.
+
+    Attributes
+    ----------
+    name : str
+        The name of the run or sweep, which is the default name of the file.
+    text : str
+        The HTML.
+    thinned : str
+        A note on what its timelines leave out; "" if they are complete.
+    """
 
     name: str
     text: str
@@ -77,11 +87,13 @@ def run_file(
     Parameters
     ----------
     tape : xarray.DataTree
+        The run's tape.
     name : str
+        The title of the file.
     merges : (int or None, int or None), optional
         The part that the timeline covers; everything else covers the whole run.
     note : str, optional
-        By default that in the run's folder.
+        Text for the reader; by default the note in the run's folder.
     cursor_s : float, optional
         Where the timeline opens [s]; by default in the fault that cost most merges.
     secrets : iterable of str
@@ -89,108 +101,60 @@ def run_file(
     """
     folder = folder_of(tape)
     redactor = build_redactor(tape, secrets)
-    timeline = timeline_data(tape, *_window(tape, merges), explained=EXPLAINED_MAX)
+    start_s, end_s = _find_time_window(tape, merges)
+    timeline = timeline_data(tape, start_s, end_s, explained=EXPLAINED_MAX)
     thinned = thinning_of(timeline)
     if cursor_s is None:
         cursor_s = amid_worst_fault(timeline)
     if note is None:
         note = read_note(folder) if folder else ""
+
     if tape.attrs.get("imported"):
         imported_report = imported(tape)
         heading = imported_heading(imported_report)
-        details = [_curves(tape), _render_unsupported(imported_report)]
+        cards = [_render_curves(tape), _render_unsupported(imported_report)]
     else:
-        report = _without_messages(overview(tape, written=folder is not None and being_written(folder)))
-        story = document.columns(_result(report), _incidents(report))
-        staleness = document.card("Staleness by learner", staleness_html(report["staleness"]["learners"]))
+        is_live = folder is not None and being_written(folder)
+        report = _strip_messages(overview(tape, written=is_live))
         heading = heading_of(report)
-        details = [story, staleness, _curves(tape), _settings(report["run"])]
+        cards = [*_render_report(report), _render_curves(tape), _render_settings(report["run"])]
+
     top = heading_html(name, heading.state, heading.sentence, heading.figures, tone=heading.tone)
     parts = [
         redactor.markup(top + document.note_html(note)),
-        timeline_html(redactor.data(timeline | {"thinned": ""}), cursor_s=cursor_s),
-        _coverage(timeline, merges, thinned),
-        redactor.markup(join(details)),
+        timeline_html(redactor.data(timeline | {"thinned": ""}), cursor_s=cursor_s),  # the next part says how
+        _render_coverage(timeline, merges, thinned),
+        redactor.markup(join(cards)),
         document.FOOTER,
     ]
-    return SharedFile(name, document.document(redactor.text(name), parts), thinned)
+    return SharedFile(name=name, text=document.document(redactor.text(name), parts), thinned=thinned)
+
+
+# Redaction
 
 
 def build_redactor(tape: xr.DataTree, secrets: Iterable[str] = ()) -> Redactor:
-    """Return a redactor that knows the paths and the command of a run."""
-    return Redactor(paths_of(tape), secrets, tables_of(tape).config.script.command)
+    """Return a redactor that knows the paths and the command of a run, and also hides ``secrets``."""
+    return Redactor(list_run_paths(tape), secrets, tables_of(tape).config.script.command)
 
 
-def paths_of(tape: xr.DataTree) -> list[str]:
-    """Return the folder of a run, the one that holds it, and the paths in its settings."""
-    folder = folder_of(tape)
+def list_run_paths(tape: xr.DataTree) -> list[str]:
+    """Return the paths in a run's settings and command, its folder, and the folder that holds that."""
     config = tables_of(tape).config
-    values = (*flatten(config).values(), *config.script.command)
-    texts = [value for value in values if isinstance(value, str) and "/" in value]
-    paths = [path for text in texts for path in split_paths(text)]
-    return [*paths, str(folder), str(folder.parent)] if folder else paths
+    paths: list[str] = []
+    for value in (*flatten(config).values(), *config.script.command):
+        if isinstance(value, str) and "/" in value:
+            paths += split_paths(value)
+    if folder := folder_of(tape):
+        paths += [str(folder), str(folder.parent)]
+    return paths
 
 
-def _window(tape: xr.DataTree, merges: MergeRange | None) -> tuple[float | None, float | None]:
-    if merges is None:
-        return None, None
-    is_pair = isinstance(merges, tuple | list) and len(merges) == 2
-    if not is_pair or not all(end is None or hasattr(end, "__index__") for end in merges):
-        raise ConfigError(f"merges = {merges!r:.40} is not a range; allowed: (first, last), as (20, 40) or (20, None)")
-    first, last = merges
-    if first is not None and last is not None:
-        return merge_window(tape, first, last)
-    start_s = None if first is None else merge_window(tape, first, first)[0]
-    end_s = None if last is None else merge_window(tape, last, last)[1]
-    return start_s, end_s
-
-
-def amid_worst_fault(timeline: TimelineData) -> float | None:
-    """Return the time [s] of the middle merge that was missed through the longest absence; None if none was."""
-    track = timeline["merges"]
-    worst = list[float]()
-    for fault in timeline["faults"]:
-        during = range(bisect_left(track["t"], fault["start"]), bisect_left(track["t"], fault["back"] or math.inf))
-        missed = [track["t"][row] for row in during if fault["learner"] in track["missing"][row]]
-        worst = max(worst, missed, key=len)
-    return worst[len(worst) // 2] if worst else None
-
-
-def thinning_of(timeline: TimelineData) -> str:
-    """Return what a timeline leaves out of its window, "" if nothing."""
-    ways = [timeline["thinned"]]
-    track = timeline["merges"]
-    incomplete = [why for why, missing in zip(track["why"], track["missing"], strict=True) if missing]
-    explained = sum(why is not None for why in incomplete)
-    if explained < len(incomplete) and not timeline["why_unexplained"]:
-        ways.append(f"{explained:,} of the {len(incomplete):,} merges shown with a missing learner are explained")
-    return "; ".join(filter(None, ways))
-
-
-def _coverage(timeline: TimelineData, merges: MergeRange | None, thinned: str) -> Markup:
-    sentences = []
-    if merges is not None:
-        start, end = (formatting.moment(time_s) for time_s in timeline["window"])
-        sentences.append(f"The timeline covers {start} to {end}; everything else covers the whole run.")
-    if thinned:
-        sentences.append(f"{thinned}. For full detail, share a range: workbench share RUN --merges FIRST:LAST.")
-    return document.remark(" ".join(sentences))
-
-
-def _result(report: OverviewReport) -> Markup:
-    return document.card("Result", document.definitions((row.label, row.line) for row in summary_rows(report).values()))
-
-
-def _incidents(report: OverviewReport) -> Markup:
-    lines = list(incident_text.beside_interventions(report))
-    return document.card("Incidents", document.definitions(lines)) if lines else Markup()
-
-
-def _without_messages(report: OverviewReport) -> OverviewReport:
+def _strip_messages(report: OverviewReport) -> OverviewReport:
     """Return a report with the type of each error in place of its message, and without who changed a setting."""
     incidents = report["incidents"]
     failed_parts = [
-        row | {"place": _place(row["place"]), "error": error_type(row["error"]) or "an error"}
+        row | {"place": _redact_place(row["place"]), "error": error_type(row["error"]) or "an error"}
         for row in report["failures"]["failed_parts"]
     ]
     return {
@@ -206,44 +170,129 @@ def _without_messages(report: OverviewReport) -> OverviewReport:
     }
 
 
-def _place(text: str) -> str:
-    """Return the name and line of a function that failed; any other text may be part of its message."""
-    return text if re.fullmatch(r"\w+(, line \d+)?", text) else "a custom part"
+def _redact_place(place: str) -> str:
+    """Keep the name and line of a function that failed. Any other text may be part of its message, and is replaced."""
+    if re.fullmatch(r"\w+(, line \d+)?", place):
+        return place
+    return "a custom part"
 
 
-def _curves(tape: xr.DataTree) -> Markup:
-    return document.card("Curves", document.columns(*_figures(tape)))
+# The timeline
 
 
-def _figures(tape: xr.DataTree) -> Iterator[Markup]:
+def _find_time_window(tape: xr.DataTree, merges: MergeRange | None) -> tuple[float | None, float | None]:
+    """Return the start and the end [s] of a range of merges. None stands for an end of the run."""
+    if merges is None:
+        return None, None
+    is_pair = isinstance(merges, tuple | list) and len(merges) == 2
+    if not is_pair or not all(end is None or hasattr(end, "__index__") for end in merges):
+        raise ConfigError(f"merges = {merges!r:.40} is not a range; allowed: (first, last), as (20, 40) or (20, None)")
+
+    first, last = merges
+    if first is not None and last is not None:
+        return merge_window(tape, first, last)
+    start_s = end_s = None
+    if first is not None:
+        start_s, _ = merge_window(tape, first, first)
+    if last is not None:
+        _, end_s = merge_window(tape, last, last)
+    return start_s, end_s
+
+
+def amid_worst_fault(timeline: TimelineData) -> float | None:
+    """Return a time [s] within the fault that made its learner miss most merges; None if no fault cost a merge.
+
+    It is the time of the middle one of those merges.
+    """
+    merge_times_s = timeline["merges"]["t"]
+    missing_learners = timeline["merges"]["missing"]
+    most_missed_s: list[float] = []
+    for fault in timeline["faults"]:
+        first = bisect_left(merge_times_s, fault["start"])
+        end = bisect_left(merge_times_s, fault["back"] or math.inf)
+        missed_s = [merge_times_s[merge] for merge in range(first, end) if fault["learner"] in missing_learners[merge]]
+        most_missed_s = max(most_missed_s, missed_s, key=len)
+    if not most_missed_s:
+        return None
+    return most_missed_s[len(most_missed_s) // 2]
+
+
+def thinning_of(timeline: TimelineData) -> str:
+    """Return a note on what a timeline leaves out of its window; "" if it leaves out nothing."""
+    merges = timeline["merges"]
+    explanations = [why for why, missing in zip(merges["why"], merges["missing"], strict=True) if missing]
+    explained = sum(why is not None for why in explanations)
+    if explained == len(explanations) or timeline["why_unexplained"]:
+        return timeline["thinned"]
+
+    note = f"{explained:,} of the {len(explanations):,} merges shown with a missing learner are explained"
+    if timeline["thinned"]:
+        return f"{timeline['thinned']}; {note}"
+    return note
+
+
+def _render_coverage(timeline: TimelineData, merges: MergeRange | None, thinned: str) -> Markup:
+    """Return the remark below a timeline that covers only a range of merges, or is thinned."""
+    sentences = []
+    if merges is not None:
+        start, end = map(moment, timeline["window"])
+        sentences.append(f"The timeline covers {start} to {end}; everything else covers the whole run.")
+    if thinned:
+        sentences.append(f"{thinned}. For full detail, share a range: workbench share RUN --merges FIRST:LAST.")
+    return document.remark(" ".join(sentences))
+
+
+# Cards below the timeline
+
+
+def _render_report(report: OverviewReport) -> Iterator[Markup]:
+    """Yield the cards of the result and of any incidents, side by side, and then the card of staleness."""
+    result = document.definitions((row.label, row.line) for row in summary_rows(report).values())
+    incidents = document.definitions(incident_text.beside_interventions(report))
+    yield document.columns(document.card("Result", result), document.card("Incidents", incidents))
+    yield document.card("Staleness by learner", staleness_html(report["staleness"]["learners"]))
+
+
+def _render_curves(tape: xr.DataTree) -> Markup:
+    """Return a card with those of `TRAINING_CURVES` and `FIGURES` for which the tape has data."""
     tables = tables_of(tape)
-    size = document.FIGURE_SIZE
+    figures = []
     for metric, text in TRAINING_CURVES.items():
         if len(curve_of(tables, metric, "time_s").x):
-            yield document.figure_html(views.training_curves(tape, metrics=[metric], x="time_s", **size), text)
-    for name in FIGURES if len(tables.merged_ns) else ():
-        if name not in tape.wb.unsupported:
-            yield document.figure_html(getattr(views, name)(tape, **size), caption(name))
+            figure = views.training_curves(tape, metrics=[metric], x="time_s", **document.FIGURE_SIZE)
+            figures.append(document.figure_html(figure, text))
+    for name in FIGURES:
+        if len(tables.merged_ns) and name not in tape.wb.unsupported:
+            figure = getattr(views, name)(tape, **document.FIGURE_SIZE)
+            figures.append(document.figure_html(figure, caption(name)))
+    return document.card("Curves", document.columns(*figures))
 
 
-def _settings(run: RunFacts) -> Markup:
+def _render_settings(run: RunFacts) -> Markup:
+    """Return a card with the initial settings that differ from the run's preset."""
+    base = "the defaults"
+    if run["preset"]:
+        base = f"the preset {run['preset']}"
     # A command is redacted while its words are still apart, since they tell where a key ends.
-    values = KeyRedactor().data({key: now for key, (_, now) in run["changed"].items() if key != "preset"})
-    changed = [(documented_key(key), _value_text(as_typed(key, value))) for key, value in values.items()]
-    base = f"the preset {run['preset']}" if run["preset"] else "the defaults"
+    changed = KeyRedactor().data({key: value for key, (_, value) in run["changed"].items() if key != "preset"})
     if not changed:
         return document.card("Settings", html("<p>Same as {}.</p>", base))
-    listed = html('<div class="settings">{}</div>', document.definitions(changed))
-    return document.card("Settings", listed, document.remark(f"Initial settings that differ from {base}."))
+
+    rows = [(documented_key(key), _format_value(as_typed(key, value))) for key, value in changed.items()]
+    settings = html('<div class="settings">{}</div>', document.definitions(rows))
+    return document.card("Settings", settings, document.remark(f"Initial settings that differ from {base}."))
 
 
-def _value_text(value: Any) -> str:
-    return "none" if value in (None, "") else value_as_text(value)
+def _format_value(value: Any) -> str:
+    if value in (None, ""):
+        return "none"
+    return value_as_text(value)
 
 
 def _render_unsupported(report: ImportedReport) -> Markup:
-    by_reason: dict[str, list[str]] = {}
+    """Return a card with the analyses for which imported logs lack data, grouped by the reason."""
+    names_by_reason: dict[str, list[str]] = {}
     for name, reason in report["untold"].items():
-        by_reason.setdefault(reason, []).append(name.replace("_", " "))
-    rows = ((", ".join(names), reason) for reason, names in by_reason.items())
+        names_by_reason.setdefault(reason, []).append(name.replace("_", " "))
+    rows = ((", ".join(names), reason) for reason, names in names_by_reason.items())
     return document.card("Not available from these logs", document.definitions(rows))

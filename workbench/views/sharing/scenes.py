@@ -17,11 +17,22 @@ SCENES = Path(__file__).with_name("scenes.json")
 class DemoScene(TypedDict):
     """A part of the demo tape.
 
-    numbers: those in the sentence and in the verdict of its what-if, by name
-    cursor_s: its telling moment, for readers who want no motion
-    speed: seconds of the run in a second of playing
-    data: with the effect that the scene is about, and no other
-    what_ifs: none or one
+    Attributes
+    ----------
+    name : str
+        The words on its tab.
+    sentence : str
+        The line above its timeline.
+    numbers : dict
+        The numbers in the sentence and in the verdict of its what-if, by name.
+    cursor_s : float
+        Its most telling moment, which is shown to readers who want no motion.
+    speed : float
+        Seconds of the run in a second of playing.
+    data : TimelineData
+        Its timeline, with the effect that the scene is about and no other.
+    what_ifs : list of WhatIfLine
+        At most one.
     """
 
     name: str
@@ -40,10 +51,11 @@ def read_scenes() -> list[DemoScene]:
 @cache
 def scenes_file() -> str:
     """Return the scenes as one HTML file."""
-    return document("workbench: five scenes", [tabbed_timeline("scenes", list(map(_tab, read_scenes())))], "scenes")
+    tabs = [_make_tab(scene) for scene in read_scenes()]
+    return document("workbench: five scenes", [tabbed_timeline("scenes", tabs)], kind="scenes")
 
 
-def _tab(scene: DemoScene) -> TimelineTab:
+def _make_tab(scene: DemoScene) -> TimelineTab:
     state = {
         "data": scene["data"],
         "cursor_s": scene["cursor_s"],
@@ -51,4 +63,4 @@ def _tab(scene: DemoScene) -> TimelineTab:
         "speed": scene["speed"],
         "playing": True,
     }
-    return TimelineTab(scene["name"], html('<p class="scene">{}</p>', scene["sentence"]), state)
+    return TimelineTab(name=scene["name"], text=html('<p class="scene">{}</p>', scene["sentence"]), state=state)

@@ -6,6 +6,7 @@ import os
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -41,10 +42,11 @@ from workbench.views.study_text import list_remarks, name_setting
 from workbench.views.timeline import timeline_data
 
 FIGURE_SIZE: dict[str, Any] = {"width": 620, "height": 310}
+"""Size of a figure [pixels]."""
 TIMELINES_MAX = 8
 """Most combinations of settings that get a timeline."""
 TIMELINE_LIMITS: dict[str, Any] = {"merges_max": 500, "steps_max": 4000, "explained": 100}
-"""Lower than for a single run, so that the file can still be mailed."""
+"""Limits of each timeline. They are lower than for a single run, so that the file can still be mailed."""
 
 
 def is_sweep(source: Any) -> bool:
@@ -56,83 +58,126 @@ def is_sweep(source: Any) -> bool:
     if not isinstance(source, str | os.PathLike):
         return is_list(source)
     folder = Path(source)
-    return folder.is_dir() and not (folder / "config.toml").is_file() and _holds_runs(folder)
+    if not folder.is_dir() or _is_run_folder(folder):
+        return False
+    return any(map(_is_run_folder, folder.iterdir()))
 
 
-def _holds_runs(folder: Path) -> bool:
-    return any((child / "config.toml").is_file() for child in folder.iterdir())
+def _is_run_folder(folder: Path) -> bool:
+    return (folder / "config.toml").is_file()
 
 
 def sweep_file(source: Any, note: str | None = None) -> SharedFile:
-    """Return the shared file of anything that `workbench.open_runs` opens as a grid of settings and seeds.
+    """Return the shared file of a sweep.
 
-    Raises ConfigError: the runs form no grid.
+    Parameters
+    ----------
+    source
+        Anything that `workbench.open_runs` opens as a grid of settings and seeds.
+    note
+        Text for the reader; by default the note in the sweep's folder.
+
+    Raises
+    ------
+    ConfigError
+        The runs form no grid.
     """
     runs = with_seed_dimension(on_grid(open_runs(source)))
-    runs = runs.assign({RUN: _keep_own_folders(runs)})
-    folders = [Path(folder).resolve() for folder in runs[RUN].values.ravel().tolist() if folder]
-    name = Path(source).stem if is_saved(source) else "study"
-    paths = list(map(str, folders))
-    if folders and not is_saved(source):
-        home = Path(os.path.commonpath([folder.parent for folder in folders]))
-        runs = annotate_from_folder(runs, home)
-        name = home.name or "sweep"
-        note = read_note(home) if note is None else note
-        paths.append(str(home))
-    labels = [str(label) for key in _settings(runs) for label in runs[key].values.tolist()]
-    redactor = Redactor([*paths, *labels])
-    runs = _redacted(runs, redactor)
-    tabs = list(_timelines(runs))
-    thinned = "; ".join(f"{tab.name}: {how}" for tab in tabs if (how := thinning_of(tab.state["data"])))
-    top = [
-        _heading(name, runs),
-        document.note_html(note or ""),
-        *(_answer_cards(runs) if np.isfinite(runs["val_loss"]).any() else ()),
-        _table(runs),
-    ]
-    parts = [redactor.markup(join(top)), _timeline_part(runs, tabs), document.FOOTER]
-    return SharedFile(name, document.document(redactor.text(name), parts), thinned)
+    runs = _clear_stale_folders(runs)
+    folders = [Path(folder).resolve() for folder in runs[RUN].values.flat if folder]
+    private_paths = list(map(str, folders))
+
+    name = "study"
+    if is_saved(source):
+        name = Path(source).stem
+    elif folders:
+        sweep_folder = Path(os.path.commonpath([folder.parent for folder in folders]))
+        runs = annotate_from_folder(runs, sweep_folder)
+        name = sweep_folder.name or "sweep"
+        private_paths.append(str(sweep_folder))
+        if note is None:
+            note = read_note(sweep_folder)
+
+    for key in _list_setting_keys(runs):  # the value of a setting may be a path
+        private_paths += map(str, runs[key].values.tolist())
+    redactor = Redactor(private_paths)
+    runs = _redact_runs(runs, redactor)
+
+    tabs = list(_make_timeline_tabs(runs))
+    thinning_notes = []
+    for tab in tabs:
+        if thinned := thinning_of(tab.state["data"]):
+            thinning_notes.append(f"{tab.name}: {thinned}")
+
+    summary = [_render_heading(name, runs), document.note_html(note or "")]
+    if np.isfinite(runs["val_loss"]).any():
+        summary += _render_answer(runs)
+    summary.append(_render_table(runs))
+    parts = [redactor.markup(join(summary)), _render_timelines(runs, tabs), document.FOOTER]
+    return SharedFile(name=name, text=document.document(redactor.text(name), parts), thinned="; ".join(thinning_notes))
 
 
-def _keep_own_folders(runs: xr.Dataset) -> xr.Variable:
-    """Return the variable ``run`` without the folders that are gone, or that hold another run by now."""
+def _clear_stale_folders(runs: xr.Dataset) -> xr.Dataset:
+    """Return the runs with "" in place of each folder that is gone, or that holds another run by now."""
     column = runs.variables[RUN]
     folders = [
-        folder if os.path.isdir(folder) and update_entry(decode_entry(text), Path(folder))[1] else ""
-        for folder, text in zip(list_texts(runs, RUN, column), list_texts(runs, RUN_RECORD, column), strict=True)
+        folder if _is_folder_current(folder, entry) else ""
+        for folder, entry in zip(list_texts(runs, RUN, column), list_texts(runs, RUN_RECORD, column), strict=True)
     ]
-    return xr.Variable(column.dims, np.reshape(folders, column.shape))
+    return runs.assign({RUN: (column.dims, np.reshape(folders, column.shape))})
 
 
-def _settings(runs: xr.Dataset) -> list[str]:
+def _is_folder_current(folder: str, stored_entry: str) -> bool:
+    """Return whether a folder still holds the run that a sweep's entry describes."""
+    if not os.path.isdir(folder):
+        return False
+    _, source = update_entry(decode_entry(stored_entry), Path(folder))
+    return source is not None
+
+
+def _list_setting_keys(runs: xr.Dataset) -> list[str]:
+    """Return the dimensions of the grid, without that of the seeds."""
     return [str(dim) for dim in runs["val_loss"].dims if dim != SEED]
 
 
-def _redacted(runs: xr.Dataset, redactor: Redactor) -> xr.Dataset:
+def _redact_runs(runs: xr.Dataset, redactor: Redactor) -> xr.Dataset:
     """Return the runs with redacted labels, which stay distinct, and with each outcome in place of its message."""
-    for key in _settings(runs):
-        if runs[key].dtype.kind in "UOT":
-            labels = [redactor.text(str(label)) for label in runs[key].values.tolist()]
-            counts = Counter(labels)
-            distinct = [label if counts[label] == 1 else f"{label} ({n})" for n, label in enumerate(labels, 1)]
-            runs = runs.assign_coords({key: (key, distinct, {ALONG: runs[key].attrs.get(ALONG, 0)})})
+    for key in _list_setting_keys(runs):
+        if runs[key].dtype.kind not in "UOT":  # NumPy's kinds of array that can hold text
+            continue
+        labels = [redactor.text(str(label)) for label in runs[key].values.tolist()]
+        counts = Counter(labels)
+        for index, label in enumerate(labels):
+            if counts[label] > 1:
+                labels[index] = f"{label} ({index + 1})"
+        runs = runs.assign_coords({key: (key, labels, {ALONG: runs[key].attrs.get(ALONG, 0)})})
     return runs.assign(failure=runs["outcome"].where(runs["failure"] != "", ""))
 
 
-def _heading(name: str, runs: xr.Dataset) -> Markup:
+# The result
+
+
+def _render_heading(name: str, runs: xr.Dataset) -> Markup:
     finished = int((runs["outcome"] == "finished").sum())
     total = runs["outcome"].size
-    varied = ", ".join(documented_key(key) for key in _settings(runs) if runs.sizes[key] > 1)
+    progress = "all finished" if finished == total else f"{finished:,} finished"
     figures = [
-        KeyFigure("runs", f"{total:,}", "all finished" if finished == total else f"{finished:,} finished"),
-        KeyFigure("seeds", f"{runs.sizes[SEED]:,}", "per setting"),
+        KeyFigure(label="runs", value=f"{total:,}", detail=progress),
+        KeyFigure(label="seeds", value=f"{runs.sizes[SEED]:,}", detail="per setting"),
     ]
-    sentence = f"The validation loss for each value of {varied}." if varied else "One setting, across seeds."
-    return heading_html(name, "sweep", str(runs.attrs.get("question", sentence)), figures)
+
+    varied = ", ".join(documented_key(key) for key in _list_setting_keys(runs) if runs.sizes[key] > 1)
+    if "question" in runs.attrs:
+        sentence = str(runs.attrs["question"])
+    elif varied:
+        sentence = f"The validation loss for each value of {varied}."
+    else:
+        sentence = "One setting, across seeds."
+    return heading_html(name, "sweep", sentence, figures)
 
 
-def _answer_cards(runs: xr.Dataset) -> Iterator[Markup]:
-    """Yield the card of the verdicts, and that of the figures."""
+def _render_answer(runs: xr.Dataset) -> Iterator[Markup]:
+    """Yield the card of the result, and that of the figures. Any trends take the place of a map or of verdicts."""
     from workbench.views.map_result import map_figure_html, map_result_html  # these load HoloViews
     from workbench.views.trend_result import trend_figure_html, trend_result_html
 
@@ -141,63 +186,69 @@ def _answer_cards(runs: xr.Dataset) -> Iterator[Markup]:
         study = judge_map(runs)
         result = trends or map_result_html(study, map_figure_html(study))
         figures = [
-            _curves_html(runs.isel({study.regime_key: index}), f"{name_setting(study.regime_key)}: {regime.name}")
+            _render_curves(runs.isel({study.regime_key: index}), f"{name_setting(study.regime_key)}: {regime.name}")
             for index, regime in enumerate(study.regimes)
         ]
     else:
         answers = findings(runs)
         result = trends or join(map(result_html, without_repeats(answers)))
-        figures = [*_figures(runs, answers), _curves_html(runs, "Validation loss of each setting")]
+        figures = [*_render_differences(runs, answers), _render_curves(runs, "Validation loss of each setting")]
     yield document.card("", result, *map(document.remark, list_remarks(runs)))
     yield document.card("", document.columns(*figures))
 
 
-def _figures(runs: xr.Dataset, answers: list[Finding]) -> Iterator[Markup]:
-    # These load HoloViews.
-    from workbench.views.figure_style import FigureStyle
+def _render_differences(runs: xr.Dataset, answers: list[Finding]) -> Iterator[Markup]:
+    """Yield two figures for each varied setting, given its finding: the differences in loss, and the tokens saved."""
+    from workbench.views.figure_style import FigureStyle  # these load HoloViews
     from workbench.views.run_sets import differences_of_runs
 
     style = FigureStyle.of(FIGURE_SIZE["width"], FIGURE_SIZE["height"], "light")
     for key, answer in zip(list_varied(runs), answers, strict=True):
-        text = "Difference in final validation loss from the best value, paired by seed, with the verdict's intervals."
-        yield document.figure_html(differences_of_runs(runs, "val_loss", key, style), text)
-        text = "Above zero: fewer tokens to target than the best value. Depends on the learning rate schedule."
-        yield document.figure_html(views.tokens_saved(answer, **FIGURE_SIZE), text)
+        yield document.figure_html(
+            differences_of_runs(runs, "val_loss", key, style),
+            "Difference in final validation loss from the best value, paired by seed, with the verdict's intervals.",
+        )
+        yield document.figure_html(
+            views.tokens_saved(answer, **FIGURE_SIZE),
+            "Above zero: fewer tokens to target than the best value. Depends on the learning rate schedule.",
+        )
 
 
-def _curves_html(runs: xr.Dataset, title: str) -> Markup:
+def _render_curves(runs: xr.Dataset, title: str) -> Markup:
     return document.figure_html(views.loss(runs, **FIGURE_SIZE), f"{title}. Mean and range of the seeds.")
 
 
-def _table(runs: xr.Dataset) -> Markup:
-    heads, rows = summary_rows(runs)
-    names = [documented_key(head) if head in runs.dims else head for head in heads]
-    explanation = document.remark(
-        f"Means over the finished seeds; ± gives the 95 % interval. {paper_note(runs)}".strip()
-    )
-    return document.card("Results", data_table(names, rows), explanation)
+def _render_table(runs: xr.Dataset) -> Markup:
+    stored_heads, rows = summary_rows(runs)
+    heads = [documented_key(head) if head in runs.dims else head for head in stored_heads]
+    explanation = f"Means over the finished seeds; ± gives the 95 % interval. {paper_note(runs)}"
+    return document.card("Results", data_table(heads, rows), document.remark(explanation.strip()))
 
 
-def _timelines(runs: xr.Dataset) -> Iterator[document.TimelineTab]:
-    """Yield the timeline of the first seed for the first combinations; a run without a tape has none."""
+# Timelines
+
+
+def _make_timeline_tabs(runs: xr.Dataset) -> Iterator[document.TimelineTab]:
+    """Yield the timeline of the first seed for the first combinations of settings. A run without a tape has none."""
     folders = runs[RUN].isel({SEED: 0})
-    for index in list(np.ndindex(*folders.shape))[:TIMELINES_MAX]:
-        folder = folders[index]
-        name = ", ".join(f"{documented_key(key)} = {folder[key].item()}" for key in _settings(runs)) or "run"
-        if not folder.item():
+    for index in islice(np.ndindex(folders.shape), TIMELINES_MAX):
+        run = folders[index]  # a scalar: its value is the folder, and its coordinates are the settings
+        if not run.item():
             continue
+        name = ", ".join(f"{documented_key(key)} = {run[key].item()}" for key in _list_setting_keys(runs))
         with suppress(TapeError):
-            tape = open_tape(folder.item())
-            data = build_redactor(tape).data(timeline_data(tape, **TIMELINE_LIMITS))
-            thinned = thinning_of(data)
+            tape = open_tape(run.item())
+            timeline = build_redactor(tape).data(timeline_data(tape, **TIMELINE_LIMITS))
+            thinned = thinning_of(timeline)
             caption = f"{thinned}." if thinned else ""
-            yield document.TimelineTab(name, document.remark(caption), {"data": data})
+            yield document.TimelineTab(name=name or "run", text=document.remark(caption), state={"data": timeline})
 
 
-def _timeline_part(runs: xr.Dataset, tabs: list[document.TimelineTab]) -> Markup:
+def _render_timelines(runs: xr.Dataset, tabs: list[document.TimelineTab]) -> Markup:
     if not tabs:
         return Markup()
+    title = f"The runs of seed {runs[SEED].values[0]}"
     combinations = runs[RUN].size // runs.sizes[SEED]
-    some = f", for {len(tabs)} of {plural(combinations, 'setting')}" if len(tabs) < combinations else ""
-    title = html("<h2>The runs of seed {}{}</h2>", runs[SEED].values[0], some)
-    return html('<section class="timelines">{}{}</section>', title, document.tabbed_timeline("runs", tabs))
+    if len(tabs) < combinations:
+        title += f", for {len(tabs)} of {plural(combinations, 'setting')}"
+    return html('<section class="timelines"><h2>{}</h2>{}</section>', title, document.tabbed_timeline("runs", tabs))
