@@ -32,6 +32,7 @@ CARDS: dict[str, Callable[[Any], str]] = {
 
 
 def card_of(obj: object) -> str:
+    """Return the HTML card of an object whose class, or one of its base classes, is in `CARDS`."""
     for cls in type(obj).__mro__:
         if cls.__name__ in CARDS:
             return CARDS[cls.__name__](obj)

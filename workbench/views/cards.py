@@ -1,12 +1,18 @@
-"""Cards for notebooks: a tape, a comparison, a what-if, a replay, a merge explained; a comparison in one sentence."""
+"""Notebook cards of a tape, a comparison, a verdict, a what-if, a replay, and the explanation of a merge.
+
+A card is HTML without scripts, made of the blocks in `workbench.views.markup`. The names and texts of compared runs are
+here too, and the terminal and the dashboard use the same.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from string import ascii_uppercase
 from typing import TYPE_CHECKING, Any
 
 import xarray as xr
+from markupsafe import Markup
 
 from workbench.analysis.compare.comparison import Comparison
 from workbench.analysis.compare.conditions import name_faults, name_sides_by_faults
@@ -20,15 +26,14 @@ from workbench.analysis.metrics.contribution_staleness import summarize_learners
 from workbench.analysis.metrics.failures import find_failures
 from workbench.analysis.metrics.faults import fault_effects
 from workbench.analysis.run_summary import FINISHED, RUNNING, RunFacts, facts, processes_started, step_times
-from workbench.analysis.tables import Tables, tables_of
+from workbench.analysis.tables import tables_of
 from workbench.config import flatten
 from workbench.config.aliases import documented_key
 from workbench.config.emulation import emulated
 from workbench.config.keys import as_typed
 from workbench.config.length import RunProgress
-from workbench.reporting.caveat import Caveat
 from workbench.reporting.finding import Finding
-from workbench.utils import formatting
+from workbench.utils.formatting import percent
 from workbench.views import incident_text, markup
 from workbench.views.fault_text import contrast_faults
 from workbench.views.measured_effect import report_with_effect
@@ -37,11 +42,13 @@ from workbench.views.result import caveat_html, result_html
 from workbench.views.staleness_text import STALENESS_HEADS, STALENESS_NOTE, format_staleness_cells
 from workbench.views.summary_table import HEADLINE_KEYS, Quantity, comparison_row, quantity
 from workbench.views.tape_text import (
+    LabelledLine,
     describe_end,
     describe_progress,
     evaluation_notes,
     first_settings,
     format_metrics,
+    join_first,
     setting_text,
 )
 
@@ -50,44 +57,228 @@ if TYPE_CHECKING:  # these load JAX
     from workbench.replay.what_if.result import WhatIf
     from workbench.sweeps.verdicts import Verdict
 
+VariedSettings = Mapping[str, Sequence[Any]]
+"""Each run's value of the settings that differ, by key."""
+
+FAULTS_NAMED = 6
+"""Most faults that the card of a tape names."""
 VALUE_MAX = 60
-"""Longest text of a setting [characters]."""
+"""Longest text of a setting's value [characters]."""
+KEYS_MAX = 2
+"""Most differing settings from which a compared run is named. With more, it keeps its own name."""
+NAME_MAX = 44
+"""Longest name that is made of settings [characters]."""
+DIGEST = re.compile(r"[_@][0-9a-f]{16}\b")
+"""The digest that ends the folder of a sweep's run, or the name of custom code."""
 CLASSES = {
     "arithmetic": "arithmetic: recomputed on the recorded schedule",
     "schedule": "schedule: re-simulated in virtual time after the branch; one result per seed",
 }
-
-
+"""Explanation of each class of what-if."""
 NO_INPUTS_NOTE = "; the tape does not record what learners received later"
 
 
-def what_if_card(answer: WhatIf) -> str:
-    changed = [f"{documented_key(key)} = {as_typed(key, value)}" for key, value in answer.changes.items()]
-    changed += [f"without {fault}" for fault in answer.without] + [f"with {fault}" for fault in answer.added]
-    unlike = f"{answer.unlike:,} events differed on replay" if answer.unlike else "reproduced bit for bit"
-    lines = [
-        ("class", CLASSES.get(answer.kind, answer.kind) + ("; exact result" if answer.exact else "")),
-        ("route", answer.route and f"{answer.route}, because {answer.reason}"),
-        ("changed", ", ".join(changed) or "nothing"),
-        ("original run", "" if answer.unlike is None else unlike),
-        ("timing model", answer.calibration.text() if answer.calibration is not None else ""),
-        ("branched at", f"{answer.branch}{NO_INPUTS_NOTE if answer.unheard else ''}"),
-        ("started from", answer.start.text() if answer.start.checkpoint else ""),
-        ("seeds", str(answer.seeds) if answer.seeds > 1 else ""),
+# Tapes
+
+
+def tape_card(tape: xr.DataTree) -> str:
+    """Return the card of a tape: failures, state, progress, main facts, and a row for each learner."""
+    run = facts(tape, written=True)
+    share_done = RunProgress(**run["progress"]).share
+    if share_done is None:  # the run has no limit to measure its progress against
+        share_done = float(run["state"] == FINISHED or run["imported"])
+    parts = [
+        incident_text.failures_html(find_failures(tape)),
+        _render_state(run),
+        markup.bar(share_done, describe_progress(run), GREEN),
+        markup.facts(_list_tape_facts(tape, run)),
+        _render_learners(tape),
     ]
-    intervals = answer.interval
+    return markup.card(tape.name or "tape", "tape", parts)
+
+
+def _render_state(run: RunFacts) -> str:
+    """Return the line with a run's state, any notable reason for it, and its duration."""
+    duration = f"{run['duration_s']:.1f} s of {run['clock'] or 'unknown'} time"
+    state = run["state"]
+    if state == RUNNING:
+        return markup.verdict("▸", SKY, f"open: still running, or cut off, {duration}")
+
+    text = state
+    reason = describe_end(run) or run["state_reason"]
+    if reason not in ("", "rounds", state):
+        text += f" ({reason})"
+    text += f", {duration}"
+    if state == FINISHED:
+        return markup.verdict("✓", GREEN, text)
+    return markup.verdict("‖", ORANGE, text)
+
+
+def _list_tape_facts(tape: xr.DataTree, run: RunFacts) -> list[LabelledLine]:
+    tables = tables_of(tape)
+    evaluations = validation.report(tape)
+    changed = [setting_text(key, value) for key, (_, value) in run["changed"].items() if key != "preset"]
+    faults = [f"{incident_text.named(fault)} at {fault['time_s']:.1f} s" for fault in fault_effects(tables)]
+
+    event_count = tape["events"].dataset.sizes["event"]
+    events = f"{event_count:,}"
+    if event_count:
+        events += f", numbered 0 to {event_count - 1:,}"
+    return [
+        ("preset", run["preset"]),
+        ("changed", ", ".join(changed)),
+        ("rule", "merge {merge}, outer {outer}, quorum {quorum}, grace {grace}".format_map(run["config_last"])),
+        ("initial settings", first_settings(run)),
+        ("emulated", "; ".join(emulated(flatten(tables.config)))),
+        ("validation loss", _describe_losses(evaluations)),
+        ("validation metrics", format_metrics(evaluations["metrics"])),
+        ("evaluations", "; ".join(evaluation_notes(evaluations))),
+        ("faults", join_first(faults, FAULTS_NAMED)),
+        ("events", events),
+    ]
+
+
+def _describe_losses(evaluations: Mapping[str, Any]) -> str:
+    """Return the first and the last validation loss, given the result of `validation.report`."""
+    losses = [f"{evaluations[key]:.3f}" for key in ("first", "last") if evaluations.get(key) is not None]
+    if not losses:
+        return "no evaluation"
+    return f"{' → '.join(losses)} {evaluations['unit']}"
+
+
+def _render_learners(tape: xr.DataTree) -> str:
+    """Return a table with a row for each learner; nothing if there is none."""
+    tables = tables_of(tape)
+    by_learner = zip(
+        goodput.report(tape)["by_learner"],
+        participation.report(tape)["by_learner"],
+        step_times(tables),
+        processes_started(tables),
+        summarize_learners(tables),
+        strict=True,
+    )
     rows = [
-        (quantity(key).title(), quantity(key).text(answer.parent[key]), _spread(intervals[key], quantity(key)))
-        for key in HEADLINE_KEYS
-        if key in answer.parent and key in intervals
+        (
+            f"L{time_use['learner']}",
+            f"{steps['count']:,}",
+            percent(time_use["goodput"]),
+            percent(merges["of_possible"]),
+            f"{merges['contributed']:,}",
+            f"{processes:,}",
+            *format_staleness_cells(staleness),
+        )
+        for time_use, merges, steps, processes, staleness in by_learner
     ]
-    heads = ("", "original", "what if")
-    parts = _caveats(answer.caveats) if answer.finding is None else _finding(answer.finding)
-    parts += [markup.table(heads, rows, right=(False, True, True)), markup.facts(lines)]
+    if not rows:
+        return ""
+    heads = ("learner", "steps", "goodput", "participation", "in merges", "processes", *STALENESS_HEADS)
+    return _render_numbers(heads, rows) + markup.note(STALENESS_NOTE)
+
+
+def _render_numbers(heads: Sequence[str], rows: Sequence[markup.TableRow]) -> str:
+    """Return a table whose first column has names, and whose others have numbers."""
+    return markup.table(heads, rows, right=[column > 0 for column in range(len(heads))])
+
+
+def why_card(why: Why) -> str:
+    """Return the card of the explanation of a merge."""
+    return markup.card(f"merge {why.merge}, event {why.event}", "why", [markup.paragraph(why.sentence)])
+
+
+# Replays and what-ifs
+
+
+def waiting_card() -> str:
+    """Return the card of a replay that has computed nothing yet."""
+    note = "nothing is computed yet; verify() replays the whole run, and weights(merge) replays up to that merge"
+    return markup.card("", "replay", [markup.note(note)])
+
+
+def replay_card(report: ReplayReport) -> str:
+    """Return the card of a replay: whether it was bit-exact, and what it recomputed."""
+    if report.bit_exact is None:
+        outcome = markup.verdict("?", ORANGE, "nothing to compare")
+    elif report.bit_exact:
+        outcome = markup.verdict("✓", GREEN, "bit-exact")
+    else:
+        outcome = markup.verdict("✕", VERMILLION, "not bit-exact")
+
+    lines = [
+        ("merges compared", f"{report.merges_compared:,} of {report.merges:,}"),
+        ("started from", report.start.text() if report.start.checkpoint else None),
+        ("skipped", "; ".join(checkpoint.text() for checkpoint in report.start.passed_over)),
+        ("recomputed", f"{report.steps:,} inner steps, {report.captures:,} contributions"),
+        ("first difference", report.first_difference),
+        ("environment", "; ".join(report.environment)),
+        ("final weights", f"{report.final_digest:016x} (xxh3-64)"),
+    ]
+    return markup.card(report.verdict, "replay:", [outcome, markup.facts(lines)])
+
+
+def what_if_card(answer: WhatIf) -> str:
+    """Return the card of a what-if: its finding, its metrics beside the original run's, and how it was answered."""
+    if answer.finding is None:
+        summary = markup.join(map(caveat_html, answer.caveats))
+    else:
+        summary = _render_finding(answer.finding)
+
+    intervals = answer.interval
+    rows = []
+    for key in HEADLINE_KEYS:
+        if key in answer.parent and key in intervals:
+            metric = quantity(key)
+            rows.append((metric.title(), metric.text(answer.parent[key]), _format_spread(intervals[key], metric)))
+
+    parts = [summary, _render_numbers(("", "original", "what if"), rows), markup.facts(_list_what_if_facts(answer))]
     return markup.card(str(answer.path), "what if", parts)
 
 
+def _list_what_if_facts(answer: WhatIf) -> Iterator[LabelledLine]:
+    """Yield what a what-if changed, and how it was computed."""
+    kind = CLASSES.get(answer.kind, answer.kind)
+    if answer.exact:
+        kind += "; exact result"
+    yield "class", kind
+    if answer.route:
+        yield "route", f"{answer.route}, because {answer.reason}"
+
+    changes = [f"{documented_key(key)} = {as_typed(key, value)}" for key, value in answer.changes.items()]
+    changes += [f"without {fault}" for fault in answer.without]
+    changes += [f"with {fault}" for fault in answer.added]
+    yield "changed", ", ".join(changes) or "nothing"
+
+    if answer.unlike:
+        yield "original run", f"{answer.unlike:,} events differed on replay"
+    elif answer.unlike is not None:
+        yield "original run", "reproduced bit for bit"
+    if answer.calibration is not None:
+        yield "timing model", answer.calibration.text()
+
+    branch = answer.branch
+    if answer.unheard:
+        branch += NO_INPUTS_NOTE
+    yield "branched at", branch
+    if answer.start.checkpoint:
+        yield "started from", answer.start.text()
+    if answer.seeds > 1:
+        yield "seeds", str(answer.seeds)
+
+
+def _format_spread(interval: tuple[float, float, float] | None, metric: Quantity) -> str:
+    """Return the median over seeds, with the smallest and the largest value if they differ."""
+    if interval is None:
+        return "none"
+    median, low, high = interval
+    if low < high:
+        return f"{metric.text(median)} ({metric.text(low)} to {metric.text(high)})"
+    return metric.text(median)
+
+
+# Verdicts and comparisons
+
+
 def verdict_card(answer: Verdict) -> str:
+    """Return the finding of a verdict, with the figure of its trends if it has any."""
     if not answer.trends:
         return result_html(answer.finding)
     from workbench.views.static import image_html  # these load HoloViews and matplotlib
@@ -96,42 +287,57 @@ def verdict_card(answer: Verdict) -> str:
     return result_html(answer.finding, image_html(trend(answer), CAPTION))
 
 
-def _finding(finding: Finding) -> list[str]:
-    parts: list[str] = [result_html(finding)]
-    if finding.tokens_saved:
-        from workbench.views.savings import tokens_saved  # these load HoloViews and matplotlib
-        from workbench.views.static import image_html
+def _render_finding(finding: Finding) -> Markup:
+    """Return a finding, followed by the figure of the tokens that it saves, if it has such curves."""
+    if not finding.tokens_saved:
+        return result_html(finding)
+    from workbench.views.savings import tokens_saved  # these load HoloViews and matplotlib
+    from workbench.views.static import image_html
 
-        parts.append(image_html(tokens_saved(finding), "Tokens saved by target loss"))
-    return parts
-
-
-def _caveats(caveats: Sequence[Caveat]) -> list[str]:
-    return [caveat_html(caveat) for caveat in caveats]
+    return result_html(finding) + image_html(tokens_saved(finding), "Tokens saved by target loss")
 
 
-def _spread(interval: tuple[float, float, float] | None, compared: Quantity) -> str:
-    """Return the median, with the smallest and largest value where seeds differ."""
-    if interval is None:
-        return "none"
-    middle, low, high = interval
-    return compared.text(middle) + (f" ({compared.text(low)} to {compared.text(high)})" if low < high else "")
+def comparison_card(comparison: Comparison) -> str:
+    """Return the card of a comparison, in which the runs are called A, B and so on."""
+    letters = ascii_uppercase[: len(comparison.labels)]
+    if comparison.settings:
+        rows = [[setting_title(key), *setting_texts(key, values)] for key, values in comparison.settings.items()]
+        settings = markup.table(("settings that differ", *letters), rows)
+    else:
+        settings = markup.note("no known setting differs")
+
+    metric_rows = [comparison_row(comparison, key) for key in HEADLINE_KEYS if key in comparison.differences]
+    parts = [
+        _render_finding(named_finding(comparison)),
+        markup.facts(_list_runs(comparison, letters)),
+        markup.facts(_list_divergences(comparison, letters)),
+        settings,
+        _render_numbers(("final metrics (difference from A)", *letters), metric_rows),
+    ]
+    return markup.card(f"{len(letters)} runs", "compare", parts)
 
 
-def value_text(value: Any) -> str:
-    if isinstance(value, dict):
-        value = [f"{key} = {item}" for key, item in value.items()]
-    if isinstance(value, list | tuple):
-        value = ", ".join(map(str, value))
-    text = "–" if value is None else str(format_history(value)).strip().replace("\n", " ") or "none"
-    return text if len(text) <= VALUE_MAX else f"{text[: VALUE_MAX - 1]}…"
+def _list_runs(comparison: Comparison, letters: str) -> Iterator[LabelledLine]:
+    """Yield each run's letter with its label, and with its parent if it is a what-if."""
+    letter_by_label = dict(zip(comparison.labels, letters, strict=True))
+    for index, run in enumerate(comparison.runs):
+        text = run["label"]
+        if parent := run["parent"]:
+            text += f", what-if ({run['class']}) of {letter_by_label.get(parent, parent)}"
+        if index in comparison.unknown:
+            text += ", imported: its settings are unknown"
+        yield letters[index], text
 
 
-def setting_texts(key: str, values: Sequence[Any]) -> list[str]:
-    """Return each run's value of a setting that differs."""
-    if is_fault_key(key):
-        return contrast_faults(key, values)
-    return [value_text(as_typed(key, value)) for value in values]
+def _list_divergences(comparison: Comparison, letters: str) -> Iterator[LabelledLine]:
+    """Yield for each run after the first where it diverges from the first, or why that is unknown."""
+    for index, letter in enumerate(letters[1:], start=1):
+        divergence = comparison.divergences[index]
+        if divergence is None:
+            text = comparison.incomparable[index] or "never: inputs and merges are identical"
+        else:
+            text = divergence.text(("A", letter))
+        yield f"{letter} diverges from A", text
 
 
 def named_finding(comparison: Comparison) -> Finding:
@@ -139,101 +345,72 @@ def named_finding(comparison: Comparison) -> Finding:
     return report_with_effect(comparison, names_of(comparison, comparison.labels))
 
 
-def comparison_card(comparison: Comparison) -> str:
-    letters = [chr(ord("A") + number) for number in range(len(comparison.labels))]
-    parts = [markup.facts(_runs(comparison, letters)), markup.facts(_divergences(comparison, letters))]
-    if comparison.settings:
-        rows = [[setting_title(key), *setting_texts(key, values)] for key, values in comparison.settings.items()]
-        parts.append(markup.table(("settings that differ", *letters), rows))
-    else:
-        parts.append(markup.note("no known setting differs"))
-    heads = ("final metrics (difference from A)", *letters)
-    rows = [comparison_row(comparison, key) for key in HEADLINE_KEYS if key in comparison.differences]
-    parts.append(markup.table(heads, rows, right=(False, *(True for _ in letters))))
-    finding = named_finding(comparison)
-    return markup.card(f"{len(letters)} runs", "compare", [*_finding(finding), *parts])
+def verdict(comparison: Comparison, names: Sequence[str]) -> str:
+    """Return the finding of a comparison as one paragraph without its caveats, given the result of `names_of`."""
+    return " ".join(report_with_effect(comparison, names).sentences)
 
 
-def _runs(comparison: Comparison, letters: list[str]) -> Iterator[tuple[str, str]]:
-    names = dict(zip(comparison.labels, letters, strict=True))
-    for number, (letter, run) in enumerate(zip(letters, comparison.runs, strict=True)):
-        text = str(run["label"])
-        if run["parent"]:
-            text += f", what-if ({run['class']}) of {names.get(run['parent'], run['parent'])}"
-        if number in comparison.unknown:
-            text += ", imported: its settings are unknown"
-        yield letter, text
+# Settings and names of compared runs
 
 
-def _divergences(comparison: Comparison, letters: list[str]) -> Iterator[tuple[str, str]]:
-    for letter, divergence, why in zip(
-        letters[1:], comparison.divergences[1:], comparison.incomparable[1:], strict=True
-    ):
-        nothing = why or "never: inputs and merges are identical"
-        yield f"{letter} diverges from A", divergence.text(("A", letter)) if divergence is not None else nothing
+def setting_texts(key: str, values: Sequence[Any]) -> list[str]:
+    """Return a table cell for each run's value of a setting that differs."""
+    if is_fault_key(key):
+        return contrast_faults(key, values)
+    return [value_text(as_typed(key, value)) for value in values]
 
 
-def replay_card(report: ReplayReport) -> str:
-    verdict = {
-        True: ("✓", GREEN, "bit-exact"),
-        None: ("?", ORANGE, "nothing to compare"),
-        False: ("✕", VERMILLION, "not bit-exact"),
-    }[report.bit_exact]
-    lines = [
-        ("merges compared", f"{report.merges_compared:,} of {report.merges:,}"),
-        ("started from", report.start.text() if report.start.checkpoint else ""),
-        ("skipped", "; ".join(checkpoint.text() for checkpoint in report.start.passed_over)),
-        ("recomputed", f"{report.steps:,} inner steps, {report.captures:,} contributions"),
-        ("first difference", report.first_difference or ""),
-        ("environment", "; ".join(report.environment)),
-        ("final weights", f"{report.final_digest:016x} (xxh3-64)"),
-    ]
-    return markup.card(report.verdict, "replay:", [markup.verdict(*verdict), markup.facts(lines)])
+def value_text(value: Any) -> str:
+    """Return the value of a setting as one line of at most `VALUE_MAX` characters."""
+    if value is None:
+        return "–"
+    if isinstance(value, dict):
+        value = [f"{key} = {item}" for key, item in value.items()]
+    if isinstance(value, list | tuple):
+        value = ", ".join(map(str, value))
 
-
-def waiting_card() -> str:
-    note = "nothing is computed yet; verify() replays the whole run, and weights(merge) replays up to that merge"
-    return markup.card("", "replay", [markup.note(note)])
-
-
-def why_card(why: Why) -> str:
-    text = markup.paragraph(why.sentence)
-    return markup.card(f"merge {why.merge}, event {why.event}", "why", [text])
-
-
-KEYS_MAX = 2
-"""Most differing settings that make a name; with more, a run keeps its own name."""
-NAME_MAX = 44
-"""Longest such name [characters]."""
-DIGEST = re.compile(r"[_@][0-9a-f]{16}\b")
-"""End of the folder of a sweep's run, or of the name of custom code."""
+    text = str(format_history(value)).strip().replace("\n", " ")
+    if len(text) > VALUE_MAX:
+        return f"{text[: VALUE_MAX - 1]}…"
+    return text or "none"
 
 
 def names_of(comparison: Comparison, names: Sequence[str], *, as_data: bool = False) -> list[str]:
-    """Return a name for each run: the values of the settings that differ, else the last part of its own name.
+    """Name the runs of a comparison by the settings in which they differ.
 
-    as_data: spell them as ``compare --json`` does, "rounds 16, adaptive", whose comma would split a sentence
+    Parameters
+    ----------
+    comparison
+        The compared runs.
+    names
+        Each run's own name or path. Its last part is used if settings give no short name.
+    as_data
+        Join several settings with commas, as ``compare --json`` does: "rounds 16, adaptive". By default they become a
+        phrase, since a comma would split a sentence: "rounds 16 with grace adaptive".
+
+    Returns
+    -------
+    list of str
+        A name for each run.
     """
-    varied = (
-        choose_naming_settings(comparison.settings, [run["method"] for run in comparison.runs]) or comparison.settings
-    )
-    own = [DIGEST.sub("", name.rpartition("/")[2]) for name in names]
-    if len(own) == 2 and comparison.runs[1]["parent"] == comparison.labels[0]:
-        own = ["the original run", "the what-if"]
-    if any(run["parent"] for run in comparison.runs):  # a what-if with another schedule is always virtual
+    runs = comparison.runs
+    run_names = [DIGEST.sub("", name.rpartition("/")[2]) for name in names]
+    if len(run_names) == 2 and runs[1]["parent"] == comparison.labels[0]:
+        run_names = ["the original run", "the what-if"]
+
+    varied = choose_naming_settings(comparison.settings, [run["method"] for run in runs]) or comparison.settings
+    if any(run["parent"] for run in runs):  # a what-if with another schedule is always virtual
         varied = {key: values for key, values in varied.items() if key != "clock"}
-    if len(varied) > KEYS_MAX or (not as_data and _replaces_a_fault(varied)):
-        return own
+    if len(varied) > KEYS_MAX:
+        return run_names
     if not as_data:
+        if _has_replaced_fault(varied):
+            return run_names
         varied = {key: list(map(format_history, values)) for key, values in varied.items()}
-    for number in range(len(own)):
-        parts = {key: text for key, values in varied.items() if (text := DIGEST.sub("", _value(key, values, number)))}
-        if 0 < len(listed := ", ".join(parts.values())) <= NAME_MAX:
-            own[number] = listed if as_data or len(parts) < 2 else _phrase({key: varied[key] for key in parts}, number)
-    return own
+    return [_name_by_settings(varied, index, as_data) or name for index, name in enumerate(run_names)]
 
 
-def _replaces_a_fault(varied: Mapping[str, Sequence[Any]]) -> bool:
+def _has_replaced_fault(varied: VariedSettings) -> bool:
     """Return whether a removed and an added fault have one short name, so a run would be both with and without it."""
 
     def collect_short_names(key: str) -> set[str]:
@@ -242,108 +419,43 @@ def _replaces_a_fault(varied: Mapping[str, Sequence[Any]]) -> bool:
     return bool(collect_short_names(WITHOUT) & collect_short_names(ADDED))
 
 
-def _phrase(varied: Mapping[str, Sequence[Any]], number: int) -> str:
-    """Name one run by several settings, given the values of all runs, as in "rounds 16 with grace adaptive"."""
+def _name_by_settings(varied: VariedSettings, index: int, as_data: bool) -> str | None:
+    """Return the name that the varied settings give to the run at ``index``; None if it is empty or too long."""
+    texts = {}
+    for key, values in varied.items():
+        if text := DIGEST.sub("", _describe_setting(key, values, index)):
+            texts[key] = text
+    with_commas = ", ".join(texts.values())
+    if not texts or len(with_commas) > NAME_MAX:
+        return None
+    if as_data or len(texts) == 1:
+        return with_commas
+
     settings = []
     faults = []
-    for key, values in varied.items():
-        text = DIGEST.sub("", _value(key, values, number))
+    for key, text in texts.items():
         if key in (WITHOUT, ADDED):
             faults.append(text)
-        elif _is_name(values[number]):
+        elif _is_name(varied[key][index]):  # in a phrase, even a name needs its key
             settings.append(f"{documented_key(key)} {text}")
         else:
             settings.append(text)
     return " ".join([" with ".join(settings), *faults]).strip()
 
 
-def _is_name(value: Any) -> bool:
-    """Return whether a value is a name such as ``rda``, which `_value` gives without its key."""
-    return isinstance(value, str) and value[:1].isalpha()
-
-
-def _value(key: str, values: Sequence[Any], number: int) -> str:
-    """Return the part of a run's name for one setting, given the values of all runs."""
-    value = values[number]
+def _describe_setting(key: str, values: Sequence[Any], index: int) -> str:
+    """Return the words that one setting adds to the name of the run at ``index``, given the values of all runs."""
     if key in (WITHOUT, ADDED):
-        return name_sides_by_faults([names or () for names in values], key == WITHOUT)[number]
+        faults_by_run = [faults or () for faults in values]
+        return name_sides_by_faults(faults_by_run, are_removed=key == WITHOUT)[index]
+    value = values[index]
     if value is None or value == "":
         return ""
-    return value if _is_name(value) else f"{documented_key(key)} {as_typed(key, value)}"
+    if _is_name(value):
+        return value
+    return f"{documented_key(key)} {as_typed(key, value)}"
 
 
-def verdict(comparison: Comparison, names: Sequence[str]) -> str:
-    """Return the finding as one paragraph, with the names of `names_of` and without its caveats."""
-    return " ".join(report_with_effect(comparison, names).sentences)
-
-
-FAULTS_NAMED = 6
-
-
-def tape_card(tape: xr.DataTree) -> str:
-    run = facts(tape, written=True)
-    tables = tables_of(tape)
-    sign, colour = {FINISHED: ("✓", GREEN), RUNNING: ("▸", SKY)}.get(run["state"], ("‖", ORANGE))
-    share = RunProgress(**run["progress"]).share
-    if share is None:
-        share = float(run["state"] == FINISHED or run["imported"])
-    reason = describe_end(run) or run["state_reason"]
-    ended = str(run["state"]) + (f" ({reason})" if reason not in ("", "rounds", run["state"]) else "")
-    if run["state"] == RUNNING:
-        ended = "open: still running, or cut off"
-    failures = incident_text.label_failures(find_failures(tape))
-    parts = [
-        *(markup.verdict("✕", VERMILLION, f"{name}: {line}" if name else line) for name, line in failures),
-        markup.verdict(sign, colour, f"{ended}, {run['duration_s']:.1f} s of {run['clock'] or 'unknown'} time"),
-        markup.bar(share, describe_progress(run), GREEN),
-        markup.facts(_lines(tape, run)),
-        _learners(tape, tables),
-    ]
-    return markup.card(str(tape.name or "tape"), "tape", parts)
-
-
-def _lines(tape: xr.DataTree, run: RunFacts) -> list[tuple[str, str]]:
-    evaluated = validation.report(tape)
-    config = run["config_last"]
-    injected = fault_effects(tables_of(tape))
-    changed = ", ".join(setting_text(key, now) for key, (_, now) in run["changed"].items() if key != "preset")
-    rule = f"merge {config['merge']}, outer {config['outer']}, quorum {config['quorum']}, grace {config['grace']}"
-    losses = [f"{evaluated[name]:.3f}" for name in ("first", "last") if evaluated.get(name) is not None]
-    faults = [f"{incident_text.named(fault)} at {fault['time_s']:.1f} s" for fault in injected]
-    more = f" and {len(faults) - FAULTS_NAMED} more" if len(faults) > FAULTS_NAMED else ""
-    events = tape["events"].dataset.sizes["event"]
-    return [
-        ("preset", run["preset"]),
-        ("changed", changed),
-        ("rule", rule),
-        ("initial settings", first_settings(run)),
-        ("emulated", "; ".join(emulated(flatten(tables_of(tape).config)))),
-        ("validation loss", f"{' → '.join(losses)} {evaluated['unit']}" if losses else "no evaluation"),
-        ("validation metrics", format_metrics(evaluated["metrics"])),
-        ("evaluations", "; ".join(evaluation_notes(evaluated))),
-        ("faults", ", ".join(faults[:FAULTS_NAMED]) + more),
-        ("events", f"{events:,}, numbered 0 to {events - 1:,}" if events else "0"),
-    ]
-
-
-def _learners(tape: xr.DataTree, tables: Tables) -> str:
-    shares = goodput.report(tape)["by_learner"]
-    took_part = participation.report(tape)["by_learner"]
-    rows = [
-        (
-            f"L{time['learner']}",
-            f"{steps['count']:,}",
-            formatting.percent(time["goodput"]),
-            formatting.percent(part["of_possible"]),
-            f"{part['contributed']:,}",
-            f"{starts:,}",
-            *format_staleness_cells(staleness),
-        )
-        for time, part, steps, starts, staleness in zip(
-            shares, took_part, step_times(tables), processes_started(tables), summarize_learners(tables), strict=True
-        )
-    ]
-    heads = ("learner", "steps", "goodput", "participation", "in merges", "processes", *STALENESS_HEADS)
-    if not rows:
-        return ""
-    return markup.table(heads, rows, right=[head != "learner" for head in heads]) + markup.note(STALENESS_NOTE)
+def _is_name(value: Any) -> bool:
+    """Return whether a value is a name such as ``rda``, which is understood without its key."""
+    return isinstance(value, str) and value[:1].isalpha()

@@ -15,12 +15,13 @@ from workbench.views import markup
 
 
 def config_card(config: RunConfig) -> str:
+    """Return the card of a configuration, with notes on any settings that have no effect."""
     base = find_preset(config)
     values = format_values(config)
     base_values = format_values(base)
 
     rows = [
-        (documented_key(key), _value_cell(values[key]), _value_cell(base_values[key]), _meaning_cell(key))
+        (documented_key(key), _render_value(values[key]), _render_value(base_values[key]), _render_meaning(key))
         for key in list_changed_keys(base, config)
     ]
     if rows:
@@ -29,24 +30,24 @@ def config_card(config: RunConfig) -> str:
         changes = markup.note("No setting is changed.")
     # The clock is not known yet, so only what has no effect with either one is noted.
     notes = [markup.note(note) for note in idle_in(config, "real") if note in idle_in(config, "virtual")]
-    return markup.card(base.preset or "defaults", "configuration", [changes, *notes, *_fold_groups(values)])
+    return markup.card(base.preset or "defaults", "configuration", [changes, *notes, *_render_groups(values)])
 
 
-def _fold_groups(values: Mapping[str, str]) -> Iterator[str]:
-    """Yield a closed section with all settings of each group, beginning with those of the run itself."""
+def _render_groups(values: Mapping[str, str]) -> Iterator[str]:
+    """Yield a folded section with all settings of each group, beginning with those that are in no group."""
     for group in ("", *GROUPS):
         keys = [key for key in SETTINGS if key.rpartition(".")[0] == group]
-        rows = [(documented_key(key), _value_cell(values[key]), _meaning_cell(key)) for key in keys]
+        rows = [(documented_key(key), _render_value(values[key]), _render_meaning(key)) for key in keys]
         table = markup.table(("setting", "value", "meaning"), rows)
         yield markup.details(f"{group or 'run'} ({plural(len(keys), 'setting')})", table)
 
 
-def _value_cell(text: str) -> str:
+def _render_value(text: str) -> str:
     # MathJax skips a code element, so two dollar signs in a path stay text.
     style = "display:block;max-width:36ch;width:max-content;overflow-wrap:anywhere;background:none;padding:0"
     return markup.html('<code style="{}">{}</code>', style, text)
 
 
-def _meaning_cell(key: str) -> str:
+def _render_meaning(key: str) -> str:
     meaning = "training method, which sets several settings" if key == METHOD else SETTINGS[key].help
     return markup.html('<span style="{}">{}</span>', markup.FAINT, meaning)

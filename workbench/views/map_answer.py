@@ -1,4 +1,8 @@
-"""The answer of any map in a line, read from its tiles."""
+"""The answer of a map in one line, read from its tiles.
+
+A map has a column for each regime and a row for each choice. The first row is the reference, and the outcome of each
+tile says how its choice did against the reference in that regime.
+"""
 
 from __future__ import annotations
 
@@ -19,49 +23,65 @@ def state_map_answer(study: StudyMap) -> str:
     """Return where the most notable choice differs from the reference, with all that qualifies any regime's claim."""
     row = find_notable_row(study)
     claim = _state_no_difference(study) if row is None else _state_row(study, row)
+
     findings = [regime.finding for regime in study.regimes]
-    unfair = tuple(dict.fromkeys(code for finding in findings for code in finding.unfair))
-    codes = {finding.proviso for finding in findings}.difference(unfair)
-    if provisos := [text for code, text in PROVISOS.items() if code in codes]:
-        claim = f"{claim} ({'; '.join(provisos)})"
-    return Finding(f"{claim}.", unfair=unfair).warned_claim
+    unfair_codes = tuple(dict.fromkeys(code for finding in findings for code in finding.unfair))
+    proviso_codes = {finding.proviso for finding in findings}.difference(unfair_codes)
+    provisos = "; ".join(text for code, text in PROVISOS.items() if code in proviso_codes)
+    if provisos:
+        claim += f" ({provisos})"
+    return Finding(claim=f"{claim}.", unfair=unfair_codes).warned_claim
 
 
 def find_notable_row(study: StudyMap) -> int | None:
     """Return the row that is better in the most regimes, else that fails or is worse in the most; None without any.
 
-    Among rows with equally many such regimes, the sum of their differences decides.
+    Among rows with equally many such regimes, the sum of their absolute differences decides.
     """
-    rows = list(zip(*(regime.cells for regime in study.regimes), strict=True))
-    for outcome in PREDICATES:
-        sizes = [[abs(cell.difference) for cell in row if cell.outcome == outcome] for row in rows]
-        if any(sizes):
-            scores = [(len(row), sum(row)) for row in sizes]
-            return scores.index(max(scores))
-    return None
+    outcome = _find_notable_outcome(study)
+    if outcome is None:
+        return None
+    scores = []
+    for row in zip(*(regime.cells for regime in study.regimes), strict=True):
+        differences = [abs(cell.difference) for cell in row if cell.outcome == outcome]
+        scores.append((len(differences), sum(differences)))
+    return scores.index(max(scores))
 
 
 def find_notable_regime(study: StudyMap) -> int:
-    """Return the regime in which the notable row differs most from the reference; the first without any."""
+    """Return the regime in which the notable row differs most from the reference; the first if no row is notable."""
     row = find_notable_row(study)
     if row is None:
         return 0
+    outcome = _find_notable_outcome(study)
     cells = [regime.cells[row] for regime in study.regimes]
-    outcome = next(outcome for outcome in PREDICATES if any(cell.outcome == outcome for cell in cells))
-    sizes = {index: abs(cell.difference) for index, cell in enumerate(cells) if cell.outcome == outcome}
-    return max(sizes, key=lambda index: sizes[index])
+    candidates = [index for index, cell in enumerate(cells) if cell.outcome == outcome]
+    return max(candidates, key=lambda index: abs(cells[index].difference))
+
+
+def _find_notable_outcome(study: StudyMap) -> str | None:
+    """Return the first outcome of `PREDICATES` that any tile has."""
+    for outcome in PREDICATES:
+        if any(cell.outcome == outcome for regime in study.regimes for cell in regime.cells):
+            return outcome
+    return None
 
 
 def _state_row(study: StudyMap, row: int) -> str:
-    choices = [cell.name for cell in study.regimes[0].cells]
+    """Return in which regimes the choice of a row is better than the reference, fails, or is worse."""
+    cells = study.regimes[0].cells
+    reference = cells[0].name
     clauses = {}
     for outcome, predicate in PREDICATES.items():
-        if names := [regime.name for regime in study.regimes if regime.cells[row].outcome == outcome]:
-            clauses[outcome] = f"{predicate.format(choices[0])} {_name_regimes(study, names)}"
-    claim = f"“{choices[row]}” {', and '.join(clauses.values())}"
-    if BETTER in clauses or row == 0:
-        return f"For {name_setting(study.choice_key)}, {claim}"
-    return f"No value of {name_setting(study.choice_key)} is shown to beat “{choices[0]}”. {claim}"
+        regimes = [regime.name for regime in study.regimes if regime.cells[row].outcome == outcome]
+        if regimes:
+            clauses[outcome] = f"{predicate.format(reference)} {_name_regimes(study, regimes)}"
+
+    claim = f"“{cells[row].name}” {', and '.join(clauses.values())}"
+    setting = name_setting(study.choice_key)
+    if BETTER in clauses or row == 0:  # row 0: the reference itself fails
+        return f"For {setting}, {claim}"
+    return f"No value of {setting} is shown to beat “{reference}”. {claim}"
 
 
 def _name_regimes(study: StudyMap, names: list[str]) -> str:

@@ -21,8 +21,8 @@ from workbench.views.study_text import name_setting
 
 CAPTION = "Difference from the reference, paired by seed. Intervals are corrected for all comparisons in a column."
 CLICKABLE_CAPTION = "Paired by seed; intervals are corrected within a column. Click a column to draw its runs below."
-OF_TABLES = "coarse_curves"
-"""Code of the caveat about token ratios, which only the tables have."""
+TOKEN_RATIO_CAVEAT = "coarse_curves"
+"""Code of the caveat about token ratios. Only the regimes' tables show those, so it stands with each table."""
 CHOOSE_REGIME = "regime"
 """Name of the message that a click on a tile sends; its ``index`` is that of the regime."""
 TILES = re.compile(r'<g id="PatchCollection_1">.*?</g>', re.DOTALL)
@@ -30,6 +30,7 @@ TILES = re.compile(r'<g id="PatchCollection_1">.*?</g>', re.DOTALL)
 
 
 def map_figure_html(study: StudyMap) -> Markup:
+    """Return the figure of a map as inline SVG, with its caption."""
     return figure_html(draw_map(study, provisos=False), CAPTION)
 
 
@@ -42,7 +43,8 @@ def clickable_map_html(study: StudyMap) -> Markup:
         index = next(tile_numbers) // len(study.regimes[0].cells)
         return f'<path data-do="{CHOOSE_REGIME}" data-index="{index}" stroke-width="var(--regime-{index}, 0)" '
 
-    return Markup(TILES.sub(lambda tiles: re.sub("<path ", link_tile, tiles[0]), figure, count=1))
+    linked_figure = TILES.sub(lambda tiles: re.sub("<path ", link_tile, tiles[0]), figure, count=1)
+    return Markup(linked_figure)
 
 
 def outline_regime(study: StudyMap, chosen: int) -> dict[str, str]:
@@ -56,23 +58,25 @@ def map_result_html(study: StudyMap, figure: str, rule: RuleOfThumb | None = Non
 
     Parameters
     ----------
+    study
+        The judged map.
     figure
-        The result of `map_figure_html`.
+        The result of `map_figure_html` or `clickable_map_html`.
     rule
-        That of a stored map. Without one, the answer is read from the tiles, and each regime's claim is beside them.
+        The rule of thumb of a stored map, which is then the answer. Without one, the answer is read from the tiles,
+        and each regime's claim stands beside them.
     """
     setting = name_setting(study.regime_key)
     if rule is None:
         notes = [(f"{setting}: {regime.name}", regime.finding.warned_claim) for regime in study.regimes]
-        answer = _answer_html(state_map_answer(study), figure, notes)
+        answer = _render_answer(state_map_answer(study), figure, notes)
     else:
         answer = rule_html(rule, figure)
-    tables = join(_verdict_html(regime, setting) for regime in study.regimes)
-    caveats = [caveat for caveat in gather_caveats(study.regimes) if caveat.code != OF_TABLES]
+    tables = join(_render_verdict(regime, setting) for regime in study.regimes)
+    caveats = [caveat for caveat in gather_caveats(study.regimes) if caveat.code != TOKEN_RATIO_CAVEAT]
     return html(
-        '{}<details class="regimes"><summary>{}</summary>{}</details>{}{}',
+        '{}<details class="regimes"><summary>Detailed results</summary>{}</details>{}{}',
         answer,
-        "Detailed results",
         tables,
         varied_html(describe_varied(study.varied, setting)),
         join(map(caveat_html, caveats)),
@@ -89,19 +93,23 @@ def varied_html(note: str | None) -> Markup:
 def rule_html(rule: RuleOfThumb, figure: str) -> Markup:
     """Return a rule of thumb above a figure, or above the notice that takes its place while the map is read."""
     notes = [("Evidence", _mark_code(rule.evidence)), ("Limits", _mark_code(rule.limits))]
-    return _answer_html(_mark_code(rule.advice), figure, notes)
+    return _render_answer(_mark_code(rule.advice), figure, notes)
 
 
-def _answer_html(answer: str, figure: str, notes: Sequence[tuple[str, str]]) -> Markup:
+def _render_answer(answer: str, figure: str, notes: Sequence[tuple[str, str]]) -> Markup:
+    """Return an answer above a figure, with notes beside the figure. Each note is a heading and a text."""
     entries = join(html("<dt>{}</dt><dd>{}</dd>", head, text) for head, text in notes)
     return html('<p class="answer map-answer">{}</p><div class="map">{}<dl>{}</dl></div>', answer, figure, entries)
 
 
 def _mark_code(text: str) -> Markup:
     """Return a text with the parts between backticks as code."""
-    return join(html("<code>{}</code>", part) if index % 2 else part for index, part in enumerate(text.split("`")))
+    parts = text.split("`")
+    parts[1::2] = [html("<code>{}</code>", code) for code in parts[1::2]]  # text and code alternate
+    return join(parts)
 
 
-def _verdict_html(regime: Regime, setting: str) -> Markup:
-    caveats = tuple(caveat for caveat in regime.finding.caveats if caveat.code == OF_TABLES)
+def _render_verdict(regime: Regime, setting: str) -> Markup:
+    """Return the table of one regime, under its name in place of its claim."""
+    caveats = tuple(caveat for caveat in regime.finding.caveats if caveat.code == TOKEN_RATIO_CAVEAT)
     return result_html(regime.finding._replace(claim=f"{setting}: {regime.name}", caveats=caveats))

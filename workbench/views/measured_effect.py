@@ -6,6 +6,7 @@ The two tapes are one draw of batches and timing, so their difference has no int
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from itertools import permutations
 from typing import Any
 
 import xarray as xr
@@ -32,89 +33,103 @@ WHY_ONE_PAIR = (
 NAMED_TIME_S = 0.01
 """Precision of the time in an incident's name."""
 
+Lineage = Mapping[str, Any]
+"""A what-if's parent, ``run_id``, and its question: the faults it is ``without``, its ``changes``, ``from_round``."""
+
 
 def report_with_effect(comparison: Comparison, names: Sequence[str], *, against_first: bool = False) -> Finding:
-    """Return the finding of `report_comparison`, and with it any stored effect of the change between two sides.
+    """Return the finding of a comparison, with any stored effect of the change between its two sides.
 
     An effect that reaches the end of the run becomes the claim, and gets a row. A shorter one measures something else
     than the runs' last losses, so it is a note.
+
+    Parameters
+    ----------
+    comparison
+        The compared runs.
+    names
+        A name for each run.
+    against_first
+        Whether differences are taken to the side of the first run, and not to the best side.
     """
     finding = report_comparison(comparison, names, against_first=against_first)
     if len(comparison.sides) != 2 or ADDED in comparison.settings:  # a what-if's lineage omits added faults
         return finding
-    first, second = make_named_judge(comparison, names).sides.values()
-    for parent, what_if in ((first, second), (second, first)):
-        if effect := _find_effect(parent, what_if):
-            left_out = bool(_read_lineage(what_if)["without"])
-            have_ended = all(run["closed"] for run in comparison.runs)
-            row = _make_row(finding, effect, parent.name, left_out) if have_ended else None
-            return _add_effect(finding, effect, row)
+
+    sides = make_named_judge(comparison, names).sides.values()
+    for parent, what_if in permutations(sides):
+        lineage = _read_lineage(what_if)
+        if lineage is None:
+            continue
+        effect = _find_effect(parent, lineage)
+        if effect is None:
+            continue
+
+        have_ended = all(run["closed"] for run in comparison.runs)
+        row = _make_effect_row(finding, effect, parent.name, parent_has_subject=bool(lineage["without"]))
+        if row is None or not have_ended:
+            return _add_notes(finding, effect, " ".join([WHY_ONE_PAIR, effect.sentence, *effect.notes, effect.basis]))
+        return _make_effect_the_claim(finding, effect, row)
     return finding
 
 
-def _read_lineage(side: Side) -> Mapping[str, Any]:
-    """Return the parent and the question that all runs of a side share; nothing unless they are such what-ifs."""
+def _read_lineage(side: Side) -> Lineage | None:
+    """Return the lineage that all runs of a side share; None unless they are what-ifs of one parent and question."""
     lineages = []
     for run in side.runs:
-        lineage = {} if run.tape is None else run.tape.attrs.get("parent") or {}
-        lineages.append({key: lineage.get(key) for key in ("run_id", "without", "changes", "from_round")})
-    return lineages[0] if lineages[0]["run_id"] and all(other == lineages[0] for other in lineages) else {}
+        if run.tape is None:
+            return None
+        stored = run.tape.attrs.get("parent") or {}
+        lineages.append({key: stored.get(key) for key in ("run_id", "without", "changes", "from_round")})
+    first, *others = lineages
+    if not first["run_id"] or any(other != first for other in others):
+        return None
+    return first
 
 
-def _find_effect(parent: Side, what_if: Side) -> EffectFinding | None:
-    """Return the parent's valid effect, with an interval, on the very question that the other side answers."""
-    lineage = _read_lineage(what_if)
+def _find_effect(parent: Side, lineage: Lineage) -> EffectFinding | None:
+    """Return the valid effect, with an interval, that the side ``parent`` stores for a what-if's question."""
     tape = parent.runs[0].tape
-    if len(parent.runs) != 1 or tape is None or not lineage or lineage["run_id"] != tape.attrs.get("run_id"):
+    if len(parent.runs) != 1 or tape is None or lineage["run_id"] != tape.attrs.get("run_id"):
         return None
     for effect in read_tape_findings(tape):
-        if effect.pairs > 1 and not effect.is_outdated and _answers(effect, lineage, tape):
+        if effect.pairs > 1 and not effect.is_outdated and _is_same_question(effect, lineage, tape):
             return effect
     return None
 
 
-def _answers(effect: EffectFinding, lineage: Mapping[str, Any], tape: xr.DataTree) -> bool:
-    """Return whether an effect is that of a what-if's question: new settings alone, or one incident left out."""
-    left_out = lineage["without"] or []
-    if not left_out:
+def _is_same_question(effect: EffectFinding, lineage: Lineage, tape: xr.DataTree) -> bool:
+    """Return whether an effect answers a what-if's question: new settings alone, or one incident left out."""
+    removed = lineage["without"]
+    if not removed:
         return effect.incident == identify_new_settings(lineage["changes"] or {}, lineage["from_round"])
-    name = IncidentName.read(left_out[0])
-    if lineage["changes"] or len(left_out) > 1 or name is None or name.short != effect.name:
+    if lineage["changes"] or len(removed) > 1:
+        return False
+    name = IncidentName.read(removed[0])
+    if name is None or name.short != effect.name:
         return False
     time_s = tables_of(tape).since_began(IncidentId.read(effect.incident).time_ns)
     return bool(abs(time_s - name.time_s) <= NAMED_TIME_S)
 
 
-def _add_effect(finding: Finding, effect: EffectFinding, row: ResultRow | None) -> Finding:
-    caveats = [f"Caveat of the effect: {text}" for text in effect.caveats]
-    if row is None:
-        notes = (" ".join([WHY_ONE_PAIR, effect.sentence, *effect.notes, effect.basis]), *caveats)
-        return finding._replace(notes=(*finding.notes, *notes), details=(*finding.details, *notes))
+def _make_effect_row(
+    finding: Finding, effect: EffectFinding, parent_name: str, parent_has_subject: bool
+) -> ResultRow | None:
+    """Return the effect as a difference to the table's reference; None unless both compare the ends of sound runs.
 
-    reference, own_row = finding.table.rows
-    if own_row.outcome == INCONCLUSIVE:
-        own_row = own_row._replace(outcome=ONE_PAIR)
-    notes = (*effect.notes, f"{WHY_ONE_PAIR} {effect.basis}", *caveats)
-    return finding._replace(
-        claim=effect.sentence,
-        table=finding.table._replace(rows=(reference, own_row, row)),
-        notes=(*finding.notes, *notes),
-        details=(*finding.details, *notes),
-        basis=finding.basis.removeprefix(ONE_SEED).strip(),
-    )
-
-
-def _make_row(finding: Finding, effect: EffectFinding, parent_name: str, left_out: bool) -> ResultRow | None:
-    """Return the effect as a difference to the table's reference; None unless both compare the ends of sound runs."""
+    An effect is the loss with its subject minus the loss without it. The parent has the subject if that is a fault
+    which the what-if removes. If it is new settings, the what-if has it.
+    """
     rows = finding.table.rows
-    is_sound = len(rows) == 2 and rows[0].is_reference and not (finding.not_comparable or finding.first_caveats)
-    if not is_sound or not effect.is_whole or not effect.rows:
+    if len(rows) != 2 or not rows[0].is_reference or finding.not_comparable or finding.first_caveats:
         return None
-    cost, low, high = effect.rows[-1].interval  # with the subject minus without it
+    if not effect.is_whole or not effect.rows:
+        return None
+    cost, low, high = effect.rows[-1].interval
     if cost is None or low is None or high is None:
         return None
-    has_reference_the_subject = (rows[0].name == parent_name) == left_out
-    if has_reference_the_subject:
+    is_parent_reference = rows[0].name == parent_name
+    if is_parent_reference == parent_has_subject:  # the reference has the subject, so the table subtracts the other way
         cost, low, high = -cost, -high, -low
 
     outcome = INCONCLUSIVE
@@ -123,3 +138,22 @@ def _make_row(finding: Finding, effect: EffectFinding, parent_name: str, left_ou
     elif low > 0:
         outcome = BEHIND
     return ResultRow(name=f"the same, over {effect.pairs} pairs", outcome=outcome, difference=cost, low=low, high=high)
+
+
+def _make_effect_the_claim(finding: Finding, effect: EffectFinding, effect_row: ResultRow) -> Finding:
+    """Return a finding that claims what the effect says, with the effect's row below the two runs' own."""
+    reference_row, pair_row = finding.table.rows
+    if pair_row.outcome == INCONCLUSIVE:
+        pair_row = pair_row._replace(outcome=ONE_PAIR)
+    finding = finding._replace(
+        claim=effect.sentence,
+        table=finding.table._replace(rows=(reference_row, pair_row, effect_row)),
+        basis=finding.basis.removeprefix(ONE_SEED).strip(),
+    )
+    return _add_notes(finding, effect, *effect.notes, f"{WHY_ONE_PAIR} {effect.basis}")
+
+
+def _add_notes(finding: Finding, effect: EffectFinding, *notes: str) -> Finding:
+    """Return a finding with further notes, followed by the caveats of the effect."""
+    notes += tuple(f"Caveat of the effect: {caveat}" for caveat in effect.caveats)
+    return finding._replace(notes=(*finding.notes, *notes), details=(*finding.details, *notes))

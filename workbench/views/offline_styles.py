@@ -22,11 +22,11 @@ from panel.io.resources import CDN_DIST, DIST_DIR, patch_stylesheet
 
 @contextmanager
 def offline_style_sheets(pane: Any) -> Iterator[None]:
-    """Embed the style sheets of a pane that is rendered inside, and those that it needs later, unless Panel does so.
+    """Embed the style sheets of a pane that is rendered within this context, and those that it needs later.
 
     Afterwards Panel is as it was, and only the pane's own document keeps a hook.
     """
-    if hasattr(state, "_inline_stylesheets"):
+    if hasattr(state, "_inline_stylesheets"):  # this version of Panel embeds them itself
         yield
         return
     with (
@@ -34,12 +34,15 @@ def offline_style_sheets(pane: Any) -> Iterator[None]:
         patch.object(resources, "patch_stylesheet", _resolve_and_embed),
     ):
         yield
-    for document in {model.document for model, _parent in pane._models.values()} - {None}:
+
+    documents = {model.document for model, _parent in pane._models.values()}
+    for document in documents - {None}:
         # A listener would be too late: Panel holds a document's events, and sends them without calling listeners.
         document.callbacks.trigger_on_change = partial(_embed_and_trigger, document.callbacks.trigger_on_change)
 
 
 def _resolve_and_embed(stylesheet: Any, dist_url: str) -> None:
+    """Do what Panel's `patch_stylesheet` does, and then embed the style sheet."""
     patch_stylesheet(stylesheet, dist_url)
     embed_style_sheet(stylesheet)
 
@@ -48,7 +51,8 @@ def _embed_and_trigger(trigger: Callable[[Any], None], event: Any) -> None:
     """Embed the style sheets that a change brings into a document, before the browser hears of it."""
     if isinstance(event, ModelChangedEvent) and event.attr != "data":
         if isinstance(event.model, ImportedStyleSheet):
-            return  # the change that brings it along has its new URL, and the browser does not know it before
+            # The browser does not know this style sheet yet. The change that adds it will carry its new URL.
+            return
         for model in collect_models(event.new):
             if isinstance(model, ImportedStyleSheet):
                 embed_style_sheet(model)
@@ -64,7 +68,9 @@ def embed_style_sheet(stylesheet: Any) -> None:
 
 @cache
 def _read_as_data_url(url: str) -> str:
-    file = DIST_DIR / url.removeprefix(CDN_DIST).partition("?")[0]
+    """Return the installed copy of a file on Panel's CDN as a data URL; the given URL if there is no such copy."""
+    relative_path, _, _query = url.removeprefix(CDN_DIST).partition("?")
+    file = DIST_DIR / relative_path
     if not file.is_file():
         return url
     return f"data:text/css;base64,{base64.b64encode(file.read_bytes()).decode()}"

@@ -42,14 +42,22 @@ PARTS_CSS = Path(__file__).with_suffix(".css").read_text(encoding="utf-8")
 """Style sheet of the parts, and of plain selects and inputs."""
 
 ButtonRank = Literal["primary", "secondary", "quiet", "danger"]
-"""The one next step of a screen; any other action; a tool that is seldom needed; an action that destroys something."""
+"""Emphasis of a button.
+
+``primary`` is for the one next step of a screen, and ``secondary`` for any other action. ``quiet`` is for a tool that
+is seldom needed, and ``danger`` for an action that destroys something.
+"""
 StateTone = Literal["", "live", "bad"]
+"""CSS class of the badge with a run's state: neutral, running, or failed."""
 
 
 def declarations(theme: str) -> str:
     """Return the CSS declarations of `COLOURS` in the theme ``light`` or ``dark``."""
-    colours = "; ".join(f"--wb-{name}: {pair[theme == 'dark']}" for name, pair in COLOURS.items())
-    return f"{colours}; color-scheme: {theme};"
+    css = ""
+    for name, (light, dark) in COLOURS.items():
+        colour = dark if theme == "dark" else light
+        css += f"--wb-{name}: {colour}; "
+    return f"{css}color-scheme: {theme};"
 
 
 def variables_css() -> str:
@@ -60,8 +68,14 @@ def variables_css() -> str:
 class KeyFigure(NamedTuple):
     """A number in the heading of a run.
 
-    detail: a few words below it
-    help: its definition, shown on hover
+    Attributes
+    ----------
+    label : str
+    value : str
+    detail : str
+        A few words below the value.
+    help : str
+        The definition, which is shown on hover.
     """
 
     label: str
@@ -73,15 +87,32 @@ class KeyFigure(NamedTuple):
 def heading_html(
     name: str, state: str, sentence: str, figures: Sequence[KeyFigure] = (), note: str = "", tone: StateTone = ""
 ) -> Markup:
-    """Return the heading of a run: name, state, the user's note and one sentence, beside its key figures."""
-    state_html = html('<span class="badge state {}">{}</span>', tone, state) if state else ""
-    note_html = html('<span class="run-note" title="{0}">{0}</span>', note) if note else ""
+    """Return the heading of a run or a study.
+
+    Parameters
+    ----------
+    name
+        The title.
+    state
+        The word in a badge after the title. If empty, there is no badge.
+    sentence
+        The line below the title.
+    figures
+        The numbers beside title and sentence.
+    note
+        The user's note, which follows the badge.
+    tone
+        The style of the badge.
+    """
+    title = html("<h1>{}</h1>", name)
+    if state:
+        title += html('<span class="badge state {}">{}</span>', tone, state)
+    if note:
+        title += html('<span class="run-note" title="{0}">{0}</span>', note)
     return html(
-        '<div class="run-heading"><div class="run-words"><div class="run-title"><h1>{}</h1>{}{}</div>'
+        '<div class="run-heading"><div class="run-words"><div class="run-title">{}</div>'
         '<p class="sentence">{}</p></div><div class="key-figures">{}</div></div>',
-        name,
-        state_html,
-        note_html,
+        title,
         sentence,
         join(map(_key_figure_html, figures)),
     )
@@ -105,21 +136,31 @@ def button_html(
     pressed: bool | None = None,
     **data: object,
 ) -> Markup:
-    """Return a button whose ``do`` and ``data`` become data attributes, which the page's script sends.
+    """Return a button. On a click, the page's script sends its ``do`` and its ``data``.
 
     Parameters
     ----------
+    do
+        The name of the action.
+    text
+        The words on the button.
     title
         Tooltip and accessible name; it should begin with ``text``.
+    rank
+        The emphasis of the button.
     pressed
         State of a toggle; None for other buttons.
+    **data
+        The arguments of the action. Each becomes a ``data-`` attribute.
     """
     attributes = [html(' data-{}="{}"', key, str(value)) for key, value in data.items()]
     if title:
         attributes.append(html(' title="{0}" aria-label="{0}"', title))
     if pressed is not None:
         attributes.append(html(' aria-pressed="{}"', str(pressed).lower()))
-    css_class = "do" if rank == "secondary" else f"do {rank}"
+    css_class = "do"
+    if rank != "secondary":
+        css_class += f" {rank}"
     return html('<button type="button" class="{}" data-do="{}"{}>{}</button>', css_class, do, join(attributes), text)
 
 

@@ -20,10 +20,15 @@ from workbench.views.palette import ORANGE
 FOREST_WIDTH_PX = 200
 ROW_HEIGHT_PX = 26
 DOT_PX = 10
+"""Diameter of the dot of a difference, and size of an arrow."""
 DIGIT_PX = 7
+"""Width of a digit on the axis."""
+REFERENCE_PX = 7
+"""Side of the square that marks the reference."""
 UNBROKEN_MAX = 24
 """Longest text of a column that never wraps [characters]."""
 RESOLVED_COLOUR = "#2b8fd0"
+"""Colour of an interval that excludes zero."""
 NEUTRAL_COLOUR = "#848d97"
 CELL_STYLE = "padding:0 16px 0 0;border:0;background:none;max-width:none"
 NOTE_STYLE = "font-size:12.5px;line-height:1.4;margin:4px 0;overflow-wrap:break-word"
@@ -32,14 +37,15 @@ NO_MATH = "tex2jax_ignore mathjax_ignore"
 
 
 def result_html(finding: Finding, figure: str = "") -> Markup:
-    """Return a finding for a notebook, a page or a shared file, with any ``figure`` beside its table."""
-    numbers = table_html(finding.table)
+    """Return a finding for a notebook, a page or a shared file, with the HTML of any ``figure`` beside its table."""
+    evidence = table_html(finding.table)
     if figure:
         row_style = "display:flex;flex-wrap:wrap;gap:8px 32px;align-items:center"
-        numbers = html('<div style="{}">{}{}</div>', row_style, figure, numbers)
+        evidence = html('<div style="{}">{}{}</div>', row_style, figure, evidence)
+
     claim_style = "font-size:16px;font-weight:600;line-height:1.4;margin:4px 0;overflow-wrap:break-word"
     parts = [caveat_html(caveat, head_of(caveat)) for caveat in finding.first_caveats]
-    parts += [html('<p class="answer" style="{}">{}</p>', claim_style, finding.claim), numbers]
+    parts += [html('<p class="answer" style="{}">{}</p>', claim_style, finding.claim), evidence]
     parts += [html('<p style="{}">{}</p>', NOTE_STYLE, note) for note in finding.notes]
     if finding.basis:
         parts.append(html('<p style="{};{}">{}</p>', NOTE_STYLE, FAINT, finding.basis))
@@ -48,18 +54,23 @@ def result_html(finding: Finding, figure: str = "") -> Markup:
 
 
 def caveat_html(caveat: Caveat, head: str = "Caveat") -> Markup:
+    """Return a caveat as a marked paragraph that begins with ``head``."""
     style = f"{NOTE_STYLE};border-left:2px solid {ORANGE};padding-left:8px"
     return html('<p class="caveat" data-code="{0.code}" style="{1}">{2}: {0.text}</p>', caveat, style, head)
 
 
 def table_html(table: ResultTable) -> Markup:
-    """Return a table with the forest plot as the column beside the differences."""
+    """Return a table with the forest plot as the column beside the differences; nothing if it has no rows."""
     if not table.rows:
         return Markup()
-    columns = [_column_cells(column, index >= WORD_COLUMNS) for index, column in enumerate(table.main_columns)]
+    columns = [
+        _render_column(column, is_numeric=index >= WORD_COLUMNS) for index, column in enumerate(table.main_columns)
+    ]
     if forest := fit_forest(table.rows):
-        columns.append(_column_cells([_draw_axis(forest), *(_draw_row(forest, row) for row in table.rows)]))
-    columns += map(_column_cells, table.further_columns)
+        plots = [_draw_row(forest, row) for row in table.rows]
+        columns.append(_render_column([_draw_axis(forest), *plots]))
+    columns += map(_render_column, table.further_columns)
+
     rows = (
         html('<tr style="background:none;border-bottom:{}">{}</tr>', LINE, join(cells))
         for cells in zip(*columns, strict=True)
@@ -71,51 +82,74 @@ def table_html(table: ResultTable) -> Markup:
     )
 
 
-def _column_cells(column: Sequence[str], is_numeric: bool = True) -> list[Markup]:
+def _render_column(column: Sequence[str], is_numeric: bool = True) -> list[Markup]:
+    """Return the cells of a column, given its heading and then its texts."""
     head, *texts = column
-    style = f"{CELL_STYLE};text-align:{'right' if is_numeric else 'left'}"
+    alignment = "right" if is_numeric else "left"
+    wrapping = "white-space:nowrap"
+    if not is_numeric and max(map(len, texts)) > UNBROKEN_MAX:
+        wrapping = "min-width:14em"
+
+    style = f"{CELL_STYLE};text-align:{alignment}"
     head_style = f"{style};vertical-align:bottom;font-weight:400;color:inherit;{FAINT}"
-    may_wrap = not is_numeric and max(map(len, texts)) > UNBROKEN_MAX
-    body_style = f"{style};vertical-align:middle;{'min-width:14em' if may_wrap else 'white-space:nowrap'}"
+    body_style = f"{style};vertical-align:middle;{wrapping}"
     return [
         html('<th scope="col" style="{}">{}</th>', head_style, head),
         *(html('<td style="{}">{}</td>', body_style, text) for text in texts),
     ]
 
 
+# The forest plot
+
+
 def _draw_axis(forest: Forest) -> Markup:
+    """Draw the label of zero, and that of each end of the axis if there is room for it."""
     zero_px = _to_pixels(forest.place(0))
-    low, high = forest.end_labels
-    labels = {f"left:{zero_px - DIGIT_PX / 2:.1f}px": "0"}
-    if (len(low) + 1) * DIGIT_PX < zero_px:
-        labels["left:0"] = low
-    if (len(high) + 1) * DIGIT_PX < FOREST_WIDTH_PX - zero_px:
-        labels["right:0"] = high
+    low_label, high_label = forest.end_labels
     template = '<span style="position:absolute;bottom:0;font-size:11px;{}">{}</span>'
-    return _frame([html(template, place, text) for place, text in labels.items()])
+    labels = [html(template, f"left:{zero_px - DIGIT_PX / 2:.1f}px", "0")]
+    if (len(low_label) + 1) * DIGIT_PX < zero_px:
+        labels.append(html(template, "left:0", low_label))
+    if (len(high_label) + 1) * DIGIT_PX < FOREST_WIDTH_PX - zero_px:
+        labels.append(html(template, "right:0", high_label))
+    return _frame_shapes(labels)
 
 
 def _draw_row(forest: Forest, row: ResultRow) -> Markup:
+    """Draw the line at zero, and on it the reference's square, or else the row's difference."""
     zero_px = _to_pixels(forest.place(0))
-    shapes = [_draw_box(zero_px, 1, ROW_HEIGHT_PX, f"background:{NEUTRAL_COLOUR}")]
+    fill = f"background:{NEUTRAL_COLOUR}"
+    shapes = [_draw_box(zero_px, width_px=1, height_px=ROW_HEIGHT_PX, style=fill)]
     if row.is_reference:
-        shapes.append(_draw_box(zero_px, 7, 7, f"background:{NEUTRAL_COLOUR}"))
+        shapes.append(_draw_box(zero_px, width_px=REFERENCE_PX, height_px=REFERENCE_PX, style=fill))
     elif mark := forest.mark(row):
-        shapes += _draw_mark(mark)
-    return _frame(shapes)
+        colour = RESOLVED_COLOUR if mark.excludes_zero else NEUTRAL_COLOUR
+        shapes += _draw_interval(mark, colour)
+        shapes += _draw_overflow(mark, colour)
+    return _frame_shapes(shapes)
 
 
-def _draw_mark(mark: ForestMark) -> Iterator[Markup]:
-    colour = RESOLVED_COLOUR if mark.excludes_zero else NEUTRAL_COLOUR
+def _draw_interval(mark: ForestMark, colour: str) -> Iterator[Markup]:
+    """Yield the whiskers of an interval, and the dot of its difference. The dot is filled if zero is excluded."""
     fill = f"background:{colour}"
     low_px, middle_px, high_px = map(_to_pixels, (mark.low, mark.middle, mark.high))
-    radius_px = DOT_PX / 2 if 0 <= mark.middle <= 1 else 0
+    has_dot = 0 <= mark.middle <= 1
+    radius_px = DOT_PX / 2 if has_dot else 0
+
+    # The whiskers end at the dot, so that an empty one stays empty.
     for start_px, end_px in ((low_px, middle_px - radius_px), (middle_px + radius_px, high_px)):
         if start_px < end_px:
-            yield _draw_box((start_px + end_px) / 2, end_px - start_px + 1, 2, fill)
-    if radius_px:
-        ring = f"border:2px solid {colour};border-radius:50%"
-        yield _draw_box(middle_px, DOT_PX, DOT_PX, f"{ring};{fill}" if mark.excludes_zero else ring)
+            yield _draw_box((start_px + end_px) / 2, width_px=end_px - start_px + 1, height_px=2, style=fill)
+    if has_dot:
+        style = f"border:2px solid {colour};border-radius:50%"
+        if mark.excludes_zero:
+            style += f";{fill}"
+        yield _draw_box(middle_px, DOT_PX, DOT_PX, style)
+
+
+def _draw_overflow(mark: ForestMark, colour: str) -> Iterator[Markup]:
+    """Yield an arrow at each end of the axis that an interval exceeds, and a note if all of it lies beyond."""
+    # An arrow is a box with one coloured border between two transparent ones.
     slopes = f"border-top:{DOT_PX // 2}px solid transparent;border-bottom:{DOT_PX // 2}px solid transparent"
     if mark.low < 0:
         yield _draw_box(0, DOT_PX, DOT_PX, f"{slopes};border-right:{DOT_PX}px solid {colour}")
@@ -128,16 +162,18 @@ def _draw_mark(mark: ForestMark) -> Iterator[Markup]:
 
 
 def _to_pixels(place: float) -> float:
+    """Convert a place on the axis, from 0 to 1, to pixels from its left end. A place beyond it is clipped."""
     return FOREST_WIDTH_PX * min(max(place, 0), 1)
 
 
 def _draw_box(centre_px: float, width_px: float, height_px: float, style: str) -> Markup:
-    place = f"left:{centre_px - width_px / 2:.1f}px;top:{(ROW_HEIGHT_PX - height_px) / 2:g}px"
+    """Draw a box around the horizontal position ``centre_px``, in the vertical middle of its row."""
+    position = f"left:{centre_px - width_px / 2:.1f}px;top:{(ROW_HEIGHT_PX - height_px) / 2:g}px"
     size = f"width:{width_px:.1f}px;height:{height_px}px"
-    return html('<span style="position:absolute;box-sizing:border-box;{};{};{}"></span>', place, size, style)
+    return html('<span style="position:absolute;box-sizing:border-box;{};{};{}"></span>', position, size, style)
 
 
-def _frame(shapes: Sequence[Markup]) -> Markup:
+def _frame_shapes(shapes: Sequence[Markup]) -> Markup:
     """Return one row of the plot. Screen readers skip it, since the cell before it has its numbers."""
     size = f"width:{FOREST_WIDTH_PX}px;height:{ROW_HEIGHT_PX}px"
     style = f"position:relative;{size};margin:0 {DOT_PX}px;print-color-adjust:exact"

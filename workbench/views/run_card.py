@@ -1,4 +1,4 @@
-"""Card of a run of real processes, drawn without waiting for it; and one that refreshes itself."""
+"""The notebook card of a run of real processes, drawn without waiting for the run, and a pane that refreshes it."""
 
 from __future__ import annotations
 
@@ -14,32 +14,47 @@ from workbench.engine.run import Run
 from workbench.engine.run_files import CONTROL_FILE
 from workbench.errors import ConfigError, TapeError
 from workbench.supervisor.status import LearnerProcessStatus, RunStatus, read_progress
-from workbench.utils import formatting
 from workbench.views import markup
-from workbench.views import status as states
-from workbench.views.incident_text import label_failures
+from workbench.views.incident_text import failures_html
 from workbench.views.palette import GREEN, VERMILLION
+from workbench.views.status.learner_states import COLOURS, STATES, state_of
+from workbench.views.status.lines import (
+    describe_restarts,
+    kept_out,
+    last_merge,
+    quorum_of,
+    remaining,
+    silence,
+    since,
+    troubles,
+)
 
 if TYPE_CHECKING:
     import panel as pn
 
-
 STEPPING = ("training", "slow", "stalled", "syncing", "quarantined")
+"""States in which a learner's loss, lag and speed are shown."""
+REFRESH_MIN_S = 0.1
+"""Shortest time between two refreshes of a live pane."""
 
 
 def run_card(run: Run) -> str:
-    title = str(run.path)
+    """Return the card of a run: its status while it runs, and its outcome afterwards."""
     if not run.path.exists():
-        return markup.card(title, "run", [markup.note("its folder was deleted")])
-    if not run.running:
-        return markup.card(title, "run", _over(run))
-    status = status_of(run)
-    if status is None:
-        return markup.card(title, "run", [markup.verdict("…", GREEN, "starting: waiting for the supervisor")])
-    return markup.card(title, "run", status_parts(status))
+        parts: list[str] = [markup.note("its folder was deleted")]
+    elif not run.running:
+        parts = _render_outcome(run)
+    else:
+        status = read_status(run)
+        if status is None:
+            parts = [markup.verdict("…", GREEN, "starting: waiting for the supervisor")]
+        else:
+            parts = status_parts(status)
+    return markup.card(str(run.path), "run", parts)
 
 
-def status_of(run: Run) -> RunStatus | None:
+def read_status(run: Run) -> RunStatus | None:
+    """Return the status of a run; None if its supervisor cannot be asked yet."""
     if not (run.path / CONTROL_FILE).exists():
         return None
     try:
@@ -49,17 +64,21 @@ def status_of(run: Run) -> RunStatus | None:
 
 
 def status_parts(status: RunStatus) -> list[str]:
+    """Return the content of a live run's card: its progress, its main facts, and a row for each learner."""
     progress = read_progress(status)
     loss = status.get("val_loss")
+    loss_text = "no evaluation yet"
+    if loss is not None:
+        loss_text = f"{loss:.3f} {status.get('loss_unit', 'nats')}"
     lines = [
-        ("phase", f"{status['phase'].replace('_', ' ')}, {states.since(status)}"),
-        ("validation loss", "no evaluation yet" if loss is None else f"{loss:.3f} {status.get('loss_unit', 'nats')}"),
-        ("last merge", states.last_merge(status)),
-        ("quorum", _quorum(status)),
-        *states.troubles(status),
+        ("phase", f"{status['phase'].replace('_', ' ')}, {since(status)}"),
+        ("validation loss", loss_text),
+        ("last merge", last_merge(status)),
+        ("quorum", _describe_quorum(status)),
+        *troubles(status),
     ]
     heads = ("learner", "state", "step", "loss", "behind", "tokens/s", "")
-    rows = map(_learner, status["learners"])
+    rows = map(_make_learner_row, status["learners"])
     return [
         markup.bar(progress.share or 0.0, merges_and_progress_text(status["merges"], progress), GREEN),
         markup.facts(lines),
@@ -68,57 +87,69 @@ def status_parts(status: RunStatus) -> list[str]:
     ]
 
 
-def _quorum(status: RunStatus) -> str:
+def _describe_quorum(status: RunStatus) -> str | None:
+    """Return how many learners a merge needs and how many are available; None until the syncer has reported."""
     if "quorum" not in status:
-        return ""
-    available, missing = states.quorum_of(status)
+        return None
+    available, absences = quorum_of(status)
     if status.get("gathers"):
-        return f"waiting for learners: {available} of {status['quorum']} available{missing}"
-    text = f"{status['quorum']} needed, {available} of {states.remaining(status['learners'])} available{missing}"
+        return f"waiting for learners: {available} of {status['quorum']} available{absences}"
+    text = f"{status['quorum']} needed, {available} of {remaining(status['learners'])} available{absences}"
     if not status.get("quorum_lost"):
         return text
 
-    quarantined = states.kept_out(status)
+    quarantined = kept_out(status)
     if quarantined:
         learner = quarantined[0]
         text += f"; run.release({learner}) readmits L{learner}"
     return f"✕ LOST: {text}"
 
 
-def _learner(learner: LearnerProcessStatus) -> markup.TableRow:
-    state = states.state_of(learner)
-    seen = learner if state in STEPPING else {"step": learner.get("step")}
-    numbers = (
-        (seen.get("step"), ",.0f"),
-        (seen.get("loss"), ".3f"),
-        (seen.get("behind"), ".2f"),
-        (seen.get("tokens_per_s"), ",.0f"),
-    )
-    starts = max(learner.get("number") or 0, learner.get("starts") or 0)
-    note = str(learner.get("how") or "") if state in ("down", "failed", "ended") else ""
-    note = states.silence(learner) if state == "silent" else note
+def _make_learner_row(learner: LearnerProcessStatus) -> markup.TableRow:
+    state = state_of(learner)
+    if state in STEPPING:
+        metrics = [
+            _format_number(learner.get("loss"), ".3f"),
+            _format_number(learner.get("behind"), ".2f"),
+            _format_number(learner.get("tokens_per_s"), ",.0f"),
+        ]
+    else:
+        metrics = ["", "", ""]
+
+    note = None
+    if state == "silent":
+        note = silence(learner)
+    elif state in ("down", "failed", "ended"):
+        note = learner.get("how")  # the end of its last process, such as SIGKILL
     return (
-        str(learner["label"]),
-        markup.TableCell(state, states.STATES[state], states.COLOURS[state]),
-        *("" if value is None else format(value, how) for value, how in numbers),
-        note or (formatting.plural(starts - 1, "restart") if starts > 1 else ""),
+        learner["label"],
+        markup.TableCell(text=state, sign=STATES[state], colour=COLOURS[state]),
+        _format_number(learner.get("step"), ",.0f"),
+        *metrics,
+        note or describe_restarts(learner) or "",
     )
 
 
-def _over(run: Run) -> list[str]:
-    code, line = run.outcome()
-    message = f"over: {line or 'ended normally'} (exit code {code})"
-    failures: list[tuple[str, str]] = []
+def _format_number(value: float | None, spec: str) -> str:
+    if value is None:
+        return ""
+    return format(value, spec)
+
+
+def _render_outcome(run: Run) -> list[str]:
+    """Return the content of the card of a run that is over: its failures, its exit code, and how to open its tape."""
+    exit_code, reason = run.outcome()
+    parts = []
     with suppress(TapeError):  # it may have ended before its first event
-        failures += label_failures(find_failures(run.tape))
-    return [
-        *(markup.verdict("✕", VERMILLION, f"{name}: {text}" if name else text) for name, text in failures),
-        markup.verdict("✕", VERMILLION, message) if code else markup.verdict("✓", GREEN, message),
-        markup.note(f'its tape: run.tape, or wb.open_tape("{run.path}")'),
-    ]
+        parts.append(failures_html(find_failures(run.tape)))
 
-
-LEAST_S = 0.1
+    message = f"over: {reason or 'ended normally'} (exit code {exit_code})"
+    if exit_code:
+        parts.append(markup.verdict("✕", VERMILLION, message))
+    else:
+        parts.append(markup.verdict("✓", GREEN, message))
+    parts.append(markup.note(f'its tape: run.tape, or wb.open_tape("{run.path}")'))
+    return parts
 
 
 def live(run: Run, every_s: float = 0.5) -> pn.pane.HTML:
@@ -135,19 +166,20 @@ def live(run: Run, every_s: float = 0.5) -> pn.pane.HTML:
     if lacks_widgets() and "ipykernel" in sys.modules:
         logging.getLogger(__name__).warning(NEEDS_WIDGETS)
     pane = pn.pane.HTML(run_card(run), sizing_mode="stretch_width")
-    if run.running and _has_loop():
-        callback = pn.state.add_periodic_callback(lambda: renew(), period=round(max(every_s, LEAST_S) * 1e3))
 
-        def renew() -> None:
-            over = not run.running
-            pane.object = run_card(run)
-            if over:
-                callback.stop()
+    def refresh() -> None:
+        is_over = not run.running  # asked before drawing, so that the last card shows the outcome
+        pane.object = run_card(run)
+        if is_over:
+            callback.stop()
 
+    if run.running and _has_event_loop():
+        period_ms = round(max(every_s, REFRESH_MIN_S) * 1e3)
+        callback = pn.state.add_periodic_callback(refresh, period=period_ms)
     return pane
 
 
-def _has_loop() -> bool:
+def _has_event_loop() -> bool:
     """Return whether an event loop runs, a server's or this process's own."""
     import panel as pn
 

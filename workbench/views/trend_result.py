@@ -15,11 +15,23 @@ from workbench.views.trends import CAPTION, trend
 
 def trend_figure_html(answer: Verdict) -> Markup:
     """Return the figure of a verdict's trends; nothing if it has none."""
-    return figure_html(trend(answer), CAPTION) if answer.trends else Markup()
+    if not answer.trends:
+        return Markup()
+    return figure_html(trend(answer), CAPTION)
 
 
 def trend_result_html(answer: Verdict, figure: str, rule: RuleOfThumb | None = None) -> Markup:
-    """Return the finding around its `trend_figure_html`. A stored trend's ``rule`` comes first, with the figure."""
+    """Return the finding of a verdict with its figure, and the folded note on other settings that vary.
+
+    Parameters
+    ----------
+    answer
+        The verdict.
+    figure
+        The result of `trend_figure_html`.
+    rule
+        The rule of thumb of a stored trend. It comes first, with the figure, and the finding follows.
+    """
     notes = tuple(note for note in answer.finding.notes if note != answer.varied_note)
     finding = answer.finding._replace(notes=notes)
     if rule is None:
