@@ -13,7 +13,7 @@ def test_faults_act_on_the_next_contributions_one_after_the_other() -> None:
     kinds = [item[0].kind if item is not None else None for item in captures]
     assert kinds == ["scale", "scale", "nan", None]
     assert poisons.used_up == [4, 5]
-    assert poisons.on_weights() is None
+    assert not poisons.before_step(fragments=4, n=1)
 
 
 def test_a_fault_on_a_billion_contributions_begins_at_once_and_goes_on_where_it_was() -> None:
@@ -39,18 +39,16 @@ def test_the_event_says_all_that_a_replay_needs() -> None:
 def test_a_persistent_fault_acts_on_the_weights_too_once() -> None:
     poisons = Corruptions()
     poisons.add(ActiveFault(1, Fault("flip", 0, 1, persistent=True, seed=1)))
-    assert poisons.on_weights() is None, "not before its contribution"
+    assert not poisons.before_step(fragments=4, n=1), "not before its contribution"
     captured = poisons.on_capture(2, 9)
     assert captured is not None
-    on_weights = poisons.on_weights()
-    assert on_weights is not None
-    fragment, poison, event = on_weights
+    [(_part, fragment, poison, event)] = poisons.before_step(fragments=4, n=1)
     assert (fragment, poison, event.detail["round"]) == (2, captured[0], WEIGHTS)
-    assert poisons.on_weights() is None
+    assert not poisons.before_step(fragments=4, n=1)
 
 
 def test_payload_corruption_leaves_the_weights_alone() -> None:
     poisons = Corruptions()
     poisons.add(ActiveFault(1, Fault("corrupt", 0, 1, persistent=True, seed=1)))
     assert poisons.on_capture(2, 9) is not None
-    assert poisons.on_weights() is None
+    assert not poisons.before_step(fragments=4, n=1)

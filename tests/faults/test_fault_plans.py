@@ -11,8 +11,9 @@ import pytest
 from tests.messages import assert_mentions
 from tests.virtual.worlds import SECOND, config_of
 from workbench.config import ConfigError
+from workbench.faults.chaos import CHAOS_KINDS, parse_chaos
 from workbench.faults.kinds import FAULT_KINDS, SYNCER_KINDS, Fault, FaultPlan
-from workbench.faults.scenario import CHAOS_KINDS, load_faults, parse_chaos
+from workbench.faults.scenario import load_faults
 
 CONFIG = config_of(learners=4, seed=3)
 

@@ -2,7 +2,8 @@ from __future__ import annotations
 
 import pytest
 
-from workbench.faults.scenario import RATE_MAX, STORM_KINDS, Storm, fault_of
+from workbench.faults.chaos import RATE_MAX, STORM_KINDS, Storm
+from workbench.faults.tables import fault_of
 
 STEP_S = 0.05
 

@@ -10,7 +10,8 @@ import pytest
 from tests.virtual.worlds import SECOND, config_of
 from workbench.config import ConfigError
 from workbench.config.length.conversions import horizon_of
-from workbench.faults.kinds import Fault, FaultPlan, ended, injected
+from workbench.faults.chaos import REAL_FAULTS, parse_chaos
+from workbench.faults.kinds import Fault, FaultPlan, build_ended_columns, injected
 from workbench.faults.plan import (
     FaultHistory,
     InterruptedFault,
@@ -25,7 +26,7 @@ from workbench.faults.plan import (
     virtual_chaos,
     without,
 )
-from workbench.faults.scenario import REAL_FAULTS, load_faults, parse_chaos
+from workbench.faults.scenario import load_faults
 from workbench.protocol.records import SUPERVISOR, SYNCER, Kind, Record, process_of
 
 CONFIG = config_of(learners=4, seed=3, rounds=400)
@@ -149,7 +150,7 @@ def test_an_active_fault_resumes_with_its_random_draws() -> None:
     asked = Fault("cut", 2 * SECOND, 1, 5 * SECOND)
     over = Fault("delay", 2 * SECOND, 3, SECOND, delay_ns=5)
     plan = numbered(FaultPlan((loss,)))
-    done = record(Kind.FAULT_ENDED, 3.0, **ended(over, 3, 2 * SECOND, 3 * SECOND, "over"))
+    done = record(Kind.FAULT_ENDED, 3.0, **build_ended_columns(over, 3, 2 * SECOND, 3 * SECOND, "over"))
     gone = Fault("cut", 2 * SECOND, 0)
     records = [injections(plan.faults[0], 1, 1.0), injections(asked, 2, 2.0), injections(over, 3, 2.0), done]
     rest = rest_after(plan, [*records, injections(gone, 4, 2.5, effect=False)], CONFIG, "virtual")

@@ -919,12 +919,20 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "Poisons": "Corruptions",
     },
     "faults.injector": {"Strikes": "FaultInjector"},
-    "faults.kinds": {"Parameter": "FaultParameter", "struck_fault": "injected_fault"},
+    "faults.kinds": {
+        "Parameter": "FaultParameter",
+        "ended": "build_ended_columns",
+        "struck_fault": "injected_fault",
+        "until_ns": "predict_end_ns",
+    },
     "faults.plan": {"InHand": "InterruptedFault", "Rest": "RemainingPlan", "SAID": "SKIPPED_NAMED_MAX"},
     "faults.scenario": {
-        "CHAOS_FAULTS_MAX": "utils.limits.DRAWN_FAULTS_MAX",
+        "AT": "faults.tables.AT",
         "AskedFaults": "FaultPlanLike",
-        "Strike": "StormFault",
+        "CHAOS_FAULTS_MAX": "utils.limits.DRAWN_FAULTS_MAX",
+        "CHAOS_KINDS": "faults.chaos.CHAOS_KINDS",
+        "REAL_MTBF_MIN_S": "faults.chaos.REAL_MTBF_MIN_S",
+        "Strike": "faults.chaos.StormFault",
     },
     "host.cores": {
         "compiled": "host.compile_cache.compiled",

@@ -1,9 +1,13 @@
-"""Faults in progress, in real and virtual time: numeric ones, and those on links and steps."""
+"""The effects of faults in progress, for real processes and for virtual time.
+
+`Corruptions` tells a learner's driver which of its numbers to corrupt. `ActiveFaults` tells a link which messages to
+lose or delay, and a learner how to change its steps. Every random draw is a function of a fault's seed and a counter.
+"""
 
 from __future__ import annotations
 
 import math
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterable
 from typing import NamedTuple
 
@@ -11,7 +15,6 @@ from workbench.algorithms import rng
 from workbench.algorithms.corruption import AFTER_CODEC, Corruption
 from workbench.algorithms.rng import sub_seed
 from workbench.faults.kinds import (
-    BOTH,
     CONTRIBUTION,
     COUNT,
     COUNTED_KINDS,
@@ -20,6 +23,7 @@ from workbench.faults.kinds import (
     FAULTS,
     HANG,
     KEPT,
+    MILD_KINDS,
     SHARE,
     SPEED,
     TO_LEARNER,
@@ -39,106 +43,14 @@ GRADIENT = -3
 RESULT = -4
 
 OWN_PARTS = {"weights": WEIGHTS, "moments": OPT_STATE, "gradient": GRADIENT, "result": RESULT}
+"""These values by `Fault.part`."""
 
+_SEED_MASK = 0x7FFFFFFFFFFFFFFF
+"""The bits of a seed that fit into a signed 64-bit integer."""
 
-class StateCorruption(NamedTuple):
-    """A fault on a learner's own state; ``part`` is one of `OWN_PARTS`, ``event`` the input for its machine."""
-
-    part: int
-    fragment: int
-    poison: Corruption
-    event: FaultActed
-
-
-def _seed_of(fault: Fault, fresh_seed: int | None) -> int:
-    return fault.seed if fresh_seed is None else sub_seed(fresh_seed, "fault", fault.seed)
-
-
-class _ArmedCorruption:
-    """A numeric fault after ``used`` of its effects, which have a seed each."""
-
-    def __init__(self, acting: ActiveFault, used: int) -> None:
-        self.number = acting.number
-        self.fault = acting.fault
-        self.used = used
-        self.share = acting.fault.share if acting.has(SHARE) else 1.0
-
-    def draw(self, fresh_seed: int | None) -> Corruption:
-        seed = sub_seed(_seed_of(self.fault, fresh_seed), self.used) & 0x7FFFFFFFFFFFFFFF
-        return Corruption(self.fault.kind, self.fault.factor, seed)
-
-
-class Corruptions:
-    """Numeric faults on the contributions and the weights of one learner process.
-
-    A driver asks `on_capture` before it encodes a host copy and `before_step` before a step. It passes the returned
-    event to the machine before it does anything else. It also empties ``used_up``, the numbers of faults without
-    further effects.
-    """
-
-    def __init__(self) -> None:
-        self._contributions: deque[_ArmedCorruption] = deque()
-        self._weights: deque[tuple[int, Corruption]] = deque()
-        self._own: deque[_ArmedCorruption] = deque()
-        self.used_up: list[int] = []
-        self.fresh_seed: int | None = None  # gives all faults other draws than those of their own seeds
-
-    def add(self, acting: ActiveFault, used: int = 0) -> None:
-        """Add a fault after ``used`` of its effects; contributions are for one fault after the other."""
-        if used < acting.fault.count:
-            faults = self._contributions if acting.fault.part == CONTRIBUTION else self._own
-            faults.append(_ArmedCorruption(acting, used))
-
-    def _goes_on(self, armed: _ArmedCorruption) -> bool:
-        """Count an effect; return whether there are more."""
-        armed.used += 1
-        if armed.used == armed.fault.count:
-            self.used_up.append(armed.number)
-        return armed.used < armed.fault.count
-
-    def on_capture(self, fragment: int, round_: int) -> tuple[Corruption, FaultActed] | None:
-        if not self._contributions:
-            return None
-        armed = self._contributions[0]
-        poison = armed.draw(self.fresh_seed)
-        if armed.fault.persistent and armed.fault.kind not in AFTER_CODEC:
-            self._weights.append((fragment, poison))
-        if not self._goes_on(armed):
-            self._contributions.popleft()
-        return poison, _event(poison, fragment, round_)
-
-    def before_step(self, fragments: int, n: int) -> list[StateCorruption]:
-        """Return the faults on the learner's own state at its local step ``n``; their seeds choose the fragment."""
-        corruptions = []
-        while (on_weights := self.on_weights()) is not None:
-            corruptions.append(StateCorruption(WEIGHTS, *on_weights))
-        for _ in range(len(self._own)):  # another thread may add one meanwhile
-            armed = self._own.popleft()
-            poison = armed.draw(self.fresh_seed)
-            part = OWN_PARTS[armed.fault.part]
-            hits = rng.uniform(poison.seed, n) < armed.share
-            if hits:
-                fragment = poison.seed % fragments
-                corruptions.append(StateCorruption(part, fragment, poison, _event(poison, fragment, part)))
-            if not hits or self._goes_on(armed):
-                self._own.append(armed)
-        return corruptions
-
-    def on_weights(self) -> tuple[int, Corruption, FaultActed] | None:
-        """Return the next fault on the learner's own fragment, None if there is none."""
-        if not self._weights:
-            return None
-        fragment, poison = self._weights.popleft()
-        return fragment, poison, _event(poison, fragment, WEIGHTS)
-
-
-def _event(poison: Corruption, fragment: int, round_: int) -> FaultActed:
-    detail: Detail = {"round": round_, "factor": poison.factor, "seed": poison.seed}
-    return FaultActed(poison.kind, fragment, detail)
-
-
-_LOSS = 0
-_JITTER = 1
+# Keys that keep the two streams of random numbers of a fault on a link apart.
+_LOSS_STREAM = 0
+_JITTER_STREAM = 1
 
 
 class ActiveFault(NamedTuple):
@@ -148,77 +60,252 @@ class ActiveFault(NamedTuple):
     fault: Fault
 
     def has(self, parameter: FaultParameter) -> bool:
-        """Return whether its kind has a parameter, and therefore its effect."""
+        """Return whether its kind has a parameter, and therefore that parameter's effect."""
         return parameter in FAULTS[self.fault.kind].parameters
 
-    def loses(self, direction: int) -> bool:
+    def loses_messages(self, direction: int) -> bool:
+        """Return whether it loses some or all messages in a direction."""
         return direction in FAULTS[self.fault.kind].loses
 
-    def cuts(self, direction: int) -> bool:
-        """Return whether it loses all messages in a direction."""
-        return self.loses(direction) and not (self.has(COUNT) or self.has(SHARE))
+    def loses_all_messages(self, direction: int | None) -> bool:
+        """Return whether it loses all messages in a direction; with None, in at least one of the two."""
+        directions = FAULTS[self.fault.kind].loses
+        if not directions or self.has(COUNT) or self.has(SHARE):
+            return False
+        return direction is None or direction in directions
+
+
+def seeded(fault: Fault, number: int, run_seed: int) -> int:
+    """Return the seed of a fault's random draws.
+
+    Parameters
+    ----------
+    fault
+        If it has a seed of its own, that is the result.
+    number, run_seed
+        The fault's number in the run, and the run's seed. From these the seed is derived otherwise.
+    """
+    if fault.seed >= 0:
+        return fault.seed & _SEED_MASK
+    return sub_seed(run_seed, "fault", number) & _SEED_MASK
+
+
+def _mix_seed(fault: Fault, fresh_seed: int | None) -> int:
+    """Return a fault's seed, or with a ``fresh_seed`` one that is derived from both."""
+    if fresh_seed is None:
+        return fault.seed
+    return sub_seed(fresh_seed, "fault", fault.seed)
+
+
+# Faults on numbers
+
+
+class StateCorruption(NamedTuple):
+    """A corruption of a learner's own state.
+
+    Attributes
+    ----------
+    part
+        The values to corrupt: `WEIGHTS`, `OPT_STATE`, `GRADIENT` or `RESULT`.
+    fragment
+        The fragment that holds them.
+    poison
+        The change to make.
+    event
+        The input for the learner's machine, which records the corruption.
+    """
+
+    part: int
+    fragment: int
+    poison: Corruption
+    event: FaultActed
+
+
+def _build_state_corruption(part: int, fragment: int, corruption: Corruption) -> StateCorruption:
+    event = _build_event(corruption, fragment, round_=part)
+    return StateCorruption(part=part, fragment=fragment, poison=corruption, event=event)
+
+
+def _build_event(corruption: Corruption, fragment: int, round_: int) -> FaultActed:
+    detail: Detail = {"round": round_, "factor": corruption.factor, "seed": corruption.seed}
+    return FaultActed(corruption.kind, fragment, detail)
+
+
+class _NumericFault:
+    """A numeric fault that has had ``used`` of its ``fault.count`` effects."""
+
+    def __init__(self, active: ActiveFault, used: int) -> None:
+        self.number = active.number
+        self.fault = active.fault
+        self.used = used
+        self.probability = active.fault.share if active.has(SHARE) else 1.0  # of an effect at a step
+
+    def draw_corruption(self, fresh_seed: int | None) -> Corruption:
+        """Return its next effect. Each has a seed of its own."""
+        seed = sub_seed(_mix_seed(self.fault, fresh_seed), self.used) & _SEED_MASK
+        return Corruption(self.fault.kind, self.fault.factor, seed)
+
+
+class Corruptions:
+    """Numeric faults on the contributions and on the own state of one learner process.
+
+    A driver calls `on_capture` before it encodes a host copy, and `before_step` before a step. It passes each returned
+    event to the machine before it does anything else.
+
+    Attributes
+    ----------
+    used_up
+        The numbers of the faults that have had their last effect. The driver empties this list.
+    fresh_seed
+        If set, all faults get other draws than those of their own seeds.
+    """
+
+    def __init__(self) -> None:
+        self._on_contributions: deque[_NumericFault] = deque()
+        self._on_state: deque[_NumericFault] = deque()
+        self._persistent: deque[StateCorruption] = deque()  # of contributions, to be repeated on the weights
+        self.used_up: list[int] = []
+        self.fresh_seed: int | None = None
+
+    def add(self, acting: ActiveFault, used: int = 0) -> None:
+        """Add a fault that has had ``used`` of its effects. Faults on contributions act one after the other."""
+        if used >= acting.fault.count:
+            return
+        queue = self._on_contributions if acting.fault.part == CONTRIBUTION else self._on_state
+        queue.append(_NumericFault(acting, used))
+
+    def on_capture(self, fragment: int, round_: int) -> tuple[Corruption, FaultActed] | None:
+        """Return the corruption of the contribution that is being captured, and its event; None if it stays intact."""
+        if not self._on_contributions:
+            return None
+        numeric = self._on_contributions[0]
+        corruption = numeric.draw_corruption(self.fresh_seed)
+        if numeric.fault.persistent and numeric.fault.kind not in AFTER_CODEC:
+            self._persistent.append(_build_state_corruption(WEIGHTS, fragment, corruption))
+        if self._count_effect(numeric):
+            self._on_contributions.popleft()
+        return corruption, _build_event(corruption, fragment, round_)
+
+    def before_step(self, fragments: int, n: int) -> list[StateCorruption]:
+        """Return the corruptions of the learner's own state at its local step ``n``.
+
+        A persistent fault hits the fragment whose contribution it has corrupted. For any other, the seed chooses one of
+        the model's ``fragments``.
+        """
+        corruptions = []
+        while self._persistent:
+            corruptions.append(self._persistent.popleft())
+
+        for _ in range(len(self._on_state)):  # not an iterator, since another thread may add a fault meanwhile
+            numeric = self._on_state.popleft()
+            corruption = numeric.draw_corruption(self.fresh_seed)
+            if rng.uniform(corruption.seed, n) < numeric.probability:
+                part = OWN_PARTS[numeric.fault.part]
+                corruptions.append(_build_state_corruption(part, corruption.seed % fragments, corruption))
+                if self._count_effect(numeric):
+                    continue
+            self._on_state.append(numeric)
+        return corruptions
+
+    def _count_effect(self, numeric: _NumericFault) -> bool:
+        """Count an effect of a fault, and return whether it was the last."""
+        numeric.used += 1
+        if numeric.used < numeric.fault.count:
+            return False
+        self.used_up.append(numeric.number)
+        return True
+
+
+# Faults on links and steps
 
 
 class ActiveFaults:
-    """Faults in progress of all learners; the owner empties ``used_up``, those that have lost their last message."""
+    """The faults in progress on the links and steps of all learners.
+
+    A ``direction`` is `TO_SYNCER` or `TO_LEARNER`.
+
+    Attributes
+    ----------
+    used_up
+        The numbers of the faults that have lost their last message. The owner empties this list.
+    fresh_seed
+        If set, all faults get other draws than those of their own seeds.
+    """
 
     def __init__(self) -> None:
-        self._acting: dict[int, list[ActiveFault]] = {}
-        self._left: dict[int, int] = {}
-        self._seen: dict[tuple[int, int], int] = {}
+        self._by_learner: dict[int, list[ActiveFault]] = {}  # no list is empty
+        self._losses_left: dict[int, int] = {}  # by the number of a fault that loses a count of messages
+        self._message_counts: Counter[tuple[int, int]] = Counter()  # under faults, by learner and direction
         self.used_up: list[int] = []
-        self.fresh_seed: int | None = None  # gives all faults other draws than those of their own seeds
+        self.fresh_seed: int | None = None
 
     @property
     def any(self) -> bool:
-        return bool(self._acting)
+        """Whether some fault is in progress."""
+        return bool(self._by_learner)
 
     @property
     def learners(self) -> list[int]:
-        return sorted(self._acting)
+        """The learners that have a fault, in ascending order."""
+        return sorted(self._by_learner)
 
     def of(self, learner: int) -> list[ActiveFault]:
-        return list(self._acting.get(learner, ()))
+        """Return a learner's faults in a new list, so that the caller may end them while it iterates."""
+        return list(self._by_learner.get(learner, ()))
 
     def begin(self, acting: ActiveFault) -> None:
+        """Add a fault to those of its learner."""
         self.set(acting.fault.learner, [*self.of(acting.fault.learner), acting])
 
     def end(self, learner: int, number: int) -> ActiveFault | None:
-        """End a fault's effect and return it; None if it did not act."""
-        ended = next((a for a in self.of(learner) if a.number == number), None)
-        if ended is not None:
-            self.set(learner, [a for a in self.of(learner) if a.number != number])
-        return ended
+        """Remove a learner's fault by its number, and return it; None if it is not in progress."""
+        faults = self.of(learner)
+        for active in faults:
+            if active.number == number:
+                self.set(learner, [other for other in faults if other.number != number])
+                return active
+        return None
 
     def set(self, learner: int, acting: list[ActiveFault]) -> None:
-        """Replace the faults of a learner; remaining counts are kept."""
-        numbers = {a.number for a in acting}
-        for a in self._acting.get(learner, ()):
-            if a.number not in numbers:
-                self._left.pop(a.number, None)
+        """Replace the faults of a learner. A fault that stays keeps its count of the messages still to be lost."""
+        numbers = {active.number for active in acting}
+        for former in self.of(learner):
+            if former.number not in numbers:
+                self._losses_left.pop(former.number, None)
         if acting:
-            self._acting[learner] = list(acting)
+            self._by_learner[learner] = list(acting)
         else:
-            self._acting.pop(learner, None)
-        for a in acting:
-            if a.fault.kind in COUNTED_KINDS:
-                self._left.setdefault(a.number, a.fault.count)
+            self._by_learner.pop(learner, None)
+        for active in acting:
+            if active.fault.kind in COUNTED_KINDS:
+                self._losses_left.setdefault(active.number, active.fault.count)
+
+    def select(self, learner: int, parameter: FaultParameter) -> list[Fault]:
+        """Return those faults of a learner that have a parameter, and therefore its effect."""
+        return [active.fault for active in self._by_learner.get(learner, ()) if active.has(parameter)]
 
     def slow_factor(self, learner: int) -> float:
+        """Return the factor by which a learner's steps take longer."""
         factor = 1.0
-        for a in self._acting.get(learner, ()):
-            if a.has(FACTOR):
-                factor *= a.fault.factor
+        for fault in self.select(learner, FACTOR):
+            factor *= fault.factor
         return min(factor, FACTOR.high)  # the product of many would overflow
 
     def is_hung(self, learner: int) -> bool:
         """Return whether a fault blocks a learner's step."""
-        return any(a.fault.kind == HANG for a in self._acting.get(learner, ()))
+        return any(active.fault.kind == HANG for active in self.of(learner))
 
     def sequences(self, learner: int, batch: int, n: int) -> int:
-        """Return how many of a batch's sequences local step ``n`` has.
+        """Return the size of a learner's batch under its faults.
 
-        Since sequences are whole, the number alternates between two values whose mean matches the share.
+        Since sequences are whole, the size alternates between two values whose mean matches the share that is left.
+
+        Parameters
+        ----------
+        batch
+            The number of sequences without faults.
+        n
+            The learner's local step, from 1.
 
         Examples
         --------
@@ -227,68 +314,72 @@ class ActiveFaults:
         >>> [faults.sequences(2, 8, n) for n in range(1, 6)], faults.sequences(0, 8, 1)
         ([7, 7, 7, 7, 8], 8)
         """
-        share = 1.0
-        for a in self._acting.get(learner, ()):
-            if a.has(KEPT):
-                share *= a.fault.share
-        wanted = round(batch * share, 9)
-        return batch if share == 1.0 else max(1, int(n * wanted) - int((n - 1) * wanted))
+        share = math.prod(fault.share for fault in self.select(learner, KEPT))
+        if share == 1.0:
+            return batch
+        mean_size = round(batch * share, 9)
+        return max(1, int(n * mean_size) - int((n - 1) * mean_size))
 
     def is_cut(self, learner: int, direction: int | None = None) -> bool:
-        """Return whether all messages in a direction are lost; without a direction, in either."""
-        wanted = BOTH if direction is None else (direction,)
-        return any(a.cuts(d) for a in self._acting.get(learner, ()) for d in wanted)
+        """Return whether all messages in a direction are lost; without a direction, in at least one of the two."""
+        return any(active.loses_all_messages(direction) for active in self._by_learner.get(learner, ()))
 
     def takes(self, learner: int, direction: int) -> bool:
-        """Return whether the next message in a direction is lost; call this once for each."""
-        acting = self._acting.get(learner)
-        if not acting:
+        """Count a message in a direction, and return whether it is lost. Call this once for each message."""
+        if learner not in self._by_learner:
             return False
-        nth = self._seen[learner, direction] = self._seen.get((learner, direction), 0) + 1
+        self._message_counts[learner, direction] += 1
         if self.is_cut(learner, direction):
             return True
-        for a in acting:
-            if a.has(COUNT) and a.loses(direction) and self._left[a.number] > 0:
-                self._left[a.number] -= 1
-                if not self._left[a.number]:
-                    self.used_up.append(a.number)
+
+        losing = [active for active in self.of(learner) if active.loses_messages(direction)]
+        for active in losing:
+            if active.has(COUNT) and self._losses_left[active.number] > 0:
+                self._losses_left[active.number] -= 1
+                if not self._losses_left[active.number]:
+                    self.used_up.append(active.number)
                 return True
-        drawn = (a for a in acting if a.has(SHARE) and a.loses(direction))
-        return any(self._drawn(a, _LOSS, direction, nth) < a.fault.share for a in drawn)
+        for active in losing:
+            if active.has(SHARE) and self._draw(active.fault, _LOSS_STREAM, learner, direction) < active.fault.share:
+                return True
+        return False
 
     def added_ns(self, learner: int, direction: int) -> int:
-        """Return the extra delay of the message that was last asked about [ns]."""
-        nth = self._seen.get((learner, direction), 0)
-        added = 0
-        for a in self._acting.get(learner, ()):
-            if a.has(DELAY):
-                off = 2.0 * self._drawn(a, _JITTER, direction, nth) - 1.0
-                added += max(0, a.fault.delay_ns + int(off * a.fault.jitter_ns))
-        return added
+        """Return the delay that faults add to the message that was counted last in a direction [ns]."""
+        delay_ns = 0
+        for fault in self.select(learner, DELAY):
+            jitter_share = 2.0 * self._draw(fault, _JITTER_STREAM, learner, direction) - 1.0  # from -1 to 1
+            delay_ns += max(0, fault.delay_ns + int(jitter_share * fault.jitter_ns))
+        return delay_ns
 
     def bytes_per_s(self, learner: int) -> float:
-        """Return the speed limit of fragments, 0 if there is none."""
-        limits = [a.fault.bytes_per_s for a in self._acting.get(learner, ()) if a.has(SPEED)]
-        return min(limits, default=0.0)
+        """Return the bandwidth to which faults limit a learner's fragments; 0 if there is no limit."""
+        return min((fault.bytes_per_s for fault in self.select(learner, SPEED)), default=0.0)
 
-    def _drawn(self, acting: ActiveFault, what: int, direction: int, nth: int) -> float:
-        return rng.uniform(_seed_of(acting.fault, self.fresh_seed), what, direction, nth)
+    def _draw(self, fault: Fault, stream: int, learner: int, direction: int) -> float:
+        """Return a fault's uniform random number for the message that was counted last in a direction."""
+        message_count = self._message_counts[learner, direction]
+        return rng.uniform(_mix_seed(fault, self.fresh_seed), stream, direction, message_count)
 
 
 def batches_under(faults: Iterable[Fault], learner: int, batch: int) -> set[int]:
-    """Return the possible batch sizes of a learner under its planned faults, for one fault at a time.
+    """Return the sizes to which planned faults can shrink a learner's batch, for one fault at a time.
+
+    Parameters
+    ----------
+    faults
+        The planned faults of all learners.
+    batch
+        The number of sequences without faults.
 
     Examples
     --------
     >>> sorted(batches_under([Fault("shrink", 0, 2, share=0.9)], 2, 8))
     [7, 8]
     """
-    shares = {fault.share for fault in faults if fault.learner == learner and KEPT in FAULTS[fault.kind].parameters}
-    wanted = [round(batch * share, 9) for share in shares]
-    return {max(1, size) for exact in wanted for size in (math.floor(exact), math.ceil(exact))}
-
-
-def seeded(fault: Fault, number: int, run_seed: int) -> int:
-    """Return the seed of a fault's draws: its own, or one derived from the run's and its number."""
-    chosen = fault.seed if fault.seed >= 0 else sub_seed(run_seed, "fault", number)
-    return chosen & 0x7FFFFFFFFFFFFFFF
+    sizes: set[int] = set()
+    for fault in faults:
+        if fault.learner == learner and fault.kind in MILD_KINDS:
+            mean_size = max(1, round(batch * fault.share, 9))
+            sizes |= {math.floor(mean_size), math.ceil(mean_size)}
+    return sizes

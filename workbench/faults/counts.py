@@ -25,36 +25,57 @@ RUN_NS_MIN = 300 * SECOND
 def check_fault_counts(faults: Sequence[Fault], config: RunConfig, run_s: float | None = None) -> None:
     """Raise `ConfigError` if faults are too many, repeat too often, add too many learners or pile up on one.
 
-    ``run_s`` is the expected length of the run [s], for one that `needs_counted_tokens`.
+    Parameters
+    ----------
+    faults
+        All faults of the run.
+    run_s
+        The expected length of the run, for one that `needs_counted_tokens`. By default it is estimated from ``config``.
     """
     run_ns = _estimate_run_ns(config, run_s)
-    check_total("faults", len(faults), PLANNED_FAULTS_MAX, "faults")
+    check_total("faults", len(faults), PLANNED_FAULTS_MAX, key="faults")
+
     repeated = [fault for fault in faults if fault.every_ns]
     repetitions = sum(_count_injections(fault, run_ns) for fault in repeated)
     advice = "" if all(fault.times for fault in repeated) else "give times, or a larger every_s"
-    check_total("repetitions of faults", repetitions, REPEATED_FAULTS_MAX, "times", advice)
+    check_total("repetitions of faults", repetitions, REPEATED_FAULTS_MAX, key="times", advice=advice)
+
     added = sum(_count_injections(fault, run_ns) for fault in faults if fault.kind == "add")
-    check_added_learners(added, config, "faults")
-    by_learner: dict[int, list[Fault]] = defaultdict(list)
+    check_added_learners(added, config, key="faults")
+
+    faults_by_learner: dict[int, list[Fault]] = defaultdict(list)
     for fault in faults:
         if fault.kind in LASTING_KINDS or fault.kind in COUNTED_KINDS:
-            by_learner[fault.learner].append(fault)
-    for learner, own in by_learner.items():
-        check_concurrent_faults(learner, _count_concurrent(own, config, run_ns), "make them rarer or shorter")
+            faults_by_learner[fault.learner].append(fault)
+    for learner, learner_faults in faults_by_learner.items():
+        count = _count_concurrent(learner_faults, config, run_ns)
+        check_concurrent_faults(learner, count, advice="make them rarer or shorter")
 
 
 def check_concurrent_faults(learner: int, count: int, advice: str) -> None:
-    check_total(f"faults would act on L{learner} at once", count, CONCURRENT_FAULTS_MAX, "faults", advice)
+    """Raise `ConfigError` if too many faults would act on a learner at once.
+
+    Parameters
+    ----------
+    count
+        The largest number of its faults at one time.
+    advice
+        The remedy, for the error's message.
+    """
+    check_total(f"faults would act on L{learner} at once", count, CONCURRENT_FAULTS_MAX, key="faults", advice=advice)
 
 
 def check_added_learners(added: float, config: RunConfig, key: str) -> None:
+    """Raise `ConfigError` if a run would grow beyond the range of the setting ``learners``.
+
+    Parameters
+    ----------
+    added
+        The number of learners that join those of ``config``.
+    key
+        The argument that the error blames.
+    """
     check_total("learners with those that are added", config.learners + added, int(SETTINGS["learners"].high), key)
-
-
-def _count_injections(fault: Fault, run_ns: float) -> int:
-    if fault.every_ns <= 0:
-        return 1
-    return fault.times or math.ceil(run_ns / fault.every_ns)
 
 
 def needs_counted_tokens(config: RunConfig) -> bool:
@@ -63,20 +84,31 @@ def needs_counted_tokens(config: RunConfig) -> bool:
 
 
 def _estimate_run_ns(config: RunConfig, run_s: float | None) -> float:
-    if run_s is None and needs_counted_tokens(config):
-        return RUN_NS_MIN
+    """Return the time for which endless repetitions count: the run's length, from `RUN_NS_MIN` to `ENDLESS_NS`."""
     if run_s is None:
-        steps = estimate_steps(config, step_tokens(config) if plans_tokens(config) else None)
-        run_s = math.inf if steps is None else steps * config.virtual.step_s
+        if needs_counted_tokens(config):
+            return RUN_NS_MIN
+        tokens_per_step = step_tokens(config) if plans_tokens(config) else None
+        steps = estimate_steps(config, tokens_per_step)
+        if steps is None:
+            return ENDLESS_NS
+        run_s = steps * config.virtual.step_s
     return min(max(run_s * SECOND, RUN_NS_MIN), ENDLESS_NS)
 
 
+def _count_injections(fault: Fault, run_ns: float) -> int:
+    """Return how often a fault is injected. One that repeats without an end does so for ``run_ns``."""
+    if fault.every_ns <= 0:
+        return 1
+    return fault.times or math.ceil(run_ns / fault.every_ns)
+
+
 def _count_concurrent(faults: Sequence[Fault], config: RunConfig, run_ns: float) -> int:
-    """Return the most of a learner's faults that act at once, if its steps take their nominal time."""
+    """Return the largest number of a learner's faults that act at once, if its steps take their nominal time."""
     step_ns = config.virtual.step_s * SECOND
     injections = [(start_ns, fault) for fault in faults for start_ns in _estimate_starts_ns(fault, config, run_ns)]
-    used_up_ns: dict[str, float] = defaultdict(float)
-    ends_ns: list[float] = []
+    used_up_ns: dict[str, float] = defaultdict(float)  # by kind: when the faults so far have had all their effects
+    ends_ns: list[float] = []  # a heap, of the faults in progress
     peak = 0
     for start_ns, fault in sorted(injections, key=itemgetter(0)):
         end_ns = start_ns + (fault.for_ns or ENDLESS_NS)
@@ -91,8 +123,12 @@ def _count_concurrent(faults: Sequence[Fault], config: RunConfig, run_ns: float)
 
 
 def _estimate_starts_ns(fault: Fault, config: RunConfig, run_ns: float) -> Iterator[float]:
+    """Yield the time of each injection of a fault, if steps take their nominal time."""
     first_ns: float = fault.at_ns
-    if fault.is_tied:
-        steps = fault.at_round if fault.at_round >= 0 else fault.at_merge * config.sync_interval / config.fragments
+    if fault.at_round >= 0:
+        first_ns = fault.at_round * config.virtual.step_s * SECOND
+    elif fault.at_merge >= 0:
+        steps = fault.at_merge * config.sync_interval / config.fragments
         first_ns = steps * config.virtual.step_s * SECOND
-    return (first_ns + repetition * fault.every_ns for repetition in range(_count_injections(fault, run_ns)))
+    for repetition in range(_count_injections(fault, run_ns)):
+        yield first_ns + repetition * fault.every_ns

@@ -1,14 +1,31 @@
-"""Faults: when each is injected, what it does, and how it ends."""
+"""The part of the supervisor that injects faults when they are due, and ends them.
+
+A planned fault waits for its time, or for the syncer to reach its round, merge or state of a round. Its injection gives
+it the run's next number, starts its effect, and is recorded as FAULT_INJECTED. An effect that lasts ends with a record
+FAULT_ENDED. Like the rest of the supervisor, the injector does no I/O: it only queues actions.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from workbench.faults.active import ActiveFault, ActiveFaults, seeded
-from workbench.faults.kinds import DOWN, FAULTS, FOR, HANG, LATER, PREEMPT, PROCESS_ENDED, Fault, ended, injected
-from workbench.faults.plan import RemainingPlan, has_passed, planned_words
+from workbench.faults.kinds import (
+    DOWN,
+    ENDING_KINDS,
+    FAULTS,
+    HANG,
+    LATER,
+    PREEMPT,
+    PROCESS_ENDED,
+    ROSTER_KINDS,
+    Fault,
+    build_ended_columns,
+    injected,
+)
+from workbench.faults.plan import RemainingPlan, has_passed, has_reached_tie, planned_words
 from workbench.protocol.records import Kind
 from workbench.supervisor import events as ev
 from workbench.supervisor.events import NEVER, ManagedProcess
@@ -17,228 +34,321 @@ if TYPE_CHECKING:
     from workbench.supervisor.machine import Supervisor
 
 
+class _OpenFault(NamedTuple):
+    """A fault that has still to end. ``process_number`` tells which of its target's processes it has suspended."""
+
+    fault: Fault
+    began_ns: int
+    process_number: int | None = None
+
+
 class FaultInjector:
-    """Planned and requested faults."""
+    """The supervisor's handlers for planned and requested faults.
+
+    Attributes
+    ----------
+    acting
+        The faults in progress on the learners' links and steps.
+    waiting
+        The faults that wait for a round, a number of merges, or a state of a round.
+    late
+        The fault ``late`` of each learner that is to start after the others.
+    injections
+        The number of the last fault. Faults are numbered from 1 in the order of their records.
+    effect
+        Whether the last injected fault has found its target.
+    skipped
+        A description of each fault that came due while nothing ran.
+    """
 
     def __init__(self, core: Supervisor) -> None:
         self._core = core
-        self.acting = ActiveFaults()  # on learners' links and steps, now
-        self.waiting: list[Fault] = []  # for a round, a state of one, or a merge
-        self.late: dict[int, Fault] = {}  # learners that start later than the others
-        self.held: dict[int, int] = {}  # the same in a resumed run: when [ns]
-        self.injections = 0  # number of the last fault
-        self.effect = False  # whether the last fault had a target
-        self.skipped: list[str] = []  # faults that came due while nothing ran
-        self._timed: list[Fault] = []
-        self._outages = 0  # repeated ones, which act under negative numbers
-        self._began = False
-        self._zero_ns: int | None = None
-        self._open: dict[int, tuple[ActiveFault, int, int]] = {}
+        self.acting = ActiveFaults()
+        self.waiting: list[Fault] = []
+        self.late: dict[int, Fault] = {}
+        self.injections = 0
+        self.effect = False
+        self.skipped: list[str] = []
+        self._late_starts_ns: dict[int, int] = {}  # by learner, if its fault ``late`` was injected before a resume
+        self._unscheduled: list[Fault] = []  # faults with a time, until the plan begins
+        self._repeated_outages = 0
+        self._has_begun = False
+        self._zero_ns: int | None = None  # the time from which the plan's times count
+        self._open: dict[int, _OpenFault] = {}  # by number
 
-    # the plan
+    # The plan
 
     def plan(self, faults: Iterable[Fault]) -> None:
+        """Add faults to the plan, each to wait for its trigger."""
         for fault in faults:
             if fault.kind == "late":
                 self.late[fault.learner] = fault
             elif fault.is_tied:
                 self.waiting.append(fault)
-            elif self._began:
+            elif self._has_begun:
                 self._schedule(fault)
             else:
-                self._timed.append(fault)
+                self._unscheduled.append(fault)
 
     def begin(self, zero_ns: int | None) -> None:
-        """Start the plan, or continue it in a resumed run: faults that came due meanwhile are skipped."""
-        if self._began:
+        """Schedule the planned faults that have a time, and skip those whose time has passed.
+
+        Their times count from ``zero_ns``, or from now if that is None. A resumed run keeps the zero that it had.
+        """
+        if self._has_begun:
             return
-        self._began = True
+        self._has_begun = True
+        now = self._core.now
         if self._zero_ns is None:
-            self._zero_ns = self._core.now if zero_ns is None else zero_ns
-        timed = self._timed
-        self._timed = []
-        for fault in timed:
-            if self._zero_ns + fault.at_ns < self._core.now:
+            self._zero_ns = now if zero_ns is None else zero_ns
+
+        for fault in self._unscheduled:
+            if self._zero_ns + fault.at_ns < now:
                 self._skip(fault)
             else:
                 self._schedule(fault)
+        self._unscheduled.clear()
 
     def _schedule(self, fault: Fault) -> None:
-        self._core.wake_at((self._zero_ns or 0) + fault.at_ns, ev.FaultDue(fault))
+        assert self._zero_ns is not None
+        self._core.wake_at(self._zero_ns + fault.at_ns, ev.FaultDue(fault))
 
     def go_on(self, rest: RemainingPlan, merges: int, round_: int) -> None:
-        """Resume the rest of a plan: faults not yet injected are still to come, lasting ones act on."""
-        now = self._core.now
+        """Continue the plan of a resumed run. Faults that came due while nothing ran are skipped.
+
+        Parameters
+        ----------
+        rest
+            The faults that are still to come, and those that were in progress.
+        merges, round_
+            The number of merges and the round after which the run continues.
+        """
         self.injections = rest.injections
         if self._zero_ns is None and rest.began_ns >= 0:
             self._zero_ns = rest.began_ns
+
         to_come = []
         for fault in rest.to_come:
-            if self._zero_ns is not None and has_passed(fault, now - self._zero_ns, merges, round_):
+            if self._zero_ns is not None and has_passed(fault, self._core.now - self._zero_ns, merges, round_):
                 self._skip(fault)
             else:
                 to_come.append(fault)
         self.plan(to_come)
+
         for number, fault, began_ns in rest.acting:
             if fault.kind == "late":
-                self.held[fault.learner] = began_ns + fault.for_ns
+                self._late_starts_ns[fault.learner] = began_ns + fault.for_ns
             else:
-                self._last(ActiveFault(number, fault), began_ns)
+                self._begin_lasting_fault(ActiveFault(number, fault), began_ns)
                 self.end_hangs(fault.learner)  # a resumed run has new processes
 
     def progress(self, merges: int, round_: int, states: frozenset[int]) -> None:
-        """Inject the first fault whose round, state or merge has come, then look for the next."""
+        """Inject the first waiting fault that the syncer's progress triggers.
+
+        The same event is then queued again for the next fault, so that it comes after the actions of this one.
+
+        Parameters
+        ----------
+        merges
+            The number of merges so far.
+        round_
+            The last round that has opened.
+        states
+            The `RoundState` of each round in flight, where these are known.
+        """
         for fault in self.waiting:
-            if fault.at_round >= 0:
-                come = round_ >= fault.at_round
-            else:
-                come = merges >= fault.at_merge if fault.at_merge >= 0 else fault.round_state in states
-            if come:
+            is_due = has_reached_tie(fault, merges, round_) if fault.is_tied else fault.round_state in states
+            if is_due:
                 self.waiting.remove(fault)
                 self.inject(fault)
                 self._core.wake_at(None, ev.SyncerProgressed(merges, round_, states))
                 return
 
     def first_start(self, managed: ManagedProcess) -> None:
-        """Start a learner with the run, or later if a fault says so."""
+        """Start a learner with the run, or later if it has the fault ``late``."""
         core = self._core
+        start_ns = self._late_starts_ns.get(managed.learner)
+        if start_ns is not None:
+            core.wake_at(max(core.now, start_ns), ev.StartDue(managed, managed.number))
+            return
+
         late = self.late.get(managed.learner)
-        if managed.learner in self.held:
-            core.wake_at(max(core.now, self.held[managed.learner]), ev.StartDue(managed, managed.number))
-        elif late is None or not self.inject(late):
+        is_delayed = late is not None and self.inject(late)
+        if not is_delayed:
             core.starts.start(managed)
 
-    # injection
+    # Injection
 
     def due(self, fault: Fault) -> None:
-        """Inject a fault, or let it wait for a state of a round."""
+        """Inject a fault whose time has come, or let it wait for its state of a round if it has one."""
         if fault.round_state < 0:
             self.inject(fault)
         else:
             self.waiting.append(fault)
 
     def inject(self, fault: Fault) -> bool:
-        """Inject a fault now; on a target that is gone it is recorded as without effect."""
+        """Inject and record a fault now. Return whether it has an effect, which it lacks if its target is gone."""
         core = self._core
         self.injections += 1
         seed = seeded(fault, self.injections, core.seed)
         active = ActiveFault(self.injections, replace(fault, seed=seed))
-        self.effect = not core.ending.finished and self._act(active, core.now)
+        self.effect = not core.ending.finished and self._start_effect(active, core.now)
         # Misses are recorded too: a resume counts the records to find what is left of the plan.
         core.record(Kind.FAULT_INJECTED, **injected(fault, active.number, core.now, self.effect))
-        self._schedule_repeat(fault)
+        self._schedule_repetition(fault)
         return self.effect
 
     def _skip(self, fault: Fault) -> None:
         """Record a fault that came due while nothing ran, without injecting it."""
         self.injections += 1
-        columns = injected(fault, self.injections, self._core.now, False, skipped=True)
+        columns = injected(fault, self.injections, self._core.now, effect=False, skipped=True)
         self._core.record(Kind.FAULT_INJECTED, **columns)
         self.skipped.append(planned_words(fault))
-        self._schedule_repeat(fault)
+        self._schedule_repetition(fault)
 
-    def _schedule_repeat(self, fault: Fault) -> None:
-        if fault.every_ns and fault.times != 1 and not self._core.ending.finished:
-            later = replace(fault, at_round=-1, at_merge=-1, times=max(0, fault.times - 1))
-            self._core.wake_at(self._core.now + fault.every_ns, ev.FaultDue(later))
-
-    def _act(self, acting: ActiveFault, began_ns: int, used: int = 0) -> bool:
-        """Start a fault's effect; return whether its target was there."""
+    def _schedule_repetition(self, fault: Fault) -> None:
+        """Schedule the next injection of a repeated fault. It is due by time, even if the first was due at a round."""
         core = self._core
-        fault = acting.fault
-        row = FAULTS[acting.fault.kind]
+        if fault.every_ns and fault.times != 1 and not core.ending.finished:
+            times_left = max(0, fault.times - 1)  # 0, for no end, stays 0
+            repetition = replace(fault, at_round=-1, at_merge=-1, times=times_left)
+            core.wake_at(core.now + fault.every_ns, ev.FaultDue(repetition))
+
+    def take_up(self, fault: Fault, began_ns: int, effect: bool, used: int) -> None:
+        """Restore a fault that was injected and recorded before this supervisor started, with what is left of it.
+
+        Parameters
+        ----------
+        began_ns
+            The time of its injection.
+        effect
+            Whether it found its target then.
+        used
+            The number of its ``count`` effects that it has had.
+        """
+        self.injections += 1
+        acts_only_once = fault.kind in (*ROSTER_KINDS, *ENDING_KINDS, "late")
+        if effect and not acts_only_once and not self._is_over(fault, began_ns) and used < fault.count:
+            self._start_effect(ActiveFault(self.injections, fault), began_ns, used)
+
+    def repeat_outage(self, fault: Fault) -> None:
+        """Let a fault stand in for a recorded outage, from its ``at_ns`` on, for the rest of its time.
+
+        That outage had no record of a fault, so this one gets none either. A negative number marks it.
+        """
+        self._repeated_outages += 1
+        if not self._is_over(fault, fault.at_ns) and not self._core.ending.finished:
+            self._start_effect(ActiveFault(-self._repeated_outages, fault), fault.at_ns)
+
+    def _is_over(self, fault: Fault, began_ns: int) -> bool:
+        """Return whether a fault has a duration, and that has passed."""
+        return fault.for_ns != 0 and began_ns + fault.for_ns <= self._core.now
+
+    # Effects
+
+    def _start_effect(self, active: ActiveFault, began_ns: int, used: int = 0) -> bool:
+        """Start a fault's effect, of which it has had ``used`` already. Return whether its target was there."""
+        core = self._core
+        fault = active.fault
+        row = FAULTS[fault.kind]
         if row.acts_on == "roster":
             has_target = core.syncer.alive and not core.refuses(fault)
             core.do(ev.ChangeRoster(fault))
             return has_target
         if core.standalone and fault.learner >= 0:
             return False
+
+        # A fault on a link, and a late start, need no living process.
         target = core.target(fault)
         if row.acts_on == "link" and (target is None or target.state not in ("ended", "failed")):
-            self._last(acting, began_ns)
-        elif target is None:
+            self._begin_lasting_fault(active, began_ns)
+            return True
+        if target is None:
             return False
-        elif LATER in row.parameters:
+        if LATER in row.parameters:
             core.wake_at(core.now + fault.for_ns, ev.StartDue(target, target.number))
-        elif not target.alive:
+            return True
+        if not target.alive:
             return False
-        elif row.acts_on == "steps":
-            self._last(acting, began_ns)
+
+        if row.acts_on == "steps":
+            self._begin_lasting_fault(active, began_ns)
         elif row.acts_on == "numbers":
-            self._open[acting.number] = acting, began_ns, target.number
-            core.do(ev.InjectFault(target, acting, used))
+            self._open[active.number] = _OpenFault(fault, began_ns)
+            core.do(ev.InjectFault(target, active, used))
         elif DOWN in row.parameters:
-            core.starts.expect_end(target, core.now + fault.for_ns if fault.for_ns else NEVER)
-            if fault.kind == "exit":
-                core.do(ev.InjectFault(target, acting))
-            else:
-                core.do(ev.SignalProcess(target, "SIGTERM" if fault.kind == PREEMPT else "SIGKILL"))
+            self._end_process(target, active)
         else:
-            self._open[acting.number] = acting, began_ns, target.number
-            target.stops += 1
-            if target.stops == 1:
-                core.do(ev.SignalProcess(target, "SIGSTOP"))
-            core.wake_at(began_ns + fault.for_ns, ev.FaultEnded(acting.number))
+            self._suspend_process(target, active, began_ns)
         return True
 
-    def _last(self, acting: ActiveFault, began_ns: int) -> None:
-        """Have a fault act until its time is over, it is used up, or its learner is healed."""
+    def _begin_lasting_fault(self, active: ActiveFault, began_ns: int) -> None:
+        """Have a fault act on a link or on steps until its time is over, it is used up, or its learner is healed."""
         core = self._core
-        fault = acting.fault
-        self._open[acting.number] = acting, began_ns, 0
-        self.acting.begin(acting)
-        self._publish_link_faults(fault.learner)
+        fault = active.fault
+        self._open[active.number] = _OpenFault(fault, began_ns)
+        self.acting.begin(active)
+        self._publish_faults(fault.learner)
         if fault.for_ns:
-            core.wake_at(max(core.now, began_ns + fault.for_ns), ev.FaultEnded(acting.number))
+            core.wake_at(max(core.now, began_ns + fault.for_ns), ev.FaultEnded(active.number))
 
-    def take_up(self, fault: Fault, began_ns: int, effect: bool, used: int) -> None:
-        """Continue a fault that was injected before this machine's time, with what is left of it."""
-        row = FAULTS[fault.kind]
-        self.injections += 1
-        is_over = fault.for_ns and began_ns + fault.for_ns <= self._core.now
-        at_once = row.acts_on == "roster" or row.parameters in ((DOWN,), (LATER,))
-        if effect and not (is_over or at_once) and used < fault.count:
-            self._act(ActiveFault(self.injections, fault), began_ns, used)
+    def _end_process(self, target: ManagedProcess, active: ActiveFault) -> None:
+        """End a process. The next one starts after the fault's duration, or never if that is 0."""
+        core = self._core
+        fault = active.fault
+        restart_ns = core.now + fault.for_ns if fault.for_ns else NEVER
+        core.starts.expect_end(target, restart_ns)
+        if fault.kind == "exit":
+            core.do(ev.InjectFault(target, active))
+        else:
+            core.do(ev.SignalProcess(target, "SIGTERM" if fault.kind == PREEMPT else "SIGKILL"))
 
-    def repeat_outage(self, fault: Fault) -> None:
-        """Let a fault act for the rest of its time without a record, as the outage that it stands for had none."""
-        self._outages += 1
-        is_over = fault.for_ns and fault.at_ns + fault.for_ns <= self._core.now
-        if not is_over and not self._core.ending.finished:
-            self._act(ActiveFault(-self._outages, fault), fault.at_ns)
+    def _suspend_process(self, target: ManagedProcess, active: ActiveFault, began_ns: int) -> None:
+        """Suspend a process for the fault's duration. ``target.stops`` counts the suspensions that overlap."""
+        self._open[active.number] = _OpenFault(active.fault, began_ns, process_number=target.number)
+        target.stops += 1
+        if target.stops == 1:
+            self._core.do(ev.SignalProcess(target, "SIGSTOP"))
+        self._core.wake_at(began_ns + active.fault.for_ns, ev.FaultEnded(active.number))
 
-    # ends
+    def _publish_faults(self, learner: int) -> None:
+        """Have the driver pass on the present faults of a learner's link and steps."""
+        self._core.do(ev.SetLinkFaults(learner, self.acting.of(learner)))
+
+    # Ends
 
     def over(self, number: int, why: str) -> None:
-        """End a fault, unless that has happened; a process that it suspended continues, if no other one does that."""
+        """End a fault, unless it has ended already, and record ``why``.
+
+        A process that it has suspended continues, unless another fault suspends it too.
+        """
         if number not in self._open:
             return
         core = self._core
-        acting, began_ns, start = self._open.pop(number)
-        fault = acting.fault
-        target = core.target(acting.fault)
-        row = FAULTS[fault.kind]
-        suspended = target if row.acts_on == "process" and FOR in row.parameters else None
+        fault, began_ns, process_number = self._open.pop(number)
+
+        suspended = None
+        if process_number is not None:
+            suspended = core.target(fault)
         if suspended is not None:
-            if suspended.number != start or not suspended.alive:
+            if suspended.number != process_number or not suspended.alive:  # the process has ended meanwhile
                 return
             suspended.stops -= 1
+
         if self.acting.end(fault.learner, number) is not None:
-            self._publish_link_faults(fault.learner)
-        if number > 0:
-            core.record(Kind.FAULT_ENDED, **ended(fault, number, began_ns, core.now, why))
+            self._publish_faults(fault.learner)
+        if number > 0:  # a repeated outage has no records
+            core.record(Kind.FAULT_ENDED, **build_ended_columns(fault, number, began_ns, core.now, why))
         if suspended is not None and not suspended.stops:
             core.do(ev.SignalProcess(suspended, "SIGCONT"))
 
     def heal(self, learner: int) -> None:
-        for acting in self.acting.of(learner):
-            self.over(acting.number, "healed")
+        """End all faults on a learner's link and steps."""
+        for active in self.acting.of(learner):
+            self.over(active.number, "healed")
 
     def end_hangs(self, learner: int) -> None:
         """End the hangs of a learner whose process is gone."""
-        for acting in self.acting.of(learner):
-            if acting.fault.kind == HANG:
-                self.over(acting.number, PROCESS_ENDED)
-
-    def _publish_link_faults(self, learner: int) -> None:
-        self._core.do(ev.SetLinkFaults(learner, self.acting.of(learner)))
+        for active in self.acting.of(learner):
+            if active.fault.kind == HANG:
+                self.over(active.number, PROCESS_ENDED)

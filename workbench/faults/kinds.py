@@ -1,17 +1,17 @@
-"""Faults to inject: one table of their kinds, for real processes and for virtual time.
+"""The kinds of fault, in one table for real processes and for virtual time, and the records of their injection.
 
-They are not part of the protocol: the state machines of learner and syncer do not know them. The supervisor injects and
-records them. Scenarios, ``--chaos``, forms, storms and ``docs/faults/fault-kinds.md`` are made from the table.
+Faults are not part of the protocol: the state machines of learner and syncer do not know them. The supervisor injects
+and records them. Scenarios, ``--chaos``, forms, storms and ``docs/faults/fault-kinds.md`` are made from the table.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal, NamedTuple
 
 from workbench.protocol.details import Detail
-from workbench.protocol.records import SYNCER, Record, RecordColumns, label_of, learner_of, process_of
+from workbench.protocol.records import SYNCER, Record, RecordColumns, learner_of, process_of
 
 TO_SYNCER = 0
 TO_LEARNER = 1
@@ -32,228 +32,336 @@ PROCESS_ENDED = "process_ended"
 
 
 class FaultParameter(NamedTuple):
-    """One value of a fault; the type of the default is that of all values."""
+    """A value that a user can give for a fault.
 
-    key: str  # name in scenarios and forms; those in seconds end with ``_s``
-    field: str  # name in `Fault`, where times are in nanoseconds
+    Attributes
+    ----------
+    key
+        Its name in scenarios and forms. A time is in seconds there, and its name ends with ``_s``.
+    field
+        Its name in `Fault`, where a time is in nanoseconds.
+    usual
+        Its default, in the unit of ``key``. Every value must have the type of the default.
+    low, high
+        The range of a number, with both ends included.
+    """
+
+    key: str
+    field: str
     usual: float | int | bool | str
-    low: float = 0.0  # range of a number
+    low: float = 0.0
     high: float = 1e9
 
 
-FOR = FaultParameter("for_s", "for_ns", 3.0)
-DOWN = FaultParameter("down_s", "for_ns", 3.0)
-LATER = FaultParameter("start_s", "for_ns", 3.0)
-FACTOR = FaultParameter("factor", "factor", 3.0, 1.0)
-DELAY = FaultParameter("delay_s", "delay_ns", 0.2)
-JITTER = FaultParameter("jitter_s", "jitter_ns", 0.0)
-SHARE = FaultParameter("share", "share", 0.3, 0.0, 1.0)
-KEPT = FaultParameter("share", "share", 0.5, 0.0, 1.0)
-SPEED = FaultParameter("bytes_per_s", "bytes_per_s", 1e6, 1.0, 1e15)
-COUNT = FaultParameter("count", "count", 1, 1)
-PERSISTENT = FaultParameter("persistent", "persistent", False)
-PART = FaultParameter("part", "part", CONTRIBUTION)
-SEED = FaultParameter("seed", "seed", -1, 0, 2**62)
+FOR = FaultParameter(key="for_s", field="for_ns", usual=3.0)
+DOWN = FaultParameter(key="down_s", field="for_ns", usual=3.0)
+LATER = FaultParameter(key="start_s", field="for_ns", usual=3.0)
+FACTOR = FaultParameter(key="factor", field="factor", usual=3.0, low=1.0)
+DELAY = FaultParameter(key="delay_s", field="delay_ns", usual=0.2)
+JITTER = FaultParameter(key="jitter_s", field="jitter_ns", usual=0.0)
+SHARE = FaultParameter(key="share", field="share", usual=0.3, high=1.0)  # a probability
+KEPT = FaultParameter(key="share", field="share", usual=0.5, high=1.0)  # the share of a batch that is left
+SPEED = FaultParameter(key="bytes_per_s", field="bytes_per_s", usual=1e6, low=1.0, high=1e15)
+COUNT = FaultParameter(key="count", field="count", usual=1, low=1)
+PERSISTENT = FaultParameter(key="persistent", field="persistent", usual=False)
+PART = FaultParameter(key="part", field="part", usual=CONTRIBUTION)
+SEED = FaultParameter(key="seed", field="seed", usual=-1, low=0, high=2**62)
 
 
 class FaultKind(NamedTuple):
-    """Kind of fault.
+    """A kind of fault.
 
     Its parameters determine its end: with `DOWN` the start of another process, with `COUNT` the last effect, with `FOR`
     a time. Healing a learner ends its faults on link and steps earlier. For those faults the parameters define the
     effect, too: each has the same effect in all kinds.
+
+    Attributes
+    ----------
+    does
+        A description in one line, for users.
+    acts_on
+        The thing that it disturbs. The effects on ``numbers`` are in `workbench.algorithms.corruption`, and the
+        ``roster`` is the set of learners.
+    parameters
+        The values that a user can give, beside the target and the time.
+    targets
+        The role of its target; empty if it needs none.
+    loses
+        The directions of a link in which it loses messages: the next `COUNT`, a `SHARE`, or else all.
+    drawn
+        Whether ``--chaos`` can draw it.
+    common
+        Whether the storm of the live page can draw it.
     """
 
-    does: str  # description in one line
-    acts_on: Literal["process", "steps", "link", "numbers", "roster"]  # numbers: `workbench.algorithms.corruption`
+    does: str
+    acts_on: Literal["process", "steps", "link", "numbers", "roster"]
     parameters: tuple[FaultParameter, ...] = ()
     targets: Literal["learner", "syncer", ""] = "learner"
-    loses: tuple[int, ...] = ()  # directions of a link that lose messages: the next `COUNT`, a `SHARE`, or else all
-    drawn: bool = True  # available for ``--chaos``
-    common: bool = False  # available for the storm of the live page
+    loses: tuple[int, ...] = ()
+    drawn: bool = True
+    common: bool = False
 
 
 FAULTS = {
     "kill": FaultKind(
-        "a learner is killed with SIGKILL; a new process starts after `down_s` (never, if 0)",
-        "process",
-        (DOWN,),
+        does="a learner is killed with SIGKILL; a new process starts after `down_s` (never, if 0)",
+        acts_on="process",
+        parameters=(DOWN,),
         common=True,
     ),
-    "stall": FaultKind("a learner is paused with SIGSTOP for `for_s`", "process", (FOR,), common=True),
+    "stall": FaultKind(
+        does="a learner is paused with SIGSTOP for `for_s`", acts_on="process", parameters=(FOR,), common=True
+    ),
     "slow": FaultKind(
-        "steps of a learner take `factor` times as long for `for_s` (until healed, if 0)",
-        "steps",
-        (FOR, FACTOR),
+        does="steps of a learner take `factor` times as long for `for_s` (until healed, if 0)",
+        acts_on="steps",
+        parameters=(FOR, FACTOR),
         common=True,
     ),
     HANG: FaultKind(
-        "a learner's step blocks for `for_s` (until healed, if 0), while its heartbeats go on; "
+        does="a learner's step blocks for `for_s` (until healed, if 0), while its heartbeats go on; "
         "the fault ends with the process, which is restarted if it outlasts the limit for a hung one",
-        "steps",
-        (FOR,),
+        acts_on="steps",
+        parameters=(FOR,),
         common=True,
     ),
     "shrink": FaultKind(
-        "a learner's batch shrinks to the fraction `share` of its size for `for_s` (until healed, if 0)",
-        "steps",
-        (FOR, KEPT),
+        does="a learner's batch shrinks to the fraction `share` of its size for `for_s` (until healed, if 0)",
+        acts_on="steps",
+        parameters=(FOR, KEPT),
     ),
     "exit": FaultKind(
-        "a learner exits with code 1; a new process starts after `down_s` (never, if 0)", "process", (DOWN,)
+        does="a learner exits with code 1; a new process starts after `down_s` (never, if 0)",
+        acts_on="process",
+        parameters=(DOWN,),
     ),
     "preempt": FaultKind(
-        "a learner gets SIGTERM, and leaves once its work is merged; a new process starts `down_s` after the signal "
-        "(never, if 0), but not before that",
-        "process",
-        (DOWN,),
+        does="a learner gets SIGTERM, and leaves once its work is merged; a new process starts `down_s` after the "
+        "signal (never, if 0), but not before that",
+        acts_on="process",
+        parameters=(DOWN,),
     ),
-    "late": FaultKind("a learner's first process starts only after `start_s`", "process", (LATER,), drawn=False),
+    "late": FaultKind(
+        does="a learner's first process starts only after `start_s`",
+        acts_on="process",
+        parameters=(LATER,),
+        drawn=False,
+    ),
     "cut": FaultKind(
-        "all messages to and from a learner are lost for `for_s` (until healed, if 0)",
-        "link",
-        (FOR,),
+        does="all messages to and from a learner are lost for `for_s` (until healed, if 0)",
+        acts_on="link",
+        parameters=(FOR,),
         loses=BOTH,
         common=True,
     ),
     "cut_up": FaultKind(
-        "only messages to the syncer are lost for `for_s` (until healed, if 0)", "link", (FOR,), loses=(TO_SYNCER,)
+        does="only messages to the syncer are lost for `for_s` (until healed, if 0)",
+        acts_on="link",
+        parameters=(FOR,),
+        loses=(TO_SYNCER,),
     ),
     "cut_down": FaultKind(
-        "only messages to the learner are lost for `for_s` (until healed, if 0)", "link", (FOR,), loses=(TO_LEARNER,)
+        does="only messages to the learner are lost for `for_s` (until healed, if 0)",
+        acts_on="link",
+        parameters=(FOR,),
+        loses=(TO_LEARNER,),
     ),
-    "lose_up": FaultKind("the next `count` messages to the syncer are lost", "link", (COUNT,), loses=(TO_SYNCER,)),
-    "lose_down": FaultKind("the next `count` messages to the learner are lost", "link", (COUNT,), loses=(TO_LEARNER,)),
+    "lose_up": FaultKind(
+        does="the next `count` messages to the syncer are lost", acts_on="link", parameters=(COUNT,), loses=(TO_SYNCER,)
+    ),
+    "lose_down": FaultKind(
+        does="the next `count` messages to the learner are lost",
+        acts_on="link",
+        parameters=(COUNT,),
+        loses=(TO_LEARNER,),
+    ),
     "delay": FaultKind(
-        "messages of a learner take `delay_s` longer each way, give or take `jitter_s`, for `for_s` "
+        does="messages of a learner take `delay_s` longer each way, give or take `jitter_s`, for `for_s` "
         "(until healed, if 0)",
-        "link",
-        (FOR, DELAY, JITTER, SEED),
+        acts_on="link",
+        parameters=(FOR, DELAY, JITTER, SEED),
         common=True,
     ),
     "loss": FaultKind(
-        "each message of a learner is lost with probability `share`, for `for_s` (until healed, if 0)",
-        "link",
-        (FOR, SHARE, SEED),
+        does="each message of a learner is lost with probability `share`, for `for_s` (until healed, if 0)",
+        acts_on="link",
+        parameters=(FOR, SHARE, SEED),
         loses=BOTH,
         common=True,
     ),
     "bandwidth": FaultKind(
-        "fragments of a learner travel at `bytes_per_s` each way for `for_s` (until healed, if 0); "
+        does="fragments of a learner travel at `bytes_per_s` each way for `for_s` (until healed, if 0); "
         "control messages are not limited",
-        "link",
-        (FOR, SPEED),
+        acts_on="link",
+        parameters=(FOR, SPEED),
     ),
     "nan": FaultKind(
-        "the next `count` contributions of a learner hold a NaN", "numbers", (COUNT, PERSISTENT, PART), common=True
+        does="the next `count` contributions of a learner hold a NaN",
+        acts_on="numbers",
+        parameters=(COUNT, PERSISTENT, PART),
+        common=True,
     ),
     "inf": FaultKind(
-        "the next `count` contributions of a learner hold an infinity", "numbers", (COUNT, PERSISTENT, PART)
+        does="the next `count` contributions of a learner hold an infinity",
+        acts_on="numbers",
+        parameters=(COUNT, PERSISTENT, PART),
     ),
     "bits": FaultKind(
-        "bits flip in the next `count` contributions of a learner, before they are encoded",
-        "numbers",
-        (COUNT, PERSISTENT, PART, SEED),
+        does="bits flip in the next `count` contributions of a learner, before they are encoded",
+        acts_on="numbers",
+        parameters=(COUNT, PERSISTENT, PART, SEED),
     ),
     "miscompute": FaultKind(
-        "silent data corruption: with probability `share`, one bit flips in the result of a learner's step, "
+        does="silent data corruption: with probability `share`, one bit flips in the result of a learner's step, "
         "until that has happened `count` times",
-        "numbers",
-        (COUNT, SHARE, PART._replace(usual=RESULT), SEED),
+        acts_on="numbers",
+        parameters=(COUNT, SHARE, PART._replace(usual=RESULT), SEED),
     ),
     "scale": FaultKind(
-        "the next `count` updates of a learner are multiplied by `factor`",
-        "numbers",
-        (COUNT, FACTOR._replace(usual=10.0, low=-1e9), PERSISTENT),
+        does="the next `count` updates of a learner are multiplied by `factor`",
+        acts_on="numbers",
+        parameters=(COUNT, FACTOR._replace(usual=10.0, low=-1e9), PERSISTENT),
     ),
     "flip": FaultKind(
-        "the next `count` updates of a learner have the opposite sign", "numbers", (COUNT, PERSISTENT), common=True
+        does="the next `count` updates of a learner have the opposite sign",
+        acts_on="numbers",
+        parameters=(COUNT, PERSISTENT),
+        common=True,
     ),
     "random": FaultKind(
-        "the next `count` updates of a learner are replaced by noise of the same norm",
-        "numbers",
-        (COUNT, PERSISTENT, SEED),
+        does="the next `count` updates of a learner are replaced by noise of the same norm",
+        acts_on="numbers",
+        parameters=(COUNT, PERSISTENT, SEED),
     ),
     "corrupt": FaultKind(
-        "bytes of the next `count` contributions of a learner are corrupted after encoding", "numbers", (COUNT, SEED)
+        does="bytes of the next `count` contributions of a learner are corrupted after encoding",
+        acts_on="numbers",
+        parameters=(COUNT, SEED),
     ),
-    "shape": FaultKind("the next `count` contributions of a learner lack their last element", "numbers", (COUNT,)),
-    "add": FaultKind("a new learner joins the run, with the next id", "roster", targets="", drawn=False),
-    "remove": FaultKind("a learner leaves permanently", "roster", drawn=False),
+    "shape": FaultKind(
+        does="the next `count` contributions of a learner lack their last element",
+        acts_on="numbers",
+        parameters=(COUNT,),
+    ),
+    "add": FaultKind(does="a new learner joins the run, with the next id", acts_on="roster", targets="", drawn=False),
+    "remove": FaultKind(does="a learner leaves permanently", acts_on="roster", drawn=False),
     "kill_syncer": FaultKind(
-        "the syncer is killed with SIGKILL, and restarts after `down_s`",
-        "process",
-        (DOWN,),
+        does="the syncer is killed with SIGKILL, and restarts after `down_s`",
+        acts_on="process",
+        parameters=(DOWN,),
         targets="syncer",
         drawn=False,
     ),
     "stall_syncer": FaultKind(
-        "the syncer is paused with SIGSTOP for `for_s`", "process", (FOR,), targets="syncer", drawn=False
+        does="the syncer is paused with SIGSTOP for `for_s`",
+        acts_on="process",
+        parameters=(FOR,),
+        targets="syncer",
+        drawn=False,
     ),
 }
-"""Kinds of fault."""
+"""Kinds of fault, by name."""
 
 
-def _kinds(fits: Callable[[FaultKind], bool]) -> tuple[str, ...]:
-    return tuple(kind for kind, row in FAULTS.items() if fits(row))
+def _select_kinds(is_wanted: Callable[[FaultKind], bool]) -> tuple[str, ...]:
+    return tuple(kind for kind, row in FAULTS.items() if is_wanted(row))
 
 
 FAULT_KINDS = {kind: row.does for kind, row in FAULTS.items()}
 """Kinds of fault, with their descriptions."""
-ROSTER_KINDS = _kinds(lambda row: row.acts_on == "roster")
+ROSTER_KINDS = _select_kinds(lambda row: row.acts_on == "roster")
 """Kinds that change the set of learners, without damage."""
-SYNCER_KINDS = _kinds(lambda row: row.targets == "syncer")
-ENDING_KINDS = _kinds(lambda row: DOWN in row.parameters)
+SYNCER_KINDS = _select_kinds(lambda row: row.targets == "syncer")
+ENDING_KINDS = _select_kinds(lambda row: DOWN in row.parameters)
 """Kinds that end a process."""
 PREEMPT = "preempt"
 KILLING_KINDS = tuple(kind for kind in ENDING_KINDS if kind != PREEMPT)
 """Kinds that end a process at once, in the middle of its work."""
-LASTING_KINDS = _kinds(lambda row: row.acts_on in ("steps", "link"))
+LASTING_KINDS = _select_kinds(lambda row: row.acts_on in ("steps", "link"))
 """Kinds that act until they are over, used up or healed; except for `HANG`, on all processes of a learner."""
-MILD_KINDS = _kinds(lambda row: KEPT in row.parameters)
+MILD_KINDS = _select_kinds(lambda row: KEPT in row.parameters)
 """Kinds under which a learner still trains and contributes."""
-LOSING_KINDS = _kinds(lambda row: bool(row.loses))
+LOSING_KINDS = _select_kinds(lambda row: bool(row.loses))
 """Kinds that lose messages."""
-NUMBER_KINDS = _kinds(lambda row: row.acts_on == "numbers")
+NUMBER_KINDS = _select_kinds(lambda row: row.acts_on == "numbers")
 """Kinds that act on a learner's outgoing values."""
-PART_KINDS = _kinds(lambda row: PART in row.parameters)
+PART_KINDS = _select_kinds(lambda row: PART in row.parameters)
 """Kinds that can act on a part of the learner's own state instead."""
-COUNTED_KINDS = _kinds(lambda row: COUNT in row.parameters)
+COUNTED_KINDS = _select_kinds(lambda row: COUNT in row.parameters)
 """Kinds that act on the next ``count`` messages, not for a time."""
 SCENARIO = "scenario"
-"""Author of faults from a scenario."""
+"""The author that is recorded for the faults of a scenario."""
 FOREVER_NS = 2**62
+"""The recorded end of a fault whose end is not known when it is injected."""
 LINK_VALUES: Final = ("delay_ns", "jitter_ns", "share", "bytes_per_s")
 """Fields of `Fault` that are recorded for the kinds that have them."""
 
 
 @dataclass(frozen=True)
 class Fault:
-    """One fault.
+    """One fault: its kind, its target, when it is injected, and its parameters.
 
-    With a ``round_state``, a value of `RoundState`, it is injected at the first event from ``at_ns`` on at which some
-    round is in that state. Other fields are the parameters of its kind in `FAULTS`.
+    The fields are stored in a tape's header and in the fuzzer's schedules, where -1 stands for none. A kind uses only
+    the parameters that `FAULTS` lists for it.
+
+    Attributes
+    ----------
+    kind
+        One of `FAULT_KINDS`.
+    at_ns
+        The time of the injection, on the run's own clock.
+    learner
+        The target; -1 for the syncer, and for ``add``.
+    for_ns
+        The duration, the time until the process is replaced, or the delay of a late start.
+    factor
+        The factor on the time of a step (``slow``), or on an update (``scale``).
+    count
+        The number of messages, contributions or steps on which it acts.
+    round_state
+        A value of `RoundState`. The fault then waits from ``at_ns`` on, until some round is in that state.
+    at_round
+        A global step. The fault is then injected when its round opens, and not at ``at_ns``.
+    at_merge
+        A number of merges. The fault is then injected after these, and not at ``at_ns``.
+    every_ns, times
+        The interval and the total number of injections of a repeated fault. 0 times means until the end of the run.
+    delay_ns, jitter_ns
+        The delay that is added to each message, and the largest random deviation from it.
+    share
+        The probability of an effect, or the share of the batch that ``shrink`` leaves.
+    bytes_per_s
+        The bandwidth that is left for fragments.
+    persistent
+        Whether the corruption of a contribution also changes the learner's own weights.
+    part
+        The values that a numeric fault changes, out of `PARTS`.
+    seed
+        The seed of its random draws. With -1 it is derived from the run's seed and the number of the fault.
+    planned
+        Its number in the run's plan, from 1; 0 for a fault on request.
     """
 
-    kind: str  # one of `FAULT_KINDS`
-    at_ns: int  # start [ns of the run's own clock]
-    learner: int = -1  # target; -1 for the syncer
+    kind: str
+    at_ns: int
+    learner: int = -1
     for_ns: int = 0
     factor: float = 1.0
     count: int = 1
     round_state: int = -1
-    at_round: int = -1  # it is injected when the round of this global step opens, not at ``at_ns``
-    at_merge: int = -1  # it is injected after this number of merges, not at ``at_ns``
-    every_ns: int = 0  # interval of a repeated fault
-    times: int = 1  # 0: until the end of the run
+    at_round: int = -1
+    at_merge: int = -1
+    every_ns: int = 0
+    times: int = 1
     delay_ns: int = 0
     jitter_ns: int = 0
     share: float = 0.0
     bytes_per_s: float = 0.0
     persistent: bool = False
     part: str = CONTRIBUTION
-    seed: int = -1  # of its random draws; -1: derived from the run's seed and the number of the fault
-    planned: int = 0  # number in the plan of the run, from 1; 0 for a fault on request
+    seed: int = -1
+    planned: int = 0
 
     @property
     def is_tied(self) -> bool:
@@ -263,25 +371,43 @@ class Fault:
 
 @dataclass(frozen=True)
 class FaultPlan:
-    """Faults of a run, and their sources: a Poisson storm, a scenario, a simulated cluster."""
+    """The faults of a run, with the sources from which they come. ``+`` joins two plans.
+
+    Attributes
+    ----------
+    faults
+        The faults to inject.
+    chaos
+        The value of ``--chaos`` from which faults were drawn, or empty.
+    scenario
+        The text of the scenario, or empty.
+    notes
+        Lines for the user that describe the plan.
+    under
+        The description of the simulated cluster from which faults come, or empty.
+    warnings
+        Warnings for the user who has asked for the plan.
+    counts_from_training
+        Whether times count from the start of training in virtual time too, and not from launch.
+    """
 
     faults: tuple[Fault, ...] = ()
     chaos: str = ""
     scenario: str = ""
-    notes: tuple[str, ...] = field(default=())
+    notes: tuple[str, ...] = ()
     under: str = ""
-    warnings: tuple[str, ...] = field(default=(), compare=False, repr=False)  # for the user who has asked for it
-    counts_from_training: bool = field(default=False, repr=False)  # in virtual time too, and not from launch
+    warnings: tuple[str, ...] = field(default=(), compare=False, repr=False)
+    counts_from_training: bool = field(default=False, repr=False)
 
     def __add__(self, other: FaultPlan) -> FaultPlan:
         return FaultPlan(
-            tuple(sorted(self.faults + other.faults, key=lambda f: f.at_ns)),
-            self.chaos or other.chaos,
-            self.scenario or other.scenario,
-            self.notes + other.notes,
-            self.under or other.under,
-            self.warnings + other.warnings,
-            self.counts_from_training or other.counts_from_training,
+            faults=sort_by_time(self.faults + other.faults),
+            chaos=self.chaos or other.chaos,
+            scenario=self.scenario or other.scenario,
+            notes=self.notes + other.notes,
+            under=self.under or other.under,
+            warnings=self.warnings + other.warnings,
+            counts_from_training=self.counts_from_training or other.counts_from_training,
         )
 
 
@@ -289,13 +415,63 @@ NO_FAULTS = FaultPlan()
 """A plan without faults."""
 
 
-def until_ns(fault: Fault, now: int, effect: bool) -> int:
-    """Return the end of a fault injected now [ns], `FOREVER_NS` if unknown; now for one that acts on messages."""
+def sort_by_time(faults: Iterable[Fault]) -> tuple[Fault, ...]:
+    """Return faults in the order of ``at_ns``. Those with the same time keep their order."""
+    return tuple(sorted(faults, key=lambda fault: fault.at_ns))
+
+
+def kind_and_target(fault: Fault) -> str:
+    """Return a fault's kind and its target in a few words.
+
+    Examples
+    --------
+    >>> [kind_and_target(fault) for fault in (Fault("kill", 0, 2), Fault("kill_syncer", 0), Fault("add", 0))]
+    ['kill of L2', 'kill of the syncer', 'add of a learner']
+    """
+    return f"{fault.kind.removesuffix('_syncer')} of {describe_target(fault)}"
+
+
+def describe_target(fault: Fault) -> str:
+    """Return ``L2`` or the like, ``the syncer``, or ``a learner`` for one that is still to be added."""
+    if fault.learner >= 0:
+        return f"L{fault.learner}"
+    if fault.kind == "add":
+        return "a learner"
+    return "the syncer"
+
+
+def target_of(fault: Fault) -> int:
+    """Return the process number of a fault's target, for the column ``peer`` of its records."""
+    if fault.learner < 0:
+        return SYNCER
+    return process_of(fault.learner)
+
+
+# Records of faults
+
+
+def predict_end_ns(fault: Fault, now: int, effect: bool) -> int:
+    """Return the end that is recorded for a fault at its injection [ns].
+
+    Parameters
+    ----------
+    now
+        The time of the injection [ns].
+    effect
+        Whether the fault has found its target.
+
+    Returns
+    -------
+    int
+        `FOREVER_NS` if the fault has no time limit. ``now`` if it has no duration, or acts on a count of messages.
+    """
     if not effect or fault.kind in COUNTED_KINDS:
         return now
     if fault.for_ns:
         return now + fault.for_ns
-    return FOREVER_NS if fault.kind in (*ENDING_KINDS, *LASTING_KINDS) else now
+    if fault.kind in ENDING_KINDS + LASTING_KINDS:
+        return FOREVER_NS
+    return now
 
 
 def lasts_until_used_up(kind: str, detail: Detail) -> bool:
@@ -304,20 +480,29 @@ def lasts_until_used_up(kind: str, detail: Detail) -> bool:
 
 
 def injected(fault: Fault, number: int, now: int, effect: bool, skipped: bool = False) -> RecordColumns:
-    """Return the columns of the FAULT_INJECTED record of a fault that is injected now.
+    """Return the columns of a fault's FAULT_INJECTED record.
 
-    ``number`` is its number in the run; it is ``skipped`` if it came due while nothing ran.
+    Parameters
+    ----------
+    number
+        The fault's number in the run, from 1.
+    now
+        The time of the injection [ns].
+    effect
+        Whether the fault has found its target.
+    skipped
+        Whether it came due while nothing ran.
     """
     detail: Detail = {
         "fault": number,
-        "until_ns": until_ns(fault, now, effect),
+        "until_ns": predict_end_ns(fault, now, effect),
         "factor": fault.factor,
         "count": fault.count,
         "effect": int(effect),
     }
-    own = {parameter.field for parameter in FAULTS[fault.kind].parameters}
+    used_fields = {parameter.field for parameter in FAULTS[fault.kind].parameters}
     for name in LINK_VALUES:
-        if name in own:
+        if name in used_fields:
             detail[name] = getattr(fault, name)
     if fault.kind in NUMBER_KINDS:
         detail["persistent"] = int(fault.persistent)
@@ -332,37 +517,29 @@ def injected(fault: Fault, number: int, now: int, effect: bool, skipped: bool = 
 
 def injected_fault(record: Record) -> Fault:
     """Return the fault of a FAULT_INJECTED record, without its seed, which is not recorded."""
-    names = ("factor", "count", *LINK_VALUES)
-    more: dict[str, Any] = {name: value for name, value in record.detail.items() if name in names}
+    names = ("factor", "count", "part", *LINK_VALUES)
+    parameters: dict[str, Any] = {name: value for name, value in record.detail.items() if name in names}
     return Fault(
-        record.reason,
-        record.time_ns,
-        max(-1, learner_of(record.peer)),
-        round(record.value * 1e9),
+        kind=record.reason,
+        at_ns=record.time_ns,
+        learner=max(-1, learner_of(record.peer)),
+        for_ns=round(record.value * 1e9),
         persistent=bool(record.detail.get("persistent")),
-        part=record.detail.get("part", CONTRIBUTION),
-        **more,
+        **parameters,
     )
 
 
-def ended(fault: Fault, number: int, began: int, now: int, why: str) -> RecordColumns:
-    """Return the columns of a fault's FAULT_ENDED record; ``why`` is over, healed, used_up or `PROCESS_ENDED`."""
+def build_ended_columns(fault: Fault, number: int, began: int, now: int, why: str) -> RecordColumns:
+    """Return the columns of a fault's FAULT_ENDED record.
+
+    Parameters
+    ----------
+    number
+        The fault's number in the run, from 1.
+    began, now
+        The times of its injection and of its end [ns].
+    why
+        ``over``, ``healed``, ``used_up`` or `PROCESS_ENDED`.
+    """
     detail: Detail = {"fault": number, "why": why, "began_ns": began}
     return {"peer": target_of(fault), "reason": fault.kind, "value": (now - began) / 1e9, "detail": detail}
-
-
-def kind_and_target(fault: Fault) -> str:
-    """Return a fault and its target in a few words.
-
-    Examples
-    --------
-    >>> [kind_and_target(fault) for fault in (Fault("kill", 0, 2), Fault("kill_syncer", 0), Fault("add", 0))]
-    ['kill of L2', 'kill of the syncer', 'add of a learner']
-    """
-    if fault.learner < 0:
-        return f"{fault.kind.removesuffix('_syncer')} of {'a learner' if fault.kind == 'add' else 'the syncer'}"
-    return f"{fault.kind} of {label_of(process_of(fault.learner))}"
-
-
-def target_of(fault: Fault) -> int:
-    return SYNCER if fault.learner < 0 else process_of(fault.learner)

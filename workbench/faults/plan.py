@@ -1,15 +1,17 @@
-"""Plan of a run's faults: its form on the tape, and the remaining plan after a resume.
+"""The plan of a run's faults: the time that it covers, its form on the tape, and what is left of it after a resume.
 
-The times of a plan are those of the run's own clock, which stops while nothing runs. Faults not yet injected are
-still to come. A fault that was due between the last record and the resume is recorded without effect, like any fault
-whose target is gone, and marked as skipped.
+The times of a plan are those of the run's own clock, which stops while nothing runs. After a resume, the faults that
+were not injected are still to come. A fault that was due between the last record and the resume is recorded without
+effect, like any fault whose target is gone, and marked as skipped.
+
+Throughout, ``clock`` is `REAL` or ``virtual``.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping
-from dataclasses import MISSING, fields, replace
+from dataclasses import fields, replace
 from typing import Any, NamedTuple
 
 import msgspec
@@ -20,76 +22,51 @@ from workbench.config.length import NO_LIMIT
 from workbench.config.length.conversions import estimate_steps, nominal_seconds
 from workbench.errors import ConfigError
 from workbench.faults.active import seeded
+from workbench.faults.chaos import parse_chaos
 from workbench.faults.counts import check_fault_counts
 from workbench.faults.kinds import LASTING_KINDS, Fault, FaultPlan, injected_fault, kind_and_target
-from workbench.faults.scenario import faults_of_tables, parse_chaos
+from workbench.faults.tables import faults_of_tables
 from workbench.protocol.records import Kind, Record
 from workbench.utils.files import parse_toml
 
 REAL = "real"
+"""The clock of a run with real processes. The times of its plan count from the start of training."""
 CHAOS_RESERVE = 10
 """Time for which random faults are drawn in virtual time, relative to the expected length of the run."""
 SKIPPED_NAMED_MAX = 4
 """Largest number of skipped faults in a message."""
-_DEFAULTS = {each.name: each.default for each in fields(Fault) if each.default is not MISSING}
+_DEFAULTS = {field.name: field.default for field in fields(Fault)}
 
 
-class InterruptedFault(NamedTuple):
-    """A fault in progress when the run was lost; ``number`` is its number in the run."""
-
-    number: int
-    fault: Fault
-    began_ns: int
-
-
-class RemainingPlan(NamedTuple):
-    """Remaining plan."""
-
-    injections: int  # number of the last fault of the run
-    to_come: list[Fault]  # faults that were not injected yet, or will be injected again
-    acting: list[InterruptedFault]  # faults in progress, and late starts that are still to come
-    began_ns: int  # start of training, the zero of a plan with real processes; -1 before it
+# The time that a plan covers
 
 
 def horizon_s(config: RunConfig, step_tokens: float | None = None) -> float:
     """Return the expected length of a run in which nothing waits [s of virtual time].
 
-    A budget of tokens needs the ``step_tokens`` of a joint step, which `estimate_seconds` of
-    `workbench.training.batches.token_counts` counts. Without them the result is nominal, and wrong for custom data.
+    Parameters
+    ----------
+    step_tokens
+        The tokens of a joint step, as `estimate_seconds` of `workbench.training.batches.token_counts` counts them.
+        Without them, the length of a budget of tokens is nominal, and wrong for custom data.
     """
-    if _may_last_its_time(config):
+    if _has_time_budget_only(config):
         return config.until.seconds
-    if config.until.tokens and step_tokens and (steps := estimate_steps(config, step_tokens)):
-        return steps * config.virtual.step_s
-    return _nominal_s(config)
+    if config.until.tokens and step_tokens:
+        steps = estimate_steps(config, step_tokens)
+        if steps:
+            return steps * config.virtual.step_s
+    return _compute_nominal_s(config)
 
 
-def _may_last_its_time(config: RunConfig) -> bool:
+def _has_time_budget_only(config: RunConfig) -> bool:
     """Return whether a run has a budget of time, and none of merges, tokens or epochs."""
     until = config.until
     return bool(until.seconds) and config.rounds == NO_LIMIT and not (until.tokens or until.epochs)
 
 
-def virtual_chaos(spec: str, config: RunConfig, expected_s: float) -> FaultPlan:
-    """Draw the random faults of a run in virtual time, whose `horizon_s` is ``expected_s``.
-
-    They are drawn beyond the expected end, or a method that waits for slow and dead learners would be spared in the
-    additional time that it takes.
-
-    This reserve of `CHAOS_RESERVE` times the expected length ends at about 2,000 faults, but the planned steps are
-    always covered. If only ``until.seconds`` ends the run, the faults are drawn for that time. If ``until.loss`` can
-    end it too, that time is the reserve.
-    """
-    reserve_s = math.inf if _may_last_its_time(config) else CHAOS_RESERVE * expected_s
-    if _may_last_its_time(config) and config.until.loss:  # beside a target loss, a time is usually a generous cap
-        expected_s = 0.0
-    plan = parse_chaos(spec, config, expected_s, min(reserve_s, config.until.seconds or math.inf))
-    check_fault_counts(plan.faults, config)
-    return plan
-
-
-def _nominal_s(config: RunConfig) -> float:
-    """Return `nominal_seconds`; `ConfigError` if only a script knows them."""
+def _compute_nominal_s(config: RunConfig) -> float:
+    """Return the nominal length of a run; raise `ConfigError` if only its script knows it."""
     if not plans_tokens(config) and config.rounds == NO_LIMIT and not config.until.seconds:
         raise ConfigError(
             "these faults are spread over the run, whose length is unknown: only the script knows the tokens of a "
@@ -100,58 +77,120 @@ def _nominal_s(config: RunConfig) -> float:
     return nominal_seconds(config)
 
 
+def virtual_chaos(spec: str, config: RunConfig, expected_s: float) -> FaultPlan:
+    """Draw the random faults of a run in virtual time.
+
+    They are drawn beyond the expected end. Otherwise a method that waits for slow and dead learners would be spared in
+    the additional time that it takes.
+
+    This reserve of `CHAOS_RESERVE` times the expected length ends at about 2,000 faults, but the planned steps are
+    always covered. If only ``until.seconds`` ends the run, the faults are drawn for that time. If ``until.loss`` can
+    end it too, that time is the reserve.
+
+    Parameters
+    ----------
+    spec
+        The value of ``--chaos``, as for `parse_chaos`.
+    expected_s
+        The length of the run if nothing waits.
+    """
+    if _has_time_budget_only(config):
+        reserve_s = config.until.seconds
+        if config.until.loss:  # beside a target loss, a time is usually a generous cap
+            expected_s = 0.0
+    else:
+        reserve_s = min(CHAOS_RESERVE * expected_s, config.until.seconds or math.inf)
+    plan = parse_chaos(spec, config, horizon_s=expected_s, longest_s=reserve_s)
+    check_fault_counts(plan.faults, config)
+    return plan
+
+
+# The plan in a tape's header
+
+
 def numbered(plan: FaultPlan) -> FaultPlan:
-    return replace(plan, faults=tuple(replace(fault, planned=i) for i, fault in enumerate(plan.faults, 1)))
+    """Return a plan whose faults carry their numbers in it, from 1. By these a resume recognises their records."""
+    faults = tuple(replace(fault, planned=number) for number, fault in enumerate(plan.faults, 1))
+    return replace(plan, faults=faults)
 
 
 def facts_of(plan: FaultPlan, config: RunConfig, clock: str) -> dict[str, Any]:
-    """Return the plan for a tape's header: its source texts, or the faults if these do not give the same plan."""
-    facts: dict[str, Any] = {"chaos": plan.chaos, "scenario": plan.scenario}
+    """Return a plan in the form in which a tape's header stores it.
+
+    Parameters
+    ----------
+    config, clock
+        Those of the run. The faults that a stored text gives depend on them.
+
+    Returns
+    -------
+    dict
+        ``chaos`` and ``scenario`` are the source texts, and ``under`` describes a simulated cluster. ``zero`` is there
+        if a plan in virtual time counts from the start of training. ``faults`` lists the faults, but only if the texts
+        do not give the same ones.
+    """
+    stored: dict[str, Any] = {"chaos": plan.chaos, "scenario": plan.scenario}
     if plan.under:
-        facts["under"] = plan.under
-    is_scenario = bool(plan.scenario) and not plan.under
+        stored["under"] = plan.under
+    is_scenario = plan.scenario and not plan.under
     if (is_scenario or plan.counts_from_training) and clock != REAL:
-        facts["zero"] = "rounds"
-    bare = [replace(fault, planned=0) if fault.planned else fault for fault in plan.faults]
-    if not _do_texts_give(bare, facts, config, clock):
-        every = [vars(fault).items() for fault in bare]
-        facts["faults"] = [
-            {key: value for key, value in fields if value != _DEFAULTS.get(key, MISSING)} for fields in every
-        ]
-    return facts
+        stored["zero"] = "rounds"
 
-
-def _do_texts_give(faults: list[Fault], facts: Mapping[str, Any], config: RunConfig, clock: str) -> bool:
+    unnumbered = tuple(replace(fault, planned=0) if fault.planned else fault for fault in plan.faults)
     try:
-        return faults == list(_from_texts(facts, config, clock).faults)
+        are_texts_enough = unnumbered == _parse_texts(stored, config, clock).faults
     except ConfigError:  # the nominal length may be far above the counted one, and so take too many faults
-        return False
+        are_texts_enough = False
+    if not are_texts_enough:
+        stored["faults"] = [_encode_fault(fault) for fault in unnumbered]
+    return stored
+
+
+def _encode_fault(fault: Fault) -> dict[str, Any]:
+    """Return the fields of a fault that differ from their defaults."""
+    return {name: value for name, value in vars(fault).items() if value != _DEFAULTS[name]}
 
 
 def plan_clock(facts: Mapping[str, Any], clock: str) -> str:
-    """Return `REAL` if the times of a header's plan count from the start of training, else the run's ``clock``.
+    """Return `REAL` if the times of a stored plan count from the start of training, and else the run's ``clock``.
 
     In virtual time only scenarios and a run's outages count so; other plans, and all on older tapes, count from launch.
     """
-    return REAL if facts.get("zero") == "rounds" else clock
+    if facts.get("zero") == "rounds":
+        return REAL
+    return clock
 
 
 def plan_of(facts: Mapping[str, Any], config: RunConfig, clock: str) -> FaultPlan:
-    """Return the plan of faults in a tape's header; raises `ConfigError` if this release cannot read it."""
+    """Return the plan that a tape's header stores, with its faults numbered.
+
+    Parameters
+    ----------
+    facts
+        The stored form of the plan.
+    config, clock
+        Those with which it was stored.
+
+    Raises
+    ------
+    ConfigError
+        This release cannot read the plan.
+    """
     try:
         if "faults" not in facts:
-            return numbered(_from_texts(facts, config, clock))
-        listed = msgspec.convert(facts["faults"], list[Fault])
-        return numbered(FaultPlan(tuple(listed), str(facts.get("chaos", "")), str(facts.get("scenario", ""))))
+            return numbered(_parse_texts(facts, config, clock))
+        faults = tuple(msgspec.convert(facts["faults"], list[Fault]))
     except (msgspec.ValidationError, ConfigError) as error:
         raise ConfigError(
             f"the plan of faults in the header cannot be read: {error}; --no-faults resumes without it"
         ) from error
+    return numbered(FaultPlan(faults, chaos=str(facts.get("chaos", "")), scenario=str(facts.get("scenario", ""))))
 
 
-def _from_texts(facts: Mapping[str, Any], config: RunConfig, clock: str) -> FaultPlan:
-    scenario = str(facts.get("scenario", ""))
-    chaos = str(facts.get("chaos", ""))
+def _parse_texts(stored: Mapping[str, Any], config: RunConfig, clock: str) -> FaultPlan:
+    """Return the plan that a stored scenario and a stored value of ``--chaos`` give together."""
+    scenario = str(stored.get("scenario", ""))
+    chaos = str(stored.get("chaos", ""))
     plan = FaultPlan()
     if scenario:
         tables = parse_toml(scenario, "scenario").get("fault", [])
@@ -160,106 +199,200 @@ def _from_texts(facts: Mapping[str, Any], config: RunConfig, clock: str) -> Faul
         plan += FaultPlan(faults_of_tables(tables, "scenario", config), scenario=scenario)
     if chaos:
         # Stored headers rely on this length. One whose faults were drawn for longer lists them.
-        plan += parse_chaos(chaos, config, None if clock == REAL else _nominal_s(config))
+        length_s = None if clock == REAL else _compute_nominal_s(config)
+        plan += parse_chaos(chaos, config, length_s)
     return plan
 
 
-class FaultHistory(msgspec.Struct):
-    """Faults in a journal, as far as a resume needs them."""
+# The plan after a resume
 
-    injections: int = 0  # number of the last fault
-    planned: dict[int, tuple[int, int]] = {}  # how often and when last [ns] a fault was injected, by number in the plan
-    lasting: list[Record] = []  # injections of faults that have not ended
-    late: list[Record] = []  # injections of late starts
-    started: list[int] = []  # processes that have started
-    began_ns: int = -1  # start of training
+
+class FaultHistory(msgspec.Struct):
+    """The faults in a journal, as far as a resume needs them. Checkpoints store it.
+
+    Attributes
+    ----------
+    injections
+        The number of the last fault.
+    planned
+        By a fault's number in the plan: how often it was injected, and the time of the last injection [ns].
+    lasting
+        The FAULT_INJECTED records of the faults on links and steps that have not ended.
+    late
+        The FAULT_INJECTED records of late starts.
+    started
+        The processes that have started.
+    began_ns
+        The start of training; -1 before it.
+    """
+
+    injections: int = 0
+    planned: dict[int, tuple[int, int]] = {}
+    lasting: list[Record] = []
+    late: list[Record] = []
+    started: list[int] = []
+    began_ns: int = -1
 
     def note(self, records: Iterable[Record]) -> None:
-        """Take the journal's next records."""
+        """Follow the journal's next records."""
         for record in records:
             if record.kind == Kind.FAULT_INJECTED:
-                self._injected(record)
+                self._note_injection(record)
             elif record.kind == Kind.FAULT_ENDED:
-                self.lasting = [r for r in self.lasting if r.detail["fault"] != record.detail["fault"]]
+                number = record.detail["fault"]
+                self.lasting = [injection for injection in self.lasting if injection.detail["fault"] != number]
             elif record.kind == Kind.PROCESS_STARTED and record.peer not in self.started:
                 self.started.append(record.peer)
             elif record.kind == Kind.ROUNDS_BEGAN and self.began_ns < 0:
                 self.began_ns = record.time_ns
 
-    def _injected(self, record: Record) -> None:
+    def _note_injection(self, record: Record) -> None:
         self.injections = max(self.injections, record.detail["fault"])
-        planned = record.detail.get("planned", 0)
-        self.planned[planned] = (self.planned.get(planned, (0, 0))[0] + 1, record.time_ns)
-        if record.detail.get("effect") and record.reason in LASTING_KINDS:
+        number_in_plan = record.detail.get("planned", 0)
+        count, _last_ns = self.planned.get(number_in_plan, (0, 0))
+        self.planned[number_in_plan] = (count + 1, record.time_ns)
+
+        if not record.detail.get("effect"):
+            return
+        if record.reason in LASTING_KINDS:
             self.lasting.append(record)
-        elif record.detail.get("effect") and record.reason == "late":
+        elif record.reason == "late":
             self.late.append(record)
 
 
+class InterruptedFault(NamedTuple):
+    """A fault that was in progress when the run was lost, with its ``number`` in the run and its start."""
+
+    number: int
+    fault: Fault
+    began_ns: int
+
+
+class RemainingPlan(NamedTuple):
+    """The part of a plan that a resumed run has still to carry out.
+
+    Attributes
+    ----------
+    injections
+        The number of the last fault so far.
+    to_come
+        The faults that have not been injected, or that will be injected again.
+    acting
+        The faults in progress, and the late starts that are still to come.
+    began_ns
+        The start of training, which is the zero of a plan with real processes; -1 before it.
+    """
+
+    injections: int
+    to_come: list[Fault]
+    acting: list[InterruptedFault]
+    began_ns: int
+
+
 def rest_of(plan: FaultPlan, history: FaultHistory, config: RunConfig, clock: str) -> RemainingPlan:
-    """Return the rest of a plan after the faults in a journal."""
+    """Return what is left of a plan after the faults in a journal.
+
+    Parameters
+    ----------
+    plan
+        The whole plan, with its faults numbered.
+    history
+        The faults in the journal.
+    config
+        The run's config, whose seed gives the faults in progress their seeds again.
+    clock
+        `REAL` if the plan's times count from the start of training, and not from launch.
+    """
     zero_ns = max(history.began_ns, 0) if clock == REAL else 0
     to_come = []
     for fault in plan.faults:
         count, last_ns = history.planned.get(fault.planned, (0, 0))
-        if (left := _left(fault, count, last_ns - zero_ns)) is not None:
-            to_come.append(left)
-    late = [record for record in history.late if record.peer not in history.started]
-    acting = [_in_hand(record, plan, config) for record in (*history.lasting, *late)]
-    return RemainingPlan(history.injections, to_come, acting, history.began_ns)
+        if not count:
+            to_come.append(fault)
+        elif fault.every_ns and count != fault.times:  # it repeats
+            next_ns = last_ns - zero_ns + fault.every_ns
+            times_left = fault.times - count if fault.times else 0
+            to_come.append(replace(fault, at_ns=next_ns, at_round=-1, at_merge=-1, times=times_left))
+
+    pending_starts = [record for record in history.late if record.peer not in history.started]
+    acting = [_rebuild_fault(record, plan, config.seed) for record in history.lasting + pending_starts]
+    return RemainingPlan(injections=history.injections, to_come=to_come, acting=acting, began_ns=history.began_ns)
 
 
-def _left(fault: Fault, count: int, last_ns: int) -> Fault | None:
-    """Return what remains of a planned fault after ``count`` injections, None if nothing does."""
-    if not count:
-        return fault
-    if not fault.every_ns or count == fault.times:
-        return None
-    times = fault.times - count if fault.times else 0
-    return replace(fault, at_ns=last_ns + fault.every_ns, at_round=-1, at_merge=-1, times=times)
-
-
-def _in_hand(record: Record, plan: FaultPlan, config: RunConfig) -> InterruptedFault:
-    number = record.detail["fault"]
-    planned = record.detail.get("planned", 0)
-    fault = plan.faults[planned - 1] if 0 < planned <= len(plan.faults) else injected_fault(record)
-    return InterruptedFault(number, replace(fault, seed=seeded(fault, number, config.seed)), record.time_ns)
+def _rebuild_fault(injection: Record, plan: FaultPlan, run_seed: int) -> InterruptedFault:
+    """Return the fault of a FAULT_INJECTED record. The plan's is preferred, since the record lacks a given seed."""
+    number = injection.detail["fault"]
+    number_in_plan = injection.detail.get("planned", 0)
+    fault = injected_fault(injection)
+    if 0 < number_in_plan <= len(plan.faults):
+        fault = plan.faults[number_in_plan - 1]
+    seed = seeded(fault, number, run_seed)
+    return InterruptedFault(number=number, fault=replace(fault, seed=seed), began_ns=injection.time_ns)
 
 
 def without(rest: RemainingPlan) -> RemainingPlan:
-    """Return a remaining plan without faults to come, in which faults in progress end at once."""
-    return rest._replace(
-        to_come=[], acting=[hand._replace(fault=replace(hand.fault, for_ns=1)) for hand in rest.acting]
-    )
+    """Return a remaining plan for ``--no-faults``: no fault is to come, and those in progress end at once."""
+    # A duration of 0 would mean no end.
+    ending = [interrupted._replace(fault=replace(interrupted.fault, for_ns=1)) for interrupted in rest.acting]
+    return rest._replace(to_come=[], acting=ending)
 
 
 def has_passed(fault: Fault, now_ns: int, merges: int, round_: int) -> bool:
-    """Return whether a fault came due while nothing ran: at a time of the plan's clock, by merges or by rounds."""
+    """Return whether a fault that is still to come at a resume was due while nothing ran.
+
+    Parameters
+    ----------
+    now_ns
+        The time of the resume, from the plan's zero.
+    merges, round_
+        The number of merges and the round after which the run continues.
+    """
     if fault.kind == "late":
         return False
+    if fault.is_tied:
+        return has_reached_tie(fault, merges, round_)
+    return fault.at_ns <= now_ns
+
+
+def has_reached_tie(fault: Fault, merges: int, round_: int) -> bool:
+    """Return whether a run has reached the round, or else the number of merges, to which a fault is tied.
+
+    Parameters
+    ----------
+    merges, round_
+        The run's number of merges so far, and its last round that has opened.
+    """
     if fault.at_round >= 0:
         return round_ >= fault.at_round
-    return merges >= fault.at_merge if fault.at_merge >= 0 else fault.at_ns <= now_ns
+    return merges >= fault.at_merge
 
 
 def planned_words(fault: Fault) -> str:
-    when = f"{fault.at_ns / 1e9:.3g} s"
-    if fault.is_tied:
-        when = f"round {fault.at_round}" if fault.at_round >= 0 else f"merge {fault.at_merge}"
-    return f"{kind_and_target(fault)} at {when}"
+    """Return a planned fault with its trigger in a few words, such as ``kill of L2 at round 40``."""
+    if fault.at_round >= 0:
+        trigger = f"round {fault.at_round}"
+    elif fault.at_merge >= 0:
+        trigger = f"merge {fault.at_merge}"
+    else:
+        trigger = f"{fault.at_ns / 1e9:.3g} s"
+    return f"{kind_and_target(fault)} at {trigger}"
 
 
 def rest_line(rest: RemainingPlan) -> str:
-    """Return a line about the faults that are still to come after a resume, "" if there are none."""
+    """Return a line about the faults that are left after a resume; "" if there are none."""
     if not rest.to_come and not rest.acting:
         return ""
-    acting = f", {len(rest.acting)} still acting" if rest.acting else ""
-    return f"planned faults continue: {len(rest.to_come)} to come{acting} (--no-faults drops them)"
+    line = f"planned faults continue: {len(rest.to_come)} to come"
+    if rest.acting:
+        line += f", {len(rest.acting)} still acting"
+    return f"{line} (--no-faults drops them)"
 
 
 def skipped_line(skipped: list[str]) -> str:
-    """Return a line about faults that came due while nothing ran, "" if there are none."""
+    """Return a line about the faults that came due while nothing ran, from their descriptions; "" without any."""
     if not skipped:
         return ""
-    more = f" and {len(skipped) - SKIPPED_NAMED_MAX} more" if len(skipped) > SKIPPED_NAMED_MAX else ""
-    return f"skipped, since nothing ran when they were due: {', '.join(skipped[:SKIPPED_NAMED_MAX])}{more}"
+    line = f"skipped, since nothing ran when they were due: {', '.join(skipped[:SKIPPED_NAMED_MAX])}"
+    if len(skipped) > SKIPPED_NAMED_MAX:
+        line += f" and {len(skipped) - SKIPPED_NAMED_MAX} more"
+    return line

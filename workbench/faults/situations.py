@@ -13,7 +13,7 @@ from workbench.faults.scenario import scenario_of
 
 PRESET = "lab-4"
 CONSTANT_RATE = {"inner.schedule": "constant"}
-"""With it, a late change can matter as much as an early one."""
+"""A constant learning rate, so that a late change can matter as much as an early one."""
 CALM = "calm"
 
 
@@ -44,7 +44,8 @@ class Situation(NamedTuple):
 class _Recipe(NamedTuple):
     """A situation for any number of learners. The learners in the slice ``afflicted`` get the ``fault``.
 
-    The ``advice`` stays on the live page, so it must remain true after the user has followed it.
+    The ``settings`` go on top of the base config, and ``advice`` and ``change`` are those of `Situation`. The advice
+    stays on the live page, so it must remain true after the user has followed it.
     """
 
     advice: str
@@ -55,6 +56,7 @@ class _Recipe(NamedTuple):
     learners_min: int = 1
 
     def list_faults(self, learners: int) -> list[dict[str, Any]]:
+        """Return the tables of its faults in a run with this number of learners."""
         return [{**self.fault, "learner": learner, "at_s": 0.0} for learner in range(learners)[self.afflicted]]
 
 
@@ -94,10 +96,13 @@ ADVICE = {name: recipe.advice for name, recipe in _RECIPES.items()}
 def situation(name: str, **settings: Unpack[RunKeywords]) -> Situation:
     """Return a situation from which the start page begins a live run, with the length of the preset ``lab-4``.
 
+    A situation is a config and faults under which one setting visibly changes the loss, with advice on which to try.
+
     Parameters
     ----------
     name : str
-        ``calm``, ``stragglers``, ``far_site`` or ``corrupt_learner``.
+        ``calm`` has no faults. In ``stragglers`` all learners but L0 are slower, and in ``far_site`` their messages are
+        delayed. In ``corrupt_learner`` the last learner sends a scaled outer gradient of the wrong sign.
     **settings
         Settings that override the situation's, such as ``rounds=600``. Its faults follow the number of learners.
 
@@ -105,7 +110,7 @@ def situation(name: str, **settings: Unpack[RunKeywords]) -> Situation:
     -------
     Situation
         Pass both its ``config`` and its ``faults`` to `workbench.launch`, `workbench.train_virtual` or
-        `workbench.sweep`.
+        `workbench.sweep`. Its ``advice`` is a sentence on what to try, and ``change`` has the advised settings.
 
     Raises
     ------
@@ -118,12 +123,24 @@ def situation(name: str, **settings: Unpack[RunKeywords]) -> Situation:
     >>> stragglers = wb.situation("stragglers")
     >>> stragglers.config.grace, len(stragglers.faults), stragglers.change
     ('none', 3, {'grace': 'fixed', 'grace_s': 0.5})
+    >>> wb.situation("corrupt_learner", learners=5).faults
+    [{'kind': 'scale', 'factor': -2.0, 'count': 1000000, 'learner': 4, 'at_s': 0.0}]
     """
     return build_situation(name, preset(PRESET).set(CONSTANT_RATE), settings)
 
 
 def build_situation(name: str, base: RunConfig, settings: Mapping[str, Any] | None = None) -> Situation:
-    """Return a situation on top of the config ``base``; ``settings`` override both. It raises as `situation` does."""
+    """Return a situation on top of any config. It raises as `situation` does.
+
+    Parameters
+    ----------
+    name
+        The situation's name.
+    base
+        The config to which the situation's settings are applied.
+    settings
+        Settings that override those of both.
+    """
     if not isinstance(name, str) or name not in _RECIPES:
         message = f"situation {quote_value(name)} is unknown; allowed: {', '.join(_RECIPES)}"
         raise ConfigError(message, code="unknown_word", key="name")
@@ -144,7 +161,7 @@ def build_situation(name: str, base: RunConfig, settings: Mapping[str, Any] | No
 def find_advice(config: RunConfig, scenario: str) -> str | None:
     """Return the advice for a run that began with this config and this text of a scenario; None if none applies."""
     is_for_playing = config.preset == PRESET and config.inner.schedule == CONSTANT_RATE["inner.schedule"]
-    if not scenario and not is_for_playing:  # any run without faults is calm
+    if not scenario and not is_for_playing:  # or else any run without faults would count as calm
         return None
     for recipe in _RECIPES.values():
         if config.learners < recipe.learners_min:
