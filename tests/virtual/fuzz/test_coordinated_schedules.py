@@ -30,7 +30,7 @@ def played(seed):
         config = schedule.config | {"trigger": METHODS["fda"].values["trigger"], "pace": "steps"}
         schedule = msgspec.structs.replace(schedule, config=config)
     world, watch = fuzzer.build(schedule)
-    watch.liveness.bound = False  # the bound on the time between merges knows no trigger
+    watch.liveness.has_bound = False  # the bound on the time between merges knows no trigger
     step = world.arithmetic.step
 
     def step_with_summary(learner, order):

@@ -1,10 +1,12 @@
 """Failover in virtual time: the lease machines of several hosts on a modelled store, each with a world once it holds.
 
-A host that takes over builds its world from the mirrored journal, while the former holder's world goes on with the
-learners that have not moved yet. So two syncers are alive. Each world has all invariants of the explorer; those of the
-mirror are checked here, at every write (docs/deploy/mirror.md, "A standby syncer").
+The store is the mirror's log of lease entries. A host that takes over builds its world from the mirrored journal, while
+the former holder's world goes on with the learners that have not moved yet. So two syncers are alive. Each world has
+all invariants of the fuzzer. Those of the mirror are checked here, at every write (docs/deploy/mirror.md, "A standby
+syncer").
 
-``python -m pytest -m slow -k 5000_schedules`` runs 5,000 such schedules.
+The simulation's own clock counts seconds, and those of the worlds ns. ``python -m pytest -m slow -k 5000_schedules``
+runs 5,000 schedules.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from workbench.config import RunConfig, VirtualConfig
-from workbench.faults.kinds import Fault, FaultPlan
+from workbench.faults.kinds import NO_FAULTS, Fault, FaultPlan
 from workbench.protocol.records import Kind, Record, learner_of
 from workbench.protocol.settings import SECOND, settings_book_of
 from workbench.protocol.syncer import restart, unrecorded_steps
@@ -25,37 +27,74 @@ from workbench.supervisor.lease import CHECKPOINT, SETUP, CreateEntry, Lease, Le
 from workbench.virtual import lifecycle
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.fuzz.invariants import InvariantChecker
-from workbench.virtual.fuzz.journal_checks import broken
+from workbench.virtual.fuzz.journal_checks import raise_broken
 from workbench.virtual.network import ConfiguredDurations
 from workbench.virtual.processes import VirtualLearner
 from workbench.virtual.world import World
 
 LEASE_S = 0.4
+"""Duration of the lease."""
 TURN_S = LEASE_S / 10
+"""Interval at which an idle lease machine is asked for its next request."""
 LATENCY_MAX_S = LEASE_S / 40
+"""Longest way of a request to the store, and of its reply."""
 LIMIT_S = 60.0
-"""Virtual time after which a schedule counts as stuck [s]."""
+"""Virtual time after which a schedule counts as stuck."""
 MOVE_S = 0.001
-"""Time from the end of a learner's incarnation to the start of its next one [s]."""
+"""Time from the end of a learner's incarnation to the start of its next one."""
 
 
 class FailoverOutcome(NamedTuple):
-    """Result of one schedule; ``failure`` is empty if every invariant held."""
+    """The result of one schedule, with counts that show which cases it has covered.
+
+    Attributes
+    ----------
+    seed
+        The schedule's seed.
+    failure
+        A line on what went wrong; empty if every invariant held.
+    takeovers
+        Successful claims of the lease.
+    fenced
+        Hosts that have found out that they have lost the lease.
+    lost_claims
+        Claims of standbys that another host was ahead of.
+    unanswered_writes
+        Entries that were written although their host saw an error.
+    overlap_merges
+        Merges of a former holder after its successor's claim.
+    rolled_back_tokens
+        Tokens that the returns to checkpoints have undone.
+    unrecorded_tokens
+        Of these, the tokens of steps that the mirror lacks.
+    lost_reports
+        Joins that reported such steps, and that a further failover has lost.
+    """
 
     seed: int
     failure: str
     takeovers: int
-    fenced: int  # former holders that found out
-    lost_claims: int  # standbys that another was ahead of
-    unanswered_writes: int  # entries that were written although their host saw an error
-    overlap_merges: int  # merges of a former holder after its successor's claim
+    fenced: int
+    lost_claims: int
+    unanswered_writes: int
+    overlap_merges: int
     rolled_back_tokens: float
-    unrecorded_tokens: int  # of these, those of steps that the mirror lacks
-    lost_reports: int  # joins with such steps that a further failover has lost
+    unrecorded_tokens: int
+    lost_reports: int
 
 
 class HostFault(NamedTuple):
-    """A host is killed, suspended or cut off from the store, or the store is down for all (``outage``)."""
+    """A fault of the host that holds the lease, or of the store.
+
+    Attributes
+    ----------
+    kind
+        ``kill``, ``suspend``, ``cut_off`` from the store, or ``outage`` of the store for all hosts.
+    at_s
+        Its start, from when the mirror can first be resumed.
+    for_s
+        Its duration. A kill is for good.
+    """
 
     kind: str
     at_s: float
@@ -63,14 +102,14 @@ class HostFault(NamedTuple):
 
 
 class StoredEntry(NamedTuple):
-    """An entry with the host that wrote it. Here a journal's length counts records, not bytes."""
+    """An entry of the log, with the host that wrote it. Here a journal's length counts records, not bytes."""
 
     entry: LeaseEntry
     host: SimulatedHost
 
 
 class SuccessorDurations(ConfiguredDurations):
-    """Durations in a successor's world: a learner starts when it has found the new address."""
+    """Durations in a successor's world. A learner finds the new address after its ``delays_s``, and then starts."""
 
     def __init__(self, config: VirtualConfig, seed: int, delays_s: list[float]) -> None:
         super().__init__(config, seed)
@@ -81,42 +120,71 @@ class SuccessorDurations(ConfiguredDurations):
 
 
 class SimulatedHost:
-    """A supervisor with its lease machine."""
+    """A supervisor with its lease machine. Once it holds the lease, it has a ``world`` and that world's ``checker``."""
 
     def __init__(self, name: str, lease: Lease) -> None:
         self.name = name
         self.lease = lease
         self.world: World | None = None
-        self.watch: InvariantChecker
+        self.checker: InvariantChecker
         self.term = 1  # in which it holds the lease, once it has a world
-        self.dead = False
-        self.suspended_until = self.cut_off_until = 0.0
-        self.scanned = 0
-        self.uploaded_at: dict[int, float] = {}  # when the upload of a checkpoint is complete [s]
+        self.is_dead = False
+        self.suspended_until_s = 0.0
+        self.cut_off_until_s = 0.0
+        self.records_scanned = 0  # for complete checkpoints
+        self.upload_ends_s: dict[int, float] = {}  # by checkpoint
+
+    def stop_syncer(self) -> World | None:
+        """Suspend the host's syncer, and return its world; None if it has no run in progress."""
+        if self.world is None or self.world.finished:
+            return None
+        lifecycle.stop(self.world, self.world.syncer)
+        return self.world
+
+    def kill(self) -> None:
+        """End the host. Its syncer falls silent for good, and its learners train on."""
+        if not self.is_dead:
+            self.stop_syncer()
+        self.is_dead = True
 
 
 class FailoverSimulation:
-    """One schedule: a run of two or three learners, a holder, two standbys, and troubles for whoever holds."""
+    """One schedule: a run of two or three learners, a holder, two standbys, and faults for whichever host holds.
+
+    Parameters
+    ----------
+    seed
+        The seed of all draws.
+    lease_of
+        The constructor of each host's lease machine.
+    """
 
     def __init__(self, seed: int, lease_of: Callable[..., Lease] = Lease) -> None:
         self.seed = seed
         self.rng = random.Random(f"failover {seed}")
         self.config = self._draw_config()
-        self.now = self.outage_until = 0.0
-        self.log: list[StoredEntry] = []
-        self.journal: list[Record] = []
-        self.lost_claims = self.unanswered_writes = 0
-        self.claimed_at: list[float] = []
-        self.serving: dict[int, SimulatedHost] = {}  # the host to which a learner has moved last
-        self.earlier_steps: dict[
-            VirtualLearner, list[Record]
-        ] = {}  # by incarnation, those of its process's earlier incarnations
+        self._build_lease = lease_of
+        self.now_s = 0.0
         self._heap: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
         self._order = 0
-        self._lease_of = lease_of
-        self.hosts = [SimulatedHost("first", lease_of("first", LEASE_S, -1, None))]
-        self._begin(self.hosts[0])
-        self._at(0.0, self._turn, self.hosts[0])
+
+        # The store
+        self.log: list[StoredEntry] = []
+        self.journal: list[Record] = []  # as far as it is mirrored
+        self.outage_until_s = 0.0
+        self.claim_times_s: list[float] = []
+        self.lost_claims = 0
+        self.unanswered_writes = 0
+
+        # The learners
+        self.host_by_learner: dict[int, SimulatedHost] = {}  # to which it has moved last
+        # By incarnation: the steps of its process's earlier incarnations.
+        self.earlier_steps: dict[VirtualLearner, list[Record]] = {}
+
+        first = SimulatedHost("first", lease_of("first", LEASE_S, -1, None))
+        self.hosts = [first]
+        self._start_run(first)
+        self._schedule(0.0, self._take_turn, first)
 
     def _draw_config(self) -> RunConfig:
         rng = self.rng
@@ -138,144 +206,166 @@ class FailoverSimulation:
             virtual=virtual,
         )
 
-    def _draw_troubles(self) -> list[HostFault]:
-        """Draw a trouble that outlasts the lease and leaves the holder alive, and up to two more, one of them fatal."""
+    def _draw_faults(self) -> list[HostFault]:
+        """Draw a fault that outlasts the lease and leaves the holder alive, and up to two more, at most one fatal."""
         rng = self.rng
-        kinds = [rng.choice(("suspend", "cut_off"))]
-        kinds += rng.sample(("kill", "suspend", "cut_off", "outage"), rng.randint(0, 2))
-        spans = [rng.uniform(1.5, 3.0), *(rng.uniform(0.1, 3.0) for _ in kinds[1:])]
-        starts = [rng.uniform(0.0, 0.3), *(rng.uniform(0.0, 1.5) for _ in kinds[1:])]
-        return [HostFault(kind, at_s, span * LEASE_S) for kind, at_s, span in zip(kinds, starts, spans, strict=True)]
+        first_kind = rng.choice(("suspend", "cut_off"))
+        more_kinds = rng.sample(("kill", "suspend", "cut_off", "outage"), rng.randint(0, 2))
+        lengths = [rng.uniform(1.5, 3.0), *(rng.uniform(0.1, 3.0) for _ in more_kinds)]  # in leases
+        starts_s = [rng.uniform(0.0, 0.3), *(rng.uniform(0.0, 1.5) for _ in more_kinds)]
+        return [
+            HostFault(kind=kind, at_s=at_s, for_s=length * LEASE_S)
+            for kind, at_s, length in zip([first_kind, *more_kinds], starts_s, lengths, strict=True)
+        ]
 
-    # time
+    # Time
 
-    def _at(self, time_s: float, what: Callable[..., None], *arguments: Any) -> None:
+    def _schedule(self, time_s: float, callback: Callable[..., None], *arguments: Any) -> None:
+        """Schedule a call; those with equal times keep this order."""
         self._order += 1
-        heappush(self._heap, (time_s, self._order, what, arguments))
+        heappush(self._heap, (time_s, self._order, callback, arguments))
 
     def run(self) -> None:
-        """Run until the mirror says that the run has ended and every living host has noticed."""
+        """Run until every living host has seen the run's end, and check that the mirror holds that end."""
         while self._heap:
-            self.now, _, what, arguments = heappop(self._heap)
-            if self.now > LIMIT_S:
-                broken("the run does not end", [(host.name, host.lease.role) for host in self.hosts])
+            self.now_s, _order, callback, arguments = heappop(self._heap)
+            if self.now_s > LIMIT_S:
+                raise_broken("the run does not end", [(host.name, host.lease.role) for host in self.hosts])
             for host in self.hosts:
                 if host.world is not None:
-                    host.world.run(until_ns=int(self.now * SECOND))
+                    host.world.run(until_ns=int(self.now_s * SECOND))
                     if host.world.failed:
-                        broken("a syncer stopped", host.world.failed)
-            what(*arguments)
-        if self.log[-1].entry.contents.state != "ended" or Kind.RUN_ENDED not in {r.kind for r in self.journal}:
-            broken("the mirror lacks the run's end", self.log[-1].entry)
-        self._check_ledger(self.log[-1].host)
+                        raise_broken("a syncer stopped", host.world.failed)
+            callback(*arguments)
 
-    # hosts
+        last = self.log[-1]
+        has_end_record = any(record.kind == Kind.RUN_ENDED for record in self.journal)
+        if last.entry.contents.state != "ended" or not has_end_record:
+            raise_broken("the mirror lacks the run's end", last.entry)
+        self._check_ledger(last.host)
 
-    def _begin(self, host: SimulatedHost) -> None:
-        ledger = SymbolicBackend(self.config.fragments)
-        host.watch = InvariantChecker(self.config.learners, ledger)
-        at_ns = int(self.rng.uniform(0.2, 1.5) * SECOND)
-        learner = self.rng.randrange(self.config.learners)
-        kills = (Fault(kind="kill", at_ns=at_ns, learner=learner, for_ns=SECOND // 10),)
-        host.world = World(self.config, ledger, FaultPlan(kills * (self.rng.random() < 0.3)), observer=host.watch)
+    # Hosts
+
+    def _start_run(self, host: SimulatedHost) -> None:
+        """Give the first host its world, in which a learner may be killed once."""
+        backend = SymbolicBackend(self.config.fragments)
+        host.checker = InvariantChecker(self.config.learners, backend)
+        kill = Fault(
+            kind="kill",
+            at_ns=int(self.rng.uniform(0.2, 1.5) * SECOND),
+            learner=self.rng.randrange(self.config.learners),
+            for_ns=SECOND // 10,
+        )
+        plan = FaultPlan((kill,)) if self.rng.random() < 0.3 else NO_FAULTS
+        host.world = World(self.config, backend, plan, observer=host.checker)
 
     def _add_standby(self) -> None:
+        """Add a host that has read the log's last entry, and waits for the lease."""
         name = f"standby {len(self.hosts)}"
-        self.hosts.append(
-            SimulatedHost(name, self._lease_of(name, LEASE_S, len(self.log) - 1, self.log[-1].entry, True))
-        )
+        standby = SimulatedHost(name, self._build_lease(name, LEASE_S, len(self.log) - 1, self.log[-1].entry, True))
+        self.hosts.append(standby)
         # Half of them poll in step, so that their claims race.
-        self._at(self.now + self.rng.choice((0.0, self.rng.uniform(0, TURN_S))), self._turn, self.hosts[-1])
+        offset_s = self.rng.choice((0.0, self.rng.uniform(0, TURN_S)))
+        self._schedule(self.now_s + offset_s, self._take_turn, standby)
 
     def _inject(self, fault: HostFault) -> None:
-        host = self.log[-1].host
-        until = self.now + fault.for_s
+        """Inject a fault into the store, or into the host that has written last."""
+        until_s = self.now_s + fault.for_s
         if fault.kind == "outage":
-            self.outage_until = max(self.outage_until, until)
+            self.outage_until_s = max(self.outage_until_s, until_s)
             return
-        self._add_standby()  # as an operator would; so one is always left
-        if fault.kind == "kill":
-            _lose(host)
-        elif fault.kind == "cut_off":
-            host.cut_off_until = max(host.cut_off_until, until)
-        else:
-            host.suspended_until = max(host.suspended_until, until)
-            if host.world is not None and not host.world.finished:
-                lifecycle.stop(host.world, host.world.syncer)
-                host.world.at(int(until * SECOND), lifecycle.resume, (host.world, host.world.syncer))
 
-    def _turn(self, host: SimulatedHost) -> None:
+        self._add_standby()  # as an operator would; so one is always left
+        holder = self.log[-1].host
+        if fault.kind == "kill":
+            holder.kill()
+        elif fault.kind == "cut_off":
+            holder.cut_off_until_s = max(holder.cut_off_until_s, until_s)
+        else:
+            holder.suspended_until_s = max(holder.suspended_until_s, until_s)
+            world = holder.stop_syncer()
+            if world is not None:
+                world.at(int(until_s * SECOND), lifecycle.resume, (world, world.syncer))
+
+    def _take_turn(self, host: SimulatedHost) -> None:
         """Let a host's lease machine make one request, as the mirror process does."""
         lease = host.lease
         if lease.role in ("fenced", "done"):
-            _lose(host)
-        if host.dead:
+            host.kill()
+        if host.is_dead:
             return
-        if self.now < host.suspended_until:
-            self._at(host.suspended_until, self._turn, host)
+        if self.now_s < host.suspended_until_s:
+            self._schedule(host.suspended_until_s, self._take_turn, host)
             return
+
         if lease.role == "holding" and host.world is None:
             self._take_over(host)
-        request = lease.request(self.now, self._wanted(host), alive=True)
+        request = lease.request(self.now_s, self._collect_contents(host), alive=True)
         if request is None:
-            self._at(self.now + TURN_S, self._turn, host)
+            self._schedule(self.now_s + TURN_S, self._take_turn, host)
         else:
-            self._at(self.now + self.rng.uniform(0, LATENCY_MAX_S), self._arrive, host, request)
+            self._schedule(self.now_s + self.rng.uniform(0, LATENCY_MAX_S), self._serve_request, host, request)
 
-    def _wanted(self, host: SimulatedHost) -> MirrorContents:
+    def _collect_contents(self, host: SimulatedHost) -> MirrorContents:
+        """Return what a host wants mirrored: for a holder, its journal and its last two uploaded checkpoints."""
         committed = host.lease.contents
         if host.world is None or host.lease.role != "holding":
             return committed
+
         records = host.world.records
-        numbers = set(committed.checkpoints)
-        for record in records[host.scanned :]:
+        for record in records[host.records_scanned :]:
             if record.kind == Kind.CHECKPOINT_COMPLETED:
-                host.uploaded_at[int(record.value)] = self.now + self.rng.uniform(0.0, 0.3)
-        host.scanned = len(records)
-        numbers |= {number for number, at_s in host.uploaded_at.items() if at_s <= self.now}
-        bundles = {SETUP: SETUP} | {f"{CHECKPOINT}{number}": "" for number in sorted(numbers)[-2:]}
+                host.upload_ends_s[int(record.value)] = self.now_s + self.rng.uniform(0.0, 0.3)
+        host.records_scanned = len(records)
+
+        uploaded = {number for number, end_s in host.upload_ends_s.items() if end_s <= self.now_s}
+        checkpoints = sorted(uploaded.union(committed.checkpoints))
+        bundles = {SETUP: SETUP} | {f"{CHECKPOINT}{number}": "" for number in checkpoints[-2:]}
         return MirrorContents(len(records), bundles, state="ended" if host.world.finished else "held")
 
     def _take_over(self, host: SimulatedHost) -> None:
-        """Resume from the mirror alone; each learner leaves the former world when it finds the new one."""
+        """Resume the run from the mirror alone. Each learner leaves the former world when it finds the new one."""
+        config = self.config
         former = next(stored.host for stored in reversed(self.log) if stored.host.world is not None)
         assert former.world is not None
         contents = host.lease.contents
-        fixed = former.world.fixed
         history = self.journal[: contents.journal_bytes]
-        number = contents.checkpoints[-1]
-        if restart.cut_of(history, number) is None:
-            broken("a committed checkpoint is not in the mirrored journal", number)
-        ledger = SymbolicBackend(self.config.fragments)
-        ledger.copy_checkpoints(former.watch.ledger, contents.checkpoints)
-        state = restart.restore(fixed, settings_book_of(self.config), history).state
-        host.watch = former.watch.successor(ledger, history, state)
-        delays_s = [self.rng.uniform(0.0, 0.5) for _ in range(self.config.learners)]
-        times = SuccessorDurations(self.config.virtual, self.rng.getrandbits(32), delays_s)
-        host.world = world = World(self.config, ledger, observer=host.watch, durations=times, history=history)
-        world.now = int(self.now * SECOND)
-        host.scanned = len(history)
-        host.term = former.term + 1
-        lifecycle.resume_run(world, number)
-        for learner, delay_s in enumerate(delays_s):
-            self._at(self.now + delay_s, self._move, learner, host)
+        checkpoint = contents.checkpoints[-1]
+        if restart.cut_of(history, checkpoint) is None:
+            raise_broken("a committed checkpoint is not in the mirrored journal", checkpoint)
 
-    def _move(self, learner: int, host: SimulatedHost) -> None:
-        """End a learner's incarnation with its former syncer; a process that is alive begins the next on ``host``."""
-        former = self.serving.get(learner, self.hosts[0])
+        backend = SymbolicBackend(config.fragments)
+        backend.copy_checkpoints(former.checker.backend, contents.checkpoints)
+        state = restart.restore(former.world.fixed, settings_book_of(config), history).state
+        host.checker = former.checker.build_successor(backend, history, state)
+
+        delays_s = [self.rng.uniform(0.0, 0.5) for _ in range(config.learners)]
+        durations = SuccessorDurations(config.virtual, self.rng.getrandbits(32), delays_s)
+        host.world = World(config, backend, observer=host.checker, durations=durations, history=history)
+        host.world.now = int(self.now_s * SECOND)
+        host.records_scanned = len(history)
+        host.term = former.term + 1
+        lifecycle.resume_run(host.world, checkpoint)
+        for learner, delay_s in enumerate(delays_s):
+            self._schedule(self.now_s + delay_s, self._move_learner, learner, host)
+
+    def _move_learner(self, learner: int, host: SimulatedHost) -> None:
+        """End a learner's incarnation with its former syncer. A process that is alive begins the next on ``host``."""
+        former = self.host_by_learner.get(learner, self.hosts[0])
         assert former.world is not None and host.world is not None
         if former.term > host.term:  # it has found a later successor first
-            _leave(host.world, learner)
+            _disconnect_learner(host.world, learner)
             return
-        self.serving[learner] = host
-        ended = former.world.learners.get(learner)
-        incarnation = host.world.learners[learner]
-        if ended is not None and (ended.alive or ended.machine.state.left):
-            unrecorded_steps.carry_over(ended.machine.state, incarnation.machine.state)
-            self.earlier_steps[incarnation] = [*self.earlier_steps.get(ended, ()), *_steps_of(former.world, ended)]
+
+        self.host_by_learner[learner] = host
+        old = former.world.learners.get(learner)
+        new = host.world.learners[learner]
+        if old is not None and (old.alive or old.machine.state.left):
+            unrecorded_steps.carry_over(old.machine.state, new.machine.state)
+            self.earlier_steps[new] = self.earlier_steps.get(old, []) + _list_steps(former.world, old)
         for other in self.hosts:
             if other.world is not None and other.term < host.term:
-                _leave(other.world, learner)
+                _disconnect_learner(other.world, learner)
 
     def _check_ledger(self, host: SimulatedHost) -> None:
         """Check that the ledger has every step of the processes that reached the last syncer, and none twice."""
@@ -283,113 +373,147 @@ class FailoverSimulation:
             return
         journalled = [record for record in host.world.records if record.kind == Kind.STEP_ENDED]
         for learner, incarnation in host.world.learners.items():
-            if incarnation.machine.state.incarnation:
-                steps = {id(step): step for step in (*journalled, *self.earlier_steps.get(incarnation, ()))}
-                tokens = sum(step.tokens for step in steps.values() if learner_of(step.process) == learner)
-                if (booked := host.watch.journal.ledger.processed(learner)) != tokens:
-                    broken("the ledger lacks steps, or has some twice", (learner, booked, tokens))
+            has_joined = incarnation.machine.state.incarnation
+            if not has_joined:
+                continue
+            # The worlds share their records, so a step in both lists is the same object.
+            steps = {id(step): step for step in journalled + self.earlier_steps.get(incarnation, [])}
+            tokens = sum(step.tokens for step in steps.values() if learner_of(step.process) == learner)
+            booked_tokens = host.checker.journal.ledger.processed(learner)
+            if booked_tokens != tokens:
+                raise_broken("the ledger lacks steps, or has some twice", (learner, booked_tokens, tokens))
 
-    # the store
+    # The store
 
-    def _arrive(self, host: SimulatedHost, request: ReadEntry | CreateEntry) -> None:
-        """Carry out a request; one that fails for its host may still be written, even much later."""
+    def _serve_request(self, host: SimulatedHost, request: ReadEntry | CreateEntry) -> None:
+        """Carry out a request and schedule its reply. A write that fails for its host may still happen, even later."""
         lease = host.lease
         rng = self.rng
-        reply_at = max(self.now + rng.uniform(0, LATENCY_MAX_S), host.suspended_until)
-        if self.now < max(self.outage_until, host.cut_off_until):
+        reply_s = max(self.now_s + rng.uniform(0, LATENCY_MAX_S), host.suspended_until_s)
+        is_unreachable = self.now_s < max(self.outage_until_s, host.cut_off_until_s)
+        if is_unreachable:
             if isinstance(request, CreateEntry) and rng.random() < 0.2:
-                self._at(self.now + rng.uniform(0, 2 * LEASE_S), self._write_unanswered, host, request)
-            self._at(reply_at, lease.failed, reply_at)
-        elif isinstance(request, ReadEntry) and request.number < len(self.log):
-            self._at(reply_at, lease.entry_read, reply_at, self.log[request.number].entry)
+                self._schedule(self.now_s + rng.uniform(0, 2 * LEASE_S), self._write_unanswered, host, request)
+            self._schedule(reply_s, lease.failed, reply_s)
         elif isinstance(request, ReadEntry):
-            self._at(reply_at, lease.absent, reply_at)
-        elif self._write(host, request):
-            self._at(reply_at, lease.created, reply_at, request.entry)
+            if request.number < len(self.log):
+                self._schedule(reply_s, lease.entry_read, reply_s, self.log[request.number].entry)
+            else:
+                self._schedule(reply_s, lease.absent, reply_s)
+        elif self._write_if_absent(host, request):
+            self._schedule(reply_s, lease.created, reply_s, request.entry)
         else:
-            self.lost_claims += lease.role == "standby"
-            self._at(reply_at, lease.conflict)
-        self._at(reply_at, self._turn, host)
+            if lease.role == "standby":
+                self.lost_claims += 1
+            self._schedule(reply_s, lease.conflict)
+        self._schedule(reply_s, self._take_turn, host)
 
     def _write_unanswered(self, host: SimulatedHost, request: CreateEntry) -> None:
-        self.unanswered_writes += self._write(host, request, is_late=True)
+        if self._write_if_absent(host, request, is_late=True):
+            self.unanswered_writes += 1
 
-    def _write(self, host: SimulatedHost, request: CreateEntry, is_late: bool = False) -> bool:
-        """Put if absent, and check the mirror's invariants."""
+    def _write_if_absent(self, host: SimulatedHost, request: CreateEntry, is_late: bool = False) -> bool:
+        """Append an entry to the log, which must have no gaps; return False if its number is taken.
+
+        The first entry from which the run can be resumed brings on the standbys and the faults.
+        """
         if request.number < len(self.log):
             return False
         if request.number > len(self.log):
-            broken("a gap in the log", (request.number, len(self.log)))
+            raise_broken("a gap in the log", (request.number, len(self.log)))
         entry = request.entry
-        last = self.log[-1].entry if self.log else None
-        if last is not None:
-            self._check_succession(last, entry, is_late)
-        if host.world is not None:
-            known = len(self.journal)
-            if known and host.world.records[known - 1 : known] != self.journal[-1:]:
-                broken("a segment does not continue the mirrored journal", (host.name, known))
-            self.journal += host.world.records[known : entry.contents.journal_bytes]
-        if len(self.journal) != entry.contents.journal_bytes:
-            broken("the mirrored journal has another length than its entry says", (len(self.journal), entry))
+        if self.log:
+            self._check_succession(entry, is_late)
+        self._mirror_journal(host, entry)
         self.log.append(StoredEntry(entry, host))
+
         if entry.contents.resumable and len(self.hosts) == 1:
             self._add_standby()
             self._add_standby()
-            for fault in self._draw_troubles():
-                self._at(self.now + fault.at_s, self._inject, fault)
+            for fault in self._draw_faults():
+                self._schedule(self.now_s + fault.at_s, self._inject, fault)
         return True
 
-    def _check_succession(self, last: LeaseEntry, entry: LeaseEntry, is_late: bool) -> None:
+    def _mirror_journal(self, host: SimulatedHost, entry: LeaseEntry) -> None:
+        """Append the records that an entry commits, and check that they continue the mirrored journal."""
+        if host.world is not None:
+            records = host.world.records
+            length = len(self.journal)
+            if length and records[length - 1 : length] != self.journal[-1:]:
+                raise_broken("a segment does not continue the mirrored journal", (host.name, length))
+            self.journal += records[length : entry.contents.journal_bytes]
+        if len(self.journal) != entry.contents.journal_bytes:
+            raise_broken("the mirrored journal has another length than its entry says", (len(self.journal), entry))
+
+    def _check_succession(self, entry: LeaseEntry, is_late: bool) -> None:
+        """Check that the lease passes only from a troubled holder to a new one, in the next term, with equal contents.
+
+        A write that ``is_late`` may arrive when the holder has long recovered.
+        """
+        last, former = self.log[-1]
         if entry.holder == last.holder:
             if entry.term != last.term:
-                broken("a holder changes its term", (last, entry))
+                raise_broken("a holder changes its term", (last, entry))
             return
-        if entry.term != last.term + 1 or any(stored.entry.holder == entry.holder for stored in self.log):
-            broken("a fenced holder commits, or a term has two holders", (last, entry))
+
+        has_held_before = any(stored.entry.holder == entry.holder for stored in self.log)
+        if entry.term != last.term + 1 or has_held_before:
+            raise_broken("a fenced holder commits, or a term has two holders", (last, entry))
         if msgspec.structs.replace(entry.contents, state="held") != last.contents or not last.contents.resumable:
-            broken("a claim changes the contents, or has nothing to resume from", (last, entry))
-        former = self.log[-1].host
-        if not former.dead and self.now > max(former.suspended_until, former.cut_off_until) + LEASE_S and not is_late:
-            broken("the lease is taken from a healthy holder", (self.now, last))
-        self.claimed_at.append(self.now)
+            raise_broken("a claim changes the contents, or has nothing to resume from", (last, entry))
+        recovered_s = max(former.suspended_until_s, former.cut_off_until_s)
+        if not former.is_dead and self.now_s > recovered_s + LEASE_S and not is_late:
+            raise_broken("the lease is taken from a healthy holder", (self.now_s, last))
+        self.claim_times_s.append(self.now_s)
 
-    def outcome(self, failure: str) -> FailoverOutcome:
+    def build_outcome(self, failure: str) -> FailoverOutcome:
+        """Return the outcome of the schedule as far as it has run."""
         holders = list(dict.fromkeys(stored.host for stored in self.log))
-        overlap = sum(
-            record.kind == Kind.MERGED and record.time_ns > claimed_s * SECOND
-            for host, claimed_s in zip(holders, self.claimed_at, strict=False)
-            for record in (host.world.records if host.world is not None else ())
+        overlap_merges = 0
+        for holder, replaced_s in zip(holders, self.claim_times_s, strict=False):
+            if holder.world is not None:
+                merges = (record for record in holder.world.records if record.kind == Kind.MERGED)
+                overlap_merges += sum(merge.time_ns > replaced_s * SECOND for merge in merges)
+
+        last = next(holder for holder in reversed(holders) if holder.world is not None)
+        reports = _list_reports(last)
+        return FailoverOutcome(
+            seed=self.seed,
+            failure=failure,
+            takeovers=len(self.claim_times_s),
+            fenced=sum(host.lease.role == "fenced" for host in self.hosts),
+            lost_claims=self.lost_claims,
+            unanswered_writes=self.unanswered_writes,
+            overlap_merges=overlap_merges,
+            rolled_back_tokens=last.checker.journal.ledger.totals()["tokens_rolled_back"],
+            unrecorded_tokens=sum(report.tokens for report in reports),
+            lost_reports=sum(report not in reports for holder in holders for report in _list_reports(holder)),
         )
-        fenced = sum(host.lease.role == "fenced" for host in self.hosts)
-        last = next(host for host in reversed(holders) if host.world is not None)
-        rolled_back = last.watch.journal.ledger.totals()["tokens_rolled_back"]
-        counts = (len(self.claimed_at), fenced, self.lost_claims, self.unanswered_writes, overlap)
-        assert last.world is not None
-        reports = _reports(last.world)
-        lost = sum(r not in reports for host in holders if host.world is not None for r in _reports(host.world))
-        return FailoverOutcome(self.seed, failure, *counts, rolled_back, sum(report.tokens for report in reports), lost)
 
 
-def _lose(host: SimulatedHost) -> None:
-    """End a host. Its syncer falls silent for good, and its learners train on."""
-    if not host.dead and host.world is not None and not host.world.finished:
-        lifecycle.stop(host.world, host.world.syncer)
-    host.dead = True
-
-
-def _steps_of(world: World, incarnation: VirtualLearner) -> list[Record]:
+def _list_steps(world: World, incarnation: VirtualLearner) -> list[Record]:
     """Return all step records of an incarnation, from its syncer's journal and its outbox, without its counters."""
-    of_process = [record for record in world.records if incarnation.process in (record.process, record.peer)]
-    joins = (i for i, r in enumerate(of_process) if r.kind == Kind.LEARNER_JOINED and r.value == incarnation.number)
-    records = (*of_process[next(joins, len(of_process)) :], *incarnation.machine.state.outbox.unacked)
+    records = []
+    has_joined = False
+    for record in world.records:
+        if incarnation.process not in (record.process, record.peer):
+            continue
+        if record.kind == Kind.LEARNER_JOINED and record.value == incarnation.number:
+            has_joined = True
+        if has_joined:
+            records.append(record)
+    records += incarnation.machine.state.outbox.unacked
     return [record for record in records if record.kind == Kind.STEP_ENDED]
 
 
-def _reports(world: World) -> list[Record]:
-    return [record for record in world.records if record.kind == Kind.LEARNER_JOINED and record.tokens]
+def _list_reports(host: SimulatedHost) -> list[Record]:
+    """Return the joins in a host's journal with which learners have reported steps that the journal lacks."""
+    if host.world is None:
+        return []
+    return [record for record in host.world.records if record.kind == Kind.LEARNER_JOINED and record.tokens]
 
 
-def _leave(world: World, learner: int) -> None:
+def _disconnect_learner(world: World, learner: int) -> None:
     """Let a learner turn to a successor: to its former syncer the connection closes."""
     process = world.learners.get(learner)
     if process is not None and process.alive:
@@ -397,10 +521,10 @@ def _leave(world: World, learner: int) -> None:
 
 
 def run_failover(seed: int, lease_of: Callable[..., Lease] = Lease) -> FailoverOutcome:
-    """Run the schedule of a seed; tests pass a faulty ``lease_of`` to see that the invariants catch it."""
-    schedule = FailoverSimulation(seed, lease_of)
+    """Run the schedule of a seed. Tests pass a faulty lease machine as ``lease_of``, to see it caught."""
+    simulation = FailoverSimulation(seed, lease_of)
     try:
-        schedule.run()
+        simulation.run()
     except Exception as error:  # an exception in a machine is a failure too
-        return schedule.outcome(f"{type(error).__name__}: {error}")
-    return schedule.outcome("")
+        return simulation.build_outcome(failure=f"{type(error).__name__}: {error}")
+    return simulation.build_outcome(failure="")

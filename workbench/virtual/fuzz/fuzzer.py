@@ -1,12 +1,15 @@
-"""Fuzzer (``workbench fuzz``): many random schedules under all invariants, and the trace of one that fails.
+"""The fuzzer behind ``workbench fuzz``: it runs many random schedules under all invariants.
 
-A failing schedule is shrunk, and the report holds one command that runs the small one again.
+A schedule becomes a world with an `InvariantChecker` as its observer, and that world runs to its end. A schedule that
+fails is shrunk, and the report holds one command that runs the small one again and prints its trace.
+
+A *failure* is a line that says what went wrong. It is empty if nothing did.
 """
 
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -16,23 +19,171 @@ from workbench.faults.kinds import FAULT_KINDS, HANG, LOSING_KINDS, FaultPlan
 from workbench.host.worker_pool import parallel_map
 from workbench.protocol.events import CheckpointRequested, QuarantineRequested, SettingsRequested, StopRequested
 from workbench.protocol.records import FOREVER, UNSET, Kind, Record, label_of
+from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer.machine import stuck_limit_ns
 from workbench.protocol.syncer.pull_deadlines import is_outstanding
 from workbench.protocol.syncer.restart import cut_of
 from workbench.protocol.syncer.state import RoundState
 from workbench.supervisor.machine import AGAINST
 from workbench.utils.limits import SCHEDULES_MAX, check_count
-from workbench.virtual import lifecycle
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.fuzz.invariants import InvariantChecker
 from workbench.virtual.fuzz.random_schedules import Schedule, ScheduledOutage, draw_in_regime
-from workbench.virtual.lifecycle import lose_everything, resume_run
-from workbench.virtual.network import SECOND
+from workbench.virtual.lifecycle import kill_learner, lose_everything, resume_run
 from workbench.virtual.world import Journal, World
+
+LIMIT_S = 90.0
+"""Virtual seconds after its last fault at which a schedule counts as stuck."""
+STOPPED = "stopped"
+"""The reason with which a run ends that a schedule has stopped."""
+STOP_RETRY_NS = SECOND // 20
+"""Interval at which the request to stop the run is repeated until the syncer has it."""
+SEEDS_PER_TASK = 16
+"""Number of schedules that a worker process gets at a time."""
+TRACE_TAIL_RECORDS = 60
+"""Number of records at the end of a journal that a trace shows without exception."""
+
+
+# The world of a schedule
+
+
+def build(schedule: Schedule, journal: Journal | None = None) -> tuple[World, InvariantChecker]:
+    """Return the world of a schedule before its first event, and the observer that checks it.
+
+    Parameters
+    ----------
+    journal
+        A destination for the world's records, beside its own list of them.
+    """
+    config = schedule.run_config()
+    backend = SymbolicBackend(config.fragments)
+    checker = InvariantChecker(config.learners, backend, bound=has_liveness_bound(schedule))
+    world = World(config, backend, FaultPlan(schedule.faults), journal=journal, observer=checker)
+
+    # Events at the same time happen in the order in which they are scheduled here.
+    for change in schedule.changes:
+        world.at(change.at_ns, world.ask, (SettingsRequested(dict(change.values), "explorer"),))
+    stops = OrderedStops(world, schedule.losses, _resume_if_lost)
+    for crash in schedule.crashes:
+        world.at(crash.at_ns, _crash_learner, (world, crash.learner))
+    if schedule.release_every_ns:
+        world.at(schedule.release_every_ns, release_again, (world, schedule.release_every_ns))
+    for loss in schedule.losses:
+        if not loss.ordered:
+            world.at(loss.at_ns, lose_everything, (world,))
+            world.at(loss.at_ns + loss.down_ns, _resume_if_lost, (world, loss.back))
+    for at_ns in schedule.wanted_ns:
+        world.at(at_ns, world.ask, (CheckpointRequested("explorer"),))
+
+    # The loss of all processes cancels what they have scheduled, but not these events of the schedule.
+    world.outlasting = (lose_everything, _resume_if_lost, release_again, stops.request_stop, _crash_learner)
+    return world, checker
+
+
+def has_liveness_bound(schedule: Schedule) -> bool:
+    """Return whether the bound B holds: with ``pace = steps``, and without lead, shared link or lost messages."""
+    if schedule.config.get("pace", "steps") != "steps" or schedule.config["lead"] is not None:
+        return False
+    if schedule.run_config().virtual.syncer_bandwidth:
+        return False
+    return not any(fault.kind in LOSING_KINDS for fault in schedule.faults)
+
+
+def _resume_if_lost(world: World, to_checkpoint: bool) -> None:
+    """Resume the run, unless that was done already. It returns to its newest checkpoint if asked, and if it has one."""
+    if not world.lost:
+        return
+    if to_checkpoint and cut_of(world.records) is not None:
+        resume_run(world, -1)
+    else:
+        resume_run(world, None)
+
+
+def release_again(world: World, every_ns: int) -> None:
+    """Release the quarantined learners now, and again at an interval."""
+    world.at(world.now + every_ns, release_again, (world, every_ns))
+    for member in list(world.syncer.machine.state.members.values()):
+        if member.quarantined:
+            world.give(world.syncer, QuarantineRequested(member.learner, False, "explorer"))
+
+
+def _crash_learner(world: World, learner: int) -> None:
+    """End a learner's process without a fault; the supervisor starts another one after its back-off."""
+    if learner in world.learners and world.learners[learner].alive:
+        kill_learner(world, learner, "exit 3")
+
+
+class OrderedStops:
+    """The orderly stops of a schedule, each followed by a resume.
+
+    Parameters
+    ----------
+    world
+        The world in which the first stop is scheduled at once.
+    losses
+        The schedule's outages. Those that are ``ordered`` are the stops.
+    go_on
+        A function that resumes a world, and is told whether to return to a checkpoint.
+    """
+
+    def __init__(self, world: World, losses: Sequence[ScheduledOutage], go_on: Callable[[World, bool], None]) -> None:
+        self._resume = go_on
+        self._to_come = sorted((loss for loss in losses if loss.ordered), key=lambda loss: loss.at_ns)
+        if self._to_come:
+            world.after_end = self._on_run_ended
+            world.at(self._to_come[0].at_ns, self.request_stop, (world,))
+
+    def request_stop(self, world: World) -> None:
+        """Ask the syncer to end the run, repeatedly, because it may be down or be killed before it does."""
+        syncer = world.syncer
+        if syncer.alive and syncer.started and not syncer.stops and not syncer.machine.state.ending:
+            world.give(syncer, StopRequested(STOPPED, save_within_ns=FOREVER))
+        if not world.finished:
+            world.at(world.now + STOP_RETRY_NS, self.request_stop, (world,))
+
+    def _on_run_ended(self, world: World) -> None:
+        """After a stop, end all processes, and schedule the resume and the next stop."""
+        if world.finished != STOPPED:
+            return
+        stop = self._to_come.pop(0)
+        world.report(world.supervisor_records)
+        world.heap = [
+            (time_ns, order, callback, arguments)
+            for time_ns, order, callback, arguments in world.heap
+            if callback != self.request_stop
+        ]
+        lose_everything(world)
+        world.finished = ""
+        world.at(world.now + stop.down_ns, self._resume, (world, stop.back))
+        if self._to_come:
+            world.at(max(self._to_come[0].at_ns, world.now), self.request_stop, (world,))
+
+
+# Running one schedule
 
 
 class ScheduleOutcome(msgspec.Struct):
-    """Result of a schedule."""
+    """The result of one schedule.
+
+    Attributes
+    ----------
+    seed
+        The schedule's seed.
+    failure
+        A line on what went wrong; empty if every invariant held and the run ended well.
+    events, merges, records
+        Their numbers in the whole run.
+    rounds
+        The global step of the last round that opened.
+    time_s
+        The virtual time at the end.
+    injected
+        The kind of each fault that had an effect, with the `RoundState` of the rounds in flight then.
+    gap
+        The longest wait for a merge, as a share of the bound B; 0 if there is no bound.
+    has_budget
+        Whether a budget of tokens or time could end the run before its rounds.
+    """
 
     seed: int
     failure: str
@@ -43,91 +194,36 @@ class ScheduleOutcome(msgspec.Struct):
     time_s: float
     injected: list[tuple[str, tuple[int, ...]]]
     gap: float
-    has_budget: bool = False  # which may end it before its rounds
-
-
-LIMIT_S = 90.0
-"""Virtual seconds after its last fault at which a schedule counts as stuck."""
-
-
-def build(schedule: Schedule, journal: Journal | None = None) -> tuple[World, InvariantChecker]:
-    config = schedule.run_config()
-    ledger = SymbolicBackend(config.fragments)
-    watch = InvariantChecker(config.learners, ledger, bound=claims_bound(schedule))
-    world = World(config, ledger, FaultPlan(schedule.faults), journal=journal, observer=watch)
-    for change in schedule.changes:
-        world.at(change.at_ns, world.ask, (SettingsRequested(dict(change.values), "explorer"),))
-    stops = OrderedStops(world, schedule.losses, _go_on)
-    world.outlasting = (lose_everything, _go_on, release_again, stops.ask, _crash)
-    for crash in schedule.crashes:
-        world.at(crash.at_ns, _crash, (world, crash.learner))
-    if schedule.release_every_ns:
-        world.at(schedule.release_every_ns, release_again, (world, schedule.release_every_ns))
-    for loss in schedule.losses:
-        if not loss.ordered:
-            world.at(loss.at_ns, lose_everything, (world,))
-            world.at(loss.at_ns + loss.down_ns, _go_on, (world, loss.back))
-    for at_ns in schedule.wanted_ns:
-        world.at(at_ns, world.ask, (CheckpointRequested("explorer"),))
-    return world, watch
-
-
-def _go_on(world: World, back: bool) -> None:
-    """Resume the run, unless that was done already; return to a checkpoint if there is one."""
-    if world.lost:
-        resume_run(world, -1 if back and cut_of(world.records) is not None else None)
-
-
-def release_again(world: World, every_ns: int) -> None:
-    """Release quarantined learners again and again."""
-    world.at(world.now + every_ns, release_again, (world, every_ns))
-    for member in list(world.syncer.machine.state.members.values()):
-        if member.quarantined:
-            world.give(world.syncer, QuarantineRequested(member.learner, False, "explorer"))
-
-
-def _crash(world: World, learner: int) -> None:
-    """End a learner's process by itself; the supervisor starts another one after its back-off."""
-    if learner in world.learners and world.learners[learner].alive:
-        lifecycle.kill_learner(world, learner, "exit 3")
-
-
-def claims_bound(schedule: Schedule) -> bool:
-    """Return whether the bound B holds for a schedule: no lost messages, shared link, lead or rule that excludes."""
-    if schedule.config.get("pace", "steps") != "steps" or schedule.run_config().virtual.syncer_bandwidth:
-        return False
-    return not any(f.kind in LOSING_KINDS for f in schedule.faults) and schedule.config["lead"] is None
+    has_budget: bool = False
 
 
 def run(schedule: Schedule) -> ScheduleOutcome:
     """Run a schedule to its end under all invariants."""
-    world, watch = build(schedule)
+    world, checker = build(schedule)
     failure = play(world, schedule)
     return ScheduleOutcome(
-        schedule.seed,
-        failure,
-        world.events,
-        watch.liveness.merges,
-        world.syncer.machine.state.opened_t,
-        len(world.records),
-        world.now / SECOND,
-        world.injected,
-        watch.liveness.longest,
+        seed=schedule.seed,
+        failure=failure,
+        events=world.events,
+        merges=checker.liveness.merges,
+        rounds=world.syncer.machine.state.opened_t,
+        records=len(world.records),
+        time_s=world.now / SECOND,
+        injected=world.injected,
+        gap=checker.liveness.gap_share_max,
         has_budget=bool(schedule.until),
     )
 
 
+def run_seed(seed: int) -> ScheduleOutcome:
+    """Run the schedule that the fuzzer draws for a seed."""
+    return run(draw_in_regime(seed))
+
+
 def play(world: World, schedule: Schedule) -> str:
-    """Run the world of a schedule until its last process has ended; return the failure, empty without one."""
+    """Run the world of a schedule until its last process has ended; return the failure, which is empty without one."""
     try:
-        world.run(until_ns=last_ns(schedule) + int(LIMIT_S * SECOND))
-        if not (world.failed or world.finished) and (slowdown := _slowdown(world)) > 1.0:
-            world.run(until_ns=last_ns(schedule) + int(slowdown * LIMIT_S * SECOND))
-        for _ in range(sum(fault.kind == HANG for fault in schedule.faults)):
-            if (hung_at_ns := max(world.hangs.deadlines_ns(), default=None)) is not None:
-                world.run(until_ns=hung_at_ns + int(LIMIT_S * SECOND))
-        if not (world.failed or world.finished):
-            world.run(until_ns=world.now + _pending_pull_limit_ns(world))
+        _run_to_time_limit(world, schedule)
         if world.failed:
             return f"the syncer stopped: {world.failed}"
         if not world.finished:
@@ -135,199 +231,226 @@ def play(world: World, schedule: Schedule) -> str:
         world.wind_down()
     except Exception as error:  # an exception in a machine is a failure too
         return f"{type(error).__name__}: {error}"
+
     code, line = world.supervisor.ending.outcome()
-    return f"the supervisor ended with code {code}: {line}" if code and not _never_trained(world, code) else ""
+    is_code_expected = code == AGAINST and _has_learner_that_never_trained(world)
+    if code and not is_code_expected:
+        return f"the supervisor ended with code {code}: {line}"
+    return ""
 
 
-def _slowdown(world: World) -> float:
-    """Return the largest factor by which the work policy has lengthened a step; `LIMIT_S` is for steps without one."""
-    steps = (record for record in world.records if record.kind == Kind.STEP_ENDED)
-    return max((record.detail.get("time_factor", 1.0) for record in steps), default=1.0)
+def _run_to_time_limit(world: World, schedule: Schedule) -> None:
+    """Run a world to its end, or until `LIMIT_S` after its last fault, plus the waits that the protocol allows."""
+    last_fault_ns = last_ns(schedule)
+    limit_ns = int(LIMIT_S * SECOND)
+    world.run(until_ns=last_fault_ns + limit_ns)
+
+    # The limit is for steps of the usual length, and a work policy may have lengthened them.
+    if not (world.failed or world.finished):
+        steps = (record for record in world.records if record.kind == Kind.STEP_ENDED)
+        slowdown = max((step.detail.get("time_factor", 1.0) for step in steps), default=1.0)
+        if slowdown > 1.0:
+            world.run(until_ns=last_fault_ns + int(slowdown * LIMIT_S * SECOND))
+
+    # Each hang may last until its process is ended as hung.
+    hangs = sum(fault.kind == HANG for fault in schedule.faults)
+    for _ in range(hangs):
+        deadline_ns = max(world.hangs.deadlines_ns(), default=None)
+        if deadline_ns is not None:
+            world.run(until_ns=deadline_ns + limit_ns)
+
+    if not (world.failed or world.finished):
+        world.run(until_ns=world.now + _find_longest_pull_limit_ns(world))
 
 
-def _pending_pull_limit_ns(world: World) -> int:
-    """Return the longest time limit of an unanswered PULL that a quorum needs, 0 without one.
+def _find_longest_pull_limit_ns(world: World) -> int:
+    """Return the longest time limit of an unanswered PULL that a quorum needs; 0 without one.
 
     It is a multiple of the measured round trip, so after a narrow link it can outlast `LIMIT_S`.
     """
     state = world.syncer.machine.state
-    limits_ns = [0]
+    limit_ns = 0
     for round_ in state.rounds.values():
-        if round_.stuck_since != UNSET:
-            awaited = (member for member in state.members.values() if is_outstanding(round_, member))
-            limits_ns += [stuck_limit_ns(state, member) for member in awaited]
-    return max(limits_ns)
+        for member in state.members.values():
+            if round_.stuck_since != UNSET and is_outstanding(round_, member):
+                limit_ns = max(limit_ns, stuck_limit_ns(state, member))
+    return limit_ns
 
 
-def _never_trained(world: World, code: int) -> bool:
-    """Return whether the exit code is right: a learner crashed, and the journal has no step of it."""
+def _has_learner_that_never_trained(world: World) -> bool:
+    """Return whether some learner has failed to start, and the journal has no step of it."""
     trained = {record.process for record in world.records if record.kind == Kind.STEP_ENDED}
-    crashed = {learner.process for learner in world.supervisor.learners if learner.failed_starts}
-    return code == AGAINST and bool(crashed - trained)
+    return any(learner.failed_starts and learner.process not in trained for learner in world.supervisor.learners)
 
 
 def last_ns(schedule: Schedule) -> int:
-    """Return the end of the last fault and the last loss [ns]."""
-    faults = max((f.at_ns + f.for_ns for f in schedule.faults), default=0)
-    crashes = (crash.at_ns for crash in schedule.crashes)
-    return max([faults, *crashes, *(loss.at_ns + loss.down_ns for loss in schedule.losses)])
+    """Return the time by which a schedule's faults, crashes and outages are over, by their times and durations."""
+    ends_ns = [fault.at_ns + fault.for_ns for fault in schedule.faults]
+    ends_ns += [crash.at_ns for crash in schedule.crashes]
+    ends_ns += [loss.at_ns + loss.down_ns for loss in schedule.losses]
+    return max(ends_ns, default=0)
 
 
 def stuck(world: World) -> str:
-    """Return the state of a run that does not end."""
+    """Return the failure of a run that does not end, with the syncer's rounds in flight and members."""
     state = world.syncer.machine.state
     rounds = [
-        (r.t, r.p, RoundState(r.state).name, sorted(r.contributions), sorted(r.pulls)) for r in state.rounds.values()
+        (round_.t, round_.p, RoundState(round_.state).name, sorted(round_.contributions), sorted(round_.pulls))
+        for round_ in state.rounds.values()
     ]
-    members = [
-        (m.learner, "connected" if m.connected else "lost", f"g={m.g}", f"base={m.base}", f"c={m.c_steps}")
-        for m in state.members.values()
-    ]
+    members = []
+    for member in state.members.values():
+        status = "connected" if member.connected else "lost"
+        members.append((member.learner, status, f"g={member.g}", f"base={member.base}", f"c={member.c_steps}"))
     return f"stuck at {world.now / SECOND:.1f} s after {state.merges} merges: rounds {rounds}, members {members}"
 
 
+# Shrinking
+
+_SIMPLEST_SETTINGS = {
+    "eligibility": "fresh",
+    "grace": "adaptive",
+    "anchor": "current",
+    "fold": "overwrite",
+    "fold_at": "receipt",
+    "lead": None,
+    "recovery": "fresh",
+    "snapshot_every": 0,
+    "snapshot_every_s": 0.0,
+    "guard_norm": 0.0,
+    "guard_cosine": False,
+    "quarantine_after": 0,
+}
+"""The values that shrinking tries, by the keys of `Schedule.config`."""
+
+
 def shrink(schedule: Schedule, tries: int = 200) -> Schedule:
-    """Return a smaller schedule that fails alike: fewer faults and changes, simpler rules."""
+    """Return a simpler schedule that fails in the same way, after running at most ``tries`` candidates.
 
-    def kind_of(failure: str) -> str:
-        return failure.split(":")[1] if failure.startswith("InvariantBroken") else failure.split(" ")[0]
-
-    wanted = kind_of(run(schedule).failure)
-
-    def fails(candidate: Schedule) -> bool:
-        nonlocal tries
-        tries -= 1
+    The first simplification that keeps the failure is taken, and the search begins again from there.
+    """
+    failure_class = _classify_failure(run(schedule).failure)
+    candidates = _propose_simplifications(schedule)
+    for _ in range(tries):
+        candidate = next(candidates, None)
+        if candidate is None:
+            break
         try:
-            outcome = run(candidate)
-        except ValueError:
-            return False
-        return bool(outcome.failure) and kind_of(outcome.failure) == wanted
-
-    progressed = True
-    while progressed and tries > 0:
-        progressed = False
-        for candidate in _smaller(schedule):
-            if tries > 0 and fails(candidate):
-                schedule = candidate
-                progressed = True
-                break
+            failure = run(candidate).failure
+        except ValueError:  # the simpler settings are not a valid config
+            continue
+        if failure and _classify_failure(failure) == failure_class:
+            schedule = candidate
+            candidates = _propose_simplifications(schedule)
     return schedule
 
 
-def _smaller(schedule: Schedule) -> list[Schedule]:
-    plainer = {
-        "eligibility": "fresh",
-        "grace": "adaptive",
-        "anchor": "current",
-        "fold": "overwrite",
-        "fold_at": "receipt",
-        "lead": None,
-        "recovery": "fresh",
-        "snapshot_every": 0,
-        "snapshot_every_s": 0.0,
-        "guard_norm": 0.0,
-        "guard_cosine": False,
-        "quarantine_after": 0,
-    }
-    out = []
+def _classify_failure(failure: str) -> str:
+    """Return the number or the description of a broken invariant, or the first word of any other failure."""
+    if failure.startswith("InvariantBroken"):
+        return failure.split(":")[1]
+    return failure.split(" ")[0]
+
+
+def _propose_simplifications(schedule: Schedule) -> Iterator[Schedule]:
+    """Yield the schedules that are simpler in one respect: an event less, a simpler setting, or a simpler trigger."""
     for name in ("faults", "changes", "losses", "wanted_ns", "crashes"):
-        every = getattr(schedule, name)
-        out += [msgspec.structs.replace(schedule, **{name: every[:i] + every[i + 1 :]}) for i in range(len(every))]
-    for key, value in plainer.items():
+        events = getattr(schedule, name)
+        for index in range(len(events)):
+            yield msgspec.structs.replace(schedule, **{name: events[:index] + events[index + 1 :]})
+
+    for key, value in _SIMPLEST_SETTINGS.items():
         if schedule.config.get(key, value) != value:
-            out.append(msgspec.structs.replace(schedule, config={**schedule.config, key: value}))
+            yield msgspec.structs.replace(schedule, config=schedule.config | {key: value})
     if schedule.virtual["step_model"] != "fixed":
-        out.append(msgspec.structs.replace(schedule, virtual={**schedule.virtual, "step_model": "fixed"}))
-    out += [
-        msgspec.structs.replace(
-            schedule, faults=(*schedule.faults[:i], replace(f, round_state=-1), *schedule.faults[i + 1 :])
-        )
-        for i, f in enumerate(schedule.faults)
-        if f.round_state >= 0
-    ]
-    return out
+        yield msgspec.structs.replace(schedule, virtual=schedule.virtual | {"step_model": "fixed"})
+
+    for index, fault in enumerate(schedule.faults):
+        if fault.round_state >= 0:
+            faults = list(schedule.faults)
+            faults[index] = replace(fault, round_state=-1)
+            yield msgspec.structs.replace(schedule, faults=tuple(faults))
 
 
-STOPPED = "stopped"
-"""Reason of a stopped run."""
-
-AGAIN_NS = SECOND // 20
-"""Interval at which the order to end the run is repeated until the syncer has it [ns]."""
-
-
-class OrderedStops:
-    """Stops of a world by the ordered ``losses``, and resumes after its end by ``go_on``, which takes (world, back)."""
-
-    def __init__(self, world: World, losses: Sequence[ScheduledOutage], go_on: Callable[[World, bool], None]) -> None:
-        self._go_on = go_on
-        self._to_come = sorted((loss for loss in losses if loss.ordered), key=lambda loss: loss.at_ns)
-        if self._to_come:
-            world.after_end = self.ended
-            world.at(self._to_come[0].at_ns, self.ask, (world,))
-
-    def ask(self, world: World) -> None:
-        """Ask the syncer to end the run, repeatedly, because it may be down or be killed before it does."""
-        syncer = world.syncer
-        if syncer.alive and syncer.started and not syncer.stops and not syncer.machine.state.ending:
-            world.give(syncer, StopRequested(STOPPED, save_within_ns=FOREVER))
-        if not world.finished:
-            world.at(world.now + AGAIN_NS, self.ask, (world,))
-
-    def ended(self, world: World) -> None:
-        """Clean up after the end of the run, and resume it."""
-        if world.finished != STOPPED:
-            return
-        loss = self._to_come.pop(0)
-        world.report(world.supervisor_records)
-        world.heap = [event for event in world.heap if event[2] != self.ask]
-        lose_everything(world)
-        world.finished = ""
-        world.at(world.now + loss.down_ns, self._go_on, (world, loss.back))
-        if self._to_come:
-            world.at(max(self._to_come[0].at_ns, world.now), self.ask, (world,))
-
-
-CHUNK = 16
-STORY_RECORDS = 60
+# Running many schedules
 
 
 class ScheduleFailure(NamedTuple):
-    """A schedule that broke an invariant."""
+    """A schedule that has failed.
+
+    Attributes
+    ----------
+    seed
+        Its seed.
+    message
+        The failure, such as the broken invariant with its values.
+    command
+        A shell command that runs the shrunk schedule and prints its trace.
+    """
 
     seed: int
-    message: str  # invariant and values
-    command: str  # runs the shrunk schedule again and prints its trace
+    message: str
+    command: str
 
 
 class ExploreReport(NamedTuple):
-    """Results of an exploration, counted over all schedules."""
+    """The results of many schedules.
+
+    Attributes
+    ----------
+    schedules, events, merges
+        Their total numbers.
+    rounds_min
+        The fewest merges of any schedule without a budget.
+    faults_min
+        The fewest faults that had an effect in any schedule.
+    failures
+        The schedules that have failed.
+    coverage
+        By kind of fault and name of a `RoundState`: how often that kind was injected while a round was in that state.
+    gap
+        The longest wait for a merge, as a share of the bound B.
+    """
 
     schedules: int
     events: int
     merges: int
-    rounds_min: int  # fewest merges of a schedule without a budget
-    faults_min: int  # fewest faults injected in a schedule
-    failures: list[ScheduleFailure]  # empty if every invariant held at every event
-    coverage: dict[str, dict[str, int]]  # how often a kind of fault was injected while some round was in a state
-    gap: float  # longest gap between merges as a share of the bound B
-
-
-def run_seed(seed: int) -> ScheduleOutcome:
-    return run(draw_in_regime(seed))
+    rounds_min: int
+    faults_min: int
+    failures: list[ScheduleFailure]
+    coverage: dict[str, dict[str, int]]
+    gap: float
 
 
 def explore(
     seeds: int, first_seed: int = 0, processes: int = 1, progress: Callable[[int, int], None] | None = None
 ) -> ExploreReport:
-    """Run the schedules of ``seeds`` seeds from ``first_seed`` on; ``progress`` is called with (done, all)."""
+    """Run the schedules of consecutive seeds, and shrink those that fail.
+
+    Parameters
+    ----------
+    seeds
+        The number of schedules.
+    first_seed
+        The seed of the first one.
+    processes
+        The number of processes that run them.
+    progress
+        Called after each schedule with the number that are done, and with ``seeds``.
+
+    Returns
+    -------
+    ExploreReport
+        Totals, coverage and failures.
+    """
     check_count("seeds", seeds, SCHEDULES_MAX)
     coverage = {kind: {state.name: 0 for state in RoundState} for kind in FAULT_KINDS}
-    failures: list[ScheduleFailure] = []
-    events = merges = count = 0
+    failures = []
+    events = merges = done = 0
     rounds_min = faults_min = 2**31
     gap = 0.0
-    for outcome in parallel_map(run_seed, range(first_seed, first_seed + seeds), processes, CHUNK):
-        count += 1
+    for outcome in parallel_map(run_seed, range(first_seed, first_seed + seeds), processes, SEEDS_PER_TASK):
+        done += 1
         events += outcome.events
         merges += outcome.merges
         if not outcome.has_budget:
@@ -337,55 +460,80 @@ def explore(
         for kind, states in outcome.injected:
             for state in set(states):
                 coverage[kind][RoundState(state).name] += 1
+
         if outcome.failure:
-            small = shrink(draw_in_regime(outcome.seed))
-            command = f"workbench explore --schedule {shlex.quote(small.text())}"
-            failures.append(ScheduleFailure(outcome.seed, outcome.failure, command))
+            shrunk = shrink(draw_in_regime(outcome.seed))
+            command = f"workbench explore --schedule {shlex.quote(shrunk.text())}"
+            failures.append(ScheduleFailure(seed=outcome.seed, message=outcome.failure, command=command))
         if progress is not None:
-            progress(count, seeds)
-    return ExploreReport(count, events, merges, rounds_min, faults_min, failures, coverage, gap)
+            progress(done, seeds)
+
+    return ExploreReport(
+        schedules=done,
+        events=events,
+        merges=merges,
+        rounds_min=rounds_min,
+        faults_min=faults_min,
+        failures=failures,
+        coverage=coverage,
+        gap=gap,
+    )
+
+
+# Traces
 
 
 class ScheduleTrace(NamedTuple):
-    """Printed account of one schedule."""
+    """The printed account of one schedule.
 
-    text: str  # sizes, faults, records, and the end
-    failure: str  # the rule that broke, empty if none
+    Attributes
+    ----------
+    text
+        The schedule's JSON, a line for each selected record, and the verdict.
+    failure
+        A line on what went wrong; empty if nothing did.
+    """
+
+    text: str
+    failure: str
 
 
 def trace_schedule(schedule: Schedule) -> ScheduleTrace:
-    """Run one schedule and return its trace: membership, faults, and the last records before the end."""
-    world, watch = build(schedule)
+    """Run one schedule and return its trace: membership, settings and faults, and all the last records."""
+    world, checker = build(schedule)
     failure = play(world, schedule)
+
     lines = [schedule.text(), ""]
-    tail = len(world.records) - STORY_RECORDS
+    tail_start = len(world.records) - TRACE_TAIL_RECORDS
     for index, record in enumerate(world.records):
-        if index >= tail or 20 <= record.kind < 40 or record.kind >= 60:
-            lines.append(line_of(record))
-    lines += ["", failure or f"all invariants held: {watch.liveness.merges} merges in {world.now / SECOND:.2f} s"]
-    return ScheduleTrace("\n".join(lines), failure)
+        # Kinds are numbered in groups. Those of the learners and of rounds are too many to show.
+        is_membership = Kind.SYNCER_STARTED <= record.kind < Kind.ROUND_OPENED
+        if index >= tail_start or is_membership or record.kind >= Kind.SETTING_CHANGED:
+            lines.append(format_record(record))
+    verdict = failure or f"all invariants held: {checker.liveness.merges} merges in {world.now / SECOND:.2f} s"
+    lines += ["", verdict]
+    return ScheduleTrace(text="\n".join(lines), failure=failure)
 
 
 def run_one(seed: int) -> ScheduleTrace:
+    """Run the schedule that the fuzzer draws for a seed, and return its trace."""
     return trace_schedule(draw_in_regime(seed))
 
 
-def line_of(record: Record) -> str:
-    """Return one record as a line: time, process, kind and its other columns."""
-    columns = [
-        f"{name}={value}"
-        for name, value in (
-            ("peer", label_of(record.peer) if record.peer >= 0 else -1),
-            ("t", record.round),
-            ("p", record.fragment),
-            ("v", record.version),
-            ("base", record.base_version),
-            ("n", record.step),
-        )
-        if value != -1
-    ]
-    words = [record.reason] if record.reason else []
-    return (
-        f"{record.time_ns / SECOND:9.4f} s  {label_of(record.process):<10} {Kind(record.kind).name.lower():<28} "
-        + " ".join([*columns, *words])
-    )
+def format_record(record: Record) -> str:
+    """Return a record as one line: time, process, kind, and those of its main columns that are set."""
+    words = []
+    if record.peer >= 0:
+        words.append(f"peer={label_of(record.peer)}")
+    columns = {
+        "t": record.round,
+        "p": record.fragment,
+        "v": record.version,
+        "base": record.base_version,
+        "n": record.step,
+    }
+    words += [f"{name}={value}" for name, value in columns.items() if value != -1]
+    if record.reason:
+        words.append(record.reason)
+    kind = Kind(record.kind).name.lower()
+    return f"{record.time_ns / SECOND:9.4f} s  {label_of(record.process):<10} {kind:<28} {' '.join(words)}"

@@ -1,19 +1,20 @@
-"""Invariants of docs/design/protocol.md that the journal alone shows, and liveness."""
+"""Invariants of docs/design/protocol.md that are checked on the journal's records, as the syncer appends them."""
 
 from __future__ import annotations
 
+import math
+from collections import defaultdict
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from workbench.faults.kinds import DELAY
-from workbench.protocol import events as ev
-from workbench.protocol.records import FOREVER, RENEWED, Kind, Record, label_of, learner_of
-from workbench.protocol.settings import SECOND, MergeSettings
-from workbench.protocol.syncer import admission, any_step_pace, loop_end
+from workbench.protocol.events import Received
+from workbench.protocol.records import RENEWED, Kind, Record, label_of, learner_of
+from workbench.protocol.settings import MergeSettings
+from workbench.protocol.syncer import any_step_pace, loop_end
 from workbench.protocol.syncer.guards import REFUSED
-from workbench.protocol.syncer.state import Member, RoundState, SyncerState
+from workbench.protocol.syncer.state import Member, SyncerState
 from workbench.tape.ledger.incremental import Ledger
-from workbench.virtual.backend import FRAGMENT_BYTES, merged_digest
+from workbench.virtual.backend import merged_digest
 
 if TYPE_CHECKING:
     from workbench.virtual.world import World
@@ -23,111 +24,141 @@ class InvariantBroken(AssertionError):
     """A broken invariant; the message names it and the values."""
 
 
-def broken(what: str, values: Any) -> NoReturn:
-    """Raise `InvariantBroken`."""
+def raise_broken(what: str, values: Any) -> NoReturn:
+    """Raise `InvariantBroken` with a description of the violation, and the values that show it."""
     raise InvariantBroken(f"{what}: {values}")
 
 
-_METHODS: dict[int, str] = {kind: f"on_{kind.name.lower()}" for kind in Kind}
+_HANDLER_NAMES: dict[int, str] = {kind: f"on_{kind.name.lower()}" for kind in Kind}
 
 
 class JournalChecks:
-    """Facts from the journal so far: versions, open rounds, own steps, incarnations, the token ledger.
+    """An account of the run that is built from the journal, and against which each new record is checked.
 
-    Records of a kind are checked by the method ``on_`` its name, if there is one.
+    A record goes to the method that is named after its kind, such as `on_merged`, if there is one.
+
+    Parameters
+    ----------
+    learners, fragments
+        Their numbers at the start of the run.
     """
 
     def __init__(self, learners: int, fragments: int) -> None:
-        self.seqs: dict[int, int] = {}
-        self.steps: dict[int, int] = {}
-        self.incarnations: dict[int, int] = {}
-        self.versions = [0] * fragments
-        self.committed = [0] * fragments
-        self.open: dict[int, int] = {}
-        self.merging: set[int] = set()
-        self.opened_at: dict[int, MergeSettings] = {}
-        self.pulls: set[tuple[int, int, int]] = set()
-        self.ever_pulled: dict[int, set[int]] = {}
-        self.arrived: set[tuple[int, int]] = set()
-        self.refused: set[tuple[int, int]] = set()
-        self.guarded: set[tuple[int, int]] = set()
-        self.last_t = 0
-        self.ledger = Ledger(learners, [1] * fragments)
-        self.healed: dict[int, tuple[int, int]] = {}
-        self.stamps: dict[int, list[int]] = {}
+        self.ledger = Ledger(learners, [1] * fragments)  # the token accounting
         self.epoch = 0
-        self.injected: set[int] = set()
-        self.asked: set[tuple[int, int, int]] = set()  # (learner, fragment, base) of all PULLs
-        self.buffered: set[tuple[int, int]] = set()  # (learner, fragment)
-        self.from_buffer: set[tuple[int, int]] = set()  # (round, learner)
-        self.sent: dict[tuple[int, int], int] = {}  # version of the last UPDATE, by (learner, fragment)
+        self.last_seqs: dict[int, int] = {}  # by process
+        self.stamps: dict[int, list[int]] = {}  # by request for a state: the least version of each fragment
+        self.injected: set[int] = set()  # processes whose own state a fault may have corrupted
 
-    def take(self, world: World, record: Record) -> None:
-        process = record.process
-        if record.seq != self.seqs.get(process, 0) + 1:
-            broken("6: journal skips or repeats", (label_of(process), self.seqs.get(process, 0), record.seq))
-        self.seqs[process] = record.seq
-        check = getattr(self, _METHODS[record.kind], None)
-        if check is not None:
-            check(world, record)
+        # By learner
+        self.last_steps: dict[int, int] = {}
+        self.incarnations: dict[int, int] = {}
+        self.healed_processes: dict[int, int] = {}  # the number of its process, if healed; `InvariantChecker` sets it
+
+        # By fragment
+        self.merged_versions = [0] * fragments
+        self.committed_versions = [0] * fragments
+
+        self.pulled_bases: set[tuple[int, int, int]] = set()  # (learner, fragment, base version) of every PULL
+        self.buffered: set[tuple[int, int]] = set()  # (learner, fragment) of each contribution in the buffer
+        self.from_buffer: dict[int, set[int]] = defaultdict(set)  # by round: learners whose contribution was buffered
+        self._forget_all_rounds()
+
+    def _forget_all_rounds(self) -> None:
+        """Empty the part of the account that a return to a checkpoint undoes."""
+        self.last_round = 0
+        self.open_rounds: dict[int, MergeSettings] = {}  # with the settings at their opening
+        self.merging_rounds: set[int] = set()  # `InvariantChecker` adds them
+        self.pulls: set[tuple[int, int, int]] = set()  # (round, learner, incarnation) that must not be pulled again
+        self.sent_versions: dict[tuple[int, int], int] = {}  # of the last UPDATE, by (learner, fragment)
+
+        # Learners, by round
+        self.pulled: dict[int, set[int]] = defaultdict(set)
+        self.arrived: dict[int, set[int]] = defaultdict(set)
+        self.refused: dict[int, set[int]] = defaultdict(set)  # by a guard, at their arrival or later
+        self.refused_after_arrival: dict[int, set[int]] = defaultdict(set)
+
+    def check_record(self, world: World, record: Record) -> None:
+        """Check that a record is the next one of its process (6), and that the tokens balance after it (7)."""
+        last_seq = self.last_seqs.get(record.process, 0)
+        if record.seq != last_seq + 1:
+            raise_broken("6: journal skips or repeats", (label_of(record.process), last_seq, record.seq))
+        self.last_seqs[record.process] = record.seq
+
+        handler = getattr(self, _HANDLER_NAMES[record.kind], None)
+        if handler is not None:
+            handler(world, record)
         self.ledger.apply(record)
         self.ledger.check_last()
 
     def catch_up(self, history: Sequence[Record], state: SyncerState) -> None:
-        """Take from records that were checked elsewhere what outlasts a return to a checkpoint."""
+        """Take over what outlasts a return to a checkpoint, from records that were checked elsewhere.
+
+        ``state`` is the syncer's at the end of these records.
+        """
         for record in history:
-            self.seqs[record.process] = record.seq
+            self.last_seqs[record.process] = record.seq
             self.ledger.apply(record)
             if record.kind == Kind.LEARNER_JOINED:
                 self.incarnations[learner_of(record.peer)] = record.version
         self.epoch = state.epoch
-        self.steps = dict.fromkeys(state.members, 0)
-        self.buffered = {(learner, p) for learner, member in state.members.items() for p in member.reserved}
+        self.last_steps = dict.fromkeys(state.members, 0)
+        self.buffered = {
+            (learner, fragment) for learner, member in state.members.items() for fragment in member.reserved
+        }
+
+    # The syncer, and checkpoints
 
     def on_syncer_started(self, world: World, record: Record) -> None:
-        """Handle a syncer that returns to a checkpoint: later versions, rounds and own steps are undone."""
+        """Check that the epoch rises by one at a return to a checkpoint, and at no other start (1).
+
+        Such a return undoes the later versions, rounds and local steps.
+        """
         cut = record.detail.get("cut")
         if record.epoch != self.epoch + bool(cut):
-            broken("1: epoch", (self.epoch, record.epoch))
+            raise_broken("1: epoch", (self.epoch, record.epoch))
         self.epoch = record.epoch
         if not cut:
             return
-        self.versions = list(cut["versions"])
-        self.committed = list(cut["versions"])
-        recorded = {int(m): n for m, n in cut["steps"].items()}
-        self.steps = {m: recorded.get(m, 0) for m in self.steps}
-        self.open = {}
-        self.merging = set()
-        self.opened_at = {}
-        self.pulls = set()
-        self.ever_pulled = {}
-        self.arrived = set()
-        self.refused = set()
-        self.guarded = set()
-        self.last_t = 0
-        self.sent = {}
+
+        self.merged_versions = list(cut["versions"])
+        self.committed_versions = list(cut["versions"])
+        steps_at_cut = {int(learner): step for learner, step in cut["steps"].items()}
+        self.last_steps = {learner: steps_at_cut.get(learner, 0) for learner in self.last_steps}
+        self._forget_all_rounds()
 
     def on_state_asked(self, world: World, record: Record) -> None:
         self.stamps[int(record.value)] = record.detail["stamp"]
 
     def on_snapshot_abandoned(self, world: World, record: Record) -> None:
+        """Check that no checkpoint is abandoned because it is not a consistent cut (12)."""
         if record.reason == "inconsistent":
-            broken("12: an inconsistent checkpoint", record.detail)
+            raise_broken("12: an inconsistent checkpoint", record.detail)
+
+    def on_run_ended(self, world: World, record: Record) -> None:
+        """Check that every buffered contribution has been merged or dropped by the end of the run (17)."""
+        if self.buffered:
+            raise_broken("17: a buffered contribution has no fate", sorted(self.buffered))
+
+    # Learners
 
     def on_step_ended(self, world: World, record: Record) -> None:
+        """Check that local steps are consecutive (8), and that only a learner's own fault makes its loss NaN."""
         learner = learner_of(record.process)
-        if record.step != self.steps.get(learner, 0) + 1:
-            broken("8: own steps are not consecutive", (learner, self.steps.get(learner, 0), record.step))
-        self.steps[learner] = record.step
-        if record.value != record.value and record.process not in self.injected:
-            broken("11 (section): a learner trains on another's corrupt numbers", (learner, record.step))
+        last_step = self.last_steps.get(learner, 0)
+        if record.step != last_step + 1:
+            raise_broken("8: own steps are not consecutive", (learner, last_step, record.step))
+        self.last_steps[learner] = record.step
+        if math.isnan(record.value) and record.process not in self.injected:
+            raise_broken("11 (section): a learner trains on another's corrupt numbers", (learner, record.step))
 
     def on_fault_applied(self, world: World, record: Record) -> None:
-        if record.detail["round"] < 0:
+        is_on_own_state = record.detail["round"] < 0
+        if is_on_own_state:
             self.injected.add(record.process)
 
     def on_state_adopted(self, world: World, record: Record) -> None:
-        """Handle an adoption: the learner holds the run's first weights, or the syncer's versions."""
+        """Expect sound numbers of a learner that holds the run's first weights, or the syncer's versions."""
         if record.reason in ("initial", RENEWED):
             self.injected.discard(record.process)
 
@@ -136,243 +167,174 @@ class JournalChecks:
         self.injected.add(record.process)
 
     def on_learner_joined(self, world: World, record: Record) -> None:
+        """Check that each join raises a learner's incarnation by one."""
         learner = learner_of(record.peer)
-        if record.version != self.incarnations.get(learner, 0) + 1:
-            broken("incarnation is not the next", (learner, self.incarnations.get(learner, 0), record.version))
-        self.incarnations[learner] = record.version
+        last_incarnation = self.incarnations.get(learner, 0)
+        incarnation = record.version
+        if incarnation != last_incarnation + 1:
+            raise_broken("incarnation is not the next", (learner, last_incarnation, incarnation))
+        self.incarnations[learner] = incarnation
 
     def on_learner_lost(self, world: World, record: Record) -> None:
-        """Check that a lost learner has no message waiting at the syncer."""
+        """Check that no learner is lost for its silence while a message of it waits at the syncer."""
         if record.reason != "heartbeat":
             return
         member = world.syncer.machine.state.members[learner_of(record.peer)]
-        for waiting in world.syncer.queue:
-            if isinstance(waiting, ev.Received) and waiting.connection == member.connection:
-                broken("10 (section): lost by heartbeat while its message waits", label_of(record.peer))
+        for event in world.syncer.queue:
+            if isinstance(event, Received) and event.connection == member.connection:
+                raise_broken("10 (section): lost by heartbeat while its message waits", label_of(record.peer))
+
+    # Rounds
 
     def on_round_opened(self, world: World, record: Record) -> None:
-        fixed = world.fixed
-        if record.round <= self.last_t or fixed.offsets[record.fragment] != record.round % fixed.sync_interval:
-            broken("rounds open in order of t, each with its fragment", (self.last_t, record.round, record.fragment))
-        self.last_t = record.round
-        self.open[record.round] = record.fragment
-        self.opened_at[record.round] = world.syncer.machine.state.book.merge
+        """Check that rounds open in order, each for the fragment that is due at its global step."""
+        is_fragment_due = world.fixed.offsets[record.fragment] == record.round % world.fixed.sync_interval
+        if record.round <= self.last_round or not is_fragment_due:
+            raise_broken(
+                "rounds open in order of t, each with its fragment", (self.last_round, record.round, record.fragment)
+            )
+        self.last_round = record.round
+        self.open_rounds[record.round] = world.syncer.machine.state.book.merge
 
     def on_round_skipped(self, world: World, record: Record) -> None:
-        if record.reason == "backlog":
-            if (int(record.value) - record.round) % world.fixed.sync_interval:
-                broken("backlog is skipped by whole periods", (record.round, record.value))
-            return
-        self._forget_round(record.round)
+        """Check that a backlog of rounds is skipped by whole sync intervals. Any other skip closes its round."""
+        if record.reason != "backlog":
+            self._close_round(record.round)
+        elif (int(record.value) - record.round) % world.fixed.sync_interval:
+            raise_broken("backlog is skipped by whole periods", (record.round, record.value))
 
     on_round_aborted = on_round_skipped
 
-    def _forget_round(self, t: int) -> None:
-        self.open.pop(t, None)
-        self.from_buffer = {key for key in self.from_buffer if key[0] != t}
-        self.arrived = {key for key in self.arrived if key[0] != t}
-        self.merging.discard(t)
-        self.opened_at.pop(t, None)
-
     def on_round_restarted(self, world: World, record: Record) -> None:
-        self.merging.discard(record.round)
-        self.from_buffer = {key for key in self.from_buffer if key[0] != record.round}
-        self.arrived = {key for key in self.arrived if key[0] != record.round}
-        self.refused = {key for key in self.refused if key[0] != record.round}
-        self.guarded = {key for key in self.guarded if key[0] != record.round}
+        self._forget_contributions(record.round)
+        self.refused.pop(record.round, None)
+        self.refused_after_arrival.pop(record.round, None)
+
+    def _close_round(self, round_: int) -> None:
+        self.open_rounds.pop(round_, None)
+        self._forget_contributions(round_)
+
+    def _forget_contributions(self, round_: int) -> None:
+        self.merging_rounds.discard(round_)
+        self.arrived.pop(round_, None)
+        self.from_buffer.pop(round_, None)
 
     def on_quorum_reached(self, world: World, record: Record) -> None:
-        """Recount the learners that count toward K: healed and far enough, or with a fragment here or refused."""
+        """Check that a round has its quorum only when K learners count toward it."""
         state = world.syncer.machine.state
         if state.closing:  # the last rounds of a budget need no quorum
             return
-        count = 0
-        due = min(record.round, loop_end.last_step(state))
-        for learner, member in state.members.items():
-            number, healed_since = self.healed.get(learner, (-1, 0))
-            process = world.learners[learner]
-            healed = number == member.process_number and healed_since > 0
-            far = process.number != member.process_number or process.machine.state.g >= due
-            if state.fixed.pace == any_step_pace.ANY_STEP:  # the learner itself does not know that
-                far = any_step_pace.reached_round(state, member) >= record.round
-            here = (record.round, learner) in self.arrived | self.guarded
-            is_spent = loop_end.has_no_work_left(state, member, record.fragment)
-            count += bool(here or is_spent or (healed and far and member.connected))
-        if count < state.book.policy.quorum:
-            broken("quorum without K ready learners", (record.round, count, state.book.policy.quorum))
+        count = sum(self._counts_toward_quorum(world, member, record) for member in state.members.values())
+        quorum = state.book.policy.quorum
+        if count < quorum:
+            raise_broken("quorum without K ready learners", (record.round, count, quorum))
+
+    def _counts_toward_quorum(self, world: World, member: Member, record: Record) -> bool:
+        """Return whether a learner has answered the record's round, has no work left, or is healed and far enough."""
+        state = world.syncer.machine.state
+        learner = member.learner
+        if learner in self.arrived[record.round] or learner in self.refused[record.round]:
+            return True
+        if loop_end.has_no_work_left(state, member, record.fragment):
+            return True
+        if not member.connected or self.healed_processes.get(learner) != member.process_number:
+            return False
+
+        if state.fixed.pace == any_step_pace.ANY_STEP:  # the learner itself does not know how far it counts as being
+            return any_step_pace.reached_round(state, member) >= record.round
+        process = world.learners[learner]
+        if process.number != member.process_number:  # the process that the syncer knows is gone, and cannot be asked
+            return True
+        return process.machine.state.g >= min(record.round, loop_end.last_step(state))
+
+    # Contributions
 
     def on_pull_sent(self, world: World, record: Record) -> None:
+        """Check that a round does not pull a learner whose answer is outstanding, has arrived, or was refused."""
         learner = learner_of(record.peer)
-        self.asked.add((learner, record.fragment, record.base_version))
-        if record.steps:  # an early one, which belongs to no round
+        self.pulled_bases.add((learner, record.fragment, record.base_version))
+        if record.steps:  # an early PULL, which belongs to no round
             return
-        key = (record.round, learner, self.incarnations[learner])
-        if key in self.pulls or (record.round, learner) in self.arrived:
-            broken("a second PULL of one round", key)
-        self.pulls.add(key)
-        self.ever_pulled.setdefault(record.round, set()).add(learner)
+        pull = (record.round, learner, self.incarnations[learner])
+        if pull in self.pulls or learner in self.arrived[record.round]:
+            raise_broken("a second PULL of one round", pull)
+        self.pulls.add(pull)
+        self.pulled[record.round].add(learner)
 
     def on_fragment_dropped(self, world: World, record: Record) -> None:
-        """Handle a refused or dropped answer: the learner may be asked again."""
+        """Note an answer that is not used. Unless a guard has refused it, the learner may be pulled again."""
         learner = learner_of(record.peer)
         if "buffered_ns" in record.detail:
             self.buffered.remove((learner, record.fragment))
         if record.reason not in REFUSED:
             self.pulls.discard((record.round, learner, self.incarnations[learner]))
             return
-        self.guarded.add((record.round, learner))
-        if (record.round, learner) in self.arrived:
-            self.refused.add((record.round, learner))
+        self.refused[record.round].add(learner)
+        if learner in self.arrived[record.round]:
+            self.refused_after_arrival[record.round].add(learner)
 
     on_refusal_arrived = on_fragment_dropped
 
     def on_fragment_arrived(self, world: World, record: Record) -> None:
+        """Check that a round takes at most one contribution of each learner (2), and only before its merge.
+
+        The contribution must come from the learner's present incarnation, and a buffered one must be within
+        ``max_staleness`` (17).
+        """
         learner = learner_of(record.peer)
-        if record.round not in self.open or record.round in self.merging:
-            broken("a fragment of a closed or merging round is used", (record.round, learner))
+        round_ = record.round
+        if round_ not in self.open_rounds or round_ in self.merging_rounds:
+            raise_broken("a fragment of a closed or merging round is used", (round_, learner))
         if record.detail["incarnation"] != self.incarnations[learner]:
-            broken("a fragment of another incarnation is used", (record.round, learner, record.detail))
-        if (record.round, learner) in self.arrived:
-            broken("2: two fragments of one learner in a round", (record.round, learner))
-        self.arrived.add((record.round, learner))
+            raise_broken("a fragment of another incarnation is used", (round_, learner, record.detail))
+        if learner in self.arrived[round_]:
+            raise_broken("2: two fragments of one learner in a round", (round_, learner))
+        self.arrived[round_].add(learner)
+
         if "buffered_ns" in record.detail:
             self.buffered.remove((learner, record.fragment))
-            self.from_buffer.add((record.round, learner))
-            age = self.versions[record.fragment] - record.base_version
-            if age > world.syncer.machine.state.book.policy.max_staleness:
-                broken("17: a contribution past the bound is merged", (learner, record.fragment, age))
+            self.from_buffer[round_].add(learner)
+            staleness = self.merged_versions[record.fragment] - record.base_version
+            if staleness > world.syncer.machine.state.book.policy.max_staleness:
+                raise_broken("17: a contribution past the bound is merged", (learner, record.fragment, staleness))
 
     def on_fragment_buffered(self, world: World, record: Record) -> None:
-        key = (learner_of(record.peer), record.fragment)
-        if key in self.buffered:
-            broken("17: two buffered contributions of one learner", key)
-        if (*key, record.base_version) not in self.asked:
-            broken("3: buffered without a PULL", key)
-        self.buffered.add(key)
+        """Check that the buffer holds one contribution for a learner and fragment (17), which answers a PULL (3)."""
+        slot = (learner_of(record.peer), record.fragment)
+        if slot in self.buffered:
+            raise_broken("17: two buffered contributions of one learner", slot)
+        if (*slot, record.base_version) not in self.pulled_bases:
+            raise_broken("3: buffered without a PULL", slot)
+        self.buffered.add(slot)
 
-    def on_update_sent(self, world: World, record: Record) -> None:
-        self.sent[learner_of(record.peer), record.fragment] = record.version
-
-    def on_run_ended(self, world: World, record: Record) -> None:
-        if self.buffered:
-            broken("17: a buffered contribution has no fate", sorted(self.buffered))
+    # Merges
 
     def on_merged(self, world: World, record: Record) -> None:
-        p = record.fragment
-        if record.version != self.versions[p] + 1:
-            broken("1: version does not rise by one", (p, self.versions[p], record.version))
-        here = sorted(m for t, m in self.arrived - self.refused if t == record.round)
-        if record.detail["learners"] != here or record.digest != merged_digest(p, record.version, here):
-            broken("11: not the merge of what arrived and was not refused", (record.detail["learners"], here))
-        for learner, base in zip(here, record.detail["base_versions"], strict=True):
-            if (record.round, learner) in self.from_buffer and self.sent.get((learner, p), base) > base:
-                broken("15: merged after an UPDATE told its learner that it was not", (learner, p, base))
-        self.versions[p] = record.version
-        self._forget_round(record.round)
+        """Check that a merge raises the version by one (1), and holds exactly what arrived and was not refused (11).
+
+        No buffered contribution may be merged after its learner was sent a newer version (15).
+        """
+        fragment = record.fragment
+        last_version = self.merged_versions[fragment]
+        if record.version != last_version + 1:
+            raise_broken("1: version does not rise by one", (fragment, last_version, record.version))
+
+        merged = record.detail["learners"]
+        accepted = sorted(self.arrived[record.round] - self.refused_after_arrival[record.round])
+        if merged != accepted or record.digest != merged_digest(fragment, record.version, accepted):
+            raise_broken("11: not the merge of what arrived and was not refused", (merged, accepted))
+
+        for learner, base in zip(accepted, record.detail["base_versions"], strict=True):
+            if learner in self.from_buffer[record.round] and self.sent_versions.get((learner, fragment), base) > base:
+                raise_broken("15: merged after an UPDATE told its learner that it was not", (learner, fragment, base))
+        self.merged_versions[fragment] = record.version
+        self._close_round(record.round)
 
     def on_merge_committed(self, world: World, record: Record) -> None:
-        if record.version != self.versions[record.fragment]:
-            broken("5: commit of what is not merged", (record.fragment, record.version))
-        self.committed[record.fragment] = record.version
+        """Check that only the version that was merged last is committed (5)."""
+        if record.version != self.merged_versions[record.fragment]:
+            raise_broken("5: commit of what is not merged", (record.fragment, record.version))
+        self.committed_versions[record.fragment] = record.version
 
-
-class LivenessBroken(AssertionError):
-    """A liveness property is broken; the message says which, and for how long."""
-
-
-def bound_ns(state: SyncerState, now: int) -> int:
-    """Return B = (ceil(H / P) + tau + 2) x s_K + grace cap + pull limit + 0.5 s, from the steps known now.
-
-    s_K is the slowest of the K fastest clean learners' longest recent step.
-    """
-    fixed = state.fixed
-    policy = state.book.policy
-    longest = sorted(max(m.recent) for m in state.members.values() if m.connected and m.healed and m.recent)
-    if len(longest) < policy.quorum:
-        return FOREVER
-    step = longest[policy.quorum - 1]
-    if policy.grace == "all":
-        return FOREVER
-    cap = {"none": 0.0, "fixed": policy.grace_s * SECOND}.get(policy.grace, policy.grace_cap_steps * longest[-1])
-    rounds = -(-fixed.sync_interval // fixed.fragments) + fixed.overlap + 2
-    return int(rounds * step + cap + admission.pull_limit_ns(state, list(state.members.values())) + SECOND // 2)
-
-
-def slow_links_ns(world: World) -> int:
-    """Return the longest time that acting faults of links add to a PULL and its fragment [ns].
-
-    The syncer learns of it only from the answer, so B does not have it yet.
-    """
-    acting = world.network.acting
-    longest = 0
-    for learner in acting.learners:
-        delay = sum(a.fault.delay_ns + a.fault.jitter_ns for a in acting.of(learner) if a.has(DELAY))
-        speed = acting.bytes_per_s(learner)
-        longest = max(longest, 2 * delay + (int(FRAGMENT_BYTES / speed * SECOND) if speed else 0))
-    # what a narrow link has queued, such as a peer's state, goes first, also after the fault has ended
-    channels = (c.free_at for c in world.network.connections.values() if c.open)
-    free_at = max((at for directions in channels for times in directions for at in times), default=0)
-    return longest + max(free_at - world.now, 0)
-
-
-class LivenessChecker:
-    """Time for which the syncer has had everything that a merge needs."""
-
-    def __init__(self, bound: bool) -> None:
-        self.bound = bound
-        self.since = -1
-        self.limit = 0
-        self.links = 0
-        self.longest = 0.0
-        self.merges = 0
-
-    def merged(self) -> None:
-        """Note a merge in the journal."""
-        self.since = -1
-        self.merges += 1
-
-    def check_gap(self, world: World) -> None:
-        """Measure the current gap between merges, and check it against its bound."""
-        if not self.bound:
-            return
-        syncer = world.syncer
-        if not syncer.alive or syncer.stops or not syncer.started or syncer.machine.state.ending:
-            self.since = -1
-            return
-        state = syncer.machine.state
-        if not state.rounds or state.closing or not self._enough(world, state):
-            self.since = -1
-            return
-        if self.since < 0:
-            self.since = world.now
-            self.limit = bound_ns(state, world.now)
-            self.links = 0
-        self.links = max(self.links, slow_links_ns(world))
-        limit = self.limit + self.links
-        if world.now - self.since > limit:
-            rounds = [(r.t, r.p, RoundState(r.state).name) for r in state.rounds.values()]
-            raise LivenessBroken(
-                f"no merge for {(world.now - self.since) / 1e9:.3f} s with K clean learners far enough; "
-                f"B = {limit / 1e9:.3f} s; rounds {rounds}"
-            )
-        else:
-            self.longest = max(self.longest, (world.now - self.since) / limit)
-
-    @staticmethod
-    def _enough(world: World, state: SyncerState) -> bool:
-        oldest = min(state.rounds.values(), key=lambda r: r.t)
-        ready = 0
-        for member in state.members.values():
-            ready += _truly_clean(world, state, member, oldest.p) and member.g >= oldest.t - 1
-        return ready >= state.book.policy.quorum
-
-
-def _truly_clean(world: World, state: SyncerState, member: Member, p: int) -> bool:
-    """Return whether a learner is clean for the syncer, and its process really runs."""
-    process = world.learners[member.learner]
-    return (
-        process.alive
-        and not process.stops
-        and process.number == member.process_number
-        and admission.is_clean(state, member, p, world.now)
-    )
+    def on_update_sent(self, world: World, record: Record) -> None:
+        self.sent_versions[learner_of(record.peer), record.fragment] = record.version
