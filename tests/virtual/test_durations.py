@@ -9,7 +9,8 @@ import pytest
 from tests.messages import assert_mentions
 from tests.virtual.worlds import MS, SECOND
 from workbench.config import ConfigError, VirtualConfig
-from workbench.virtual.network import ConfiguredDurations, read_trace
+from workbench.virtual.durations import ConfiguredDurations
+from workbench.virtual.step_traces import read_trace
 
 SEED = 7
 

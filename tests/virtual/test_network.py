@@ -11,7 +11,8 @@ from workbench.config import VirtualConfig
 from workbench.faults.active import TO_LEARNER, TO_SYNCER, ActiveFault
 from workbench.faults.kinds import Fault
 from workbench.protocol.messages import BULK, CONTROL
-from workbench.virtual.network import ConfiguredDurations, Network
+from workbench.virtual.durations import ConfiguredDurations
+from workbench.virtual.network import Network
 
 
 def network_of(loss: float = 0.0, bandwidth: float = 0.0, seed: int = 0, **virtual: Any) -> Network:

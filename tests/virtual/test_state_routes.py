@@ -18,8 +18,8 @@ from workbench.protocol.rules import DIRECT_STATES, NEWEST
 from workbench.training.checkpoints.states import from_bytes
 from workbench.views.incident_text import recovered
 from workbench.virtual.backend import SymbolicBackend
+from workbench.virtual.durations import ConfiguredDurations
 from workbench.virtual.jax_backend import JaxBackend
-from workbench.virtual.network import ConfiguredDurations
 from workbench.virtual.world import World
 
 FRAGMENT_BYTES = 100_000

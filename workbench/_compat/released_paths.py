@@ -1557,6 +1557,11 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "speed_unit": "utils.formatting.speed_unit",
     },
     "views.timeline.model": {"plain": "round_for_json"},
+    "virtual.actions": {
+        "release_what_died": "virtual.lifecycle.release_syncer_payloads",
+        "send_down": "virtual.messaging.send_to_learner",
+        "send_up": "virtual.messaging.send_to_syncer",
+    },
     "virtual.backend": {
         "Arithmetic": "Backend",
         "CaptureNumbers": "CaptureOutput",
@@ -1599,7 +1604,12 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "Outgoing": "InFlightContribution",
         "Shelf": "CheckpointStore",
     },
-    "virtual.network": {"Connection": "VirtualConnection", "StepTimes": "ConfiguredDurations"},
+    "virtual.lifecycle": {
+        "PLANNED": "FAULT_PLAN_EVENTS",
+        "carry_out": "virtual.supervisor_actions.do_for_supervisor",
+        "refuses": "virtual.supervisor_actions.is_roster_change_refused",
+    },
+    "virtual.network": {"Connection": "VirtualConnection", "StepTimes": "virtual.durations.ConfiguredDurations"},
     "virtual.processes": {
         "Evaluations": "EvaluationHistory",
         "LearnerProcess": "VirtualLearner",

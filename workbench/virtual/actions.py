@@ -1,46 +1,54 @@
-"""Execution of the machines' actions in virtual time: arithmetic, messages, and the events that follow."""
+"""Actions of the syncer and the learners in virtual time.
+
+`do_for_syncer` and `do_for_learner` begin an action. If it takes time, they schedule a second function for its end.
+That one does the arithmetic and tells the machine, unless the process has died meanwhile.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from workbench.algorithms.trigger import NUMBER_BYTES, SUMMARY
-from workbench.config.combinations import ALWAYS, FIXED, STAR
+from workbench.config.combinations import FIXED
 from workbench.config.layouts import get_batch_size
 from workbench.faults.active import TO_LEARNER, TO_SYNCER
 from workbench.protocol import actions as act
 from workbench.protocol import events as ev
-from workbench.protocol.messages import BULK, Fragment, PeerState, StateCopy, Update
-from workbench.protocol.records import AUTOSAVE, Record
-from workbench.protocol.syncer.late_contributions import payload_handles
+from workbench.protocol.records import AUTOSAVE
 from workbench.supervisor.events import ProcessEnded, ProcessHealthy, exit_code
 from workbench.virtual.backend import CaptureOutput
-from workbench.virtual.background import cancel_state, report_flow, send_in_background
-from workbench.virtual.direct_states import DirectFetch, cancel_fetches
-from workbench.virtual.exchanges import count_hops, time_all_reduce, time_step
+from workbench.virtual.background import cancel_state
+from workbench.virtual.direct_states import cancel_fetches
+from workbench.virtual.exchanges import time_all_reduce, time_step
+from workbench.virtual.messaging import CONTROL_BYTES as CONTROL_BYTES
+from workbench.virtual.messaging import arrive_down as arrive_down
+from workbench.virtual.messaging import arrive_up as arrive_up
+from workbench.virtual.messaging import connect, send_to_learner, send_to_syncer
+from workbench.virtual.messaging import control_bytes as control_bytes
 from workbench.virtual.processes import VirtualLearner, VirtualSyncer
 
 if TYPE_CHECKING:
     from workbench.virtual.world import World
 
 
+# The syncer
+
+
 def do_for_syncer(world: World, process: VirtualSyncer, action: Any) -> None:
-    """Carry out one action of the syncer; its input is journalled before anything leaves."""
+    """Carry out one action of the syncer's machine; `workbench.protocol.actions` describes them."""
     kind = type(action)
     if kind is act.Append:
         world.journal_records(action.records)
     elif kind is act.Send:
-        world.journal_inputs()
-        send_down(world, process, action)
+        world.journal_inputs()  # no message may leave before the input that caused it is in the journal
+        send_to_learner(world, process, action)
     elif kind is act.Merge:
-        took = world.times.merge_ns(action.fragment, action.round)
-        world.at(world.now + took, merged, (world, process, action))
+        merge_ns = world.times.merge_ns(action.fragment, action.round)
+        world.call_later(merge_ns, merged, world, process, action)
     elif kind is act.Commit:
-        took = world.times.commit_ns(action.fragment, action.round)
-        world.at(world.now + took, committed, (world, process, action))
+        commit_ns = world.times.commit_ns(action.fragment, action.round)
+        world.call_later(commit_ns, committed, world, process, action)
     elif kind is act.Release:
         world.arithmetic.release(action.handle)
     elif kind is act.CancelState:
@@ -51,7 +59,8 @@ def do_for_syncer(world: World, process: VirtualSyncer, action: Any) -> None:
     elif kind is act.KeepCheckpointPart:
         world.arithmetic.keep_part(action.checkpoint, action.learner, action.handle)
     elif kind is act.WriteCheckpoint:
-        world.at(world.now + world.times.write_ns(action.checkpoint), written, (world, process, action))
+        write_ns = world.times.write_ns(action.checkpoint)
+        world.call_later(write_ns, written, world, process, action)
     elif kind is act.DropCheckpoint:
         world.arithmetic.drop_checkpoint(action.checkpoint)
     elif kind is act.Finish:
@@ -61,12 +70,13 @@ def do_for_syncer(world: World, process: VirtualSyncer, action: Any) -> None:
 
 
 def merged(world: World, process: VirtualSyncer, order: act.Merge) -> None:
-    """Compute a merge at its end, so that a killed syncer has not made it."""
+    """Compute a merge at its end, so that a syncer that was killed meanwhile has not made it."""
     if process.alive:
         world.give(process, world.arithmetic.merge(order))
 
 
 def committed(world: World, process: VirtualSyncer, order: act.Commit) -> None:
+    """Make a merged version current at the end of its commit, and evaluate the weights if that is due."""
     if process.alive:
         world.arithmetic.commit(order.fragment, order.version)
         world.give(process, ev.CommitDone(order.round, order.fragment, order.version))
@@ -74,17 +84,21 @@ def committed(world: World, process: VirtualSyncer, order: act.Commit) -> None:
 
 
 def written(world: World, process: VirtualSyncer, order: act.WriteCheckpoint) -> None:
-    """Write a checkpoint at its end, so that a killed syncer has none."""
+    """Store a checkpoint at the end of its write, so that a syncer that was killed meanwhile leaves none."""
     if process.alive:
-        digest, reason = world.arithmetic.write_checkpoint(order)
-        world.give(process, ev.CheckpointWritten(order.checkpoint, digest, reason))
+        digest, error = world.arithmetic.write_checkpoint(order)
+        world.give(process, ev.CheckpointWritten(order.checkpoint, digest, error))
+
+
+# A learner
 
 
 def do_for_learner(world: World, process: VirtualLearner, action: Any) -> None:
+    """Carry out one action of a learner's machine; `workbench.protocol.actions` describes them."""
     kind = type(action)
     learner = process.learner
     if kind is act.Send:
-        send_up(world, action)
+        send_to_syncer(world, action)
     elif kind is act.StartStep:
         _begin_step(world, process, action)
     elif kind is act.Publish:
@@ -92,7 +106,7 @@ def do_for_learner(world: World, process: VirtualLearner, action: Any) -> None:
     elif kind is act.CopyToHost:
         pass  # a step takes effect at its end, so until then every tensor can be read
     elif kind is act.Capture:
-        _capture(world, process, action)
+        _capture_fragment(world, process, action)
     elif kind is act.Fold:
         world.arithmetic.fold(learner, action)
     elif kind is act.ForgetCapture:
@@ -100,11 +114,11 @@ def do_for_learner(world: World, process: VirtualLearner, action: Any) -> None:
     elif kind is act.Release:
         world.arithmetic.release(action.handle)
     elif kind is act.Adopt:
-        _adopt(world, process, action)
+        _begin_adoption(world, process, action)
     elif kind is act.CopyState:
-        state_copy = world.arithmetic.copy_state(learner, action)
-        took = world.times.copy_ns(learner, abs(action.number), action.is_checkpoint)
-        world.at(world.now + took, copied, (world, process, action, state_copy))
+        state_copy = world.arithmetic.copy_state(learner, action)  # of this moment; only its encoding takes time
+        copy_ns = world.times.copy_ns(learner, abs(action.number), action.is_checkpoint)
+        world.call_later(copy_ns, copied, world, process, action, state_copy)
     elif kind is act.CancelState:
         cancel_state(world, action, TO_SYNCER)
     elif kind is act.Connect:
@@ -116,64 +130,91 @@ def do_for_learner(world: World, process: VirtualLearner, action: Any) -> None:
         world.dispatch(ProcessEnded(world.supervisor.learners[learner], process.number, how))
 
 
-def _adopt(world: World, process: VirtualLearner, order: act.Adopt) -> None:
-    took = world.times.adopt_ns(process.learner, process.number, order.source)
-    if took:
-        world.at(world.now + took, adopted, (world, process, order))
+def _capture_fragment(world: World, process: VirtualLearner, order: act.Capture) -> None:
+    """Encode a learner's contribution, corrupted if a fault waits for it, and hand it to the machine."""
+    corruption = None
+    injection = process.corruptions.on_capture(order.fragment, order.round)
+    if injection is not None:
+        corruption, fault_acted = injection
+        world.give(process, fault_acted)
+        world.end_used_up_faults(process.corruptions)
+
+    captured = world.arithmetic.capture(
+        process.learner, order.fragment, order.step, order.codec, corruption, order.time_s, order.elapsed
+    )
+    world.give(process, ev.Captured(order.round, order.fragment, *captured))
+
+
+def _begin_adoption(world: World, process: VirtualLearner, order: act.Adopt) -> None:
+    adopt_ns = world.times.adopt_ns(process.learner, process.number, order.source)
+    if adopt_ns:
+        world.call_later(adopt_ns, adopted, world, process, order)
     else:
         adopted(world, process, order)
 
 
 def adopted(world: World, process: VirtualLearner, order: act.Adopt) -> None:
-    """Give a learner the state that its machine ordered, if its process is still alive."""
+    """End an adoption: give a learner the state that its machine ordered, if its process is still alive."""
     if not process.alive:
         return
+
+    is_from_checkpoint = order.source == "snapshot"
     if order.source == "initial":
-        world.give(process, ev.Adopted(world.arithmetic.adopt(process.learner, order.source)))
-    elif order.source == "snapshot" and order.checkpoint == AUTOSAVE:
-        world.give(process, world.opt_states.adopt(process.learner))
+        answer = ev.Adopted(digest=world.arithmetic.adopt(process.learner, order.source))
+    elif is_from_checkpoint and order.checkpoint == AUTOSAVE:
+        answer = world.opt_states.adopt(process.learner)
     else:
-        digest, whole = world.arithmetic.adopt_state(process.learner, order)
-        absent = not whole and order.source == "snapshot" and not world.arithmetic.has_checkpoint(order.checkpoint)
-        world.give(process, ev.Adopted(digest, whole, absent))
+        digest, is_whole = world.arithmetic.adopt_state(process.learner, order)
+        is_absent = not is_whole and is_from_checkpoint and not world.arithmetic.has_checkpoint(order.checkpoint)
+        answer = ev.Adopted(digest=digest, whole=is_whole, absent=is_absent)
+    world.give(process, answer)
 
 
 def copied(world: World, process: VirtualLearner, order: act.CopyState, state_copy: CaptureOutput) -> None:
-    """Pass on the encoded copy of a state, unless its process has ended."""
+    """Hand the encoded copy of a learner's state to its machine, or free it if the process has ended."""
     if not process.alive:
         world.arithmetic.release(state_copy.handle)
         return
-    is_direct = order.allows_direct and world.times.listens(process.learner, bool(world.config.peer_listen))
+
+    is_direct = order.allows_direct and world.times.listens(process.learner, by_config=bool(world.config.peer_listen))
     event = ev.StateCopied(
         number=order.number,
         digest=state_copy.digest,
         nbytes=state_copy.nbytes,
         handle=state_copy.handle,
         sound=state_copy.sound,
-        is_direct=is_direct or msgspec.UNSET,
+        is_direct=is_direct or msgspec.UNSET,  # false is stored as unset
     )
     world.give(process, event)
 
 
+# A learner's step
+
+
 def _begin_step(world: World, process: VirtualLearner, order: act.StartStep) -> None:
-    for part, fragment, poison, event in process.poisons.before_step(world.fixed.fragments, order.step):
-        world.give(process, event)
-        world.arithmetic.poison(process.learner, fragment, poison, part)
-    world.use_up(process.poisons)
-    step_ns = whole_step_ns(world, process.learner, order)
-    slow = world.network.acting.slow_factor(process.learner)
-    process.progress = order.progress(step_ns * max(slow, 1.0))
+    """Begin an inner step under the faults that act on its learner, and schedule its end."""
+    learner = process.learner
+    for part, fragment, corruption, fault_acted in process.corruptions.before_step(world.fixed.fragments, order.step):
+        world.give(process, fault_acted)
+        world.arithmetic.poison(learner, fragment, corruption, part)
+    world.end_used_up_faults(process.corruptions)
+
+    # A deadline cuts the step off, and sooner if a fault slows it down.
+    whole_ns = whole_step_ns(world, learner, order)
+    slow_factor = max(world.network.acting.slow_factor(learner), 1.0)
+    process.progress = order.progress(whole_ns * slow_factor)
     process.time_factor = process.progress * order.slowdown
-    step_ns = int(step_ns * process.progress)
-    process.injected_ns = int(step_ns * (slow - 1.0)) if slow > 1.0 else 0
-    process.step = _without_lost_slices(world, process.learner, order)
-    world.arithmetic.begin_step(process.learner, process.step)
+    process.compute_ns = int(whole_ns * process.progress)
+    process.injected_ns = int(process.compute_ns * (slow_factor - 1.0))
+
+    process.step = _shrink_batch(world, learner, order)
+    world.arithmetic.begin_step(learner, process.step)
+
     begin_ns = world.now + time_all_reduce(world)  # before the step, so that it counts as waiting and not as work
-    process.step_start = begin_ns + min(world.times.pause_ns(process.learner, order.step), step_ns)
-    process.step_end = begin_ns + step_ns + process.injected_ns
-    process.compute_ns = step_ns
+    process.step_start = begin_ns + min(world.times.pause_ns(learner, order.step), process.compute_ns)
+    process.step_end = begin_ns + process.compute_ns + process.injected_ns
     process.token += 1
-    if process.is_hung:
+    if process.is_hung:  # its end is scheduled when it is freed
         process.step_left = process.step_end - world.now
         world.hangs.follow(process)
     else:
@@ -181,182 +222,59 @@ def _begin_step(world: World, process: VirtualLearner, order: act.StartStep) -> 
 
 
 def whole_step_ns(world: World, learner: int, order: act.StartStep) -> int:
-    """Return the time of a step without faults and deadline, which is in proportion to its sequences."""
+    """Return the time of a step without faults and deadline [ns], which is in proportion to its sequences."""
     config = world.config
-    inner = world.config.inner
-    configured_batch = get_batch_size(config, learner)
-    batch = configured_batch if config.data.custom else order.batch  # a user's batch function has its own size
-    sequences = batch * order.accumulation / (configured_batch * inner.gradient_accumulation_steps)
+    configured_batch_size = get_batch_size(config, learner)
+    batch_size = order.batch
+    if config.data.custom:  # a user's batch function has its own size
+        batch_size = configured_batch_size
+    work = batch_size * order.accumulation / (configured_batch_size * config.inner.gradient_accumulation_steps)
+
     if world.fixed.work == FIXED:
-        step_ns = time_step(world, learner, order.step, sequences)
+        step_ns = time_step(world, learner, order.step, work)
     else:
-        step_ns = int(time_step(world, learner, order.step) * sequences * order.slowdown)
+        step_ns = int(time_step(world, learner, order.step) * work * order.slowdown)
     return step_ns + world.times.compile_ns(learner, order.step)
 
 
-def _without_lost_slices(world: World, learner: int, order: act.StartStep) -> act.StartStep:
-    """Return the order with fewer sequences if a fault takes some; a user's batch function always returns all."""
-    left = order.batch if world.config.data.custom else world.network.acting.sequences(learner, order.batch, order.step)
-    return order if left == order.batch else msgspec.structs.replace(order, batch=left)
+def _shrink_batch(world: World, learner: int, order: act.StartStep) -> act.StartStep:
+    """Return the order of a step with fewer sequences, if a fault has taken some of the learner's slices."""
+    if world.config.data.custom:  # a user's batch function always returns all
+        return order
+    batch_size = world.network.acting.sequences(learner, order.batch, order.step)
+    if batch_size == order.batch:
+        return order
+    return msgspec.structs.replace(order, batch=batch_size)
 
 
 def step_ended(world: World, process: VirtualLearner, token: int) -> None:
-    """End an inner step, unless its process was killed, suspended or blocked meanwhile."""
+    """Compute an inner step at its end, and tell the learner's machine.
+
+    ``token`` is that of the process when this call was scheduled. It has changed if the process was killed, suspended
+    or blocked meanwhile, and then the step does not end now.
+    """
     if token != process.token or not process.alive or process.step is None:
         return
-    numbers = world.arithmetic.step(process.learner, process.step)
+
+    output = world.arithmetic.step(process.learner, process.step)
     if process.learner in world.opt_states.wanted:
         world.opt_states.hold(process, process.step.step)
     process.step = None
-    world.hangs.note_step(process)
+    world.hangs.note_step_end(process)
+
     managed = world.supervisor.learners[process.learner]
     if not managed.steady:
         world.dispatch(ProcessHealthy(managed))
-    counted = (numbers.loss, numbers.tokens, numbers.batch, numbers.accumulation)
-    timing = (process.step_start, process.injected_ns)
-    world.give(process, ev.StepEnded(*counted, *timing, numbers.measures, process.progress, process.time_factor))
 
-
-def _capture(world: World, process: VirtualLearner, order: act.Capture) -> None:
-    poisoning = process.poisons.on_capture(order.fragment, order.round)
-    poison = None
-    if poisoning is not None:
-        poison, event = poisoning
-        world.give(process, event)
-        world.use_up(process.poisons)
-    captured = world.arithmetic.capture(
-        process.learner, order.fragment, order.step, order.codec, poison, order.time_s, order.elapsed
+    event = ev.StepEnded(
+        loss=output.loss,
+        tokens=output.tokens,
+        batch=output.batch,
+        accumulation=output.accumulation,
+        start_ns=process.step_start,
+        injected_ns=process.injected_ns,
+        measures=output.measures,
+        progress=process.progress,
+        time_factor=process.time_factor,
     )
-    world.give(process, ev.Captured(order.round, order.fragment, *captured))
-
-
-CONTROL_BYTES = 256
-
-
-def send_up(world: World, action: act.Send) -> None:
-    """Send a learner's message to the syncer."""
-    message: Any = action.message
-    nbytes = _bytes_up(world, message)
-    if world.syncer_links and action.channel == BULK:
-        world.syncer_links[TO_SYNCER].send(action.connection, message, nbytes)
-        return
-    if type(message) is StateCopy and send_in_background(world, action.connection, message, arrive_up):
-        return
-    hops = count_hops(world, message)
-    at = world.network.delivery_at(world.now, action.connection, TO_SYNCER, action.channel, nbytes, message, hops)
-    if at >= 0:
-        world.at(at, arrive_up, (world, action.connection, message))
-        if type(message) is Fragment:
-            report_flow(world, action.connection, TO_SYNCER)
-    elif isinstance(message, Fragment | StateCopy):
-        world.arithmetic.release(message.handle)
-
-
-def _bytes_up(world: World, message: Any) -> int:
-    """Return the size of a learner's message. An emulated topology's bytes are on the way back: see `send_down`."""
-    if isinstance(message, Fragment) and world.fixed.topology != STAR:
-        return 0
-    if isinstance(message, StateCopy) and message.is_direct:
-        return CONTROL_BYTES
-    if isinstance(message, Fragment | StateCopy):
-        return message.nbytes
-    return CONTROL_BYTES if world.fixed.trigger == ALWAYS else control_bytes(message.records)
-
-
-def control_bytes(records: Iterable[Record]) -> int:
-    """Return the size of a message without a payload, whose records may hold summaries for a trigger."""
-    summaries = (record.detail.get("measures", {}).get(SUMMARY, ()) for record in records)
-    return CONTROL_BYTES + NUMBER_BYTES * sum(map(len, summaries))
-
-
-def send_down(world: World, process: VirtualSyncer, action: act.Send) -> None:
-    """Send a syncer's message to a learner; for an UPDATE, report when the transport has taken it."""
-    message: Any = action.message
-    message.serial = process.next_serial()
-    nbytes = CONTROL_BYTES
-    is_update = type(message) is Update
-    connection = world.network.connections.get(action.connection)
-    background_bytes = 0
-    if is_update:
-        learner = connection.learner if connection else -1
-        if message.nbytes:
-            message.handle = world.arithmetic.differences(message)
-            nbytes = message.nbytes
-        else:
-            message.handle, nbytes = world.arithmetic.update(message.fragment, message.version, learner)
-        nbytes, background_bytes = message.link_bytes or (nbytes, 0)
-    elif type(message) is PeerState:
-        message.handle = world.arithmetic.share(message.handle)
-        nbytes = message.nbytes
-        if message.is_direct:
-            DirectFetch(world, action.connection, message, arrive_down).start()
-            return
-    if world.syncer_links and action.channel == BULK:
-        world.syncer_links[TO_LEARNER].send(action.connection, message, nbytes)
-        return
-    if type(message) is PeerState and send_in_background(world, action.connection, message, arrive_down):
-        return
-    hops = count_hops(world, message)
-    at = world.network.delivery_at(world.now, action.connection, TO_LEARNER, action.channel, nbytes, message, hops)
-    if at >= 0:
-        world.at(at, arrive_down, (world, action.connection, message))
-    elif isinstance(message, Update | PeerState):
-        world.arithmetic.release(message.handle)
-    if is_update:
-        report_flow(world, action.connection, TO_LEARNER)
-        event = ev.UpdateHandedOff(action.connection, message.fragment, message.version)
-        free = connection.free_at[TO_LEARNER][action.channel] if connection is not None else 0
-        taken = world.times.handed_ns(connection.learner, message.fragment, message.version) if connection else 0
-        left_at = max(world.now, free)  # a real transport may have buffered it before that
-        world.at(max(world.now, left_at + taken), world.give, (process, event))
-    if background_bytes and connection is not None:
-        world.network.occupy(world.now, connection, TO_LEARNER, action.channel, background_bytes)
-
-
-def arrive_up(world: World, connection: int, message: Any) -> None:
-    """Deliver a learner's message, after a check of a contribution's payload."""
-    if type(message) is StateCopy and not world.syncer.alive:
-        world.arithmetic.release(message.handle)
-    elif type(message) is not Fragment:
-        world.give(world.syncer, ev.Received(connection, message))
-    elif world.syncer.alive:
-        world.give(world.syncer, ev.Received(connection, message, *world.arithmetic.check_payload(message.handle)))
-    else:
-        world.arithmetic.release(message.handle)
-
-
-def arrive_down(world: World, connection: int, message: Any) -> None:
-    """Deliver a message of the syncer, if the receiving process is still alive and can decode it."""
-    link = world.network.connections[connection]
-    process = world.learners[link.learner]
-    is_there = process.number == link.process_number and process.alive
-    has_differences = type(message) is Update and message.nbytes > 0
-    if is_there and (not has_differences or world.arithmetic.decode_update(link.learner, message)):
-        world.give(process, ev.Received(connection, message))
-    elif isinstance(message, Update | PeerState):
-        world.arithmetic.release(message.handle)
-
-
-def connect(world: World, process: VirtualLearner) -> None:
-    """Open another connection, if the syncer is there and the link is not cut."""
-    world.network.close(process.machine.state.connection)
-    reachable = world.syncer.alive and world.syncer.started
-    if reachable and not world.network.acting.is_cut(process.learner):
-        number = world.network.open(process.learner, process.number).number
-        world.at(world.now + 2 * world.delay_ns(), _connected, (world, process, number))
-
-
-def _connected(world: World, process: VirtualLearner, number: int) -> None:
-    if world.network.connections[number].open:
-        world.give(process, ev.Connected(number))
-
-
-def release_what_died(world: World, process: VirtualSyncer) -> None:
-    """Release the payloads of a killed syncer, in its rounds and in flight."""
-    state = process.machine.state
-    kept = payload_handles(state) + [transfer.handle for transfer in state.transfers.values()]
-    for handle in (*kept, *(state.checkpoint.handles if state.checkpoint is not None else ())):
-        world.arithmetic.release(handle)
-    for waiting in process.queue:
-        if isinstance(waiting, ev.Received) and isinstance(waiting.message, Fragment | StateCopy):
-            world.arithmetic.release(waiting.message.handle)
+    world.give(process, event)

@@ -8,6 +8,9 @@ checkpoint. Runs of a sweep make none.
 After a kill, a resume continues from the last merge, and each learner takes its opt_state from the autosave unless a
 checkpoint has a newer one. The tape records this as checkpoint 0. Replays and what-ifs recompute that opt_state, so
 they do not need the folder. ``--checkpoint`` cannot name an autosave.
+
+An autosave has to wait for steps and commits. So its functions are generators, in which ``yield`` lets the world
+process one more event.
 """
 
 from __future__ import annotations
@@ -30,61 +33,71 @@ PATIENCE_STEPS = 100
 """Steps of the fastest learner, beyond a sync interval, after which one that makes none is passed over."""
 
 
-def autosaving(world: World, syncer: SyncerArithmetic, folder: RunFolder) -> Iterator[None]:
-    """Save whenever ``machine.autosave_s`` have passed without a checkpoint; advance this after each event."""
+def run_autosaves(world: World, syncer: SyncerArithmetic, folder: RunFolder) -> Iterator[None]:
+    """Save whenever ``machine.autosave_s`` have passed without a checkpoint. Advance this after each event.
+
+    Parameters
+    ----------
+    world : World
+        The run.
+    syncer : SyncerArithmetic
+        Holds the weights and the outer optimiser's state.
+    folder : RunFolder
+        Folder of the run.
+    """
     interval_s = world.config.machine.autosave_s or math.inf
     while True:
-        checkpoint = _state(world).checkpoint_done
+        last_checkpoint = world.syncer_state.checkpoint_done
         due_s = monotonic() + interval_s
         yield
-        while checkpoint == _state(world).checkpoint_done and (monotonic() < due_s or not _is_training(world)):
+        while world.syncer_state.checkpoint_done == last_checkpoint:  # a new checkpoint restarts the interval
+            if monotonic() >= due_s and _is_training(world.syncer_state):
+                yield from _save_run(world, syncer, folder)
+                break
             yield
-        if checkpoint != _state(world).checkpoint_done:
-            continue
-        try:
-            yield from _save(world, syncer, folder)
-        except OSError as error:
-            logger.warning("the autosave failed, and the run goes on: %s", error.strerror or error)
 
 
-def _save(world: World, syncer: SyncerArithmetic, folder: RunFolder) -> Iterator[None]:
-    if expects_opt_state(world.fixed):
-        for learner in sorted(world.learners):  # one at a time, so that memory does not grow with their number
-            yield from _save_learner(world, learner, folder)
-    # During a commit the journal has a version that the state lacks.
-    while not world.syncer.alive or any(r.state == RoundState.COMMITTING for r in _state(world).rounds.values()):
-        yield
-    write_weights(folder, _state(world), syncer)
+def _save_run(world: World, syncer: SyncerArithmetic, folder: RunFolder) -> Iterator[None]:
+    """Write the learners' opt_states, if a resume would use them, and then the weights. A failure is only logged."""
+    try:
+        if expects_opt_state(world.fixed):
+            for learner in sorted(world.learners):  # one at a time, so that memory does not grow with their number
+                yield from _save_learner(world, learner, folder)
+
+        # During a commit the journal has a version that the state lacks.
+        while not world.syncer.alive or _is_committing(world.syncer_state):
+            yield
+        write_weights(folder, world.syncer_state, syncer)
+    except OSError as error:
+        logger.warning("the autosave failed, and the run goes on: %s", error.strerror or error)
 
 
 def _save_learner(world: World, learner: int, folder: RunFolder) -> Iterator[None]:
-    """Write the opt_state after a learner's next step; one that is away keeps its earlier part."""
+    """Write the opt_state after a learner's next step. One that is away, or makes no step, keeps its earlier part."""
     saver = world.opt_states
     earlier = saver.saved.get(learner)
     saver.request(learner)
-    until_step = _highest_step(world) + world.config.sync_interval + PATIENCE_STEPS
+
+    step_limit = _find_highest_step(world.syncer_state) + world.config.sync_interval + PATIENCE_STEPS
     while learner in saver.wanted or learner in saver.held:
-        if not _takes_part(world, learner) or _highest_step(world) > until_step:
+        member = world.syncer_state.members.get(learner)
+        if member is None or not member.connected or _find_highest_step(world.syncer_state) > step_limit:
             break
         yield
+
     saver.cancel(learner)
     if saver.saved.get(learner) is not earlier:
-        write_opt_state(folder, _state(world), learner, saver.saved.pop(learner))
+        write_opt_state(folder, world.syncer_state, learner, saver.saved.pop(learner))
 
 
-def _highest_step(world: World) -> int:
-    return max((member.last_step for member in _state(world).members.values()), default=0)
+def _find_highest_step(state: SyncerState) -> int:
+    """Return the local step of the learner that has come furthest."""
+    return max((member.last_step for member in state.members.values()), default=0)
 
 
-def _takes_part(world: World, learner: int) -> bool:
-    member = _state(world).members.get(learner)
-    return member is not None and member.connected
+def _is_training(state: SyncerState) -> bool:
+    return state.rounds_done > 0 and not state.ending
 
 
-def _is_training(world: World) -> bool:
-    return _state(world).rounds_done > 0 and not _state(world).ending
-
-
-def _state(world: World) -> SyncerState:
-    state: SyncerState = world.syncer.machine.state
-    return state
+def _is_committing(state: SyncerState) -> bool:
+    return any(round_.state == RoundState.COMMITTING for round_ in state.rounds.values())

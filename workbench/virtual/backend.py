@@ -1,8 +1,13 @@
-"""Interface between the virtual-time driver and arithmetic, and a stub that only counts steps and tokens."""
+"""Interface between a world and its arithmetic, and a backend without numbers.
+
+A world knows no arrays. It calls a `Backend` whenever an action needs some. `SymbolicBackend` only counts steps and
+tokens, which is enough to test the protocol. `workbench.virtual.jax_backend` trains a model.
+"""
 
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
@@ -21,214 +26,60 @@ if TYPE_CHECKING:
 
 
 class StepOutput(NamedTuple):
-    """Results of an inner step; ``measures`` are the model's numbers besides its loss."""
+    """Results of an inner step."""
 
     loss: float
     tokens: int
-    batch: int
-    accumulation: int
-    measures: dict[str, Any]
+    batch: int  # sequences in a micro-batch
+    accumulation: int  # micro-batches in the step
+    measures: dict[str, Any]  # the model's numbers besides its loss
 
 
 class CaptureOutput(NamedTuple):
-    """An encoded host copy; with ``trouble`` there is none, because the codec failed."""
+    """An encoded copy of a learner's fragment, or of its whole state."""
 
     digest: int
     nbytes: int
-    handle: int
-    sound: bool = True
-    trouble: str = ""
-    error: float = 0.0
-    logged: tuple[Any, ...] | msgspec.UnsetType = msgspec.UNSET
+    handle: int  # of the payload
+    sound: bool = True  # whether the learner's own values are finite
+    trouble: str = ""  # error of a custom codec; then there is no payload
+    error: float = 0.0  # relative error of the codec
+    logged: tuple[Any, ...] | msgspec.UnsetType = msgspec.UNSET  # values that the codec has logged
 
 
 class Backend(Protocol):
-    """Arrays of all processes of a virtual run; messages refer to payloads by handles.
+    """Arrays of all processes of a run in virtual time. `workbench.protocol.actions` describes the orders.
 
-    See `workbench.protocol.actions` for the orders.
+    A payload never travels. The backend keeps it under a handle, which a message carries until it is released.
     """
 
     layouts: Sequence[FragmentLayout]  # by fragment; empty without a model
 
-    # learners
-    def adopt(self, learner: int, source: str) -> int: ...  # returns the digest of the first weights
-    def drop(self, learner: int) -> None: ...
-    def place(self, learner: int, mesh: str | None) -> None: ...  # its next process; None: on the configured mesh
-    def begin_step(self, learner: int, order: StartStep) -> None: ...  # changes nothing; `step` may never follow
-    def step(self, learner: int, order: StartStep) -> StepOutput: ...  # at its end
-    def publish(self, learner: int, fragment: int) -> None: ...  # to the host copy; all fragments, if -1
-    def capture(
-        self,
-        learner: int,
-        fragment: int,
-        step: int,
-        codec: str,
-        poison: Corruption | None,
-        time_s: float | None = None,
-        elapsed: float | None = None,
-    ) -> CaptureOutput: ...
-    def poison(self, learner: int, fragment: int, poison: Corruption, part: int = WEIGHTS) -> None: ...  # its own
-    def fold(self, learner: int, order: Fold) -> None: ...
-    def forget(self, learner: int, fragment: int, step: int, taken: bool = False) -> None: ...  # a captured copy
-    def copy_state(self, learner: int, order: CopyState) -> CaptureOutput: ...
-    def adopt_state(self, learner: int, order: Adopt) -> tuple[int, bool]: ...  # digest; whether it could be used
-
-    # payloads
-    def update(self, fragment: int, version: int, learner: int = -1) -> tuple[int, int]: ...  # handle and bytes
-    def differences(self, message: Update) -> int: ...  # handle of the payload of an UPDATE with ``nbytes``
-    def decode_update(self, learner: int, message: Update) -> bool: ...  # whether its handle now has the version
-    def check_payload(self, handle: int) -> tuple[bool, bool, float, str]: ...  # finite, fits, norm, error of its codec
-    def share(self, handle: int) -> int: ...  # another handle for the same payload, which outlives the first
-    def release(self, handle: int) -> None: ...
-
-    # the syncer
-    def merge(self, order: Merge) -> MergeDone: ...
-    def commit(self, fragment: int, version: int) -> None: ...
-    def recover(self, versions: list[int]) -> None: ...  # make the slots with the journal's versions current
-    def evaluate(self) -> ValidationScores | None: ...  # of the committed fragments; None if nothing is computed
-
-    # checkpoints
-    def take_checkpoint(self, checkpoint: int, versions: list[int], previous: int = -1) -> None: ...
-    def keep_part(self, checkpoint: int, learner: int, handle: int) -> None: ...
-    def write_checkpoint(self, order: WriteCheckpoint) -> tuple[int, str]: ...  # digest, or the error
-    def drop_checkpoint(self, checkpoint: int) -> None: ...
-    def has_checkpoint(self, checkpoint: int) -> bool: ...  # intact or not
-    def go_back(self, checkpoint: int) -> None: ...
-    def facts(self, checkpoint: int, learner: int) -> dict[str, Any]: ...  # a learner's counters
-
-
-class PayloadStore:
-    """Base of all backends, with the contents of messages by their handles, and the learners' meshes."""
-
-    def __init__(self) -> None:
-        self.payloads: dict[int, Any] = {}
-        self.next_handle = 0
-        self.meshes: dict[int, str | None] = {}
+    # Learners
 
     def place(self, learner: int, mesh: str | None) -> None:
-        """Note the mesh of a learner's next process, which matters only to real arithmetic."""
-        self.meshes[learner] = mesh
-
-    def keep(self, payload: Any) -> int:
-        """Return a new handle for a payload."""
-        self.next_handle += 1
-        self.payloads[self.next_handle] = payload
-        return self.next_handle
-
-    def share(self, handle: int) -> int:
-        return self.keep(self.payloads[handle]) if handle in self.payloads else handle
-
-    def release(self, handle: int) -> None:
-        self.payloads.pop(handle, None)
-
-
-class SymbolicContribution(NamedTuple):
-    """A contribution without numbers: its own steps since the base, and its appearance to a guard."""
-
-    learner: int
-    fragment: int
-    base_version: int
-    steps: tuple[int, ...]
-    finite: bool
-    fits: bool = True
-    foreign: bool = False
-    norm: float = 1.0
-    cosine: float = 1.0
-
-
-_POINTS = {"flip": -1.0, "random": 0.0}
-
-
-class SymbolicState(NamedTuple):
-    """A learner's state without numbers: its work since the last folds, its bases, and the kept copies."""
-
-    learner: int
-    work: tuple[tuple[int, ...], ...]
-    base: tuple[int, ...]
-    kept: dict[tuple[int, int], tuple[int, ...]]
-    foreign: frozenset[int]
-    sound: bool
-
-
-FRAGMENT_BYTES = 4096
-"""Size of a fragment in runs without numbers."""
-
-
-class SymbolicBackend(PayloadStore):
-    """Stub of `Backend` without weights: it tracks which own steps each learner's fragments hold.
-
-    It ignores the machines' counters, so that they can be checked against it.  It also keeps which values are not
-    finite.  They spread as in real training: through the loss and the gradient into all fragments and opt_state.
-    With ``difference_bytes`` it stands for a run whose update codec makes differences of that size.
-    """
-
-    def __init__(
-        self, fragments: int, tokens: int = 512, fragment_bytes: int = FRAGMENT_BYTES, difference_bytes: int = 0
-    ) -> None:
-        super().__init__()
-        self.layouts: Sequence[FragmentLayout] = ()
-        self.difference_bytes = difference_bytes
-        self.fragments = fragments
-        self.tokens = tokens
-        self.fragment_bytes = fragment_bytes
-        self.foreign: set[tuple[int, int]] = set()
-        self.taken: dict[int, list[int]] = {}
-        self.parts: dict[tuple[int, int], SymbolicState] = {}
-        self.written: dict[int, WriteCheckpoint] = {}
-        self.work: dict[int, list[list[int]]] = {}
-        self.base: dict[int, list[int]] = {}
-        self.host: dict[int, list[tuple[int, ...]]] = {}
-        self.kept: dict[tuple[int, int, int], tuple[int, ...]] = {}
-        self.unsound: set[tuple[int, int]] = set()
-        self.corrupt_opt_state: set[int] = set()
-        self.corrupt_gradient: set[int] = set()
-        self.published_unsound: set[tuple[int, int]] = set()
-        self.versions = [0] * fragments
-        self.slots: list[dict[int, list[SymbolicContribution]]] = [{0: []} for _ in range(fragments)]
+        """Note the mesh of a learner's next process; None stands for the configured one."""
 
     def adopt(self, learner: int, source: str) -> int:
-        self.work[learner] = [[] for _ in range(self.fragments)]
-        self.base[learner] = [-1] * self.fragments
-        self.host[learner] = [()] * self.fragments
-        for p in range(self.fragments):
-            self.foreign.discard((learner, p))
-        self._make_sound(learner)
-        return 1
+        """Give a learner the run's initial params and a fresh opt_state. Return the digest of the params."""
 
-    def _make_sound(self, learner: int) -> None:
-        self.unsound = {(m, p) for m, p in self.unsound if m != learner}
-        self.corrupt_opt_state.discard(learner)
-        self.corrupt_gradient.discard(learner)
+    def adopt_state(self, learner: int, order: Adopt) -> tuple[int, bool]:
+        """Give a learner any other state. Return the state's digest, and whether it could be used."""
 
-    def is_sound(self, learner: int) -> bool:
-        """Whether a learner's params and opt_state are finite."""
-        return learner not in self.corrupt_opt_state and all(m != learner for m, _ in self.unsound)
+    def copy_state(self, learner: int, order: CopyState) -> CaptureOutput:
+        """Encode a learner's state, for a peer or a checkpoint."""
 
     def drop(self, learner: int) -> None:
-        self.work.pop(learner, None)
-        self.kept = {key: value for key, value in self.kept.items() if key[0] != learner}
+        """Free the arrays of a learner whose process has ended."""
 
     def begin_step(self, learner: int, order: StartStep) -> None:
-        """It has no device to start."""
+        """Prepare a step at its start. This must change nothing, since `step` may never follow."""
 
     def step(self, learner: int, order: StartStep) -> StepOutput:
-        for steps in self.work[learner]:
-            steps.append(order.step)
-        loss = math.nan if any(m == learner for m, _ in self.unsound) else 0.0
-        if loss != 0.0 or learner in self.corrupt_gradient:
-            self.corrupt_opt_state.add(learner)
-        if learner in self.corrupt_opt_state:
-            self.unsound.update((learner, p) for p in range(self.fragments))
-        self.corrupt_gradient.discard(learner)
-        return StepOutput(loss, self.tokens, order.batch, order.accumulation, {})
+        """Apply a step to a learner's params, at its end."""
 
     def publish(self, learner: int, fragment: int) -> None:
-        work = self.work[learner]
-        host = self.host[learner]
-        for p in range(self.fragments) if fragment < 0 else (fragment,):
-            host[p] = tuple(work[p])
-            move = self.published_unsound.add if (learner, p) in self.unsound else self.published_unsound.discard
-            move((learner, p))
+        """Renew the host copy of a fragment, from which pulls are answered; -1 stands for all fragments."""
 
     def capture(
         self,
@@ -240,52 +91,370 @@ class SymbolicBackend(PayloadStore):
         time_s: float | None = None,
         elapsed: float | None = None,
     ) -> CaptureOutput:
-        steps = tuple(n for n in self.host[learner][fragment] if n <= step)  # a copy that was due lacks later ones
-        self.kept[learner, fragment, step] = steps
-        kind = poison.kind if poison is not None else ""
-        sound = (learner, fragment) not in self.published_unsound
-        finite = sound and not (poison is not None and _makes_unsound(poison))
-        foreign = (learner, fragment) in self.foreign
-        norm_factor = abs(poison.factor) if poison is not None and kind == "scale" else 1.0
-        points = _POINTS.get(kind, 1.0) if poison is None or poison.factor >= 0 else -1.0
-        work = SymbolicContribution(
-            learner,
-            fragment,
-            self.base[learner][fragment],
-            steps,
-            finite,
-            kind not in AFTER_CODEC,
-            foreign,
-            norm_factor,
-            points,
-        )
-        handle = self.keep(work)
-        return CaptureOutput(hash((learner, fragment, *steps)) & 0xFFFFFFFF, self.fragment_bytes, handle, sound)
+        """Encode the host copy of a fragment as a contribution, and keep that copy until `forget`.
+
+        Parameters
+        ----------
+        learner, fragment : int
+            Their ids.
+        step : int
+            Local step after which the copy was published.
+        codec : str
+            Name of the codec, with its options.
+        poison : Corruption or None
+            A fault that corrupts this contribution.
+        time_s, elapsed : float, optional
+            The run's time [s] and the spent share of its budget, for a custom codec.
+        """
+
+    def forget(self, learner: int, fragment: int, step: int, taken: bool = False) -> None:
+        """Drop the copy that was captured after a local ``step``; ``taken`` says whether the syncer has used it."""
 
     def poison(self, learner: int, fragment: int, poison: Corruption, part: int = WEIGHTS) -> None:
-        if not _makes_unsound(poison):
-            return
-        if part == OPT_STATE:
-            self.corrupt_opt_state.add(learner)
-        elif part == GRADIENT:
-            self.corrupt_gradient.add(learner)
-        else:
-            self.unsound.add((learner, fragment))
+        """Corrupt a learner's own state. ``part`` is `WEIGHTS`, `GRADIENT` or `OPT_STATE`."""
 
     def fold(self, learner: int, order: Fold) -> None:
-        p = order.fragment
-        if order.rule == "overwrite":  # other rules keep values that are not finite
-            self.unsound.discard((learner, p))
-            self.foreign.discard((learner, p))
-        if keeps_steps(order.rule, order.alpha):
-            gone = set(self.kept.get((learner, p, order.reference), ())) if order.reference >= 0 else set()
-            self.work[learner][p] = [n for n in self.work[learner][p] if n not in gone]
-        else:
-            self.work[learner][p] = []
-        self.base[learner][p] = order.version
+        """Fold a version of a fragment into a learner's params."""
+
+    # Payloads
+
+    def update(self, fragment: int, version: int, learner: int = -1) -> tuple[int, int]:
+        """Return the handle and the bytes of an UPDATE with a whole fragment, for a learner (-1 if unknown)."""
+
+    def differences(self, message: Update) -> int:
+        """Return the handle of the payload of an UPDATE that has ``nbytes`` of differences between versions."""
+
+    def decode_update(self, learner: int, message: Update) -> bool:
+        """Replace the differences under an UPDATE's handle by the new version. Return whether the learner could."""
+
+    def check_payload(self, handle: int) -> tuple[bool, bool, float, str]:
+        """Return whether a contribution is finite, whether it fits its fragment, its norm, and its codec's error."""
+
+    def share(self, handle: int) -> int:
+        """Return another handle for the same payload, which outlives the first."""
+
+    def release(self, handle: int) -> None:
+        """Free a handle. An unknown one is ignored."""
+
+    # The syncer
+
+    def merge(self, order: Merge) -> MergeDone:
+        """Compute a new version of a fragment, which is not current yet."""
+
+    def commit(self, fragment: int, version: int) -> None:
+        """Make a merged version current."""
+
+    def recover(self, versions: list[int]) -> None:
+        """Make the version that the journal names for each fragment current, after the syncer's death."""
+
+    def evaluate(self) -> ValidationScores | None:
+        """Return the scores of the committed fragments; None if the backend computes none."""
+
+    # Checkpoints
+
+    def take_checkpoint(self, checkpoint: int, versions: list[int], previous: int = -1) -> None:
+        """Begin a checkpoint with the current ``versions``. ``previous`` must stay until it is complete (-1: none)."""
+
+    def keep_part(self, checkpoint: int, learner: int, handle: int) -> None:
+        """Add the payload under ``handle`` to an unfinished checkpoint, as a learner's part."""
+
+    def write_checkpoint(self, order: WriteCheckpoint) -> tuple[int, str]:
+        """Store a checkpoint. Return its digest, and the reason for a failure, which is empty after a success."""
+
+    def drop_checkpoint(self, checkpoint: int) -> None:
+        """Give up an unfinished checkpoint."""
+
+    def has_checkpoint(self, checkpoint: int) -> bool:
+        """Return whether a checkpoint is stored, intact or not."""
+
+    def go_back(self, checkpoint: int) -> None:
+        """Roll the syncer's arrays back to a checkpoint."""
+
+    def facts(self, checkpoint: int, learner: int) -> dict[str, Any]:
+        """Return the counters of a learner's machine in a checkpoint."""
+
+
+class PayloadStore:
+    """Base of all backends, with the payloads of messages by their handles, and the learners' meshes."""
+
+    def __init__(self) -> None:
+        self.payloads: dict[int, Any] = {}
+        self.next_handle = 0
+        self.meshes: dict[int, str | None] = {}  # they matter only to real arithmetic
+
+    def place(self, learner: int, mesh: str | None) -> None:
+        self.meshes[learner] = mesh
+
+    def keep(self, payload: Any) -> int:
+        """Return a new handle for a payload."""
+        self.next_handle += 1
+        self.payloads[self.next_handle] = payload
+        return self.next_handle
+
+    def share(self, handle: int) -> int:
+        if handle not in self.payloads:
+            return handle
+        return self.keep(self.payloads[handle])
+
+    def release(self, handle: int) -> None:
+        self.payloads.pop(handle, None)
+
+
+class SymbolicContribution(NamedTuple):
+    """A contribution without numbers: the steps that it holds, and how it appears to the guards."""
+
+    learner: int
+    fragment: int
+    base_version: int
+    steps: tuple[int, ...]  # local steps of its learner since that version
+    finite: bool
+    fits: bool = True  # whether it decodes to the fragment's shape
+    foreign: bool = False  # whether the fragment came from a peer, and so holds that peer's work
+    norm: float = 1.0
+    cosine: float = 1.0  # to the other contributions
+
+
+class SymbolicState(NamedTuple):
+    """A learner's state without numbers."""
+
+    learner: int
+    work: tuple[tuple[int, ...], ...]  # by fragment, the local steps that it holds
+    base: tuple[int, ...]  # by fragment, the version that was folded last
+    kept: dict[tuple[int, int], tuple[int, ...]]  # the steps in each captured copy, by fragment and step
+    foreign: frozenset[int]  # fragments that came from a peer
+    sound: bool  # whether its params and opt_state are finite
+
+
+FRAGMENT_BYTES = 4096
+"""Size of a fragment in runs without numbers."""
+_COSINE_BY_CORRUPTION = {"flip": -1.0, "random": 0.0}
+
+
+class SymbolicBackend(PayloadStore):
+    """A `Backend` without weights. In their place, each fragment of a learner lists the local steps that it holds.
+
+    It ignores the machines' counters, so that they can be checked against it. It also tracks which values are not
+    finite. They spread as in real training: through the loss and the gradient into the opt_state and all fragments.
+
+    Parameters
+    ----------
+    fragments : int
+        Number of fragments.
+    tokens : int
+        Tokens of each step.
+    fragment_bytes : int
+        Size of each fragment.
+    difference_bytes : int
+        Size of the difference between two versions, in a run with an update codec; 0 without one.
+
+    Attributes
+    ----------
+    work, host : dict
+        By learner and fragment, the local steps in its params, and in its published host copy.
+    base : dict
+        By learner and fragment, the version that it folded last; -1 before the first.
+    kept : dict
+        The local steps in each captured copy, by (learner, fragment, step).
+    foreign : set
+        Each (learner, fragment) that came from a peer, and was not overwritten since.
+    versions : list of int
+        Current version of each fragment.
+    slots : list of dict
+        By fragment and version, the contributions of its latest merges.
+    taken, written : dict
+        By checkpoint, its versions, and the order with which it was written.
+    parts : dict
+        The learners' states by (checkpoint, learner).
+    """
+
+    def __init__(
+        self, fragments: int, tokens: int = 512, fragment_bytes: int = FRAGMENT_BYTES, difference_bytes: int = 0
+    ) -> None:
+        super().__init__()
+        self.layouts: Sequence[FragmentLayout] = ()
+        self.fragments = fragments
+        self.tokens = tokens
+        self.fragment_bytes = fragment_bytes
+        self.difference_bytes = difference_bytes
+
+        self.work: dict[int, list[list[int]]] = {}
+        self.host: dict[int, list[tuple[int, ...]]] = {}
+        self.base: dict[int, list[int]] = {}
+        self.kept: dict[tuple[int, int, int], tuple[int, ...]] = {}
+        self.foreign: set[tuple[int, int]] = set()
+
+        self._nonfinite_fragments: dict[int, set[int]] = defaultdict(set)  # by learner
+        self._nonfinite_opt_states: set[int] = set()  # learners
+        self._nonfinite_grads: set[int] = set()  # learners, in their next step
+        self._is_host_finite: dict[tuple[int, int], bool] = {}  # by learner and fragment
+
+        self.versions = [0] * fragments
+        self.slots: list[dict[int, list[SymbolicContribution]]] = [{0: []} for _ in range(fragments)]
+        self.taken: dict[int, list[int]] = {}
+        self.written: dict[int, WriteCheckpoint] = {}
+        self.parts: dict[tuple[int, int], SymbolicState] = {}
+
+    # Learners
+
+    def adopt(self, learner: int, source: str) -> int:
+        self._renew(learner)
+        self.base[learner] = [-1] * self.fragments
+        self.host[learner] = [()] * self.fragments
+        for fragment in range(self.fragments):
+            self.foreign.discard((learner, fragment))
+        return 1
+
+    def _renew(self, learner: int) -> None:
+        """Give a learner finite params that hold none of its steps, and a fresh opt_state."""
+        self.work[learner] = [[] for _ in range(self.fragments)]
+        self._nonfinite_fragments[learner].clear()
+        self._nonfinite_opt_states.discard(learner)
+        self._nonfinite_grads.discard(learner)
+
+    def adopt_state(self, learner: int, order: Adopt) -> tuple[int, bool]:
+        if order.source == RENEWED:
+            self._renew(learner)
+            return 1, True
+        if order.source == "peer":
+            return self._adopt_peer_state(learner, order)
+
+        part = self.parts.get((order.checkpoint, learner))
+        if order.source == "snapshot":  # only its opt_state
+            return 1, part is not None and part.sound
+        if part is None:
+            return 0, False
+        self._restore_state(learner, part)
+        return _digest_state(part), True
+
+    def _adopt_peer_state(self, learner: int, order: Adopt) -> tuple[int, bool]:
+        """Take fragments from a peer. They hold that peer's work, and none of the learner's own."""
+        state = self.payloads.get(order.handle)
+        if not isinstance(state, SymbolicState) or not state.sound:
+            return 0, False
+        for fragment in order.fragments:
+            self.foreign.add((learner, fragment))
+            self.work[learner][fragment] = []
+        digest = _digest_state(state)
+        return digest, digest == order.digest
+
+    def _restore_state(self, learner: int, state: SymbolicState) -> None:
+        self.adopt(learner, "initial")
+        self.work[learner] = [list(steps) for steps in state.work]
+        self.base[learner] = list(state.base)
+        self.kept |= {(learner, *key): steps for key, steps in state.kept.items()}
+        self.foreign.update((learner, fragment) for fragment in state.foreign)
+        if not state.sound:
+            self._nonfinite_opt_states.add(learner)
+
+    def copy_state(self, learner: int, order: CopyState) -> CaptureOutput:
+        kept = {}
+        if order.is_checkpoint:
+            kept = {(fragment, step): steps for (owner, fragment, step), steps in self.kept.items() if owner == learner}
+        state = SymbolicState(
+            learner=learner,
+            work=tuple(map(tuple, self.work[learner])),
+            base=tuple(self.base[learner]),
+            kept=kept,
+            foreign=frozenset(fragment for owner, fragment in self.foreign if owner == learner),
+            sound=learner not in self._nonfinite_opt_states and not self._nonfinite_fragments[learner],
+        )
+        return CaptureOutput(
+            digest=_digest_state(state),
+            nbytes=self.fragment_bytes * self.fragments,
+            handle=self.keep(state),
+            sound=state.sound,
+        )
+
+    def drop(self, learner: int) -> None:
+        self.work.pop(learner, None)
+        self.kept = {
+            (owner, fragment, step): steps for (owner, fragment, step), steps in self.kept.items() if owner != learner
+        }
+
+    def begin_step(self, learner: int, order: StartStep) -> None:
+        """Do nothing, since there is no device to start."""
+
+    def step(self, learner: int, order: StartStep) -> StepOutput:
+        for steps in self.work[learner]:
+            steps.append(order.step)
+
+        nonfinite_fragments = self._nonfinite_fragments[learner]
+        loss = math.nan if nonfinite_fragments else 0.0
+        if nonfinite_fragments or learner in self._nonfinite_grads:
+            self._nonfinite_opt_states.add(learner)
+        if learner in self._nonfinite_opt_states:
+            nonfinite_fragments.update(range(self.fragments))
+        self._nonfinite_grads.discard(learner)
+        return StepOutput(
+            loss=loss, tokens=self.tokens, batch=order.batch, accumulation=order.accumulation, measures={}
+        )
+
+    def publish(self, learner: int, fragment: int) -> None:
+        fragments = range(self.fragments) if fragment < 0 else (fragment,)
+        for published in fragments:
+            self.host[learner][published] = tuple(self.work[learner][published])
+            self._is_host_finite[learner, published] = published not in self._nonfinite_fragments[learner]
+
+    def capture(
+        self,
+        learner: int,
+        fragment: int,
+        step: int,
+        codec: str,
+        poison: Corruption | None,
+        time_s: float | None = None,
+        elapsed: float | None = None,
+    ) -> CaptureOutput:
+        # A copy that was due after ``step`` lacks the later ones.
+        steps = tuple(local_step for local_step in self.host[learner][fragment] if local_step <= step)
+        self.kept[learner, fragment, step] = steps
+
+        is_finite = self._is_host_finite.get((learner, fragment), True)
+        contribution = SymbolicContribution(
+            learner=learner,
+            fragment=fragment,
+            base_version=self.base[learner][fragment],
+            steps=steps,
+            finite=is_finite,
+            foreign=(learner, fragment) in self.foreign,
+        )
+        if poison is not None:
+            contribution = _corrupt_contribution(contribution, poison)
+        return CaptureOutput(
+            digest=_digest_values(learner, fragment, *steps),
+            nbytes=self.fragment_bytes,
+            handle=self.keep(contribution),
+            sound=is_finite,
+        )
 
     def forget(self, learner: int, fragment: int, step: int, taken: bool = False) -> None:
         self.kept.pop((learner, fragment, step), None)
+
+    def poison(self, learner: int, fragment: int, poison: Corruption, part: int = WEIGHTS) -> None:
+        if not _is_nonfinite(poison):
+            return
+        if part == OPT_STATE:
+            self._nonfinite_opt_states.add(learner)
+        elif part == GRADIENT:
+            self._nonfinite_grads.add(learner)
+        else:
+            self._nonfinite_fragments[learner].add(fragment)
+
+    def fold(self, learner: int, order: Fold) -> None:
+        fragment = order.fragment
+        if order.rule == "overwrite":  # other rules keep values that are not finite
+            self._nonfinite_fragments[learner].discard(fragment)
+            self.foreign.discard((learner, fragment))
+        self.base[learner][fragment] = order.version
+
+        work = self.work[learner]
+        if not keeps_steps(order.rule, order.alpha):
+            work[fragment] = []
+        elif order.reference >= 0:  # the version has the steps of the copy that was captured then
+            merged_steps = set(self.kept.get((learner, fragment, order.reference), ()))
+            work[fragment] = [step for step in work[fragment] if step not in merged_steps]
+
+    # Payloads
 
     def update(self, fragment: int, version: int, learner: int = -1) -> tuple[int, int]:
         return self.keep((fragment, version)), self.fragment_bytes
@@ -298,22 +467,33 @@ class SymbolicBackend(PayloadStore):
 
     def check_payload(self, handle: int) -> tuple[bool, bool, float, str]:
         payload = self.payloads[handle]
-        return (
-            (payload.finite, payload.fits, payload.norm, "")
-            if isinstance(payload, SymbolicContribution)
-            else (True, True, 1.0, "")
-        )
+        if isinstance(payload, SymbolicContribution):
+            return payload.finite, payload.fits, payload.norm, ""
+        return True, True, 1.0, ""
+
+    # The syncer
 
     def merge(self, order: Merge) -> MergeDone:
-        used = [w for handle in order.handles if isinstance(w := self.payloads[handle], SymbolicContribution)]
-        self.slots[order.fragment][order.version] = used
-        digest = merged_digest(order.fragment, order.version, order.learners)
-        norms = [w.norm for w in used]
-        cosines = [w.cosine if len(used) > 1 else 0.0 for w in used]
-        done = MergeDone(order.round, order.fragment, True, digest, 1, 1.0, norms, cosines, [1] * len(used))
+        payloads = [self.payloads[handle] for handle in order.handles]
+        contributions = [payload for payload in payloads if isinstance(payload, SymbolicContribution)]
+        self.slots[order.fragment][order.version] = contributions
+
+        result = MergeDone(
+            round=order.round,
+            fragment=order.fragment,
+            finite=True,
+            digest=merged_digest(order.fragment, order.version, order.learners),
+            outer_digest=1,
+            norm=1.0,
+            norms=[contribution.norm for contribution in contributions],
+            cosines=[contribution.cosine for contribution in contributions],
+            digests=[1] * len(contributions),
+        )
+        if len(contributions) == 1:  # there are no others to compare it with
+            result.cosines = [0.0]
         if self.difference_bytes:
-            done.measures = {"update_bytes": self.difference_bytes, "whole_bytes": self.fragment_bytes}
-        return done
+            result.measures = {"update_bytes": self.difference_bytes, "whole_bytes": self.fragment_bytes}
+        return result
 
     def commit(self, fragment: int, version: int) -> None:
         self.versions[fragment] = version
@@ -322,52 +502,18 @@ class SymbolicBackend(PayloadStore):
     def recover(self, versions: list[int]) -> None:
         self.versions = list(versions)
 
-    def copy_state(self, learner: int, order: CopyState) -> CaptureOutput:
-        work = tuple(tuple(steps) for steps in self.work[learner])
-        kept = {(p, step): steps for (m, p, step), steps in self.kept.items() if m == learner}
-        foreign = frozenset(p for m, p in self.foreign if m == learner)
-        sound = self.is_sound(learner)
-        held = SymbolicState(
-            learner, work, tuple(self.base[learner]), kept if order.is_checkpoint else {}, foreign, sound
-        )
-        return CaptureOutput(_digest_of(held), self.fragment_bytes * self.fragments, self.keep(held), sound)
+    def evaluate(self) -> ValidationScores | None:
+        return None
 
-    def adopt_state(self, learner: int, order: Adopt) -> tuple[int, bool]:
-        """See `Backend.adopt_state`; a peer's fragments hold its work and nothing of the learner's own."""
-        if order.source == RENEWED:
-            self.work[learner] = [[] for _ in range(self.fragments)]
-            self._make_sound(learner)
-            return 1, True
-        if order.source == "snapshot":
-            part = self.parts.get((order.checkpoint, learner))
-            return 1, part is not None and part.sound
-        own = order.source == "own"
-        held = self.parts.get((order.checkpoint, learner)) if own else self.payloads.get(order.handle)
-        if not isinstance(held, SymbolicState):
-            return 0, False
-        if not own and not held.sound:
-            return 0, False
-        if not own:
-            self.foreign.update((learner, p) for p in order.fragments)
-            for p in order.fragments:
-                self.work[learner][p] = []
-            return _digest_of(held), _digest_of(held) == order.digest
-        self.adopt(learner, "initial")
-        self.work[learner] = [list(steps) for steps in held.work]
-        self.base[learner] = list(held.base)
-        self.kept |= {(learner, *key): steps for key, steps in held.kept.items()}
-        self.foreign.update((learner, p) for p in held.foreign)
-        if not held.sound:
-            self.corrupt_opt_state.add(learner)
-        return _digest_of(held), True
+    # Checkpoints
 
     def take_checkpoint(self, checkpoint: int, versions: list[int], previous: int = -1) -> None:
         self.taken[checkpoint] = list(self.versions)
 
     def keep_part(self, checkpoint: int, learner: int, handle: int) -> None:
-        held = self.payloads[handle]
-        assert isinstance(held, SymbolicState)
-        self.parts[checkpoint, learner] = held
+        state = self.payloads[handle]
+        assert isinstance(state, SymbolicState)
+        self.parts[checkpoint, learner] = state
 
     def write_checkpoint(self, order: WriteCheckpoint) -> tuple[int, str]:
         self.written[order.checkpoint] = order
@@ -375,13 +521,17 @@ class SymbolicBackend(PayloadStore):
 
     def drop_checkpoint(self, checkpoint: int) -> None:
         self.taken.pop(checkpoint, None)
-        self.parts = {key: held for key, held in self.parts.items() if key[0] != checkpoint}
+        self.parts = {
+            (number, learner): state for (number, learner), state in self.parts.items() if number != checkpoint
+        }
 
     def copy_checkpoints(self, source: SymbolicBackend, numbers: Sequence[int]) -> None:
-        """Take these checkpoints, and nothing else, from another host."""
+        """Take these checkpoints, and nothing else, from the backend of another host."""
         self.taken = {number: source.taken[number] for number in numbers}
         self.written = {number: source.written[number] for number in numbers}
-        self.parts = {key: held for key, held in source.parts.items() if key[0] in numbers}
+        self.parts = {
+            (number, learner): state for (number, learner), state in source.parts.items() if number in numbers
+        }
 
     def has_checkpoint(self, checkpoint: int) -> bool:
         return checkpoint in self.written
@@ -393,19 +543,35 @@ class SymbolicBackend(PayloadStore):
         facts: dict[str, Any] = self.written[checkpoint].manifest["learners"][str(learner)]["facts"]
         return facts
 
-    def evaluate(self) -> ValidationScores | None:
-        return None
+
+def _corrupt_contribution(contribution: SymbolicContribution, corruption: Corruption) -> SymbolicContribution:
+    """Return a contribution as the guards see it after a fault."""
+    norm = abs(corruption.factor) if corruption.kind == "scale" else 1.0
+    cosine = -1.0  # a negative factor reverses it
+    if corruption.factor >= 0:
+        cosine = _COSINE_BY_CORRUPTION.get(corruption.kind, 1.0)
+    return contribution._replace(
+        finite=contribution.finite and not _is_nonfinite(corruption),
+        fits=corruption.kind not in AFTER_CODEC,
+        norm=norm,
+        cosine=cosine,
+    )
 
 
-def _makes_unsound(poison: Corruption) -> bool:
-    """Return whether a fault makes values not finite; a flipped bit does so in half of the cases."""
-    return poison.kind in NOT_FINITE or (poison.kind == "bits" and poison.seed % 2 == 1)
+def _is_nonfinite(corruption: Corruption) -> bool:
+    """Return whether a fault leaves values that are not finite; a flipped bit does so in half of the cases."""
+    return corruption.kind in NOT_FINITE or (corruption.kind == "bits" and corruption.seed % 2 == 1)
 
 
 def merged_digest(fragment: int, version: int, learners: Sequence[int]) -> int:
-    """Return a stand-in for the digest of a version that merges the work of these learners."""
-    return hash((fragment, version, *learners)) & 0xFFFFFFFF
+    """Return a stand-in for the digest of a fragment's version that merges the work of these learners."""
+    return _digest_values(fragment, version, *learners)
 
 
-def _digest_of(held: SymbolicState) -> int:
-    return hash((held.learner, held.work, held.base)) & 0xFFFFFFFF
+def _digest_state(state: SymbolicState) -> int:
+    return _digest_values(state.learner, state.work, state.base)
+
+
+def _digest_values(*values: object) -> int:
+    """Return a 32-bit digest of integers and tuples of them, whose `hash` is the same in every process."""
+    return hash(values) & 0xFFFFFFFF

@@ -1,166 +1,225 @@
-"""Payloads on narrow links. As between real hosts, states go in the background, and receivers report flowing bytes."""
+"""States in the background of a learner's link, and reports of flowing bytes, as between real hosts.
+
+A state is a learner's params and opt_state, for a joining peer or as its part of a checkpoint. On a link with a limit
+it would hold up the fragments, so it goes in a lane of its own (`workbench.faults.background_lane`).
+
+While a payload takes long, its receiver gets a report at intervals, so that it does not give the sender up.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from workbench.faults.active import TO_LEARNER, TO_SYNCER
 from workbench.faults.background_lane import BackgroundTransfer
-from workbench.protocol import events as ev
 from workbench.protocol.actions import CancelState
+from workbench.protocol.events import BytesArrived, CheckpointPartProgressed
 from workbench.protocol.messages import BULK, PeerState, StateCopy, records_ahead
 from workbench.protocol.settings import PROGRESS_REPORTS
-from workbench.virtual.network import VirtualConnection, sending_ns
+from workbench.virtual.durations import sending_ns
+from workbench.virtual.network import VirtualConnection
 
 if TYPE_CHECKING:
     from workbench.virtual.world import World
 
 Arrival = Callable[["World", int, Any], None]
-"""Function that delivers a message on a connection."""
+"""Function that delivers a message, given the world, the number of its connection and the message."""
+
+
+# States
 
 
 def goes_in_background(world: World, message: StateCopy | PeerState) -> bool:
     """Return whether the run's rules let other messages pass a state."""
     if message.is_direct:  # a header alone
         return False
-    flags = world.syncer.machine.state.flags
-    is_checkpoint = isinstance(message, StateCopy) and message.is_checkpoint
-    return flags.checkpoint_in_background if is_checkpoint else flags.states_in_background
+    flags = world.syncer_state.flags
+    if _is_checkpoint_part(message):
+        return flags.checkpoint_in_background
+    return flags.states_in_background
+
+
+def _is_checkpoint_part(message: StateCopy | PeerState) -> bool:
+    return isinstance(message, StateCopy) and message.is_checkpoint
 
 
 def send_in_background(world: World, number: int, message: StateCopy | PeerState, arrive: Arrival) -> bool:
-    """Send a state on connection ``number``; return False if it travels like any other message."""
+    """Send a state in the background lane of its link, if the run's rules say so and the link has a limit.
+
+    Parameters
+    ----------
+    world : World
+        The run.
+    number : int
+        Number of the connection.
+    message : StateCopy or PeerState
+        The state, on its way to the syncer or to a joiner.
+    arrive : callable
+        Delivers it.
+
+    Returns
+    -------
+    bool
+        Whether it was sent, even if it is lost. If not, the caller must send it like any other message.
+    """
     network = world.network
-    connection = world.network.connections.get(number)
-    is_checkpoint = isinstance(message, StateCopy) and message.is_checkpoint
+    connection = network.connections.get(number)
     if connection is None or not goes_in_background(world, message):
         return False
     direction = TO_SYNCER if isinstance(message, StateCopy) else TO_LEARNER
-    bandwidth = network.bytes_per_s(connection, BULK, direction)
-    if not bandwidth:
+    bytes_per_s = network.bytes_per_s(connection, BULK, direction)
+    if not bytes_per_s:
         return False
-    header_at = network.delivery_at(world.now, number, direction, BULK, 0, message)
-    if header_at < 0:
-        world.arithmetic.release(message.handle)
+
+    # A header without bytes decides whether the state is lost, and gives its delay.
+    header_arrival_ns = network.delivery_at(world.now, number, direction, BULK, nbytes=0, message=message)
+    if header_arrival_ns < 0:
+        world.release_payload(message)
         return True
-    if isinstance(message, StateCopy):
-        ahead, message = records_ahead(message)
-        world.at(header_at, arrive, (world, number, ahead))
-    free_at = _free_at(world, connection, direction)
-    takes_ns = sending_ns(message.nbytes, bandwidth)
-    transfer = connection.lanes[direction].add(message.number, is_checkpoint, takes_ns, free_at)
-    _StateInFlight(world, connection, direction, transfer, message, header_at - free_at, arrive).follow()
+    if isinstance(message, StateCopy):  # later messages will overtake it, but its records must stay in sequence
+        heartbeat, message = records_ahead(message)
+        world.at(header_arrival_ns, arrive, (world, number, heartbeat))
+
+    lane_start_ns = connection.find_lane_start_ns(direction, world.now)
+    takes_ns = sending_ns(message.nbytes, bytes_per_s)
+    transfer = connection.lanes[direction].add(message.number, _is_checkpoint_part(message), takes_ns, lane_start_ns)
+    in_flight = _StateInFlight(
+        world=world,
+        connection=connection,
+        direction=direction,
+        transfer=transfer,
+        message=message,
+        arrive=arrive,
+        delay_ns=header_arrival_ns - lane_start_ns,
+        reported_left_ns=takes_ns,
+    )
+    in_flight.follow()
     report_flow(world, number, direction)
     return True
 
 
 def cancel_state(world: World, order: CancelState, direction: int) -> None:
-    """Take a peer's state off its link."""
+    """Take the states for peers that ``order`` names off one direction of a link. Parts of checkpoints stay."""
     if world.syncer_links:
         world.syncer_links[direction].cancel_state(order)
         return
     connection = world.network.connections.get(order.connection)
     if connection is None:
         return
+
     lane = connection.lanes[direction]
     for transfer in list(lane.transfers):
         if not transfer.is_checkpoint and order.number in (None, transfer.number):
-            lane.remove(transfer, _free_at(world, connection, direction))
+            lane.remove(transfer, connection.find_lane_start_ns(direction, world.now))
 
 
-def _free_at(world: World, connection: VirtualConnection, direction: int) -> int:
-    return max(world.now, connection.free_at[direction][BULK])
-
-
+@dataclass(eq=False)
 class _StateInFlight:
-    """A state in a lane; it arrives ``delay_ns`` after its last byte has left."""
+    """A state in a background lane. Later payloads postpone its end, so it is checked until it has arrived."""
 
-    def __init__(
-        self,
-        world: World,
-        connection: VirtualConnection,
-        direction: int,
-        transfer: BackgroundTransfer,
-        message: StateCopy | PeerState,
-        delay_ns: int,
-        arrive: Arrival,
-    ) -> None:
-        self._world = world
-        self._connection = connection
-        self._direction = direction
-        self._transfer = transfer
-        self._message = message
-        self._delay_ns = delay_ns
-        self._arrive = arrive
-        self._left_ns = transfer.takes_ns
+    world: World
+    connection: VirtualConnection
+    direction: int
+    transfer: BackgroundTransfer
+    message: StateCopy | PeerState
+    arrive: Arrival
+    delay_ns: int  # from its last byte to its arrival
+    reported_left_ns: int  # time on the link that it still needed at the last report of its progress
 
     def follow(self) -> None:
-        """Deliver or lose the state, or else report the progress of a checkpoint's part and look again later."""
-        world = self._world
-        connection = self._connection
-        transfer = self._transfer
-        lane = connection.lanes[self._direction]
-        free_at = _free_at(world, connection, self._direction)
-        if transfer not in lane.transfers:
-            world.arithmetic.release(self._message.handle)
+        """Deliver or lose the state, or else report the progress of a checkpoint's part and check again later."""
+        world = self.world
+        connection = self.connection
+        transfer = self.transfer
+        lane = connection.lanes[self.direction]
+        if transfer not in lane.transfers:  # it was cancelled, or replaced by the part of a later checkpoint
+            world.release_payload(self.message)
             return
-        is_cut = world.network.acting.is_cut(connection.learner, self._direction)
-        has_left = world.now >= transfer.ends_at
-        if is_cut or not (connection.open or has_left) or not world.syncer.alive:
-            lane.remove(transfer, free_at)
-            world.arithmetic.release(self._message.handle)
+
+        lane_start_ns = connection.find_lane_start_ns(self.direction, world.now)
+        is_cut = world.network.acting.is_cut(connection.learner, self.direction)
+        is_closed_early = not connection.open and world.now < transfer.ends_at
+        if is_cut or is_closed_early or not world.syncer.alive:
+            lane.remove(transfer, lane_start_ns)
+            world.release_payload(self.message)
             return
-        if world.now >= transfer.ends_at + self._delay_ns:
-            lane.remove(transfer, free_at)
-            self._arrive(world, connection.number, self._message)
+        if world.now >= transfer.ends_at + self.delay_ns:
+            lane.remove(transfer, lane_start_ns)
+            self.arrive(world, connection.number, self.message)
             return
-        if transfer.is_checkpoint and transfer.left_ns(free_at) < self._left_ns:
-            self._left_ns = transfer.left_ns(free_at)
-            world.give(world.syncer, ev.CheckpointPartProgressed(connection.number, transfer.number))
-        next_at = world.now + world.fixed.state_limit_ns // PROGRESS_REPORTS
-        world.at(min(next_at, transfer.ends_at + self._delay_ns), self.follow)
+
+        left_ns = transfer.left_ns(lane_start_ns)
+        if transfer.is_checkpoint and left_ns < self.reported_left_ns:
+            self.reported_left_ns = left_ns
+            world.give(world.syncer, CheckpointPartProgressed(connection.number, transfer.number))
+        next_report_ns = world.now + world.fixed.state_limit_ns // PROGRESS_REPORTS
+        world.at(min(next_report_ns, transfer.ends_at + self.delay_ns), self.follow)
+
+
+# Reports of flowing bytes
 
 
 def report_flow(world: World, number: int, direction: int) -> None:
-    """Let the receiver hear of the payloads on connection ``number`` from now on, if they take that long."""
+    """Begin regular reports to the receiver on connection ``number``, if its payloads outlast the first interval."""
     connection = world.network.connections.get(number)
     if connection is None or connection.is_reporting[direction]:
         return
-    due_at = world.now + world.fixed.flow_report_ns
-    has_state = any(not transfer.is_checkpoint for transfer in connection.lanes[direction].transfers)
-    is_slow = has_state or connection.free_at[direction][BULK] > due_at
-    if is_slow and world.syncer.machine.state.flags.waits_while_bytes_flow:
+
+    first_report_ns = world.now + world.fixed.flow_report_ns
+    has_peer_state = any(not transfer.is_checkpoint for transfer in connection.lanes[direction].transfers)
+    is_slow = has_peer_state or connection.free_at[direction][BULK] > first_report_ns
+    if is_slow and world.syncer_state.flags.waits_while_bytes_flow:
         connection.is_reporting[direction] = True
-        world.at(due_at, _report_while_busy, (world, connection, direction))
+        world.at(first_report_ns, _report_while_busy, (world, connection, direction))
 
 
 def _report_while_busy(world: World, connection: VirtualConnection, direction: int) -> None:
     lane = connection.lanes[direction]
-    if not connection.open or not (lane.transfers or connection.free_at[direction][BULK] > world.now):
+    is_busy = lane.transfers or connection.free_at[direction][BULK] > world.now
+    if not connection.open or not is_busy:
         connection.is_reporting[direction] = False
         return
-    world.at(world.now + world.fixed.flow_report_ns, _report_while_busy, (world, connection, direction))
+    world.call_later(world.fixed.flow_report_ns, _report_while_busy, world, connection, direction)
     report_bytes(world, connection, direction, lane.is_sending_state)
 
 
 def report_until(world: World, number: int, direction: int, arrives_at: int, is_state: bool) -> None:
-    """Report a payload whose time of arrival is given, as that of one in flight at the fork of a what-if."""
+    """Schedule all reports of a payload whose arrival is known, as that of one in flight at the fork of a what-if.
+
+    Parameters
+    ----------
+    world : World
+        The run.
+    number : int
+        Number of the connection.
+    direction : int
+        `TO_SYNCER` or `TO_LEARNER`.
+    arrives_at : int
+        Time of arrival [ns].
+    is_state : bool
+        Whether the payload is a peer's state.
+    """
     connection = world.network.connections.get(number)
+    if connection is None or not world.syncer_state.flags.waits_while_bytes_flow:
+        return
     interval_ns = world.fixed.flow_report_ns
-    if connection is not None and world.syncer.machine.state.flags.waits_while_bytes_flow:
-        for at in range(world.now + interval_ns, arrives_at, interval_ns):
-            world.at(at, report_bytes, (world, connection, direction, is_state))
+    for report_ns in range(world.now + interval_ns, arrives_at, interval_ns):
+        world.at(report_ns, report_bytes, (world, connection, direction, is_state))
 
 
 def report_bytes(world: World, connection: VirtualConnection, direction: int, is_state: bool) -> None:
-    if not connection.open or world.network.acting.is_cut(connection.learner, direction):
+    """Tell the receiver that bytes have arrived, unless the link is broken; ``is_state`` if of a peer's state."""
+    if world.network.is_broken(connection, direction):
         return
-    event = ev.BytesArrived(connection.number, connection.learner, is_state)
+    event = BytesArrived(connection.number, connection.learner, is_state)
     if direction == TO_SYNCER:
         world.give(world.syncer, event)
         return
+
     # Here heartbeats have a channel of their own, and no buffer hides an UPDATE. So only joiners and donors need it.
     process = world.learners[connection.learner]
-    if process.number == connection.process_number and (process.machine.state.awaiting or process.machine.state.wanted):
+    state = process.machine.state
+    if process.number == connection.process_number and (state.awaiting or state.wanted):
         world.give(process, event)

@@ -36,30 +36,13 @@ from workbench.utils.run_layout import AUTOSAVE_LAYOUT
 
 Arrays = Mapping[str, np.ndarray]
 Part = Arrays | np.ndarray
-"""Arrays by name, or the bytes (nbytes,) of a learner's state."""
+"""A part of a checkpoint: arrays by name, or the bytes (nbytes,) of a learner's state."""
 
-_serial = itertools.count()
-
-
-def _arrays_of(part: Part) -> Arrays:
-    return learner_arrays(from_bytes(part)) if isinstance(part, np.ndarray) else part
-
-
-def _make_room(folder: Path, writing: int, previous: int) -> bool:
-    """Call `remove_oldest`, and as a last resort remove the autosave, unless it alone protects the run."""
-    if remove_oldest(folder, writing, previous):
-        return True
-    autosave = RunFolder(folder.parent).autosave
-    if previous not in list_checkpoints(folder) or not autosave.exists():
-        return False
-    before_bytes = stored_bytes(autosave)
-    with suppress(OSError):
-        remove_own(autosave, AUTOSAVE_LAYOUT)
-    return not autosave.exists() or stored_bytes(autosave) < before_bytes
+_staged_file_numbers = itertools.count()
 
 
 class CheckpointStore(Protocol):
-    """Checkpoints by number: a manifest, and parts of named arrays; `CheckpointDamaged` for one that is not there."""
+    """Checkpoints by number. Each has a manifest, and a named part for the syncer and for each learner."""
 
     def begin(self, number: int, previous: int) -> None:
         """Prepare for a checkpoint; ``previous`` is the one that protects the run meanwhile, -1 for none."""
@@ -70,24 +53,39 @@ class CheckpointStore(Protocol):
     def write(self, number: int, manifest: Mapping[str, Any], parts: Mapping[str, Part]) -> None:
         """Write a checkpoint whole, or not at all with an `OSError` or `CheckpointDamaged`."""
 
-    def has(self, number: int) -> bool: ...
-    def manifest(self, number: int) -> dict[str, Any]: ...
-    def part(self, number: int, name: str) -> dict[str, np.ndarray]: ...
+    def has(self, number: int) -> bool:
+        """Return whether a checkpoint is stored, intact or not."""
+
+    def manifest(self, number: int) -> dict[str, Any]:
+        """Return a checkpoint's manifest. Raises `CheckpointDamaged` if it cannot be read."""
+
+    def part(self, number: int, name: str) -> dict[str, np.ndarray]:
+        """Return the arrays of a checkpoint's part by name. Raises `CheckpointDamaged` if they cannot be read."""
 
 
 class DiskCheckpointStore:
-    """Checkpoints in a folder, the newest ``kept`` of them (0: all), and older ones within ``budget_gb``."""
+    """A `CheckpointStore` in a run's folder.
+
+    Parameters
+    ----------
+    folder : Path
+        The folder of the checkpoints, within that of the run.
+    kept : int
+        Number of the newest checkpoints that are kept; 0 keeps all.
+    budget_gb : float
+        Space within which older ones are kept too [GB].
+    """
 
     def __init__(self, folder: Path, kept: int, budget_gb: float = 0.0) -> None:
         self.folder = folder
         self.kept = kept
         self.budget_gb = budget_gb
-        self._make_room: MakeRoom = bool
+        self._make_room: MakeRoom = lambda: False  # only a checkpoint in progress may remove others
         self._staged: dict[int, Path] = {}  # by the id of the bytes, for as long as those live
 
     def begin(self, number: int, previous: int) -> None:
         self.clear()
-        self._make_room = RoomMaker(partial(_make_room, self.folder, number, previous))
+        self._make_room = RoomMaker(partial(_free_disk_space, self.folder, number, previous))
         make_room_for_next(self.folder, number, previous)
 
     def clear(self) -> None:
@@ -96,7 +94,8 @@ class DiskCheckpointStore:
         clear_states(self.folder)
 
     def stage(self, state: StateArrays) -> np.ndarray:
-        path = self.folder.absolute() / STATES / f"{os.getpid()}-{next(_serial)}"
+        """Write a learner's part to a file, and return its mapped bytes (nbytes,). The file goes when they do."""
+        path = self.folder.absolute() / STATES / f"{os.getpid()}-{next(_staged_file_numbers)}"
         try:
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             write_state(path, state.pieces, self._make_room)
@@ -104,25 +103,25 @@ class DiskCheckpointStore:
         except (OSError, ValueError):  # `write` tries again, and reports the cause
             return state.to_bytes()
         self._staged[id(data)] = path
-        weakref.finalize(data, self._unstage, id(data))
+        weakref.finalize(data, self._remove_staged_file, id(data))
         return data
 
-    def _unstage(self, key: int) -> None:
-        if (path := self._staged.pop(key, None)) is not None:
+    def _remove_staged_file(self, data_id: int) -> None:
+        path = self._staged.pop(data_id, None)
+        if path is not None:
             with suppress(OSError):
                 path.unlink()
-                path.parent.rmdir()  # with the last of them
+                path.parent.rmdir()  # succeeds with the last of them
 
     def write(self, number: int, manifest: Mapping[str, Any], parts: Mapping[str, Part]) -> None:
-        run = RunFolder(self.folder.parent)
-        stored = {name: self._staged.get(id(part)) or part for name, part in parts.items()}
+        paths_or_parts = {name: self._staged.get(id(part), part) for name, part in parts.items()}
         try:
-            write_run_checkpoint(self.folder, number, manifest, stored, self._make_room)
+            write_run_checkpoint(self.folder, number, manifest, paths_or_parts, self._make_room)
         finally:
-            self._make_room = bool
+            self._make_room = lambda: False
             self.clear()
         thin_out(self.folder, self.kept, self.budget_gb)
-        store_machine_states(run)
+        store_machine_states(RunFolder(self.folder.parent))
 
     def has(self, number: int) -> bool:
         return (self.folder / str(number)).exists()
@@ -134,49 +133,78 @@ class DiskCheckpointStore:
         return read_part(self.folder, number, name)
 
 
+def _free_disk_space(folder: Path, writing: int, previous: int) -> bool:
+    """Remove the oldest checkpoint as `remove_oldest` does, or else the autosave. Return whether that freed space."""
+    if remove_oldest(folder, writing, previous):
+        return True
+
+    autosave = RunFolder(folder.parent).autosave
+    is_protected_by_checkpoint = previous in list_checkpoints(folder)
+    if not is_protected_by_checkpoint or not autosave.exists():
+        return False
+    before_bytes = stored_bytes(autosave)
+    with suppress(OSError):
+        remove_own(autosave, AUTOSAVE_LAYOUT)
+    return not autosave.exists() or stored_bytes(autosave) < before_bytes
+
+
 class TemporaryCheckpointStore:
-    """Checkpoints for the life of this object: the newest ``kept`` of them (0: all), and the ``pinned`` ones."""
+    """A `CheckpointStore` for the life of this object.
+
+    Parameters
+    ----------
+    kept : int
+        Number of the newest checkpoints that are kept; 0 keeps all.
+    pinned : frozenset of int
+        Numbers of checkpoints that are kept in any case.
+    """
 
     def __init__(self, kept: int, pinned: frozenset[int] = frozenset()) -> None:
         self.kept = kept
         self.pinned = pinned
-        self._by_number: dict[int, tuple[bytes, Mapping[str, Part]]] = {}
+        self._by_number: dict[int, tuple[bytes, Mapping[str, Part]]] = {}  # the manifest as JSON, and the parts
 
     def __deepcopy__(self, memo: dict[int, Any]) -> TemporaryCheckpointStore:
-        """Return another store with the same checkpoints, whose arrays are never written."""
-        copied = TemporaryCheckpointStore(self.kept, self.pinned)
-        copied._by_number = dict(self._by_number)
-        return copied
+        """Return another store that shares the present checkpoints, whose arrays are never written."""
+        store = TemporaryCheckpointStore(self.kept, self.pinned)
+        store._by_number = dict(self._by_number)
+        return store
 
     def begin(self, number: int, previous: int) -> None:
-        """It needs no preparation."""
+        """Do nothing, since no preparation is needed."""
 
     def stage(self, state: StateArrays) -> np.ndarray:
         return state.to_bytes()
 
     def write(self, number: int, manifest: Mapping[str, Any], parts: Mapping[str, Part]) -> None:
-        stored = dict(parts)
+        stored_parts = dict(parts)
         for name, part in parts.items():
             if not isinstance(part, np.ndarray):
-                stored[name] = dict(zip(part, move_to_disk(list(part.values())), strict=True))
-        self._by_number[number] = msgspec.json.encode(dict(manifest)), stored
-        for old in set(sorted(self._by_number)[: -self.kept if self.kept else 0]) - self.pinned:
-            del self._by_number[old]
+                stored_parts[name] = dict(zip(part, move_to_disk(list(part.values())), strict=True))
+        self._by_number[number] = (msgspec.json.encode(dict(manifest)), stored_parts)
+
+        if self.kept:
+            for old_number in sorted(self._by_number)[: -self.kept]:
+                if old_number not in self.pinned:
+                    del self._by_number[old_number]
 
     def has(self, number: int) -> bool:
         return number in self._by_number
 
     def manifest(self, number: int) -> dict[str, Any]:
-        manifest: dict[str, Any] = msgspec.json.decode(self._checkpoint(number)[0])
-        return manifest
+        manifest_json, _parts = self._get_checkpoint(number)
+        return msgspec.json.decode(manifest_json, type=dict)
 
     def part(self, number: int, name: str) -> dict[str, np.ndarray]:
-        parts = self._checkpoint(number)[1]
+        _manifest_json, parts = self._get_checkpoint(number)
         if name not in parts:
             raise CheckpointDamaged(f"checkpoint {number} holds nothing of {name}")
-        return dict(_arrays_of(parts[name]))
+        part = parts[name]
+        if isinstance(part, np.ndarray):
+            part = learner_arrays(from_bytes(part))
+        return dict(part)
 
-    def _checkpoint(self, number: int) -> tuple[bytes, Mapping[str, Part]]:
+    def _get_checkpoint(self, number: int) -> tuple[bytes, Mapping[str, Part]]:
         if number not in self._by_number:
             available = ", ".join(map(str, sorted(self._by_number))) or "none"
             raise CheckpointDamaged(f"there is no checkpoint {number}; there are: {available}")

@@ -2,11 +2,14 @@
 
 Its bytes pass two links at once, the donor's upwards and the joiner's downwards, and share each with fragments. They
 have arrived when both have carried them. The syncer's link carries only the header.
+
+A `DirectFetch` has one passage for each of these links that has a limit. It checks them at intervals, since faults and
+other traffic can change its end at any time.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 import msgspec
 
@@ -16,8 +19,9 @@ from workbench.protocol.messages import BULK, PeerState
 from workbench.protocol.records import FOREVER, learner_of
 from workbench.protocol.settings import FETCH_SHARE, SECOND
 from workbench.virtual.background import Arrival, report_bytes
-from workbench.virtual.network import VirtualConnection, sending_ns
-from workbench.virtual.processes import VirtualLearner
+from workbench.virtual.durations import sending_ns
+from workbench.virtual.network import VirtualConnection
+from workbench.virtual.syncer_link import DirectPassage
 
 if TYPE_CHECKING:
     from workbench.virtual.world import World
@@ -31,7 +35,15 @@ def time_setup(joiner_hop_ns: int, donor_hop_ns: int) -> int:
     return joiner_hop_ns + CONNECTING_HOPS * max(joiner_hop_ns, donor_hop_ns)
 
 
-class StateOnLink(Protocol):
+class _NarrowLink(NamedTuple):
+    """One direction of a learner's link that has a limit."""
+
+    connection: VirtualConnection
+    direction: int
+    bytes_per_s: float
+
+
+class Passage(Protocol):
     """The bytes of a state on one link."""
 
     @property
@@ -43,200 +55,221 @@ class StateOnLink(Protocol):
 
 
 class _LanePassage:
-    """A state in the background lane of a learner's own link."""
+    """``nbytes`` of the state for request ``number``, in the background lane of a learner's own link."""
 
-    def __init__(self, world: World, connection: VirtualConnection, direction: int, number: int, nbytes: int) -> None:
+    def __init__(self, world: World, link: _NarrowLink, number: int, nbytes: int) -> None:
         self._world = world
-        self._free_at = connection.free_at[direction]
-        self._lane = connection.lanes[direction]
-        self._bytes_per_s = world.network.bytes_per_s(connection, BULK, direction)
-        takes_ns = sending_ns(nbytes, self._bytes_per_s)
-        self._transfer = self._lane.add(number, False, takes_ns, max(world.now, self._free_at[BULK]))
+        self._link = link
+        self._lane = link.connection.lanes[link.direction]
+        self._transfer = self._lane.add(
+            number,
+            is_checkpoint=False,
+            takes_ns=sending_ns(nbytes, link.bytes_per_s),
+            free_at=link.connection.find_lane_start_ns(link.direction, world.now),
+        )
 
     @property
     def ends_at(self) -> int:
         return self._transfer.ends_at
 
     def leave(self) -> int:
-        free_at = max(self._world.now, self._free_at[BULK])
+        link = self._link
+        lane_start_ns = link.connection.find_lane_start_ns(link.direction, self._world.now)
         if self._transfer in self._lane.transfers:
-            self._lane.remove(self._transfer, free_at)
-        return round(self._transfer.left_ns(free_at) * self._bytes_per_s / SECOND)
+            self._lane.remove(self._transfer, lane_start_ns)
+        return round(self._transfer.left_ns(lane_start_ns) * link.bytes_per_s / SECOND)
 
 
-class _RecordedPassage:
-    """A state that was in flight at the fork of a what-if, and whose time of arrival is on the tape."""
+class _TimedPassage(NamedTuple):
+    """A passage whose end is known, such as that of a state that was in flight at the fork of a what-if."""
 
-    def __init__(self, ends_at: int, nbytes: int) -> None:
-        self.ends_at = ends_at
-        self._nbytes = nbytes
+    ends_at: int
+    nbytes: int
 
     def leave(self) -> int:
-        return self._nbytes
+        return self.nbytes
 
 
 class DirectFetch:
-    """The fetch of the state that ``message`` announces on connection ``number``; ``arrive`` delivers the message.
+    """A joiner's fetch of a state from its donor.
 
-    As between real processes, a cut or a stalled donor pauses it, and a failed fetch delivers no payload.
+    As between real processes, a cut link or a suspended donor pauses it, and a failed fetch delivers no payload.
+
+    Parameters
+    ----------
+    world : World
+        The run.
+    number : int
+        Number of the joiner's connection.
+    message : PeerState
+        The syncer's header, which announces the state.
+    arrive : callable
+        Delivers that message, when the fetch has succeeded or failed.
     """
 
     def __init__(self, world: World, number: int, message: PeerState, arrive: Arrival) -> None:
         self.message = message
         self._world = world
-        self._number = number
         self._arrive = arrive
-        self._donor_learner = learner_of(message.donor)
-        self._donor_connection = world.syncer.machine.state.members[self._donor_learner].connection
+        self._joiner_connection = number
+        self._donor = learner_of(message.donor)
+        self._donor_connection = world.syncer_state.members[self._donor].connection
         self._bytes_left = message.nbytes
-        self._passages: list[StateOnLink] | None = None  # None while no bytes flow
+        self._passages: list[Passage] | None = None  # None while no bytes flow
         self._delay_ns = 0  # from the last byte to the arrival
-        self._progress_ns = world.now
-        self._reported_ns = world.now
-        self._look_at = FOREVER
+        self._last_progress_ns = world.now
+        self._last_report_ns = world.now
+        self._next_check_ns = FOREVER
 
     @property
     def _connection(self) -> VirtualConnection:
-        return self._world.network.connections[self._number]
-
-    @property
-    def _donor(self) -> VirtualLearner:
-        return self._world.learners[self._donor_learner]
+        """The joiner's connection."""
+        return self._world.network.connections[self._joiner_connection]
 
     def start(self) -> None:
-        """Send the header now, unless it is lost."""
+        """Send the header now, and begin the fetch unless the header is lost."""
         world = self._world
-        delay_ns = world.network.draw_delay_ns(self._number, TO_LEARNER, self.message)
+        delay_ns = world.network.draw_delay_ns(self._joiner_connection, TO_LEARNER, self.message)
         if delay_ns is None:
-            world.arithmetic.release(self.message.handle)
+            world.release_payload(self.message)
             return
         self._delay_ns = delay_ns
         self.resume(sent_ns=world.now)
 
     def resume(self, sent_ns: int, arrival_ns: int | None = None, yielded_ns: int = 0) -> None:
-        """Go on with a fetch.
+        """Go on with a fetch whose header has been sent, now or before the fork of a what-if.
 
         Parameters
         ----------
-        sent_ns
-            When its header was sent.
-        arrival_ns
-            When it ends, if that is known.
-        yielded_ns
-            Time since the header in which fragments had the joiner's link.
+        sent_ns : int
+            Time at which the header was sent [ns].
+        arrival_ns : int, optional
+            Time at which the fetch ends, if that is known [ns].
+        yielded_ns : int
+            Time since the header in which fragments had the joiner's link [ns].
         """
         world = self._world
         world.fetches.append(self)
-        joiner = self._connection.learner
         if arrival_ns is not None:
-            self._passages = [_RecordedPassage(arrival_ns, self._bytes_left)]
-            self._look_later(world.now)
-            return
-        if (failed_ns := world.times.failed_fetch_ns(joiner, self._donor_learner)) is not None:
-            world.at(max(sent_ns + failed_ns, world.now), self._fail)
+            self._passages = [_TimedPassage(ends_at=arrival_ns, nbytes=self._bytes_left)]
+            self._schedule_check(world.now)
             return
 
-        begins_ns = sent_ns + time_setup(self._time_hop(joiner), self._time_hop(self._donor_learner))
-        rates = [rate for _, _, rate in self._list_narrow_links()]
-        flowing_s = (world.now - begins_ns - yielded_ns) / SECOND
-        if rates and flowing_s > 0:
-            self._bytes_left = max(self._bytes_left - int(flowing_s * min(rates)), 0)
-        self._look_later(max(begins_ns, world.now))
+        joiner = self._connection.learner
+        fails_after_ns = world.times.failed_fetch_ns(joiner, self._donor)
+        if fails_after_ns is not None:
+            world.at(max(sent_ns + fails_after_ns, world.now), self._fail)
+            return
+
+        first_byte_ns = sent_ns + time_setup(
+            joiner_hop_ns=world.network.time_hop(joiner, TO_LEARNER),
+            donor_hop_ns=world.network.time_hop(self._donor, TO_LEARNER),
+        )
+        rates = [link.bytes_per_s for link in self._list_narrow_links()]
+        flowed_s = (world.now - first_byte_ns - yielded_ns) / SECOND
+        if rates and flowed_s > 0:  # some bytes have arrived before the fork
+            self._bytes_left = max(self._bytes_left - int(flowed_s * min(rates)), 0)
+        self._schedule_check(max(first_byte_ns, world.now))
 
     def cancel(self) -> None:
         """End the fetch without a delivery."""
         self._end()
-        self._world.arithmetic.release(self.message.handle)
+        self._world.release_payload(self.message)
 
-    def _time_hop(self, learner: int) -> int:
-        """Return the one-way delay of a learner's link [ns]."""
+    def _list_narrow_links(self) -> list[_NarrowLink]:
+        """Return those of the donor's link upwards and the joiner's downwards that have a limit."""
         network = self._world.network
-        link_ns = self._world.times.message_ns(learner, TO_LEARNER, None, network.count)
-        return link_ns + network.acting.added_ns(learner, TO_LEARNER)
+        links = []
+        for number, direction in ((self._donor_connection, TO_SYNCER), (self._joiner_connection, TO_LEARNER)):
+            connection = network.connections.get(number)
+            if connection is None:
+                continue
+            bytes_per_s = network.bytes_per_s(connection, BULK, direction)
+            if bytes_per_s:
+                links.append(_NarrowLink(connection=connection, direction=direction, bytes_per_s=bytes_per_s))
+        return links
 
-    def _list_narrow_links(self) -> list[tuple[VirtualConnection, int, float]]:
-        """Return connection, direction and bandwidth [B/s] of each of the two links that has a limit."""
-        network = self._world.network
-        ends = ((network.connections.get(self._donor_connection), TO_SYNCER), (self._connection, TO_LEARNER))
-        links = [(end, direction, network.bytes_per_s(end, BULK, direction)) for end, direction in ends if end]
-        return [(end, direction, rate) for end, direction, rate in links if rate]
+    def _schedule_check(self, time_ns: int) -> None:
+        self._next_check_ns = time_ns
+        self._world.at(time_ns, self._check_if_due)
 
-    def _look_later(self, at: int) -> None:
-        self._look_at = at
-        self._world.at(at, self._look_if_due)
+    def _check_if_due(self) -> None:
+        if self._world.now == self._next_check_ns:  # otherwise another check has replaced this one
+            self._check()
 
-    def _look_if_due(self) -> None:
-        if self._world.now == self._look_at:  # otherwise a later look has replaced this one
-            self._look()
-
-    def _look(self) -> None:
-        """Deliver, lose, pause or continue the state, and look again later."""
+    def _check(self) -> None:
+        """Cancel, fail, pause or continue the fetch, as the state of both ends demands."""
         world = self._world
-        if self not in world.fetches:
+        if self not in world.fetches:  # it has ended
             return
-        donor_connection = world.network.connections.get(self._donor_connection)
+
+        network = world.network
+        donor = world.learners[self._donor]
+        donor_connection = network.connections.get(self._donor_connection)
         if not self._connection.open:
             self.cancel()
-        elif not self._donor.alive or donor_connection is None or not donor_connection.open:
+        elif not donor.alive or donor_connection is None or not donor_connection.open:
             self._fail()
-        elif self._is_blocked():
+        elif donor.stops or network.acting.is_cut(self._donor) or network.acting.is_cut(self._connection.learner):
             self._pause()
         else:
-            self._flow()
-
-    def _is_blocked(self) -> bool:
-        acting = self._world.network.acting
-        return bool(self._donor.stops) or acting.is_cut(self._donor_learner) or acting.is_cut(self._connection.learner)
+            self._move_bytes()
 
     def _pause(self) -> None:
+        """Free the links while no bytes can flow. The joiner gives up if that lasts too long."""
         world = self._world
         self._leave_links()
-        gives_up_ns = self._progress_ns + int(FETCH_SHARE * world.fixed.state_limit_ns)
+        gives_up_ns = self._last_progress_ns + int(FETCH_SHARE * world.fixed.state_limit_ns)
         if world.now >= gives_up_ns:
             self._fail()
         else:
-            self._look_later(min(world.now + world.fixed.flow_report_ns, gives_up_ns))
+            self._schedule_check(min(world.now + world.fixed.flow_report_ns, gives_up_ns))
 
-    def _flow(self) -> None:
+    def _move_bytes(self) -> None:
+        """Keep the state on its links, report its progress to the joiner, and deliver it when it has arrived."""
         world = self._world
+        report_interval_ns = world.fixed.flow_report_ns
         if self._passages is None:
-            self._passages = [self._enter(end, direction) for end, direction, _ in self._list_narrow_links()]
-        self._progress_ns = world.now
-        if world.now >= self._reported_ns + world.fixed.flow_report_ns:
-            self._reported_ns = world.now
+            self._passages = [self._enter_link(link) for link in self._list_narrow_links()]
+        self._last_progress_ns = world.now
+
+        if world.now >= self._last_report_ns + report_interval_ns:
+            self._last_report_ns = world.now
             report_bytes(world, self._connection, TO_LEARNER, is_state=True)
             if self not in world.fetches:  # the joiner has acted on the report
                 return
 
-        ends_at = max((passage.ends_at for passage in self._passages), default=world.now)
-        if ends_at > world.now:
-            self._look_later(min(ends_at, self._reported_ns + world.fixed.flow_report_ns))
-            return
-        self._leave_links()
-        self._passages = []
-        if self._delay_ns > 0:  # a long one is a transfer that the tape has timed, so it is reported like any other
-            self._passages = [_RecordedPassage(world.now + self._delay_ns, nbytes=0)]
+        last_byte_ns = max((passage.ends_at for passage in self._passages), default=world.now)
+        if last_byte_ns > world.now:
+            self._schedule_check(min(last_byte_ns, self._last_report_ns + report_interval_ns))
+        elif self._delay_ns > 0:
+            # The delay is one more passage: a long one is a transfer that the tape has timed, and needs reports too.
+            self._leave_links()
+            self._passages = [_TimedPassage(ends_at=world.now + self._delay_ns, nbytes=0)]
             self._delay_ns = 0
-            self._flow()
-            return
-        self._end()
-        self._arrive(world, self._number, self.message)
+            self._move_bytes()
+        else:
+            self._end()
+            self._arrive(world, self._joiner_connection, self.message)
 
-    def _enter(self, connection: VirtualConnection, direction: int) -> StateOnLink:
+    def _enter_link(self, link: _NarrowLink) -> Passage:
         world = self._world
         if world.syncer_links:  # fragments then queue there, and not on the learner's own link
-            return world.syncer_links[direction].pass_beside(connection, self._bytes_left, on_left=self._look)
-        return _LanePassage(world, connection, direction, self.message.number, self._bytes_left)
+            syncer_link = world.syncer_links[link.direction]
+            return DirectPassage(syncer_link, link.connection, self._bytes_left, on_departure=self._check)
+        return _LanePassage(world, link, self.message.number, self._bytes_left)
 
     def _leave_links(self) -> None:
+        """Free the links, and note the bytes that the slower of them has yet to carry."""
         if self._passages is not None:
             self._bytes_left = max([passage.leave() for passage in self._passages], default=0)
             self._passages = None
 
     def _fail(self) -> None:
+        """Deliver the header without a payload, unless the fetch has ended."""
         if self in self._world.fetches:
             self.cancel()
-            self._arrive(self._world, self._number, msgspec.structs.replace(self.message, handle=-1))
+            self._arrive(self._world, self._joiner_connection, msgspec.structs.replace(self.message, handle=-1))
 
     def _end(self) -> None:
         self._leave_links()

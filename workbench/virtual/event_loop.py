@@ -14,6 +14,7 @@ from workbench.algorithms.part_tracebacks import find_traceback, write_traceback
 from workbench.config.capabilities import steps_in_process
 from workbench.config.custom_code.loading import changed_variables
 from workbench.config.length import RunLength, Spent
+from workbench.config.sizes import PARAM_BYTES
 from workbench.health.failure_text import describe_skipped_merges
 from workbench.protocol.divergence import ADVICE, DIVERGED, FAILED, STALLED
 from workbench.protocol.events import StopRequested
@@ -31,7 +32,7 @@ from workbench.utils.interrupts import first_interrupt
 from workbench.utils.logs import log_notes
 from workbench.utils.ownership import remove_own
 from workbench.utils.run_layout import AUTOSAVE_LAYOUT
-from workbench.virtual.autosave import autosaving
+from workbench.virtual.autosave import run_autosaves
 from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.results import PartsKeepFailing, RunFailed, RunLost, TrainedRun, TrainingProgress
 from workbench.virtual.stalls import StallDetector
@@ -46,7 +47,6 @@ FAILURES_MAX = 30
 """Errors of custom parts in a row beyond which a run ends, since nobody can replace a part in virtual time."""
 EXTRA_FAILURES_PER_MERGE = 10
 """Amount by which each merge so far raises `FAILURES_MAX`."""
-BYTES_PER_PARAM = 4
 INTERRUPTED = "interrupted"
 """Reason for the end of a run after Ctrl-C."""
 
@@ -94,7 +94,7 @@ def run_world(
 
     run = TrainedRun(
         path=writer.folder.path,
-        merges=world.syncer.machine.state.merges,
+        merges=world.syncer_state.merges,
         wall_s=time.monotonic() - started_s,
         virtual_s=world.now / 1e9,
         digest=digest_weights(),
@@ -102,9 +102,9 @@ def run_world(
     _log_problems(run, world, writer.monitor)
 
     if world.finished == INTERRUPTED:
-        raise _with_part_errors(KeyboardInterrupt(), run, writer.monitor)
+        raise _add_part_error_notes(KeyboardInterrupt(), run, writer.monitor)
     if world.finished in (*FAILED, SAME_DATA):
-        raise _with_part_errors(RunFailed(run, outcome=world.finished, cause=stop_cause), run, writer.monitor)
+        raise _add_part_error_notes(RunFailed(run, outcome=world.finished, cause=stop_cause), run, writer.monitor)
 
     if world.finished in budget.REACHED and isinstance(world.arithmetic, JaxBackend):
         with suppress(OSError):
@@ -115,10 +115,17 @@ def run_world(
     return run
 
 
-def _with_part_errors(error: BaseException, run: TrainedRun, monitor: RecordMonitor) -> BaseException:
-    """Return an error with a note on each part that has failed. A warning that is made an error would hide it."""
+def _add_part_error_notes(error: BaseException, run: TrainedRun, monitor: RecordMonitor) -> BaseException:
+    """Add a note on each part that has failed to an error, and return it.
+
+    These are no warnings, since a warning that the user has made an error would hide this one.
+    """
     for line in monitor.failures.part_errors:
-        error.add_note("\n".join(filter(None, (f"A part failed: {line}", find_traceback(line, run.path)))))
+        note = f"A part failed: {line}"
+        part_traceback = find_traceback(line, run.path)
+        if part_traceback:
+            note += f"\n{part_traceback}"
+        error.add_note(note)
     return error
 
 
@@ -149,7 +156,7 @@ def _process_events(
     stalls = _build_stall_detector(world)
     autosaver: Iterator[None] = iter(())
     if autosaves and isinstance(world.arithmetic, JaxBackend):
-        autosaver = autosaving(world, world.arithmetic.syncer, writer.folder)
+        autosaver = run_autosaves(world, world.arithmetic.syncer, writer.folder)
 
     stop_cause = ""
     event_count = 0
@@ -161,19 +168,19 @@ def _process_events(
         event_count += 1
         is_check_due = event_count % EVENTS_PER_CHECK == 0
 
-        state = world.syncer.machine.state
+        state = world.syncer_state
         if world.syncer.alive and not state.ending:
             if is_interrupted():
-                world.give(world.syncer, StopRequested(INTERRUPTED, save_within_ns=FOREVER))
+                world.ask(StopRequested(INTERRUPTED, save_within_ns=FOREVER))
             elif monitor.divergence.has_diverged(state):
                 stop_cause = ADVICE
-                world.give(world.syncer, StopRequested(DIVERGED))
+                world.ask(StopRequested(DIVERGED))
             elif monitor.same_data is not None and monitor.same_data.has_found:
                 stop_cause = SAME_DATA_ADVICE
-                world.give(world.syncer, StopRequested(SAME_DATA))
+                world.ask(StopRequested(SAME_DATA))
             elif is_check_due and stalls is not None and stalls.has_stalled():
                 stop_cause = _explain_stall(world, monitor)
-                world.give(world.syncer, StopRequested(STALLED))
+                world.ask(StopRequested(STALLED))
 
         if monitor.failures_since_merge:
             _check_part_failures(world, monitor.failures_since_merge, part_errors)
@@ -194,7 +201,7 @@ def _build_stall_detector(world: World) -> StallDetector | None:
     if not isinstance(backend, JaxBackend):
         return None
     param_count = sum(backend.fragmentation.sizes)
-    return StallDetector(world, model_bytes=BYTES_PER_PARAM * param_count)
+    return StallDetector(world, model_bytes=PARAM_BYTES * param_count)
 
 
 def _check_part_failures(world: World, failures: list[str], part_errors: Sequence[BaseException]) -> None:
@@ -202,7 +209,7 @@ def _check_part_failures(world: World, failures: list[str], part_errors: Sequenc
 
     ``failures`` has the messages of those errors, and ``part_errors`` the latest exception, if one was kept.
     """
-    merges = world.syncer.machine.state.merges
+    merges = world.syncer_state.merges
     failures_max = FAILURES_MAX + EXTRA_FAILURES_PER_MERGE * merges
     if len(failures) <= failures_max:
         return
@@ -215,28 +222,28 @@ def _check_part_failures(world: World, failures: list[str], part_errors: Sequenc
 
 def _free_disk_space(folder: RunFolder, world: World) -> bool:
     """Remove an old checkpoint if the disk is too full for the journal; return whether that freed space."""
-    return make_room_for_journal(folder.checkpoints, world.syncer.machine.state)
+    return make_room_for_journal(folder.checkpoints, world.syncer_state)
 
 
 def _report_progress(world: World, progress: Callable[[TrainingProgress], None] | None) -> None:
     if progress is None:
         return
 
-    state = world.syncer.machine.state
-    trained_s = 0.0 if state.began_at == UNSET else (world.now - state.began_at) / 1e9
+    state = world.syncer_state
+    trained_s = 0.0
+    if state.began_at != UNSET:
+        trained_s = (world.now - state.began_at) / 1e9
     spent = Spent(rounds=state.rounds_done, tokens=state.tokens_made, seconds=trained_s, declined=state.declined)
-    current = TrainingProgress(
+    report = TrainingProgress(
         merges=state.merges,
         rounds=state.opened_t,
         time_s=world.now / 1e9,
         loss=world.evaluations.last_loss,
+        waits_for=_explain_wait(world) or "",
         declined=state.declined,
         toward_limit=RunLength.of(world.config).progress(spent),
     )
-    wait_reason = _explain_wait(world)
-    if wait_reason is not None:
-        current = current._replace(waits_for=wait_reason)
-    progress(current)
+    progress(report)
 
 
 def _explain_stall(world: World, monitor: RecordMonitor) -> str:
@@ -253,7 +260,7 @@ def _explain_wait(world: World) -> str | None:
     """Return why nothing can be merged now; None if the syncer is alive and has its quorum."""
     if not world.syncer.alive:
         return "the syncer is down"
-    state = world.syncer.machine.state
+    state = world.syncer_state
     if not state.quorum_lost and find_blocked_since_ns(state, world.now) is None:
         return None
 

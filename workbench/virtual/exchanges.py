@@ -21,7 +21,7 @@ def count_hops(world: World, message: Any) -> int:
         return 1
     if isinstance(message, Update):
         return message.link_hops
-    if isinstance(message, PeerState | StateCopy):
+    if isinstance(message, PeerState | StateCopy):  # a state is no part of an exchange
         return 1
     if isinstance(message, Fragment):
         return 0
@@ -29,12 +29,18 @@ def count_hops(world: World, message: Any) -> int:
 
 
 def count_control_hops(trigger: str) -> int:
-    """Return the hops of a message without a payload, between peers. They too would have to agree on a trigger."""
+    """Return the hops of a message without a payload, under an emulated topology.
+
+    That is 0, except with a trigger that can decline a round: peers too would need a message to agree on that.
+    """
     return int(trigger != ALWAYS)
 
 
 def time_step(world: World, learner: int, step: int, work: float = 1.0) -> int:
-    """Return the time of a step [ns]. Data parallel waits for the slowest of the learners that it stands for."""
+    """Return the time of a learner's local ``step`` [ns], which has ``work`` times the configured sequences.
+
+    Data parallel waits for the slowest of the learners that its one process stands for.
+    """
     if world.ring_learners and _follows_cost_model(world):
         return world.times.slowest_step_ns(world.ring_learners, step, work)
     return world.times.step_ns(learner, step, work)
@@ -48,4 +54,5 @@ def time_all_reduce(world: World) -> int:
 
 
 def _follows_cost_model(world: World) -> bool:
-    return not world.times.is_relayed and world.syncer.machine.state.flags.pays_logical_exchange
+    """Return whether an exchange takes the time that peers would need, and not that of the syncer's relay."""
+    return not world.times.is_relayed and world.syncer_state.flags.pays_logical_exchange

@@ -14,7 +14,7 @@ from workbench.config.combinations import FIXED
 from workbench.config.length.smallest_budget import check_token_budget
 from workbench.config.sizes import PARAM_BYTES
 from workbench.errors import ConfigError
-from workbench.virtual.network import read_trace
+from workbench.virtual.step_traces import read_trace
 
 START_MESSAGES = 3
 """Message delays between the start of training and the syncer's news of a learner's first useful step."""
@@ -35,11 +35,11 @@ def check_virtual_token_budget(config: RunConfig, step_tokens: float, param_coun
 
     Parameters
     ----------
-    config
+    config : RunConfig
         A new run, with its epochs as tokens.
-    step_tokens
+    step_tokens : float
         The tokens of a joint step, which is one step of all learners together.
-    param_count
+    param_count : int
         The number of params that each learner downloads.
     """
     step_s = config.virtual.step_s
@@ -51,7 +51,7 @@ def check_virtual_token_budget(config: RunConfig, step_tokens: float, param_coun
     download_steps = download_s * joint_steps_per_s
     reserve_steps = _estimate_reserve_s(config, download_s, step_s) * joint_steps_per_s
     # The spread of a sum of steps grows with the square root of their number.
-    reserve_steps += _step_margin(config.virtual) * math.sqrt(download_steps + reserve_steps)
+    reserve_steps += _compute_step_margin(config.virtual) * math.sqrt(download_steps + reserve_steps)
     heartbeat_advice = _advise_heartbeat_limit(config, download_s)
     check_token_budget(config, step_tokens, download_steps, math.ceil(reserve_steps), heartbeat_advice)
 
@@ -63,7 +63,7 @@ def check_virtual_time_budget(config: RunConfig, param_count: int) -> None:
         return
 
     steps = 2 if config.lead is None else 1  # a learner that never waits begins a step before it has the params
-    steps_s = steps * virtual.step_s * (1 + _step_margin(virtual))
+    steps_s = steps * virtual.step_s * (1 + _compute_step_margin(virtual))
     first_work_s = min(
         slowdown * steps_s + START_MESSAGES * delay_s
         for slowdown, delay_s in zip(_list_slowdowns(config), _list_delays_s(config), strict=True)
@@ -104,7 +104,7 @@ def _list_delays_s(config: RunConfig) -> list[float]:
     return [config.virtual.delay_s + added_s for added_s in added_delays_s[: config.learners]]
 
 
-def _step_margin(virtual: VirtualConfig) -> float:
+def _compute_step_margin(virtual: VirtualConfig) -> float:
     """Return the share of its mean by which the duration of a step is allowed to differ."""
     if virtual.step_model in ("fixed", "trace"):
         return 0.0
@@ -114,7 +114,7 @@ def _step_margin(virtual: VirtualConfig) -> float:
 def _estimate_download_s(config: RunConfig, param_count: int) -> float:
     """Return the time in which all learners download their first params [s]."""
     bandwidths = (config.virtual.bandwidth, config.virtual.syncer_bandwidth / config.learners)
-    lowest_bandwidth = min(filter(None, bandwidths), default=math.inf)  # 0 means unlimited
+    lowest_bandwidth = min(bandwidth or math.inf for bandwidth in bandwidths)  # 0 means unlimited
     return PARAM_BYTES * param_count / lowest_bandwidth
 
 

@@ -35,10 +35,10 @@ class HangWatch:
         self._world = world
         self.longest_ns: dict[int, int] = {}
 
-    def note_step(self, process: VirtualLearner) -> None:
-        """Take note of a step that has ended."""
-        took_ns = process.compute_ns + process.blocked_ns
-        self.longest_ns[process.learner] = max(took_ns, self.longest_ns.get(process.learner, 0))
+    def note_step_end(self, process: VirtualLearner) -> None:
+        """Note the length of a step that has ended, on which the limit of later steps depends."""
+        step_ns = process.compute_ns + process.blocked_ns
+        self.longest_ns[process.learner] = max(step_ns, self.longest_ns.get(process.learner, 0))
         process.blocked_ns = 0
         process.has_stepped = True
 
@@ -57,7 +57,7 @@ class HangWatch:
         if math.isfinite(limit_s) and self._is_injected(process):
             left_ns = round(limit_s * SECOND) - _measure_silence_ns(process, now_ns)
             process.hung_at_ns = now_ns + max(left_ns, 0)
-            self._world.at(process.hung_at_ns, self._report, (process,))
+            self._world.at(process.hung_at_ns, self._report_if_hung, (process,))
 
     def deadlines_ns(self) -> Iterator[int]:
         """Yield the times at which blocked processes will be ended, unless they are freed before."""
@@ -67,19 +67,23 @@ class HangWatch:
 
     def _is_injected(self, process: VirtualLearner) -> bool:
         """Return whether an injected hang blocks a step. One that repeats an outage ends as it was recorded."""
-        acting = self._world.network.acting.of(process.learner)
-        return any(active.fault.kind == HANG and active.number > 0 for active in acting)
+        active_faults = self._world.network.acting.of(process.learner)
+        return any(active.fault.kind == HANG and active.number > 0 for active in active_faults)
 
     def _compute_limit_s(self, process: VirtualLearner) -> float:
+        """Return the time after which the process's step counts as hung [s]; infinite without a limit."""
         config = self._world.config
-        if not steps_in_process(config):  # a script has limits of its own
-            limit_s = config.script.step_limit_s if process.has_stepped else config.script.startup_limit_s
-            return limit_s or math.inf
-        longest_ns = self.longest_ns.get(process.learner)
-        longest_s = None if longest_ns is None else longest_ns / SECOND
+        if not steps_in_process(config):  # a script has limits of its own, where 0 means none
+            if process.has_stepped:
+                return config.script.step_limit_s or math.inf
+            return config.script.startup_limit_s or math.inf
+
+        longest_s = None
+        if process.learner in self.longest_ns:
+            longest_s = self.longest_ns[process.learner] / SECOND
         return compute_limit_s(config.machine.hang_limit_s, longest_s, is_first=not process.has_stepped)
 
-    def _report(self, process: VirtualLearner) -> None:
+    def _report_if_hung(self, process: VirtualLearner) -> None:
         """Tell the supervisor of a process whose deadline is now, unless that has moved since it was set."""
         world = self._world
         if not process.alive or process.hung_at_ns != world.now or process.step is None:
@@ -98,4 +102,5 @@ def _measure_silence_ns(process: VirtualLearner, now_ns: int) -> int:
     """Return for how long the blocked step of a running process has computed and been blocked [ns]."""
     assert process.blocked_since_ns is not None
     done_ns = process.compute_ns + process.injected_ns - process.step_left
-    return min(max(done_ns, 0), process.compute_ns) + process.blocked_ns + now_ns - process.blocked_since_ns
+    computed_ns = min(max(done_ns, 0), process.compute_ns)  # the time that a slow-down adds does not count
+    return computed_ns + process.blocked_ns + now_ns - process.blocked_since_ns

@@ -1,4 +1,7 @@
-"""Real arithmetic for the virtual-time driver, by the executors of real processes."""
+"""Real arithmetic for a world in virtual time, computed by the same classes as in real processes.
+
+`workbench.virtual.backend.Backend` documents the methods that a world calls.
+"""
 
 from __future__ import annotations
 
@@ -31,12 +34,7 @@ from workbench.protocol.events import MergeDone
 from workbench.protocol.messages import Update
 from workbench.protocol.records import RENEWED
 from workbench.tape.run_folder import RunFolder
-from workbench.training.checkpoints.checkpoint_files import (
-    SYNCER,
-    CheckpointDamaged,
-    learner_part,
-    why_unwritten,
-)
+from workbench.training.checkpoints.checkpoint_files import SYNCER, CheckpointDamaged, learner_part, why_unwritten
 from workbench.training.checkpoints.disk_arrays import is_large
 from workbench.training.checkpoints.states import (
     StateArrays,
@@ -54,12 +52,15 @@ from workbench.training.trainer import Program, ValidationScores
 from workbench.virtual.backend import CaptureOutput, PayloadStore, StepOutput
 from workbench.virtual.checkpoint_stores import CheckpointStore, DiskCheckpointStore, Part
 
+_NOT_ADOPTED = (0, False)
+"""Result of `JaxBackend.adopt_state` for a state that cannot be used."""
+
 
 class InFlightContribution(NamedTuple):
-    """A contribution in flight."""
+    """A contribution that a learner has encoded, and the syncer has not decoded yet."""
 
     fragment: int
-    base_version: int
+    base_version: int  # the version of the fragment that the learner had folded last
     codec: str
     payload: Any
     digest: int
@@ -67,10 +68,10 @@ class InFlightContribution(NamedTuple):
 
 
 class PartialCheckpoint(NamedTuple):
-    """An unfinished checkpoint: the syncer's part, and the learners' so far."""
+    """An unfinished checkpoint."""
 
     syncer: SyncerArrays
-    learners: dict[int, np.ndarray]
+    learners: dict[int, np.ndarray]  # the bytes (nbytes,) of each learner's state that has arrived
 
 
 def _can_finish(learner: LearnerArithmetic) -> bool:
@@ -79,10 +80,30 @@ def _can_finish(learner: LearnerArithmetic) -> bool:
 
 
 class JaxBackend(PayloadStore):
-    """Real training in virtual time: one executor per learner and one for the syncer, in one process.
+    """A `Backend` that trains a model, with the arithmetic of every learner and of the syncer in one process.
 
-    Without a folder or a `CheckpointStore`, no checkpoint is written. ``slots`` is the file of the committed fragments;
-    by default they are in memory.
+    Parameters
+    ----------
+    config : RunConfig
+        Settings of the run.
+    program : Program
+        The model or script, with its corpus.
+    checkpoints : Path or CheckpointStore, optional
+        Folder or store of the checkpoints. Without one, none is written.
+    slots : Path, optional
+        File of the committed fragments. By default they are in memory.
+
+    Attributes
+    ----------
+    initial, current : list of ndarray
+        Params (size,) of each fragment at the start, and in its committed version. A commit replaces an array of
+        ``current``, and never writes into it.
+    syncer : SyncerArithmetic
+        Merges, and holds the outer optimiser's state.
+    learners : dict of int to LearnerArithmetic
+        The learners that have adopted a state, and whose process has not ended.
+    incomplete : dict of int to PartialCheckpoint
+        Checkpoints that have begun, by number.
     """
 
     repeats_merges = False
@@ -99,82 +120,43 @@ class JaxBackend(PayloadStore):
         slots: Path | None = None,
     ) -> None:
         super().__init__()
-        discard_instances()
+        discard_instances()  # of custom parts, which may hold values from an earlier run in this process
         self.config = config
         self.program = program
         self.fragmentation = program.fragmentation
         self.layouts: Sequence[FragmentLayout] = self.fragmentation.layouts()
         self.initial = program.initial_weights(config)
-        count = slots_needed(config.anchor, config.anchors_kept)
-        sizes = self.fragmentation.sizes
-        mapped = map_slots(slots, sizes, count, OUTER_VECTORS) if slots is not None else None
-        memory = RuleMemory(None if slots is None else RunFolder(slots.parent).memory)
         self._seed = config.seed
+
+        slot_count = slots_needed(config.anchor, config.anchors_kept)
+        mapped_slots = None
+        memory_folder = None
+        if slots is not None:
+            mapped_slots = map_slots(slots, self.fragmentation.sizes, slot_count, OUTER_VECTORS)
+            memory_folder = RunFolder(slots.parent).memory
         self._inner_step = inner_step_of(config, self.fragmentation)
         self.syncer = SyncerArithmetic(
             self.fragmentation,
             self.initial,
-            mapped,
-            count,
-            memory,
-            self._inner_step,
-            has_rows(config.topology),
-            config.update_codec,
-            RuleMemory() if config.topology == ALL_GATHER else None,
+            slots=mapped_slots,
+            slot_count=slot_count,
+            memory=RuleMemory(memory_folder),
+            inner_step=self._inner_step,
+            has_rows=has_rows(config.topology),
+            update_codec=config.update_codec,
+            gathered=RuleMemory() if config.topology == ALL_GATHER else None,
             protects_statistics=numerics_of(config.model).protects_statistics,
         )
+        self.current = [params.copy() for params in self.initial]
         self._differences = RecentDifferences()
+
         self.learners: dict[int, LearnerArithmetic] = {}
-        self._last_to_leave: LearnerArithmetic | None = None
-        self.checkpoints: CheckpointStore | None = (
-            DiskCheckpointStore(checkpoints, config.checkpoints_kept, config.machine.checkpoint_budget_gb)
-            if isinstance(checkpoints, Path)
-            else checkpoints
-        )
+        self._last_to_leave: LearnerArithmetic | None = None  # kept open for `finish`
+
+        if isinstance(checkpoints, Path):
+            checkpoints = DiskCheckpointStore(checkpoints, config.checkpoints_kept, config.machine.checkpoint_budget_gb)
+        self.checkpoints = checkpoints
         self.incomplete: dict[int, PartialCheckpoint] = {}
-        self.current: list[np.ndarray] = [flat.copy() for flat in self.initial]
-
-    def adopt(self, learner: int, source: str) -> int:
-        arithmetic = self._new_learner(learner)
-        arithmetic.state.load(self.initial)
-        self.learners[learner] = arithmetic
-        return arithmetic.params.digest()
-
-    def drop(self, learner: int) -> None:
-        if (dropped := self.learners.pop(learner, None)) is None:
-            return
-        if not _can_finish(dropped) or any(map(_can_finish, self.learners.values())):
-            dropped.close()
-            return
-        if self._last_to_leave is not None:
-            self._last_to_leave.close()
-        self._last_to_leave = dropped
-
-    def finish(self) -> None:
-        """Give the program the final weights, and the trainer of a learner that was there at the end."""
-        if isinstance(self.checkpoints, DiskCheckpointStore):
-            self.checkpoints.clear()
-        last = next(filter(_can_finish, self.learners.values()), self._last_to_leave)
-        self.program.finish(self.judged(), None if last is None else last.trainer)
-
-    def suspend_scripts(self) -> None:
-        """End the learners' copies of a script, and keep their states. Only a deep copy can compute then."""
-        if self._last_to_leave is not None:
-            self._last_to_leave.close()
-            self._last_to_leave = None
-        for learner in self.learners.values():
-            if isinstance(learner.trainer, ScriptTrainer):
-                learner.params.trainer = learner.trainer.suspend()  # type: ignore[assignment]
-
-    def _new_learner(self, learner: int) -> LearnerArithmetic:
-        """Return a learner without weights, after the end of the processes that it replaces."""
-        for replaced in (self.learners.pop(learner, None), self._last_to_leave):
-            if replaced is not None:
-                replaced.close()
-        self._last_to_leave = None
-        arithmetic = LearnerArithmetic(self.config, learner, self.program, self.fragmentation, self.meshes.get(learner))
-        arithmetic.contexts.seed = self._seed
-        return arithmetic
 
     def reseed(self, seed: int) -> None:
         """Derive ``ctx.key`` from another seed from now on, in the learners' parts and the syncer's inner optimiser."""
@@ -183,6 +165,58 @@ class JaxBackend(PayloadStore):
             arithmetic.contexts.seed = seed
         if self._inner_step is not None:
             self._inner_step.seed = seed
+
+    # Start and end of learners
+
+    def adopt(self, learner: int, source: str) -> int:
+        arithmetic = self._build_learner(learner)
+        arithmetic.state.load(self.initial)
+        self.learners[learner] = arithmetic
+        return arithmetic.params.digest()
+
+    def _build_learner(self, learner: int) -> LearnerArithmetic:
+        """Return a learner without weights, after closing those that it replaces."""
+        replaced = self.learners.pop(learner, None)
+        if replaced is not None:
+            replaced.close()
+        self._close_last_to_leave()
+
+        arithmetic = LearnerArithmetic(self.config, learner, self.program, self.fragmentation, self.meshes.get(learner))
+        arithmetic.contexts.seed = self._seed
+        return arithmetic
+
+    def drop(self, learner: int) -> None:
+        """Close a learner, unless it is the last whose trainer `finish` could use."""
+        dropped = self.learners.pop(learner, None)
+        if dropped is None:
+            return
+        if _can_finish(dropped) and not any(map(_can_finish, self.learners.values())):
+            self._close_last_to_leave()
+            self._last_to_leave = dropped
+        else:
+            dropped.close()
+
+    def _close_last_to_leave(self) -> None:
+        if self._last_to_leave is not None:
+            self._last_to_leave.close()
+            self._last_to_leave = None
+
+    def finish(self) -> None:
+        """Give the program the final weights, and the trainer of a learner that was there at the end."""
+        if isinstance(self.checkpoints, DiskCheckpointStore):
+            self.checkpoints.clear()
+        finisher = next(filter(_can_finish, self.learners.values()), self._last_to_leave)
+        trainer = None if finisher is None else finisher.trainer
+        self.program.finish(self.judged(), trainer)
+
+    def suspend_scripts(self) -> None:
+        """End the learners' copies of a script, and keep their states. Only a deep copy can compute then."""
+        self._close_last_to_leave()
+        for learner in self.learners.values():
+            if isinstance(learner.trainer, ScriptTrainer):
+                learner.params.trainer = learner.trainer.suspend()  # type: ignore[assignment]
+
+    # Steps, contributions and folds
 
     def begin_step(self, learner: int, order: StartStep) -> None:
         """Give the device a step at its start, so that it has work while the host captures, checks and merges."""
@@ -193,8 +227,7 @@ class JaxBackend(PayloadStore):
         return StepOutput(*self.learners[learner].make_step(order))
 
     def publish(self, learner: int, fragment: int) -> None:
-        """See `Backend.publish`; a fold renews the host copy of its fragment itself."""
-        if fragment < 0:
+        if fragment < 0:  # a fold renews the host copy of its one fragment itself
             self.learners[learner].publisher.publish()
 
     def capture(
@@ -207,82 +240,97 @@ class JaxBackend(PayloadStore):
         time_s: float | None = None,
         elapsed: float | None = None,
     ) -> CaptureOutput:
-        executor = self.learners[learner]
+        arithmetic = self.learners[learner]
         try:
-            captured = executor.contributions.capture(fragment, step, codec, poison, time_s, elapsed)
+            captured = arithmetic.contributions.capture(fragment, step, codec, poison, time_s, elapsed)
         except RuleFailed as error:
-            return CaptureOutput(0, 0, -1, True, str(error))
-        base_version = executor.bases.versions[fragment]
-        handle = self.keep(
-            InFlightContribution(fragment, base_version, codec, captured.payload, captured.digest, learner)
+            return CaptureOutput(digest=0, nbytes=0, handle=-1, trouble=str(error))
+
+        contribution = InFlightContribution(
+            fragment=fragment,
+            base_version=arithmetic.bases.versions[fragment],
+            codec=codec,
+            payload=captured.payload,
+            digest=captured.digest,
+            learner=learner,
         )
         return CaptureOutput(
-            captured.digest,
-            captured.nbytes,
-            handle,
-            captured.sound,
+            digest=captured.digest,
+            nbytes=captured.nbytes,
+            handle=self.keep(contribution),
+            sound=captured.sound,
             error=captured.error,
             logged=captured.logged or msgspec.UNSET,
-        )
-
-    def poison(self, learner: int, fragment: int, poison: Corruption, part: int = WEIGHTS) -> None:
-        self.learners[learner].faults.poison(fragment, poison, part)
-
-    def fold(self, learner: int, order: Fold) -> None:
-        theta = self.payloads[order.handle]
-        assert isinstance(theta, np.ndarray)
-        reference = order.reference if order.reference >= 0 else None
-        # Nobody writes a committed version, so all learners can have the same array as their base.
-        update = IncomingFragment(theta) if theta is self.current[order.fragment] else theta
-        self.learners[learner].folds.fold(
-            order.fragment,
-            update,
-            order.version,
-            order.rule,
-            order.alpha,
-            reference,
-            order.global_step,
-            order.time_s,
-            order.elapsed,
         )
 
     def forget(self, learner: int, fragment: int, step: int, taken: bool = False) -> None:
         if learner in self.learners:
             self.learners[learner].contributions.forget(fragment, step, taken)
 
+    def poison(self, learner: int, fragment: int, poison: Corruption, part: int = WEIGHTS) -> None:
+        self.learners[learner].faults.poison(fragment, poison, part)
+
+    def fold(self, learner: int, order: Fold) -> None:
+        params = self.payloads[order.handle]
+        assert isinstance(params, np.ndarray)
+        # Nobody writes a committed version, so all learners can have the same array as their base.
+        incoming = IncomingFragment(params) if params is self.current[order.fragment] else params
+        self.learners[learner].folds.fold(
+            order.fragment,
+            incoming,
+            order.version,
+            order.rule,
+            order.alpha,
+            reference_step=order.reference if order.reference >= 0 else None,
+            global_step=order.global_step,
+            time_s=order.time_s,
+            elapsed=order.elapsed,
+        )
+
+    # Payloads
+
     def update(self, fragment: int, version: int, learner: int = -1) -> tuple[int, int]:
-        """See `Backend.update`; addressees without a row share one copy, made when the version was committed."""
-        theta = self.syncer.rows(fragment).get(learner, self.current[fragment])
-        return self.keep(theta), theta.nbytes
+        # Under gossip a learner has params of its own. All others share the copy that the commit has made.
+        params = self.syncer.rows(fragment).get(learner, self.current[fragment])
+        return self.keep(params), params.nbytes
 
     def differences(self, message: Update) -> int:
-        """See `Backend.differences`; a what-if lacks those from before its checkpoint, and passes on their result."""
-        p = message.fragment
+        """Return the handle of an UPDATE's differences, or of the version that they lead to.
+
+        The version stands in for the contributions of an all-gather (see `repeats_merges`), and for the differences
+        from before the checkpoint of a what-if, which it lacks.
+        """
+        fragment = message.fragment
         payload = None
         if self.config.topology != ALL_GATHER or self.repeats_merges:
             payload = build_update_payload(
-                self._differences, p, message.base_version, message.version, message.nbytes, message.without
+                self._differences, fragment, message.base_version, message.version, message.nbytes, message.without
             )
-        return self.keep(self.current[p] if payload is None else payload)
+        if payload is None:
+            payload = self.current[fragment]
+        return self.keep(payload)
 
     def decode_update(self, learner: int, message: Update) -> bool:
-        """See `Backend.decode_update`: each learner decodes on its own base, as a real one does."""
+        """Decode an UPDATE on the learner's own base, as a real learner does. Return whether that was possible."""
         payload = self.payloads[message.handle]
-        executor = self.learners.get(learner)
         if payload.dtype == np.float32:  # the version is in place of its differences
             return True
-        if executor is None or (base := executor.bases.get(message.fragment)) is None:
+        arithmetic = self.learners.get(learner)
+        if arithmetic is None:
             return False
+        base = arithmetic.bases.get(message.fragment)
+        if base is None:
+            return False
+
         try:
-            self.payloads[message.handle] = executor.decoder.decode_update(
-                message.fragment, base, payload, message.version
-            ).theta
+            decoded = arithmetic.decoder.decode_update(message.fragment, base, payload, message.version)
         except ValueError:
             return False
+        self.payloads[message.handle] = decoded.theta
         return True
 
     def check_payload(self, handle: int) -> tuple[bool, bool, float, str]:
-        """See `Backend.check_payload`: decodes, as the receiver does before its machine sees the header."""
+        """Decode and check a contribution, as a real syncer does before its machine sees the header."""
         sent = self.payloads[handle]
         assert isinstance(sent, InFlightContribution)
         check = self.syncer.check_payload(
@@ -292,72 +340,110 @@ class JaxBackend(PayloadStore):
             self.payloads[handle] = check.arrived
         return check.finite, check.fits, check.norm, check.trouble
 
+    # The syncer
+
     def merge(self, order: Merge) -> MergeDone:
-        used = [self.payloads[handle] for handle in order.handles]
-        arrived = [item for item in used if isinstance(item, DecodedContribution)]
-        return MergeDone(order.round, order.fragment, *self.syncer.carry_out(order, arrived))
+        payloads = [self.payloads[handle] for handle in order.handles]
+        contributions = [payload for payload in payloads if isinstance(payload, DecodedContribution)]
+        return MergeDone(order.round, order.fragment, *self.syncer.carry_out(order, contributions))
 
     def commit(self, fragment: int, version: int) -> None:
         self.syncer.commit(fragment, version)
-        theta = self.syncer.theta(fragment)
-        self.current[fragment] = aligned(theta.shape)  # a CPU device uses its tensors in place
-        self.current[fragment][:] = theta
+        slot_params = self.syncer.theta(fragment)
+        params = aligned(slot_params.shape)  # a CPU device uses its tensors in place
+        params[:] = slot_params
+        self.current[fragment] = params
         if self.syncer.has_differences:
-            self._differences.add(fragment, version, self.syncer.difference(fragment), self.current[fragment].nbytes)
+            self._differences.add(fragment, version, self.syncer.difference(fragment), params.nbytes)
 
     def recover(self, versions: list[int]) -> None:
-        for p, version in enumerate(versions):
-            if not self.syncer.restore(p, version):
-                raise RuntimeError(f"no slot holds version {version} of fragment {p}, which the journal names")
-            self.current[p] = self.syncer.theta(p).copy()
+        for fragment, version in enumerate(versions):
+            if not self.syncer.restore(fragment, version):
+                raise RuntimeError(f"no slot holds version {version} of fragment {fragment}, which the journal names")
+            self.current[fragment] = self.syncer.theta(fragment).copy()
+
+    def judged(self) -> list[np.ndarray]:
+        """Return the params (size,) of each fragment at which the run is evaluated, and with which it ends.
+
+        They are the committed ones, unless the outer optimiser keeps evaluation params.
+        """
+        fragments = list(self.current)
+        for fragment in range(len(fragments)):
+            eval_params = self.syncer.eval_params(fragment)
+            if eval_params is not None:
+                fragments[fragment] = eval_params
+        return fragments
+
+    def evaluate(self) -> ValidationScores | None:
+        if not self.program.evaluates:
+            return None
+        return self.program.scores(self.judged())
+
+    def digest(self) -> int:
+        """Return the xxh3-64 of the committed weights in the order of the fragments."""
+        return int(digest_of_weights(self.current), 16)
+
+    # States of learners
 
     def copy_state(self, learner: int, order: CopyState) -> CaptureOutput:
-        executor = self.learners[learner]
-        arrays = executor.state.hold(order.captured if order.is_checkpoint else None).arrays(self.fragmentation)
-        is_sound = executor.state.is_sound(arrays)
+        state = self.learners[learner].state
+        captured_copies = order.captured if order.is_checkpoint else None
+        arrays = state.hold(captured_copies).arrays(self.fragmentation)
+        is_sound = state.is_sound(arrays)
         if not order.has_params:
             arrays = arrays.without_params()
-        data = (
-            self.checkpoints.stage(arrays)
-            if order.is_checkpoint and self.checkpoints is not None
-            else arrays.to_bytes()
-        )
-        copied = CaptureOutput(arrays.digest, data.nbytes, self.keep(data), is_sound)
-        del arrays
+
+        if order.is_checkpoint and self.checkpoints is not None:
+            data = self.checkpoints.stage(arrays)
+        else:
+            data = arrays.to_bytes()
+        output = CaptureOutput(digest=arrays.digest, nbytes=data.nbytes, handle=self.keep(data), sound=is_sound)
+
+        del arrays  # so that the trim can return their memory
         if is_large(data.nbytes):
             trim_heap()
-        return copied
+        return output
 
     def adopt_state(self, learner: int, order: Adopt) -> tuple[int, bool]:
-        executor = self.learners.get(learner)
-        if order.source == RENEWED and executor is not None:
-            executor.state.renew()
-            return executor.params.digest(), True
+        arithmetic = self.learners.get(learner)
+        if order.source == RENEWED and arithmetic is not None:
+            arithmetic.state.renew()
+            return arithmetic.params.digest(), True
         if order.source == "peer":
-            data = self.payloads.get(order.handle)
-            if not isinstance(data, np.ndarray) or state_digest(data) != order.digest or executor is None:
-                return 0, False
-            given = from_bytes(data)
-            if not executor.state.is_sound(given):
-                return 0, False
-            executor.state.adopt_peer(given, order.fragments)
-            return order.digest, True
-        state = self._stored(order.checkpoint, learner)
-        if state is None:
-            return 0, False
-        if executor is None or order.source == "own":
-            executor = self._new_learner(learner)
-        if order.source == "own":
-            facts = self.facts(order.checkpoint, learner)
-            executor.state.restore(state, facts["n"], facts["base"])
-            self.learners[learner] = executor
-        elif executor.state.is_sound(state):
-            executor.state.load_opt_state(state.opt_state)
-        else:
-            return 0, False
-        return state.digest, True
+            return self._adopt_peer_state(learner, order)
+
+        stored = self._stored(order.checkpoint, learner)
+        if stored is None:
+            return _NOT_ADOPTED
+        if order.source == "own":  # its whole state
+            arithmetic = self._build_learner(learner)
+            counters = self.facts(order.checkpoint, learner)
+            arithmetic.state.restore(stored, counters["n"], counters["base"])
+            self.learners[learner] = arithmetic
+            return stored.digest, True
+
+        # Only its opt_state
+        if arithmetic is None:
+            arithmetic = self._build_learner(learner)
+        if not arithmetic.state.is_sound(stored):
+            return _NOT_ADOPTED
+        arithmetic.state.load_opt_state(stored.opt_state)
+        return stored.digest, True
+
+    def _adopt_peer_state(self, learner: int, order: Adopt) -> tuple[int, bool]:
+        """Give a learner a peer's opt_state and fragments, if they have arrived intact and are finite."""
+        data = self.payloads.get(order.handle)
+        if not isinstance(data, np.ndarray) or state_digest(data) != order.digest or learner not in self.learners:
+            return _NOT_ADOPTED
+        state = self.learners[learner].state
+        peer_state = from_bytes(data)
+        if not state.is_sound(peer_state):
+            return _NOT_ADOPTED
+        state.adopt_peer(peer_state, order.fragments)
+        return order.digest, True
 
     def _stored(self, checkpoint: int, learner: int) -> StateArrays | None:
+        """Return a learner's state in a checkpoint; None if it is missing or damaged."""
         if self.checkpoints is None:
             return None
         try:
@@ -365,11 +451,14 @@ class JaxBackend(PayloadStore):
         except CheckpointDamaged:
             return None
 
+    # Checkpoints
+
     def take_checkpoint(self, checkpoint: int, versions: list[int], previous: int = -1) -> None:
         if self.checkpoints is not None:
             self.checkpoints.begin(checkpoint, previous)
-        outers = [self.syncer.outer_state(p) for p in range(len(versions))]
-        self.incomplete[checkpoint] = PartialCheckpoint(SyncerArrays(list(self.current), outers), {})
+        outer_states = [self.syncer.outer_state(fragment) for fragment in range(len(versions))]
+        syncer_arrays = SyncerArrays(thetas=list(self.current), outers=outer_states)
+        self.incomplete[checkpoint] = PartialCheckpoint(syncer=syncer_arrays, learners={})
 
     def keep_part(self, checkpoint: int, learner: int, handle: int) -> None:
         data = self.payloads[handle]
@@ -377,16 +466,17 @@ class JaxBackend(PayloadStore):
         self.incomplete[checkpoint].learners[learner] = data
 
     def write_checkpoint(self, order: WriteCheckpoint) -> tuple[int, str]:
-        taken = self.incomplete.pop(order.checkpoint)
+        syncer_arrays, learner_states = self.incomplete.pop(order.checkpoint)
         if self.checkpoints is None:
             return 0, "this run keeps no checkpoints"
-        parts: dict[str, Part] = {SYNCER: taken.syncer.arrays()}
-        parts |= {learner_part(m): data for m, data in sorted(taken.learners.items())}
+
+        parts: dict[str, Part] = {SYNCER: syncer_arrays.arrays()}
+        parts |= {learner_part(learner): data for learner, data in sorted(learner_states.items())}
         try:
-            self.checkpoints.write(order.checkpoint, {**order.manifest, "outer": taken.syncer.rules}, parts)
+            self.checkpoints.write(order.checkpoint, {**order.manifest, "outer": syncer_arrays.rules}, parts)
         except (OSError, CheckpointDamaged) as error:
             return 0, why_unwritten(error)
-        return taken.syncer.digest, ""
+        return syncer_arrays.digest, ""
 
     def drop_checkpoint(self, checkpoint: int) -> None:
         self.incomplete.pop(checkpoint, None)
@@ -397,24 +487,12 @@ class JaxBackend(PayloadStore):
     def go_back(self, checkpoint: int) -> None:
         assert self.checkpoints is not None
         manifest = self.checkpoints.manifest(checkpoint)
-        part = syncer_part(self.checkpoints.part(checkpoint, SYNCER), manifest["outer"])
-        for p, version in enumerate(manifest["versions"]):
-            self.syncer.install(p, version, part.thetas[p], part.outers[p])
-            self.current[p] = self.syncer.theta(p).copy()
+        arrays = syncer_part(self.checkpoints.part(checkpoint, SYNCER), manifest["outer"])
+        for fragment, version in enumerate(manifest["versions"]):
+            self.syncer.install(fragment, version, arrays.thetas[fragment], arrays.outers[fragment])
+            self.current[fragment] = self.syncer.theta(fragment).copy()
 
     def facts(self, checkpoint: int, learner: int) -> dict[str, Any]:
         assert self.checkpoints is not None
         facts: dict[str, Any] = self.checkpoints.manifest(checkpoint)["learners"][str(learner)]["facts"]
         return facts
-
-    def judged(self) -> list[np.ndarray]:
-        """Return the committed fragments (size,) at which the run is evaluated, and with which it ends."""
-        averaged = [self.syncer.eval_params(p) for p in range(len(self.current))]
-        return [theta if flat is None else flat for theta, flat in zip(self.current, averaged, strict=True)]
-
-    def evaluate(self) -> ValidationScores | None:
-        return self.program.scores(self.judged()) if self.program.evaluates else None
-
-    def digest(self) -> int:
-        """Return the xxh3-64 of the committed weights in the order of the fragments."""
-        return int(digest_of_weights(self.current), 16)

@@ -1,4 +1,7 @@
-"""Saving of learners' opt_states without a message, a record or an event, so that a world's schedule stays as it is."""
+"""Saving of learners' opt_states without a message, a record or an event, so that a world's schedule stays as it is.
+
+An autosave writes them to disk. A what-if saves them again where its parent's autosave did.
+"""
 
 from __future__ import annotations
 
@@ -14,9 +17,17 @@ if TYPE_CHECKING:
 
 
 class OptStateSaver:
-    """Opt_states by learner: ``wanted`` after the next step, ``held`` until that step is journalled, then ``saved``.
+    """Copies of the learners' opt_states, each of which passes three stages.
 
-    No replay could reproduce the opt_state after a step that the journal lacks.
+    Attributes
+    ----------
+    wanted : set of int
+        Learners whose opt_state is copied after their next step.
+    held : dict
+        By learner, its process and the copy, until the journal has that step. No replay could reproduce the opt_state
+        after a step that the journal lacks.
+    saved : dict of int to SavedOptState
+        By learner, the copy whose step is in the journal.
     """
 
     def __init__(self, world: World) -> None:
@@ -26,21 +37,23 @@ class OptStateSaver:
         self.saved: dict[int, SavedOptState] = {}
 
     def request(self, learner: int) -> None:
+        """Ask for a learner's opt_state after its next step."""
         self.wanted.add(learner)
 
     def cancel(self, learner: int) -> None:
+        """Give up a request that has not led to a saved copy yet."""
         self.wanted.discard(learner)
         self.held.pop(learner, None)
 
     def hold(self, process: VirtualLearner, step: int) -> None:
-        """Take the opt_state of a wanted learner, whose local ``step`` has just been computed."""
+        """Copy the opt_state of a wanted learner, whose local ``step`` has just been computed."""
         self.wanted.remove(process.learner)
-        leaves = self._executor(process.learner).state.read_opt_state()
-        self.held[process.learner] = (process, SavedOptState(step, leaves))
+        leaves = self._get_arithmetic(process.learner).state.read_opt_state()
+        self.held[process.learner] = (process, SavedOptState(step=step, leaves=leaves))
 
-    def confirm(self) -> None:
-        """Save the held opt_states whose steps are in the journal."""
-        members = self._world.syncer.machine.state.members
+    def save_journalled(self) -> None:
+        """Save the held opt_states whose steps are in the journal, and drop those of processes that have died."""
+        members = self._world.syncer_state.members
         for learner, (process, opt_state) in list(self.held.items()):
             if not process.alive:
                 del self.held[learner]
@@ -49,17 +62,20 @@ class OptStateSaver:
                 del self.held[learner]
 
     def adopt(self, learner: int) -> Adopted:
-        """Give a learner its saved opt_state; return the input for its machine."""
+        """Give a learner its saved opt_state, if there is one and it is finite. Return the input for its machine."""
         from workbench.training.checkpoints.states import StateArrays  # a world without arrays needs no kernels
 
         opt_state = self.saved.get(learner)
-        executor = self._executor(learner)
-        if opt_state is None or not executor.state.is_sound(StateArrays([], opt_state.leaves, {}, {})):
-            return Adopted(0, whole=False, absent=opt_state is None)
-        executor.state.load_opt_state(opt_state.leaves)
-        return Adopted(opt_state.digest, saved_step=opt_state.step)
+        if opt_state is None:
+            return Adopted(digest=0, whole=False, absent=True)
 
-    def _executor(self, learner: int) -> LearnerArithmetic:
+        state = self._get_arithmetic(learner).state
+        if not state.is_sound(StateArrays(parameters=[], opt_state=opt_state.leaves, bases={}, captured={})):
+            return Adopted(digest=0, whole=False)
+        state.load_opt_state(opt_state.leaves)
+        return Adopted(digest=opt_state.digest, saved_step=opt_state.step)
+
+    def _get_arithmetic(self, learner: int) -> LearnerArithmetic:
         from workbench.virtual.jax_backend import JaxBackend  # loads JAX
 
         assert isinstance(self._world.arithmetic, JaxBackend)

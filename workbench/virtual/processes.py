@@ -1,4 +1,7 @@
-"""Processes of a virtual run: a machine with its state in the operating system, and the evaluator."""
+"""Processes of a run in virtual time: the syncer, the learners and the evaluator.
+
+A process here is a state machine, with what the operating system and the real driver would know of it besides.
+"""
 
 from __future__ import annotations
 
@@ -10,27 +13,48 @@ from workbench.algorithms.fragments import FragmentLayout
 from workbench.faults.active import Corruptions
 from workbench.protocol.actions import StartStep
 from workbench.protocol.details import Detail
-from workbench.protocol.learner import input_log
-from workbench.protocol.learner import machine as learner_module
-from workbench.protocol.learner import state as learner_state
+from workbench.protocol.learner.input_log import JournalledLearner, first_number
+from workbench.protocol.learner.machine import LearnerMachine
+from workbench.protocol.learner.state import new_state
 from workbench.protocol.records import EVALUATOR, SYNCER, AuxiliaryProcess, Kind, Record, process_of
 from workbench.protocol.settings import FixedSettings, LearnerSettings
-from workbench.protocol.syncer import machine as syncer_module
 from workbench.protocol.syncer.budget import is_evaluation_due, spacing
+from workbench.protocol.syncer.machine import SyncerMachine
 from workbench.protocol.syncer.restart import MergedFragment
 from workbench.protocol.syncer.state import SyncerState
 
 if TYPE_CHECKING:
     from workbench.virtual.world import World
 
+NOT_YET = -1
+"""Number of merges or rounds at the last evaluation, if there was none."""
+
 
 class VirtualProcess:
-    """Common state of learners and the syncer: alive, suspended, and inputs that wait meanwhile."""
+    """A process of the syncer or a learner. A restart makes a new one.
+
+    Attributes
+    ----------
+    machine
+        Its state machine.
+    process : int
+        Its id in records.
+    alive : bool
+        False once it has exited or was killed.
+    started : bool
+        Whether it has finished loading, so that its machine takes inputs.
+    stops : int
+        Number of suspensions in force. They may overlap, and the process runs only if there is none.
+    queue : deque
+        Inputs that wait for the end of its suspension.
+    scheduled_wake_ns : int or None
+        Time for which its next wake-up was asked [ns].
+    """
 
     alive = True
     started = False
     stops = 0
-    scheduled_wake = -1
+    scheduled_wake_ns: int | None = None
 
     def __init__(self, machine: Any, process: int) -> None:
         self.machine = machine
@@ -39,89 +63,169 @@ class VirtualProcess:
 
 
 class VirtualLearner(VirtualProcess):
-    """A learner process with its present step."""
+    """A learner's process, with its step in progress.
+
+    Parameters
+    ----------
+    learner : int
+        Id of the learner.
+    number : int
+        Number of this process among those of the learner.
+    fixed, settings
+        Settings with which its machine starts.
+    journalled : bool
+        Whether the machine sends its inputs to the syncer's journal, so that it can be replayed.
+
+    Attributes
+    ----------
+    corruptions : Corruptions
+        Faults that wait to corrupt its contributions or its own state.
+    step : StartStep or None
+        Order of the step in progress.
+    step_start, step_end : int
+        Times at which that step begins its work, and at which it is due to end [ns].
+    step_left : int
+        Time that it still needs, while it is suspended or blocked [ns].
+    compute_ns, injected_ns : int
+        Its length without faults, and the time that slow-downs add [ns].
+    progress : float
+        Share of it that is done by its deadline.
+    time_factor : float
+        Factor by which that deadline and the work policy's slowdown change its length.
+    token : int
+        Counter that cancels the scheduled end of a step: that end counts only if the token is still the same.
+    has_stepped : bool
+        Whether this process has ended a step.
+    is_hung : bool
+        Whether a fault blocks its step, or the next one that it begins.
+    blocked_since_ns : int or None
+        Time since which the step has been blocked without a suspension [ns].
+    blocked_ns : int
+        Time for which the step was blocked before that [ns].
+    hung_at_ns : int or None
+        Time at which the blocked step reaches its limit [ns].
+    """
 
     step: StartStep | None = None
-    step_start = step_end = step_left = injected_ns = token = 0
-    progress = time_factor = 1.0
-    compute_ns = 0  # length of the step without faults
+    step_start = 0
+    step_end = 0
+    step_left = 0
+    compute_ns = 0
+    injected_ns = 0
+    progress = 1.0
+    time_factor = 1.0
+    token = 0
     has_stepped = False
-    is_hung = False  # a fault blocks its step, or the next one that it begins
-    blocked_ns = 0  # time for which the step was blocked before ``blocked_since_ns``
+    is_hung = False
     blocked_since_ns: int | None = None
-    hung_at_ns: int | None = None  # when the blocked step reaches its limit
+    blocked_ns = 0
+    hung_at_ns: int | None = None
 
     def __init__(
         self, learner: int, number: int, fixed: FixedSettings, settings: LearnerSettings, journalled: bool = False
     ) -> None:
-        machine_type = input_log.JournalledLearner if journalled else learner_module.LearnerMachine
-        super().__init__(machine_type(learner_state.new_state(learner, number, fixed, settings)), process_of(learner))
+        machine_type = JournalledLearner if journalled else LearnerMachine
+        state = new_state(learner, number, fixed, settings)
+        super().__init__(machine_type(state), process_of(learner))
         self.learner = learner
         self.number = number
-        self.poisons = Corruptions()
+        self.corruptions = Corruptions()
 
 
 class VirtualSyncer(VirtualProcess):
-    """The syncer process; ``incarnation`` tells its operations from an earlier one's, ``sent`` counts messages."""
+    """The syncer's process.
+
+    Attributes
+    ----------
+    incarnation : int
+        Number of this process among the syncer's processes in this world, from 1.
+    sent : int
+        Number of messages that it has sent.
+    """
 
     sent = 0
 
     def __init__(self, state: SyncerState, incarnation: int, layouts: Sequence[FragmentLayout] = ()) -> None:
-        super().__init__(syncer_module.SyncerMachine(state, layouts), SYNCER)
+        super().__init__(SyncerMachine(state, layouts), SYNCER)
         self.incarnation = incarnation
 
     def next_serial(self) -> int:
+        """Count a message, and return its serial number, which is above those of all earlier syncers."""
         self.sent += 1
-        return input_log.first_number(self.machine.state.incarnation) + self.sent
+        return first_number(self.machine.state.incarnation) + self.sent
 
 
 class EvaluationHistory:
-    """Past evaluations, and the tokens merged until then; ``sizes`` of the fragments weigh their tokens."""
+    """The evaluator of a world, which measures the validation loss in no virtual time.
+
+    Parameters
+    ----------
+    world : World
+        Its backend computes the loss.
+    sizes : sequence of int
+        Number of params of each fragment. An evaluation reports the mean of their merged tokens, weighted by these.
+
+    Attributes
+    ----------
+    process : AuxiliaryProcess
+        Makes the evaluator's records.
+    evaluated_at : int
+        Number of merges at the last evaluation, or `NOT_YET`.
+    last_loss : float or None
+        Loss at the last evaluation.
+    """
 
     def __init__(self, world: World, sizes: Sequence[int]) -> None:
-        self._world = world
-        self._sizes = list(sizes)
         self.process = AuxiliaryProcess(EVALUATOR)
-        self.evaluated_at = -1  # merges at the last evaluation, -1 for none
-        self._evaluated_round = -1  # with the declined rounds
+        self.evaluated_at = NOT_YET
         self.last_loss: float | None = None
-        self.merged_tokens = [0] * len(self._sizes)
+        self._world = world
+        self._sizes = sizes
+        self._evaluated_round = NOT_YET  # declined rounds count too
+        self._merged_tokens = [0] * len(sizes)
 
     def begin_again(self, fragments: Sequence[MergedFragment]) -> None:
-        """Continue after a resume or a return to a checkpoint."""
-        self.evaluated_at = self._evaluated_round = -1
-        self.merged_tokens = [fragment.tokens for fragment in fragments]
+        """Continue from the tokens that the journal has for each fragment, after a resume or a rollback."""
+        self.evaluated_at = NOT_YET
+        self._evaluated_round = NOT_YET
+        self._merged_tokens = [fragment.tokens for fragment in fragments]
 
-    def note(self, record: Record) -> None:
-        """Note a merge in the journal."""
-        self.merged_tokens[record.fragment] += record.tokens
+    def count_merge(self, record: Record) -> None:
+        """Add the tokens of a journalled merge to those of its fragment."""
+        self._merged_tokens[record.fragment] += record.tokens
 
     def when_due(self, last: bool = False) -> None:
-        """Evaluate at the start, at intervals of `spacing`, and at the end (``last``)."""
+        """Evaluate the committed weights at the start, at intervals of `spacing`, and at the end (``last``)."""
         world = self._world
-        state = world.syncer.machine.state
-        every = world.config.eval_every
-        merges = state.merges
-        due = last or not merges % max(spacing(merges, every), 1) or merges == world.config.rounds
-        if state.declined:
-            due = last or is_evaluation_due(state.rounds_done, self._evaluated_round, every)
-        if not every or merges == self.evaluated_at or not due:
+        state = world.syncer_state
+        if not world.config.eval_every or state.merges == self.evaluated_at:
+            return
+        if not last and not self._is_due(state):
             return
         scores = world.arithmetic.evaluate()
         if scores is None:
             return
-        self.evaluated_at = merges
+
+        self.evaluated_at = state.merges
         self._evaluated_round = state.rounds_done
         self.last_loss = scores.loss
-        tokens = sum(size * merged for size, merged in zip(self._sizes, self.merged_tokens, strict=True))
+
+        weighted_tokens = sum(size * tokens for size, tokens in zip(self._sizes, self._merged_tokens, strict=True))
         detail: Detail = {"versions": list(state.versions), "seconds": 0.0}
         detail |= cast("Detail", scores.detail)
         self.process.record(
             world.now,
             Kind.EVALUATED,
             value=scores.loss,
-            steps=merges,
-            tokens=tokens // sum(self._sizes),
+            steps=state.merges,
+            tokens=weighted_tokens // sum(self._sizes),
             detail=detail,
         )
         world.report(self.process)
+
+    def _is_due(self, state: SyncerState) -> bool:
+        config = self._world.config
+        if state.declined:  # the round at which an evaluation was due may have had no merge
+            return is_evaluation_due(state.rounds_done, self._evaluated_round, config.eval_every)
+        interval = max(spacing(state.merges, config.eval_every), 1)
+        return state.merges % interval == 0 or state.merges == config.rounds

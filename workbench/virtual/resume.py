@@ -98,6 +98,11 @@ def resume_virtual(
     settings : mapping, optional
         Live settings that change before the first merge.
 
+    Returns
+    -------
+    TrainedRun
+        The finished run.
+
     Raises
     ------
     ConfigError
@@ -181,12 +186,12 @@ def _roll_back_to_autosave(stored: ResumableRun, settings: Mapping[str, Any], sa
 
     Return whether it was rolled back. Invalid live ``settings`` are refused first, while the folder is unchanged.
     """
-    autosave = autosave_files.weights_to_return_to(stored)
+    autosave = autosave_files.find_rollback_weights(stored)
     if autosave is None:
         return False
 
     replacements(stored, cut=None, settings=settings)  # called only for its check
-    rollback_note = autosave_files.return_to(stored, autosave)
+    rollback_note = autosave_files.roll_back(stored, autosave)
     say(rollback_note)
     return True
 

@@ -7,14 +7,17 @@ own link is narrower, goes to the others.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Literal
 
 from workbench.protocol.settings import SECOND
 
 SendLane = Literal["messages", "peer_state", "checkpoint", "direct"]
-"""A ``direct`` state takes a learner's own link, and none of the shared one."""
+"""The queue of a transfer within its connection.
+
+``messages`` are the ordinary payloads. A ``peer_state`` or a part of a ``checkpoint`` goes in the background. A
+``direct`` state takes a learner's own link, and none of the shared one.
+"""
 
 
 @dataclass(slots=True, eq=False)
@@ -35,73 +38,81 @@ class SharedLink:
     def __init__(self, bytes_per_s: float) -> None:
         self._bytes_per_s = bytes_per_s
         self._queues: dict[int, list[SharedTransfer]] = {}  # by connection, in the order of sending
-        self._rates: dict[SharedTransfer, float] = {}  # of those that move [B/s]
-        self._now = 0
+        self._rates: dict[SharedTransfer, float] = {}  # of the transfers that move [B/s]
+        self._now_ns = 0
 
-    def transfers(self, connection: int) -> list[SharedTransfer]:
-        """Return what a connection has on the shared link."""
+    def list_transfers(self, connection: int) -> list[SharedTransfer]:
+        """Return the transfers of a connection that need the shared link, in the order of sending."""
         return [transfer for transfer in self._queues.get(connection, ()) if transfer.lane != "direct"]
 
     def add(self, transfer: SharedTransfer) -> None:
         self._queues.setdefault(transfer.connection, []).append(transfer)
-        self._share_out()
+        self._assign_rates()
 
     def remove(self, transfers: list[SharedTransfer]) -> None:
         for transfer in transfers:
-            self._queues[transfer.connection].remove(transfer)
-            if not self._queues[transfer.connection]:
+            queue = self._queues[transfer.connection]
+            queue.remove(transfer)
+            if not queue:
                 del self._queues[transfer.connection]
         if transfers:
-            self._share_out()
+            self._assign_rates()
 
     def next_departure_ns(self) -> int | None:
         """Return when the last byte of a transfer leaves next, unless something changes; None on an idle link."""
-        return min(map(self._departure_ns, self._rates), default=None)
+        return min(map(self._compute_departure_ns, self._rates), default=None)
 
-    def advance(self, now: int) -> list[SharedTransfer]:
-        """Send until ``now``, which is not after `next_departure_ns`; take out and return what has left."""
-        if now == self._now:
+    def advance(self, now_ns: int) -> list[SharedTransfer]:
+        """Send until a time that is not after `next_departure_ns`. Remove and return the transfers that have left."""
+        if now_ns == self._now_ns:
             return []
-        departed = [transfer for transfer in self._rates if self._departure_ns(transfer) <= now]
+        departed = [transfer for transfer in self._rates if self._compute_departure_ns(transfer) <= now_ns]
         for transfer, rate in self._rates.items():
-            transfer.bytes_left -= rate * (now - self._now) / SECOND
-        self._now = now
+            transfer.bytes_left -= rate * (now_ns - self._now_ns) / SECOND
+        self._now_ns = now_ns
         self.remove(departed)
         return departed
 
-    def _departure_ns(self, transfer: SharedTransfer) -> int:
-        return self._now + max(math.ceil(transfer.bytes_left / self._rates[transfer] * SECOND), 1)
+    def _compute_departure_ns(self, transfer: SharedTransfer) -> int:
+        left_ns = math.ceil(transfer.bytes_left / self._rates[transfer] * SECOND)
+        return self._now_ns + max(left_ns, 1)
 
-    def _share_out(self) -> None:
+    def _assign_rates(self) -> None:
         """Set the rates by water-filling, from the narrowest connection to the widest."""
         direct_states: dict[int, SharedTransfer] = {}  # the first of each connection
-        for queue in self._queues.values():
+        moving: dict[int, list[SharedTransfer]] = {}  # on the shared link, by connection
+        own_limits: dict[int, float] = {}  # of those connections [B/s]
+        for connection, queue in self._queues.items():
             for transfer in queue:
                 if transfer.lane == "direct":
-                    direct_states.setdefault(transfer.connection, transfer)
+                    direct_states.setdefault(connection, transfer)
+            transfers = self.list_transfers(connection)
+            if transfers:
+                moving[connection] = _select_moving(transfers)
+                own_limits[connection] = moving[connection][0].own_bytes_per_s
+                if connection in direct_states:  # that takes half of the learner's own link
+                    own_limits[connection] /= 2
 
-        def find_own_limit(moving: list[SharedTransfer]) -> float:
-            flows = 2 if moving[0].connection in direct_states else 1
-            return moving[0].own_bytes_per_s / flows
-
-        queues = filter(None, map(self.transfers, self._queues))
-        senders = sorted((list(_find_moving(queue)) for queue in queues), key=find_own_limit)
-        spare_bytes_per_s = self._bytes_per_s
         self._rates = {state: state.own_bytes_per_s for state in direct_states.values()}
-        for served, moving in enumerate(senders):
-            rate = min(find_own_limit(moving), spare_bytes_per_s / (len(senders) - served))
+        spare_bytes_per_s = self._bytes_per_s
+        for served_count, connection in enumerate(sorted(own_limits, key=own_limits.__getitem__)):
+            fair_share = spare_bytes_per_s / (len(moving) - served_count)
+            rate = min(own_limits[connection], fair_share)
             spare_bytes_per_s -= rate
-            for transfer in moving:
-                self._rates[transfer] = rate / len(moving)
-            if (state := direct_states.get(moving[0].connection)) is not None:
+            for transfer in moving[connection]:
+                self._rates[transfer] = rate / len(moving[connection])
+
+            state = direct_states.get(connection)
+            if state is not None:  # it gets the rest of the learner's own link
                 self._rates[state] = max(state.own_bytes_per_s - rate, state.own_bytes_per_s / 2)
 
 
-def _find_moving(queue: list[SharedTransfer]) -> Iterator[SharedTransfer]:
-    """Yield the transfers that split a connection's rate, by the rules of `workbench.faults.background_lane`."""
-    message = next((transfer for transfer in queue if transfer.lane == "messages"), None)
-    states = [transfer for transfer in queue if transfer.lane != "messages"]
-    if message is not None:
-        yield message
-    if message is None or any(state.lane == "peer_state" for state in states):
-        yield states[0]
+def _select_moving(transfers: list[SharedTransfer]) -> list[SharedTransfer]:
+    """Return the transfers that split a connection's rate, by the rules of `workbench.faults.background_lane`."""
+    messages = [transfer for transfer in transfers if transfer.lane == "messages"]
+    states = [transfer for transfer in transfers if transfer.lane != "messages"]
+    if not messages:
+        return [states[0]]
+    if any(state.lane == "peer_state" for state in states):  # messages must not keep a joiner waiting for ever
+        return [messages[0], states[0]]
+    return [messages[0]]

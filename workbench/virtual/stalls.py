@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from workbench.protocol.settings import SECOND
-from workbench.supervisor import events as supervisor_events
+from workbench.supervisor.events import FaultDue, FaultEnded, FirstStartDue, StartDue
 from workbench.virtual.world import World
 
 SYNC_INTERVALS = 20
@@ -18,62 +18,77 @@ RECOVERIES_MAX = 20
 
 
 class StallDetector:
-    """The wait since the last merge of a world whose model has ``model_bytes``."""
+    """Timer of the wait since a world's last round. ``model_bytes`` is the size of the params, which links must carry.
+
+    A run has stalled when the wait is longer than the protocol's timeouts and `SYNC_INTERVALS` together, and no
+    scheduled event may let it recover.
+    """
 
     def __init__(self, world: World, model_bytes: int) -> None:
         self._world = world
         self._model_bytes = model_bytes
-        self._merges = -1
-        self._since_ns = self._recovery_ns = self._recoveries = 0
-        self._sync_interval_s = 0.0
+        self._rounds_done: int | None = None  # at the last call
+        self._waiting_since_ns = 0
+        self._last_recovery_ns = 0  # the latest of all that were ever seen scheduled
+        self._recovery_count = 0  # in this wait
+        self._sync_interval_s = 0.0  # the longest estimate in this wait
 
     def has_stalled(self) -> bool:
         """Return whether no further merge is to be expected; call it regularly."""
         world = self._world
-        config = self._world.config
-        state = world.syncer.machine.state
+        config = world.config
+        state = world.syncer_state
         if config.until.seconds and state.began:  # the budget ends it, and the wait is part of its result
             return False
-        if state.rounds_done != self._merges:
-            self._merges = state.rounds_done
-            self._since_ns = world.now
-            self._recoveries = 0
+        if state.rounds_done != self._rounds_done:
+            self._rounds_done = state.rounds_done
+            self._waiting_since_ns = world.now
+            self._recovery_count = 0
             self._sync_interval_s = 0.0
             return False
-        self._sync_interval_s = max(self._sync_interval_s, self._longest_sync_interval_s())
-        self._recovery_ns = max([self._recovery_ns, *self._planned_recoveries_ns()])
+
+        self._sync_interval_s = max(self._sync_interval_s, self._estimate_sync_interval_s())
+        self._last_recovery_ns = max([self._last_recovery_ns, *self._find_recoveries_ns()])
         timeouts_s = config.start_limit_s + config.state_limit_s + config.heartbeat_limit_s + config.virtual.start_s
-        if world.now - self._since_ns < (timeouts_s + SYNC_INTERVALS * self._sync_interval_s) * SECOND:
+        wait_limit_s = timeouts_s + SYNC_INTERVALS * self._sync_interval_s
+        if world.now - self._waiting_since_ns < wait_limit_s * SECOND:
             return False
-        if self._recovery_ns > self._since_ns and self._recoveries < RECOVERIES_MAX:
-            self._since_ns = self._recovery_ns
-            self._recoveries += 1
+
+        if self._last_recovery_ns > self._waiting_since_ns and self._recovery_count < RECOVERIES_MAX:
+            self._waiting_since_ns = self._last_recovery_ns
+            self._recovery_count += 1
             return False
         return True
 
-    def _longest_sync_interval_s(self) -> float:
-        """Return the time of H steps of the slowest learner and of one exchange over the slowest link."""
+    def _estimate_sync_interval_s(self) -> float:
+        """Return the time of a sync interval of the slowest learner, and of one exchange over the slowest link [s]."""
         world = self._world
-        config = self._world.config
+        config = world.config
         virtual = config.virtual
+        faults = [active.fault for learner in world.learners for active in world.supervisor.injector.acting.of(learner)]
+
         step_ns = max((process.step_end - process.step_start for process in world.learners.values()), default=0)
-        faults = [acting.fault for learner in world.learners for acting in world.supervisor.injector.acting.of(learner)]
+        steps_s = (config.sync_interval + config.grace_cap_steps) * step_ns / SECOND
+
         syncer_share = virtual.syncer_bandwidth / max(len(world.learners), 1)
         bandwidths = [virtual.bandwidth, syncer_share, *(fault.bytes_per_s for fault in faults)]
         transfer_s = max((self._model_bytes / bandwidth for bandwidth in bandwidths if bandwidth), default=0.0)
+
         delay_s = virtual.delay_s + max((fault.delay_ns for fault in faults), default=0) / SECOND
         delay_s += max(virtual.far_s, default=0.0)
-        steps_s = (config.sync_interval + config.grace_cap_steps) * step_ns / SECOND
-        exchange_s = 2 * transfer_s + 4 * delay_s + config.grace_s + virtual.merge_s
-        return float(steps_s + exchange_s) / (1 - virtual.packet_loss) ** 2
 
-    def _planned_recoveries_ns(self) -> Iterator[int]:
-        """Yield the times at which a fault ends, a hung process is ended, a process starts or the roster changes."""
-        yield from self._world.hangs.deadlines_ns()
-        for time_ns, _, call, arguments in self._world.heap:
-            event = arguments[0] if call == self._world.dispatch else None
-            changes_roster = isinstance(event, supervisor_events.FaultDue) and event.fault.kind in ("add", "remove")
-            if changes_roster or isinstance(
-                event, supervisor_events.FaultEnded | supervisor_events.StartDue | supervisor_events.FirstStartDue
-            ):
+        # An exchange has four messages, of which the contribution and the update carry params.
+        exchange_s = 2 * transfer_s + 4 * delay_s + config.grace_s + virtual.merge_s
+        return (steps_s + exchange_s) / (1 - virtual.packet_loss) ** 2
+
+    def _find_recoveries_ns(self) -> Iterator[int]:
+        """Yield the times at which a hung process is ended, a fault ends, a process starts or the roster changes."""
+        world = self._world
+        yield from world.hangs.deadlines_ns()
+        for time_ns, _order, function, arguments in world.heap:
+            if function != world.dispatch:  # it is no event of the supervisor
+                continue
+            event = arguments[0]
+            changes_roster = isinstance(event, FaultDue) and event.fault.kind in ("add", "remove")
+            if changes_roster or isinstance(event, FaultEnded | StartDue | FirstStartDue):
                 yield time_ns

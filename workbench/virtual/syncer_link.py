@@ -2,6 +2,8 @@
 
 On a link of its own, a payload's arrival is known when it is sent. Here every later payload delays it, so its arrival
 is scheduled only when its last byte has left. Control messages are small, and do not queue here.
+
+`workbench.virtual.shared_link` computes the rates. This module ties them to the world's clock, faults and machines.
 """
 
 from __future__ import annotations
@@ -10,9 +12,9 @@ import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from workbench.protocol import events as ev
 from workbench.protocol.actions import CancelState
-from workbench.protocol.messages import BULK, Fragment, PeerState, StateCopy, Update, records_ahead
+from workbench.protocol.events import CheckpointPartProgressed, UpdateHandedOff
+from workbench.protocol.messages import BULK, PeerState, StateCopy, Update, records_ahead
 from workbench.protocol.records import FOREVER
 from workbench.protocol.settings import PROGRESS_REPORTS
 from workbench.virtual.background import Arrival, goes_in_background, report_bytes
@@ -24,80 +26,99 @@ if TYPE_CHECKING:
 
 
 class DirectPassage:
-    """A direct state on a learner's own link, which it shares with that learner's traffic on a `SyncerLink`."""
+    """A direct state on a learner's own link, which it shares with that learner's traffic on a `SyncerLink`.
 
-    def __init__(self, on_left: Callable[[], None], withdraw: Callable[[], int]) -> None:
+    Parameters
+    ----------
+    link : SyncerLink
+        The direction in which the state passes.
+    connection : VirtualConnection
+        Connection of the learner, whose own link has a limit.
+    nbytes : int
+        Bytes of the state that are left to send.
+    on_departure : callable
+        Called when the last of them has left.
+    """
+
+    def __init__(
+        self, link: SyncerLink, connection: VirtualConnection, nbytes: int, on_departure: Callable[[], None]
+    ) -> None:
         self.ends_at = FOREVER  # later payloads change it, so it is known only once it has come
-        self.on_left = on_left
-        self.leave = withdraw
+        self.on_departure = on_departure
+        self._link = link
+        self._transfer = link.enqueue(connection, self, "direct", nbytes, delay_ns=0)
+
+    def leave(self) -> int:
+        """Free the link, and return the bytes that it has yet to carry."""
+        self._link.advance()
+        if self.ends_at != FOREVER:
+            return 0
+        self._link.withdraw(self._transfer)
+        return round(self._transfer.bytes_left)
 
 
 class SyncerLink:
-    """One ``direction`` of the syncer's link, which delivers the messages of the bulk channel with ``arrive``."""
+    """One direction of the syncer's link, which carries the bulk channels of all connections.
+
+    Parameters
+    ----------
+    world : World
+        The run.
+    direction : int
+        `TO_SYNCER` or `TO_LEARNER`.
+    bytes_per_s : float
+        Bandwidth of the link.
+    arrive : callable
+        Delivers a message.
+    """
 
     def __init__(self, world: World, direction: int, bytes_per_s: float, arrive: Arrival) -> None:
         self._world = world
         self._direction = direction
         self._arrive = arrive
         self._link = SharedLink(bytes_per_s)
-        self._due_ns: int | None = None  # of the departure that was scheduled last
+        self._next_departure_ns: int | None = None  # the one that was scheduled last
+
+    def is_busy(self, number: int) -> bool:
+        """Return whether connection ``number`` has anything left to send."""
+        return bool(self._link.list_transfers(number))
+
+    # Onto the link and off it
 
     def send(self, number: int, message: Any, nbytes: int) -> None:
         """Queue a message of ``nbytes`` on connection ``number``, unless it is lost."""
         world = self._world
         delay_ns = world.network.draw_delay_ns(number, self._direction, message)
         if delay_ns is None:
-            if isinstance(message, Fragment | StateCopy | Update | PeerState):
-                world.arithmetic.release(message.handle)
+            world.release_payload(message)
             self._report_hand_off(number, message)
             return
+
         connection = world.network.connections[number]
         if isinstance(message, StateCopy | PeerState) and goes_in_background(world, message):
             self._send_state(connection, message, delay_ns)
         else:
-            self._enqueue(connection, message, "messages", nbytes, delay_ns)
-
-    def pass_beside(self, connection: VirtualConnection, nbytes: int, on_left: Callable[[], None]) -> DirectPassage:
-        """Put a direct state on a learner's own link, which has a limit; ``on_left`` is called after its last byte."""
-
-        def withdraw() -> int:
-            self._advance()
-            if passage.ends_at != FOREVER:
-                return 0
-            self._link.remove([transfer])
-            self._schedule_departure()
-            return round(transfer.bytes_left)
-
-        passage = DirectPassage(on_left, withdraw)
-        transfer = self._enqueue(connection, passage, "direct", nbytes, delay_ns=0)
-        return passage
-
-    def is_busy(self, number: int) -> bool:
-        """Return whether connection ``number`` has anything left to send."""
-        return bool(self._link.transfers(number))
-
-    def cancel_state(self, order: CancelState) -> None:
-        """Take a peer's state off the link."""
-        self._advance()
-        for transfer in self._link.transfers(order.connection):
-            if transfer.lane == "peer_state" and order.number in (None, transfer.message.number):
-                self._drop(transfer)
+            self.enqueue(connection, message, "messages", nbytes, delay_ns)
 
     def _send_state(self, connection: VirtualConnection, message: StateCopy | PeerState, delay_ns: int) -> None:
+        """Queue a state in the background. A part of a checkpoint replaces that of an earlier one."""
         lane: SendLane = "peer_state"
-        if isinstance(message, StateCopy):
-            ahead, message = records_ahead(message)
-            self._enqueue(connection, ahead, "messages", 0, delay_ns)
-            lane = "checkpoint" if message.is_checkpoint else "peer_state"
-        for earlier in self._link.transfers(connection.number):
-            if earlier.lane == lane == "checkpoint":  # nobody waits for it any more
-                self._drop(earlier)
-        transfer = self._enqueue(connection, message, lane, message.nbytes, delay_ns)
+        if isinstance(message, StateCopy):  # later messages will overtake it, but its records must stay in sequence
+            heartbeat, message = records_ahead(message)
+            self.enqueue(connection, heartbeat, "messages", nbytes=0, delay_ns=delay_ns)
+            if message.is_checkpoint:
+                lane = "checkpoint"
+                for earlier in self._link.list_transfers(connection.number):
+                    if earlier.lane == "checkpoint":  # nobody waits for it any more
+                        self.withdraw(earlier)
+
+        transfer = self.enqueue(connection, message, lane, message.nbytes, delay_ns)
         self._follow_state(transfer, transfer.bytes_left)
 
-    def _enqueue(
+    def enqueue(
         self, connection: VirtualConnection, message: Any, lane: SendLane, nbytes: int, delay_ns: int
     ) -> SharedTransfer:
+        """Put a message that is not lost on the link, and return its transfer; see `SharedTransfer` for the fields."""
         world = self._world
         transfer = SharedTransfer(
             connection=connection.number,
@@ -107,83 +128,97 @@ class SyncerLink:
             own_bytes_per_s=world.network.bytes_per_s(connection, BULK, self._direction) or math.inf,
             delay_ns=delay_ns,
         )
-        self._advance()
+        self.advance()
         self._link.add(transfer)
         self._schedule_departure()
-        if lane in ("messages", "peer_state") and world.syncer.machine.state.flags.waits_while_bytes_flow:
-            world.at(world.now + world.fixed.flow_report_ns, self._start_reports, (connection, transfer))
+        if lane in ("messages", "peer_state") and world.syncer_state.flags.waits_while_bytes_flow:
+            world.call_later(world.fixed.flow_report_ns, self._start_reports, connection, transfer)
         return transfer
 
-    def _drop(self, state: SharedTransfer) -> None:
-        self._link.remove([state])
-        self._world.arithmetic.release(state.message.handle)
+    def cancel_state(self, order: CancelState) -> None:
+        """Take the states for peers that ``order`` names off the link."""
+        self.advance()
+        for transfer in self._link.list_transfers(order.connection):
+            if transfer.lane == "peer_state" and order.number in (None, transfer.message.number):
+                self.withdraw(transfer)
+
+    def withdraw(self, transfer: SharedTransfer) -> None:
+        """Take an unfinished transfer off the link, and free its message's payload. Call `advance` first."""
+        self._link.remove([transfer])
+        self._world.release_payload(transfer.message)
+        self._schedule_departure()
+
+    # Departures
+
+    def advance(self) -> None:
+        """Bring the link up to the present time, and pass on the transfers whose last byte leaves now."""
+        for transfer in self._link.advance(self._world.now):
+            self._schedule_arrival(transfer)
         self._schedule_departure()
 
     def _schedule_departure(self) -> None:
         departure_ns = self._link.next_departure_ns()
-        if departure_ns is not None and departure_ns != self._due_ns:
-            self._due_ns = departure_ns
+        if departure_ns is not None and departure_ns != self._next_departure_ns:
+            self._next_departure_ns = departure_ns
             self._world.at(departure_ns, self._advance_if_due)
 
     def _advance_if_due(self) -> None:
-        if self._world.now == self._due_ns:  # otherwise the rates have changed since
-            self._advance()
+        if self._world.now == self._next_departure_ns:  # otherwise the rates have changed since
+            self.advance()
 
-    def _advance(self) -> None:
-        for transfer in self._link.advance(self._world.now):
-            self._deliver(transfer)
-        self._schedule_departure()
-
-    def _deliver(self, transfer: SharedTransfer) -> None:
-        """Schedule the arrival of a message whose last byte leaves now."""
+    def _schedule_arrival(self, transfer: SharedTransfer) -> None:
+        """Schedule the arrival of a message whose last byte leaves now. A state is lost if its link has broken."""
         world = self._world
         message = transfer.message
-        if transfer.lane == "direct":
+        if isinstance(message, DirectPassage):  # its fetch delivers it
             message.ends_at = world.now
-            world.at(world.now, message.on_left)
+            world.call_later(0, message.on_departure)
             return
+
         connection = world.network.connections[transfer.connection]
-        if transfer.lane != "messages" and self._is_broken(connection):
-            world.arithmetic.release(message.handle)
+        if transfer.lane != "messages" and world.network.is_broken(connection, self._direction):
+            world.release_payload(message)
             return
-        arrival_ns = connection.keep_order(self._direction, BULK, world.now + max(transfer.delay_ns, 0))
+        arrival_ns = connection.reserve_arrival(self._direction, BULK, world.now + max(transfer.delay_ns, 0))
         world.at(arrival_ns, self._arrive, (world, connection.number, message))
         self._report_hand_off(connection.number, message)
 
+    # Reports to the machines
+
     def _report_hand_off(self, number: int, message: Any) -> None:
+        """Tell the syncer that the transport has taken a message on connection ``number``, if it is an UPDATE."""
         world = self._world
         if isinstance(message, Update):
-            handed_off = ev.UpdateHandedOff(number, message.fragment, message.version)
-            world.at(world.now, world.give, (world.syncer, handed_off))
-
-    def _is_broken(self, connection: VirtualConnection) -> bool:
-        return not connection.open or self._world.network.acting.is_cut(connection.learner, self._direction)
+            handed_off = UpdateHandedOff(number, message.fragment, message.version)
+            world.call_later(0, world.give, world.syncer, handed_off)
 
     def _follow_state(self, state: SharedTransfer, bytes_left_before: float) -> None:
-        """Lose a state with its connection, or else report the progress of a checkpoint's part and look again later."""
+        """Lose a state with its connection, or else report the progress of a checkpoint's part and check again."""
         world = self._world
-        self._advance()
-        if state not in self._link.transfers(state.connection):
+        self.advance()
+        if state not in self._link.list_transfers(state.connection):  # it has left, or was withdrawn
             return
-        if self._is_broken(world.network.connections[state.connection]):
-            self._drop(state)
+        if world.network.is_broken(world.network.connections[state.connection], self._direction):
+            self.withdraw(state)
             return
+
         if state.lane == "checkpoint" and state.bytes_left < bytes_left_before:
-            world.give(world.syncer, ev.CheckpointPartProgressed(state.connection, state.message.number))
-        next_ns = world.now + world.fixed.state_limit_ns // PROGRESS_REPORTS
-        world.at(next_ns, self._follow_state, (state, state.bytes_left))
+            world.give(world.syncer, CheckpointPartProgressed(state.connection, state.message.number))
+        world.call_later(world.fixed.state_limit_ns // PROGRESS_REPORTS, self._follow_state, state, state.bytes_left)
 
     def _start_reports(self, connection: VirtualConnection, transfer: SharedTransfer) -> None:
-        """Let the receiver hear of flowing bytes from now on, if a transfer has taken that long."""
-        if not connection.is_reporting[self._direction] and transfer in self._link.transfers(connection.number):
+        """Begin regular reports of flowing bytes to the receiver, if a transfer has outlasted the first interval."""
+        if not connection.is_reporting[self._direction] and transfer in self._link.list_transfers(connection.number):
             self._report_while_busy(connection)
 
     def _report_while_busy(self, connection: VirtualConnection) -> None:
         world = self._world
-        transfers = self._link.transfers(connection.number)
+        transfers = self._link.list_transfers(connection.number)
         is_busy = connection.open and bool(transfers)
         connection.is_reporting[self._direction] = is_busy
-        if is_busy:
-            world.at(world.now + world.fixed.flow_report_ns, self._report_while_busy, (connection,))
-            state_lanes = [transfer.lane for transfer in transfers if transfer.lane != "messages"]
-            report_bytes(world, connection, self._direction, is_state=state_lanes[:1] == ["peer_state"])
+        if not is_busy:
+            return
+
+        world.call_later(world.fixed.flow_report_ns, self._report_while_busy, connection)
+        first_state_lane = next((transfer.lane for transfer in transfers if transfer.lane != "messages"), None)
+        report_bytes(world, connection, self._direction, is_state=first_state_lane == "peer_state")

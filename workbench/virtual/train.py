@@ -98,16 +98,20 @@ def train_virtual(
     faults : list of dict, path or FaultPlan, optional
         Tables of a scenario (`docs/faults/faults.md`), or its file; times are virtual [s].
     progress : callable, optional
-        Called repeatedly with a `TrainingProgress`.
+        Called repeatedly during training, and once at its end. It gets a `TrainingProgress`, which has the ``merges``
+        so far, the virtual ``time_s`` and the latest validation ``loss``.
     trust : bool
         Whether to execute a script's command if ``config`` took it from a run or a file.
     **settings
-        Settings that override ``config``, as for `workbench.launch`.
+        Settings that override ``config``, such as ``learners=8``, as for `workbench.launch`. The group ``virtual``
+        sets the durations of steps and the links.
 
     Returns
     -------
     TrainedRun
-        The finished run, with its ``path`` and its ``tape``. It can be passed wherever a run's folder is expected.
+        The finished run. It has its folder as ``path``, its ``tape``, the number of ``merges``, the virtual and the
+        real time that it took as ``virtual_s`` and ``wall_s`` [s], and the ``digest`` of its final weights. It can be
+        passed wherever a run's folder is expected.
 
     Raises
     ------
@@ -128,9 +132,18 @@ def train_virtual(
 
     Examples
     --------
-    >>> killed = [{"kind": "kill", "learner": 1, "at_s": 4.0, "down_s": 2.0}]
-    >>> run = wb.train_virtual(preset="tiny-4", rounds=60, faults=killed)  # doctest: +SKIP
-    >>> run.tape.wb.summary()["tokens_lost"]  # doctest: +SKIP
+    Train a small model, and kill a learner for half a second of virtual time:
+
+    >>> import tempfile
+    >>> import workbench as wb
+    >>> kill = {"kind": "kill", "learner": 1, "at_s": 1.0, "down_s": 0.5}
+    >>> with tempfile.TemporaryDirectory() as folder:
+    ...     run = wb.train_virtual("lab-4", out=f"{folder}/run", faults=[kill], rounds=8, eval_every=0)
+    ...     tokens_lost = run.tape.wb.summary()["tokens_lost"]
+    >>> run.merges
+    8
+    >>> bool(tokens_lost > 0)
+    True
     """
     progress = resolve_progress(progress)
     config = build_run_config(config, collect_run_settings(**settings), clock="virtual", trust=trust)
@@ -167,6 +180,11 @@ def train_under(
         Called repeatedly with a `TrainingProgress`.
     **settings
         Settings that override ``config``.
+
+    Returns
+    -------
+    TrainedRun
+        The finished run.
 
     Notes
     -----
@@ -243,10 +261,21 @@ def prepare_program(
 ) -> Program:
     """Set this process up for a new run, and return its program: the model or script, with its corpus.
 
-    The program's ``config`` also has the values that follow from a pretrained model, the corpus and the script.
-    With ``fits_fragments``, so does a default of ``fragments``; a sweep has fitted that in its plan.
-    Without ``has_trial`` a custom model is not compared with a plain loop, as in a sweep that has done so before.
-    Without ``warns_of_statistics`` it does not name the parts that statistics bypass; a sweep does that once for all.
+    Parameters
+    ----------
+    config : RunConfig
+        Settings of the run.
+    fits_fragments : bool
+        Whether to fit a default of ``fragments`` to the model. A sweep has done that in its plan.
+    has_trial : bool
+        Whether to compare a custom model with a plain loop. A sweep may have done so before.
+    warns_of_statistics : bool
+        Whether to name the parts that statistics bypass. A sweep does that once for all its runs.
+
+    Returns
+    -------
+    Program
+        Its ``config`` also has the values that follow from a pretrained model, the corpus and the script.
 
     Raises
     ------

@@ -1,0 +1,171 @@
+"""Messages between the syncer and the learners in virtual time: their sizes, their routes and their delivery.
+
+A message takes the first of these routes that applies:
+
+1. A state that a joiner fetches from its donor passes the links of both (`workbench.virtual.direct_states`).
+2. A payload queues on the syncer's link, if that has a limit (`workbench.virtual.syncer_link`).
+3. A state on a learner's link with a limit lets other messages pass (`workbench.virtual.background`).
+4. Any other message queues on its channel of the learner's link (`workbench.virtual.network`).
+
+A payload stays in the backend, and its message carries a handle. A message that is lost must release that handle.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
+
+from workbench.algorithms.trigger import NUMBER_BYTES, SUMMARY
+from workbench.config.combinations import ALWAYS, STAR
+from workbench.faults.active import TO_LEARNER, TO_SYNCER
+from workbench.protocol.actions import Send
+from workbench.protocol.events import Connected, Received, UpdateHandedOff
+from workbench.protocol.messages import BULK, Fragment, PeerState, StateCopy, Update
+from workbench.protocol.records import Record
+from workbench.virtual.background import Arrival, report_flow, send_in_background
+from workbench.virtual.direct_states import DirectFetch
+from workbench.virtual.exchanges import count_hops
+from workbench.virtual.processes import VirtualLearner, VirtualSyncer
+
+if TYPE_CHECKING:
+    from workbench.virtual.world import World
+
+CONTROL_BYTES = 256
+"""Size of a message without a payload."""
+
+
+def connect(world: World, process: VirtualLearner) -> None:
+    """Close a learner's connection, and open another if the syncer is there and the link is not cut."""
+    network = world.network
+    network.close(process.machine.state.connection)
+    if world.syncer.alive and world.syncer.started and not network.acting.is_cut(process.learner):
+        connection = network.open(process.learner, process.number)
+        world.call_later(2 * network.time_socket_event(), _confirm_connection, world, process, connection.number)
+
+
+def _confirm_connection(world: World, process: VirtualLearner, number: int) -> None:
+    """Tell a learner of its new connection, unless that was closed during the round trip."""
+    if world.network.connections[number].open:
+        world.give(process, Connected(number))
+
+
+# Sending
+
+
+def send_to_syncer(world: World, action: Send) -> None:
+    """Send a learner's message."""
+    _transmit(world, action, TO_SYNCER, _count_learner_bytes(world, action.message), arrive_up)
+
+
+def _count_learner_bytes(world: World, message: Any) -> int:
+    """Return the size of a learner's message on its link."""
+    if type(message) is Fragment:
+        if world.fixed.topology != STAR:  # the UPDATE carries all bytes of an emulated topology's exchange
+            return 0
+        return message.nbytes
+    if type(message) is StateCopy:
+        if message.is_direct:  # only its header goes to the syncer
+            return CONTROL_BYTES
+        return message.nbytes
+    if world.fixed.trigger == ALWAYS:  # then no record holds a summary
+        return CONTROL_BYTES
+    return control_bytes(message.records)
+
+
+def control_bytes(records: Iterable[Record]) -> int:
+    """Return the size of a message without a payload, whose records may hold summaries for a trigger."""
+    summaries = (record.detail.get("measures", {}).get(SUMMARY, ()) for record in records)
+    return CONTROL_BYTES + NUMBER_BYTES * sum(map(len, summaries))
+
+
+def send_to_learner(world: World, process: VirtualSyncer, action: Send) -> None:
+    """Number a message of the syncer's ``process``, give it its payload if it has one, and send it."""
+    message: Any = action.message
+    message.serial = process.next_serial()
+    if type(message) is Update:
+        _send_update(world, process, action, message)
+    elif type(message) is PeerState:
+        message.handle = world.arithmetic.share(message.handle)  # the syncer releases its own handle
+        if message.is_direct:
+            DirectFetch(world, action.connection, message, arrive_down).start()
+        else:
+            _transmit(world, action, TO_LEARNER, message.nbytes, arrive_down)
+    else:
+        _transmit(world, action, TO_LEARNER, CONTROL_BYTES, arrive_down)
+
+
+def _send_update(world: World, process: VirtualSyncer, action: Send, update: Update) -> None:
+    """Send an UPDATE, and tell the syncer when the transport has taken it. It is told of a lost one too."""
+    connection = world.network.connections.get(action.connection)
+    nbytes = update.nbytes
+    if nbytes:  # it carries differences in place of the whole fragment
+        update.handle = world.arithmetic.differences(update)
+    else:
+        learner = connection.learner if connection else -1
+        update.handle, nbytes = world.arithmetic.update(update.fragment, update.version, learner)
+
+    # With an emulated topology it stands for a whole exchange, of which the learner waits only for a part.
+    blocking_bytes, background_bytes = update.link_bytes or (nbytes, 0)
+    _transmit(world, action, TO_LEARNER, blocking_bytes, arrive_down)
+    if world.syncer_links and action.channel == BULK:
+        return  # the shared link makes its own reports
+    report_flow(world, action.connection, TO_LEARNER)
+
+    handed_off_ns = world.now
+    if connection is not None:
+        last_byte_ns = max(world.now, connection.free_at[TO_LEARNER][action.channel])
+        # This can be negative, since a real transport may have buffered the UPDATE before its last byte left.
+        lag_ns = world.times.handed_ns(connection.learner, update.fragment, update.version)
+        handed_off_ns = max(world.now, last_byte_ns + lag_ns)
+        if background_bytes:
+            world.network.occupy(world.now, connection, TO_LEARNER, action.channel, background_bytes)
+    handed_off = UpdateHandedOff(action.connection, update.fragment, update.version)
+    world.at(handed_off_ns, world.give, (process, handed_off))
+
+
+def _transmit(world: World, action: Send, direction: int, nbytes: int, arrive: Arrival) -> None:
+    """Put a message of ``nbytes`` on its link. ``arrive`` delivers it later, unless it is lost."""
+    message: Any = action.message
+    number = action.connection
+    if world.syncer_links and action.channel == BULK:
+        world.syncer_links[direction].send(number, message, nbytes)
+        return
+    if type(message) in (StateCopy, PeerState) and send_in_background(world, number, message, arrive):
+        return
+
+    hops = count_hops(world, message)
+    arrival_ns = world.network.delivery_at(world.now, number, direction, action.channel, nbytes, message, hops)
+    if arrival_ns < 0:  # it is lost
+        world.release_payload(message)
+        return
+    world.at(arrival_ns, arrive, (world, number, message))
+    if type(message) is Fragment:
+        report_flow(world, number, direction)
+
+
+# Delivery
+
+
+def arrive_up(world: World, connection: int, message: Any) -> None:
+    """Deliver a learner's message to the syncer, if that is alive. A contribution's payload is checked first."""
+    if not world.syncer.alive:
+        world.release_payload(message)
+    elif type(message) is Fragment:
+        findings = world.arithmetic.check_payload(message.handle)
+        world.give(world.syncer, Received(connection, message, *findings))
+    else:
+        world.give(world.syncer, Received(connection, message))
+
+
+def arrive_down(world: World, connection: int, message: Any) -> None:
+    """Deliver a message of the syncer, if the process that opened the connection is alive and can decode it."""
+    link = world.network.connections[connection]
+    process = world.learners[link.learner]
+    is_deliverable = process.alive and process.number == link.process_number
+    if is_deliverable and type(message) is Update and message.nbytes > 0:  # it carries differences
+        is_deliverable = world.arithmetic.decode_update(link.learner, message)
+
+    if is_deliverable:
+        world.give(process, Received(connection, message))
+    else:
+        world.release_payload(message)

@@ -1,0 +1,122 @@
+"""Actions of the supervisor in virtual time: it starts and signals processes, injects faults, and makes records."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from workbench.faults.kinds import SCENARIO, Fault
+from workbench.protocol.events import AddRequested, RemoveRequested, StopRequested
+from workbench.protocol.records import Kind
+from workbench.protocol.syncer.membership import why_not_remove
+from workbench.supervisor.events import (
+    ChangeRoster,
+    CloseJournal,
+    EndHungProcess,
+    InjectFault,
+    ProcessEnded,
+    RecordEvent,
+    SetLinkFaults,
+    SignalProcess,
+    StartProcess,
+    StopSyncer,
+    WakeAt,
+)
+from workbench.virtual.lifecycle import (
+    apply_hang_faults,
+    kill_learner,
+    kill_syncer,
+    preempt_learner,
+    restart_syncer,
+    resume,
+    start_learner,
+    stop,
+)
+
+if TYPE_CHECKING:
+    from workbench.virtual.world import World
+
+
+def do_for_supervisor(world: World, action: Any) -> None:
+    """Carry out one action of the supervisor's machine; `workbench.supervisor.events` describes them."""
+    match action:
+        case WakeAt(at_ns=at_ns, event=event):
+            if at_ns is None:
+                world.dispatch(event)
+            else:
+                world.at(at_ns, world.dispatch, (event,))
+        case RecordEvent(kind=kind, columns=columns):
+            if kind == Kind.FAULT_INJECTED and columns["detail"]["effect"]:
+                _note_injection(world, fault_kind=columns["reason"])
+            world.record_supervisor_event(kind, **columns)
+        case StartProcess(managed=managed):
+            if managed.learner < 0:  # the syncer
+                restart_syncer(world)
+            else:
+                start_learner(world, managed.learner, managed.number)
+        case SignalProcess():
+            _send_signal(world, action)
+        case InjectFault():
+            _inject_fault(world, action)
+        case SetLinkFaults(learner=learner, acting=acting):
+            world.network.acting.set(learner, acting)
+            apply_hang_faults(world, learner)
+        case EndHungProcess(managed=managed):
+            kill_learner(world, managed.learner)
+        case ChangeRoster(fault=fault):
+            if fault.kind == "add":
+                world.ask(AddRequested(SCENARIO))
+            else:
+                world.ask(RemoveRequested(fault.learner, SCENARIO))
+        case CloseJournal():
+            world.syncer.alive = False
+            world.supervisor.syncer.state = "done"
+            world.dispatch(ProcessEnded(world.supervisor.syncer, world.syncer.incarnation, "exit 0"))
+        case StopSyncer(reason=reason):
+            world.ask(StopRequested(reason))
+
+
+def is_roster_change_refused(world: World, fault: Fault) -> bool:
+    """Return whether the syncer will refuse the fault ``add`` or ``remove``."""
+    if fault.kind == "add":
+        return bool(world.syncer_state.ending)
+    return bool(why_not_remove(world.syncer_state, fault.learner))
+
+
+def _note_injection(world: World, fault_kind: str) -> None:
+    """Note in which states a fault has met the rounds in flight. The fuzzer reports that as its coverage."""
+    round_states: tuple[int, ...] = ()
+    if world.syncer.alive or fault_kind == "kill_syncer":  # that fault met the rounds of the syncer that it killed
+        round_states = tuple(round_.state for round_ in world.syncer_state.rounds.values())
+    world.injected.append((fault_kind, round_states))
+
+
+def _send_signal(world: World, action: SignalProcess) -> None:
+    """Suspend, continue, preempt or kill a process, if it is alive."""
+    learner = action.managed.learner
+    is_syncer = learner < 0
+    process = world.syncer if is_syncer else world.learners.get(learner)
+    if process is None or not process.alive:
+        return
+
+    if action.name == "SIGSTOP":
+        stop(world, process)
+    elif action.name == "SIGCONT":
+        resume(world, process)
+    elif action.name == "SIGTERM":
+        preempt_learner(world, learner, signalled_ns=world.now)
+    elif is_syncer:
+        kill_syncer(world)
+    else:
+        kill_learner(world, learner)
+
+
+def _inject_fault(world: World, action: InjectFault) -> None:
+    """Let a learner's process exit, or give it a fault that corrupts its numbers, if it is alive."""
+    process = world.learners.get(action.managed.learner)
+    if process is None or not process.alive:
+        return
+
+    if action.acting.fault.kind == "exit":
+        kill_learner(world, process.learner, "exit 1")
+    else:
+        process.corruptions.add(action.acting, action.used)
