@@ -43,7 +43,7 @@ class _NarrowLink(NamedTuple):
     bytes_per_s: float
 
 
-class Passage(Protocol):
+class StateOnLink(Protocol):
     """The bytes of a state on one link."""
 
     @property
@@ -115,7 +115,7 @@ class DirectFetch:
         self._donor = learner_of(message.donor)
         self._donor_connection = world.syncer_state.members[self._donor].connection
         self._bytes_left = message.nbytes
-        self._passages: list[Passage] | None = None  # None while no bytes flow
+        self._passages: list[StateOnLink] | None = None  # None while no bytes flow
         self._delay_ns = 0  # from the last byte to the arrival
         self._last_progress_ns = world.now
         self._last_report_ns = world.now
@@ -252,7 +252,7 @@ class DirectFetch:
             self._end()
             self._arrive(world, self._joiner_connection, self.message)
 
-    def _enter_link(self, link: _NarrowLink) -> Passage:
+    def _enter_link(self, link: _NarrowLink) -> StateOnLink:
         world = self._world
         if world.syncer_links:  # fragments then queue there, and not on the learner's own link
             syncer_link = world.syncer_links[link.direction]

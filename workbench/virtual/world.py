@@ -286,7 +286,8 @@ class World:
 
     def call_later(self, delay_ns: int, function: Callable[..., None], *arguments: Any) -> None:
         """Schedule ``function(*arguments)`` after a delay. With 0, it follows the calls that are already due."""
-        self.at(self.now + delay_ns, function, arguments)
+        self.order += 1
+        heappush(self.heap, (self.now + delay_ns, self.order, function, arguments))
 
     def run(self, until_ns: int | None = None, until: Callable[[World], bool] | None = None) -> None:
         """Step until the run has finished or failed, no call is left, or the given time or condition is reached."""
