@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from workbench.config import RunConfig, to_toml
 from workbench.config.arguments import ConfigLike, resolve_config
-from workbench.config.capabilities import opens_corpus
+from workbench.config.capabilities import opens_corpus, steps_in_process
 from workbench.config.idle_settings import idle_in
 from workbench.config.length.budgets import check_length
 from workbench.config.length.conversions import step_tokens
@@ -202,3 +202,25 @@ def _check_faults(fault_plan: FaultPlan, config: RunConfig) -> None:
     is_length_counted = is_any_endless and needs_counted_tokens(config)
     check_fault_counts(fault_plan.faults, config, estimate_seconds(config) if is_length_counted else None)
     check_injectable(fault_plan.faults, config)
+
+
+def list_baseline_notes(plan: RunPlan, parent_outages: str = "") -> list[str]:
+    """Return notes on a run that looks like a data-parallel baseline, but is not a fair one.
+
+    ``parent_outages`` is `FaultPlan.under` of the run of which the planned one is a baseline.
+    """
+    notes = []
+    config = plan.config
+    if config.learners == 1 and config.data.streams <= 1 and steps_in_process(config):
+        notes.append(
+            "learners = 1 is not data parallel: it needs M times as many steps as M learners "
+            "to process the same tokens; for a data-parallel baseline, use workbench train --baseline RUN"
+        )
+
+    parent_cluster, _, _ = parent_outages.partition(",")
+    cluster, _, _ = plan.faults.under.partition(",")
+    if parent_cluster and cluster and parent_cluster != cluster:
+        notes.append(
+            f"the baseline does not get the outages of its run: cluster and factor are {cluster}, not {parent_cluster}"
+        )
+    return notes

@@ -63,7 +63,7 @@ def test_bench_prints_units_and_what_the_figures_are_for(
         "wire": speed,
         "reference": [rates, rates | {"learners": 4}],
     }
-    monkeypatch.setattr("workbench.cli.doctor.measure", lambda config, seconds: report)
+    monkeypatch.setattr("workbench.engine.machine_speed.measure_machine", lambda config, seconds, announce: report)
     assert main(["bench", "--preset", "tiny-4"]) == 0
     text = capsys.readouterr().out
     for part in ("26,687", "18.8 ms", "275 MiB", "9.40 GB/s", "0.94", "4 learners", "throughput ratio", "load 3.0"):

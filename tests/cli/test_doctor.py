@@ -44,7 +44,7 @@ def test_doctor_shows_this_machine(few_checks: None, tmp_path: Path, capsys: pyt
 
 
 def test_devices_are_named() -> None:
-    [finding] = doctor.devices(Path())
+    [finding] = doctor.check_devices(Path())
     assert "platform" in finding.value
 
 
@@ -104,13 +104,13 @@ def test_an_untested_jax_that_trains_is_a_warning_and_its_companions_move_with_i
 
 def test_an_installed_plugin_moves_with_jax(monkeypatch):
     pretend_versions(monkeypatch, {"jaxlib": "0.4.0", "jax-cuda13-plugin": "0.4.0"})
-    assert installs(dependencies.mend_command())["jax"].extras == {"cuda13"}
+    assert installs(dependencies.build_repair_command())["jax"].extras == {"cuda13"}
 
 
 def test_a_command_that_mends_several_problems_is_printed_once(few_checks, monkeypatch, capsys):
     pretend_versions(monkeypatch, {"jax": "99.0", "jaxlib": "99.0"})
     main(["doctor"])
-    assert capsys.readouterr().out.count(dependencies.mend_command()) == 1
+    assert capsys.readouterr().out.count(dependencies.build_repair_command()) == 1
 
 
 @pytest.mark.slow
@@ -195,12 +195,12 @@ def test_a_folder_without_hard_links_is_broken(few_checks, tmp_path, monkeypatch
 def test_uncompiled_packages_are_noticed(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     origin = tmp_path / "jax" / "__init__.py"
     monkeypatch.setattr(doctor.importlib.util, "find_spec", lambda name: SimpleNamespace(origin=str(origin)))
-    [finding] = doctor.bytecode(Path())
+    [finding] = doctor.check_bytecode(Path())
     assert finding.value == "missing"
     assert finding.type_this.endswith(str(tmp_path))
 
 
 def test_an_unsupported_python_gets_the_command_that_installs_a_checkout(tmp_path, monkeypatch):
     monkeypatch.setattr(doctor, "sys", SimpleNamespace(version_info=(3, 10, 0), executable="python"))
-    _, diagnostic = doctor.python(tmp_path)
+    _, diagnostic = doctor.check_python(tmp_path)
     assert diagnostic.type_this == "make setup"

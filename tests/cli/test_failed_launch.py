@@ -49,4 +49,4 @@ def test_the_end_of_a_run_is_reported_once(reason: str, expected: str) -> None:
         "duration_s": 1.0,
         "clock": "real",
     }
-    assert overview.state(run | {"imported": False})[0].startswith(expected)
+    assert overview.describe_state(run | {"imported": False})[0].startswith(expected)

@@ -26,7 +26,7 @@ def test_every_number_stands_whole_on_the_line_of_its_label():
             [f"row{row}", *(f"{rng.randrange(10 ** rng.randint(1, 9)):,} ± 3" for _ in range(count)), "wrapped " * 9]
             for row in range(3)
         ]
-        lines = printed([output.aligned("", heads, rows)], width)
+        lines = printed([output.draw_table("", heads, rows)], width)
         words = " ".join(lines).split()
         assert max(map(len, lines)) <= width
         assert words.count("wrapped") == 27 and all(f"participation{column}" in words for column in range(count))
@@ -36,17 +36,17 @@ def test_every_number_stands_whole_on_the_line_of_its_label():
 
 
 def test_a_word_wider_than_the_terminal_loses_nothing():
-    assert "".join("".join(printed([output.pairs("", [("path", "x" * 200)])])).split()) == "path" + "x" * 200
+    assert "".join("".join(printed([output.draw_pairs("", [("path", "x" * 200)])])).split()) == "path" + "x" * 200
 
 
 def test_a_long_path_does_not_wrap_the_labels():
-    assert printed([output.pairs("", [("write speed", "x" * 75)])])[0].startswith("write speed  x")
+    assert printed([output.draw_pairs("", [("write speed", "x" * 75)])])[0].startswith("write speed  x")
 
 
 def test_a_tuned_sweep_has_whole_numbers_under_documented_names():
     means = {"val_loss": 2.5, "tokens": 1_401_635, "merged_share": 0.9, "participation_of_possible": 0.9}
     means |= {"staleness_all": 0.1, "tuned outer_rate": 0.7, "tuned inner.rate": 0.00125, "failure": ""}
     results = xr.Dataset(means).expand_dims(arm=["data-parallel"], chaos=["mtbi=40s,kinds=kill"], seed=[0, 1])
-    words = " ".join(printed(sweep._table(results))).split()
+    words = " ".join(printed(sweep._render_summary(results))).split()
     assert {"1,401,635", "0.00125", "participation", "outer_learning_rate", "mtbi=40s,kinds=kill"} <= set(words)
     assert not {"outer_rate", "inner.rate"} & set(words)

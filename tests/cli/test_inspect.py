@@ -54,7 +54,7 @@ def test_faults_that_the_run_was_too_short_for_are_named(small_run: Path, monkey
     report = REPORTS["overview"](tape)
     printed = io.StringIO()
     monkeypatch.setattr("sys.stdout", printed)
-    for part in overview.incidents(report):
+    for part in overview.render_incidents(report):
         output.console().print(part)
     stdout = " ".join(printed.getvalue().split())
     assert len(report["faults_unstruck"]) == 2
@@ -117,7 +117,7 @@ def test_a_wait_in_which_no_merge_was_due_is_explained_beside_the_availability()
         return rounds
 
     def lines(quorum: int) -> list[str]:
-        return [str(line) for line in tables.waits(report(quorum)) if isinstance(line, Text)]
+        return [str(line) for line in tables.render_waits(report(quorum)) if isinstance(line, Text)]
 
     assert re.fullmatch(r"100 %, \D+ \d+ ms", availability(report(2)))
     wait = r"100 %, \D+ (2\d\.\d s)"
@@ -171,7 +171,7 @@ def test_incidents_before_training_have_no_negative_time(
     }
     faults = [{**row, "merged_again_s": 2.0}]
     incidents = {**nothing, "quorums_lost": [lost], "quorum_lost_s": 8.0}
-    for part in overview.incidents({"faults": faults, "faults_unstruck": [], "incidents": incidents}):
+    for part in overview.render_incidents({"faults": faults, "faults_unstruck": [], "incidents": incidents}):
         output.console().print(part)
     out = " ".join(capsys.readouterr().out.split())
     assert_mentions(out, message, "once, for 8 s", "6.2 s before", "1 of 2")
@@ -325,7 +325,7 @@ def test_legend_of_the_learner_table_wraps_as_one_paragraph(
 def test_a_quorum_that_was_awaited_is_not_lost(capsys: pytest.CaptureFixture[str]) -> None:
     kinds = ("starved", "stalled", "quorums_lost", "own_stops", "own_ends", "settings_changed", "syncer_restarts")
     incidents: dict[str, Any] = {name: [] for name in kinds} | {"quorum_lost_s": 0.0, "quorum_awaited_s": 13.2}
-    for part in overview.incidents({"faults": [], "faults_unstruck": [], "incidents": incidents}):
+    for part in overview.render_incidents({"faults": [], "faults_unstruck": [], "incidents": incidents}):
         output.console().print(part)
     out = " ".join(capsys.readouterr().out.split())
     assert_mentions(out, "waited", "13.2 s")
@@ -348,7 +348,7 @@ def test_the_ledger_of_a_failover_fits_a_terminal_without_a_broken_word() -> Non
     }
     console = Console(file=io.StringIO(), width=80)
     with console.capture() as drawn:
-        console.print(list(tables.ledger(report, 80))[-1])
+        console.print(list(tables.render_ledger(report, 80))[-1])
     assert {"processed", "overwritten", "59,872"} <= set(drawn.get().split())
 
 
@@ -367,4 +367,4 @@ def test_a_run_without_a_merge_has_no_share_of_merge_availability() -> None:
     report = REPORTS["overview"](tables_of_records([began(0.0), joined(0, 0.0), ended(0.1)], CONFIG))
     assert report["run"]["merges"] == 0
     assert "%" not in _merge_availability(report).value
-    assert not [line for line in tables.waits(report["rounds"]) if "%" in str(line)]
+    assert not [line for line in tables.render_waits(report["rounds"]) if "%" in str(line)]

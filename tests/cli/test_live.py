@@ -18,7 +18,7 @@ import pytest
 from tests.cli.test_live_display import learner, status
 from tests.engine.real_runs import GUARD_S, tiny
 from tests.messages import assert_mentions
-from workbench.cli import live
+from workbench.cli import live, live_display
 from workbench.config import ConfigError, to_toml
 from workbench.engine.launch import attach
 from workbench.tape import open_tape
@@ -162,6 +162,6 @@ def test_lines_have_the_ages_of_checkpoints_and_each_failure_once(capsys: pytest
     run_status = status() | {"began": True, "checkpoint": checkpoint, "mirror": mirror}
     live.watch(Shown([run_status, run_status]))  # type: ignore[arg-type]
     printed_notice, line = capsys.readouterr().err.splitlines()
-    (heading,) = (entry.text for entry in live.heading(run_status) if entry.label == "checkpoint")
+    (heading,) = (entry.text for entry in live_display.build_heading(run_status) if entry.label == "checkpoint")
     assert printed_notice == notice and heading in line
     assert_mentions(heading, "3: 42 s", "mirrored 2: 81 s")

@@ -7,18 +7,18 @@ import pytest
 from rich.console import Console
 
 from tests.messages import assert_mentions, numbers_in
-from workbench.cli.live import (
+from workbench.cli.live_display import (
     AWAITS_EVALUATION,
     LEGEND,
     STATES,
-    changes,
-    failures,
-    heading,
-    line,
+    build_heading,
+    describe_failures,
+    describe_status,
+    list_watched_values,
     new_notices,
-    remedy,
     render_status,
     state_of,
+    suggest_release,
 )
 
 Status = dict[str, Any]
@@ -187,27 +187,27 @@ def test_a_run_that_has_had_no_quorum_yet_waits_for_learners() -> None:
     run_status = status(2, quorum=2, gathers=True)
     run_status["learners"][1] = learner(1, state="never seen", number=0, connected=False, counts=False)
     assert "not yet reached: 1 of 2 available" in drawn(run_status)[3] and "LOST" not in "".join(drawn(run_status))
-    assert "LOST" not in line(run_status)
+    assert "LOST" not in describe_status(run_status)
 
 
 def test_a_lost_quorum_says_who_is_missing_and_since_when() -> None:
     run_status = status(4, quorum=3, quorum_lost=True, quorum_lost_since_s=11.14)
     for m in (1, 2):
         run_status["learners"][m] = learner(m, state="waiting", connected=False, counts=False)
-    for text in (drawn(run_status)[3], line(run_status)):
+    for text in (drawn(run_status)[3], describe_status(run_status)):
         assert_mentions(text, "quorum", "LOST", " 3.2 s", "2 of 3", "waiting for L1, L2")
-    assert changes(run_status) != changes(status(4))
+    assert list_watched_values(run_status) != list_watched_values(status(4))
 
 
 def test_a_quarantine_that_takes_the_quorum_says_what_to_type() -> None:
     run_status = status(3, quorum=3, quorum_lost=True, quorum_lost_since_s=11.14, run="runs/x")
-    assert not remedy(run_status)
+    assert not suggest_release(run_status)
     run_status["learners"][2] = learner(2, quarantined=True, counts=False)
     command = "workbench control runs/x release L2"
     assert "LOST for 3.2 s: 2 of 3 available, L2 quarantined" in drawn(run_status)[3]
-    assert drawn(run_status)[5] == f"to fix      {command}" and f"to fix: {command}" in line(run_status)
+    assert drawn(run_status)[5] == f"to fix      {command}" and f"to fix: {command}" in describe_status(run_status)
     assert drawn(run_status | {"run": "far/" * 30})[5].endswith(" workbench control RUN release L2")
-    assert not remedy(run_status | {"quorum_lost": False}), "with a smaller quorum nobody has to be released"
+    assert not suggest_release(run_status | {"quorum_lost": False}), "with a smaller quorum nobody has to be released"
 
 
 def test_planned_faults_that_were_skipped_are_reported_once() -> None:
@@ -222,9 +222,9 @@ def test_a_run_that_has_only_begun_can_be_shown() -> None:
     bare = {"phase": "starting", "merges": 0, "rounds": 9, "elapsed_s": 0.1, "val_loss": None, "learners": []}
     bare["learners"] = [{"learner": 0, "label": "L0", "state": "waiting", "number": 0, "line": "", "line_of": 0}]
     assert "L0       … waiting" in drawn(bare)[7]
-    assert_mentions(heading(bare)[3].text, "syncer", "starting")
-    assert_mentions(line(bare), "starting", "0/9", " 0 s since", "L0 waiting")
-    assert numbers_in(line(bare)) == [0, 9, 0]
+    assert_mentions(build_heading(bare)[3].text, "syncer", "starting")
+    assert_mentions(describe_status(bare), "starting", "0/9", " 0 s since", "L0 waiting")
+    assert numbers_in(describe_status(bare)) == [0, 9, 0]
 
 
 def test_a_terminal_without_the_signs_gets_plain_ones() -> None:
@@ -238,15 +238,15 @@ def test_a_terminal_without_the_signs_gets_plain_ones() -> None:
 def test_failures_are_reported_by_start_with_the_log() -> None:
     run_status = status()
     run_status["learners"][2] = learner(2, line="ValueError: seven", line_of=3)
-    assert failures(run_status) == {("L2", 3): "L2 failed (start 3): ValueError: seven; runs/x/logs/L2.log"}
-    assert failures(status()) == {}
+    assert describe_failures(run_status) == {("L2", 3): "L2 failed (start 3): ValueError: seven; runs/x/logs/L2.log"}
+    assert describe_failures(status()) == {}
 
 
 def test_a_syncer_that_says_nothing_is_reported_silent() -> None:
     stopped = {"state": "stopped", "pid": 1, "number": 1, "silent_s": 12.3}
-    lines = {row.label: row for row in heading(status(syncer=stopped))}
+    lines = {row.label: row for row in build_heading(status(syncer=stopped))}
     assert_mentions(lines["syncer"].text, "stopped", "silent", " 12 s")
-    assert "syncer" not in {row.label for row in heading(status(syncer={**stopped, "silent_s": 0.4}))}
+    assert "syncer" not in {row.label for row in build_heading(status(syncer={**stopped, "silent_s": 0.4}))}
 
 
 def test_a_narrow_terminal_cuts_neither_the_legend_nor_the_pid() -> None:
@@ -262,14 +262,14 @@ def test_a_narrow_terminal_cuts_neither_the_legend_nor_the_pid() -> None:
 
 def test_a_log_tells_of_a_failed_evaluation_and_of_the_wait_for_the_last() -> None:
     assert list(new_notices(status(evaluation_failed="no memory")).values()) == ["no memory"]
-    assert [AWAITS_EVALUATION in line(status(evaluating=waits)) for waits in (False, True)] == [False, True]
+    assert [AWAITS_EVALUATION in describe_status(status(evaluating=waits)) for waits in (False, True)] == [False, True]
 
 
 @pytest.mark.parametrize(("state", "is_trouble"), [("overdue", True), ("given_up", True), ("replaced", False)])
 def test_a_hung_process_is_named_in_the_heading_and_once_in_the_log(state: str, is_trouble: bool) -> None:
     hang = {"name": "L1", "part": "data", "number": 1, "state": state, "silent_s": 12.0, "limit_s": 30.0, "log": "x"}
     hung = status(hangs=[hang])
-    assert [("L1" in entry.text) for entry in heading(hung) if entry.label == "hung"] == [True] * is_trouble
+    assert [("L1" in entry.text) for entry in build_heading(hung) if entry.label == "hung"] == [True] * is_trouble
     (notice,) = new_notices(hung).values()
     assert_mentions(notice, "data", "L1")
     assert new_notices(status(hangs=[{**hang, "silent_s": 13.0}])).keys() == new_notices(hung).keys()

@@ -179,7 +179,7 @@ def test_an_added_learner_connects_as_the_others_do(mirror: Any, monkeypatch: py
     address = "tcp://127.0.0.1:5000"
     monkeypatch.setattr("workbench.engine.remote.auth.read_listening", lambda path: new_listening(address, None))
     run = SimpleNamespace(path=None, status=lambda: {"address": address, "mirror": mirror})
-    (line,) = control.added(run, [4])["start"]
+    (line,) = control.describe_added_learners(run, [4])["start"]
     assert line.split()[2:] == ["--connect", mirror["url"] if mirror else address, "--learner", "4"]
 
 

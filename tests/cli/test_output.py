@@ -7,7 +7,7 @@ import sys
 import numpy as np
 import pytest
 
-from workbench.cli import output
+from workbench.cli import charts, output
 from workbench.utils import formatting
 from workbench.utils.progress import reporting
 
@@ -66,16 +66,16 @@ def test_a_terminal_without_block_characters_shows_plain_ones(monkeypatch: pytes
 
 
 def test_a_truncated_list_counts_the_omitted_rows() -> None:
-    assert output.some([1, 2, 3], 3) == ([1, 2, 3], "")
-    assert output.some(list(range(1003)), 2) == ([0, 1], "not shown: 1,001 more (--json has all)")
+    assert output.limit_rows([1, 2, 3], 3) == ([1, 2, 3], "")
+    assert output.limit_rows(list(range(1003)), 2) == ([0, 1], "not shown: 1,001 more (--json has all)")
 
 
 def test_no_line_of_a_table_ends_in_blanks(capsys: pytest.CaptureFixture[str]) -> None:
     screen = output.console()
     screen.print(
-        output.aligned("title", ("", ">n", "word"), [("a", "1", "x"), ("b", "22", "a longer one"), ("", "", "")])
+        output.draw_table("title", ("", ">n", "word"), [("a", "1", "x"), ("b", "22", "a longer one"), ("", "", "")])
     )
-    screen.print(output.pairs("", [("short", "y"), ("a long label", "a long value")]))
+    screen.print(output.draw_pairs("", [("short", "y"), ("a long label", "a long value")]))
     screen.print("kept  blanks", end="  ")
     out = capsys.readouterr().out
     assert out.endswith("kept  blanks  ")
@@ -94,17 +94,17 @@ def test_styles_behind_trailing_blanks_stay() -> None:
     [(0.0, ""), (None, ""), (float("nan"), ""), (1e-9, "▏"), (0.5, "██"), (0.53, "██▏"), (1.0, "████"), (1.5, "████")],
 )
 def test_bar_draws_its_share(share: float | None, drawn: str) -> None:
-    assert output.bar(share, 4) == drawn
+    assert charts.draw_bar(share, 4) == drawn
 
 
 def test_a_sparkline_tells_little_from_nothing_and_much_from_all() -> None:
-    assert output.sparkline([0.0, 0.001, 0.5, 0.99, 0.9999, 1.0, None]) == " ▁▄▇██·"
-    assert output.sparkline([1.0, 2.0, 3.0], 1.0, 3.0) == " ▄█"
-    assert output.sparkline([2.0], 2.0, 2.0) == " "
+    assert charts.draw_sparkline([0.0, 0.001, 0.5, 0.99, 0.9999, 1.0, None]) == " ▁▄▇██·"
+    assert charts.draw_sparkline([1.0, 2.0, 3.0], 1.0, 3.0) == " ▄█"
+    assert charts.draw_sparkline([2.0], 2.0, 2.0) == " "
 
 
 def test_a_curve_falls_from_its_scale_to_its_axis() -> None:
-    lines = output.curve([0, 50, 100], [4.0, 2.0, 2.0], 21, 3, ("0", "merges", "100"))
+    lines = charts.draw_curve([0, 50, 100], [4.0, 2.0, 2.0], 21, 3, ("0", "merges", "100"))
     assert len(lines) == 5
     assert [line[:9] for line in lines] == ["   4.00 ┤", "   3.00 ┤", "   2.00 ┤", "        └", "         "]
     heights = [sum(line[9 + column : 10 + column] not in ("", " ") for line in lines[:3]) for column in range(21)]
@@ -115,15 +115,15 @@ def test_a_curve_falls_from_its_scale_to_its_axis() -> None:
 
 def test_a_loss_that_is_not_finite_leaves_a_gap() -> None:
     nan, inf = float("nan"), float("inf")
-    assert output.sparkline([1.0, nan, inf, 3.0], 1.0, 3.0) == " ··█"
-    assert output.curve([0, 1, 2, 3, 4], [nan, 2.0, 1.0, inf, 2.0], 5, 1, ("", "", ""))[0] == "   2.00 ┤ █▁ █"
-    assert output.curve([0, 1], [nan, nan], 5, 1, ("", "", "")) == []
+    assert charts.draw_sparkline([1.0, nan, inf, 3.0], 1.0, 3.0) == " ··█"
+    assert charts.draw_curve([0, 1, 2, 3, 4], [nan, 2.0, 1.0, inf, 2.0], 5, 1, ("", "", ""))[0] == "   2.00 ┤ █▁ █"
+    assert charts.draw_curve([0, 1], [nan, nan], 5, 1, ("", "", "")) == []
 
 
 def test_a_curve_of_equal_values_is_level() -> None:
-    lines = output.curve([0, 10], [2.0, 2.0], 5, 2, ("0", "", "10"))
+    lines = charts.draw_curve([0, 10], [2.0, 2.0], 5, 2, ("0", "", "10"))
     assert [line[9:] for line in lines[:2]] == ["█████", "█████"]
-    assert output.curve([3.0], [7.0], 4, 1, ("", "", ""))[0].endswith("┤████")
+    assert charts.draw_curve([3.0], [7.0], 4, 1, ("", "", ""))[0].endswith("┤████")
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ import pytest
 
 import workbench as wb
 from tests.messages import assert_mentions
-from workbench.cli import live
+from workbench.cli import live_display
 from workbench.cli.main import main
 from workbench.config import ConfigError, from_toml, load, to_toml
 from workbench.config.length import NO_LIMIT, RunLength, RunProgress, Spent
@@ -66,7 +66,10 @@ def test_progress_counts_toward_the_nearest_limit(length, progress, expected_mer
 def test_the_terminal_shows_the_spent_tokens():
     progress = {"unit": "tokens", "done": 41_000, "total": 98_304}
     status = {"phase": "running", "merges": 28, "rounds": 67, "progress": progress, "elapsed_s": 9.0, "learners": []}
-    for text in (live.line(status), " ".join(line.text for line in live.heading(status))):
+    for text in (
+        live_display.describe_status(status),
+        " ".join(line.text for line in live_display.build_heading(status)),
+    ):
         assert "41,000 of 98,304 tokens" in text and "28" in text and "67" not in text
 
 

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.usefixtures("real_processes")
 @pytest.fixture
 def report(monkeypatch, tmp_path, capsys):
     def run(config):
-        monkeypatch.setattr(selftest, "selftest_config", lambda preset, sets: config)
+        monkeypatch.setattr(selftest, "build_selftest_config", lambda preset, sets: config)
         monkeypatch.setattr(selftest, "MEASURE_S", 1.0)
         code = main(["doctor", "--selftest", "--out", str(tmp_path), "--json"])
         return code, {entry["name"]: entry for entry in json.loads(capsys.readouterr().out)["checks"]}
@@ -37,7 +37,7 @@ def test_selftest_trains_kills_replays_and_measures(report, tmp_path):
 
 def test_a_single_tpu_chip_gets_one_learner_of_the_larger_model(host):  # noqa: F811
     host("tpu", 1)
-    config = selftest.selftest_config(None)
+    config = selftest.build_selftest_config(None)
     assert (config.learners, config.model.dtype, round(parameters_of(config.model) / 1e6)) == (1, "bf16", 48)
 
 

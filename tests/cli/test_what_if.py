@@ -15,7 +15,7 @@ from tests.cli.test_interrupted_runs import files_up_to
 from tests.messages import assert_mentions
 from workbench.analysis.compare.comparison import compare
 from workbench.cli.main import main
-from workbench.cli.what_if import _changed_again, all_moved
+from workbench.cli.what_if import _list_later_overrides, parse_moves
 from workbench.config import ConfigError
 from workbench.replay.what_if.result import RunWriter
 from workbench.tape import open_tape
@@ -57,7 +57,7 @@ def test_live_changes_of_what_is_asked_about_are_reported() -> None:
         }
 
     result: Any = FakeAnswer
-    assert list(_changed_again(result)) == ["merge = median"]
+    assert list(_list_later_overrides(result)) == ["merge = median"]
 
 
 def test_a_page_says_class_branch_and_what_was_drawn(
@@ -146,9 +146,9 @@ def test_a_question_without_a_change_says_so_and_compares(
 
 
 def test_move_flag_is_parsed_or_refused() -> None:
-    assert all_moved(["3=2.5"]) == {3: 2.5}
+    assert parse_moves(["3=2.5"]) == {3: 2.5}
     with pytest.raises(ConfigError, match="as in --move 1=2"):
-        all_moved(["x=2"])
+        parse_moves(["x=2"])
 
 
 @pytest.mark.slow

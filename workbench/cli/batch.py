@@ -1,4 +1,4 @@
-"""The ``workbench`` command at the priority of batch work, as a page starts it."""
+"""The ``workbench`` command at the lower priority of batch work, as the dashboard starts it."""
 
 import os
 import sys

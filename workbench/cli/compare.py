@@ -1,4 +1,4 @@
-"""Verb ``compare``."""
+"""Verb ``compare``. Its tables name the runs by ``letters``: A is the reference, B the second run, and so on."""
 
 from __future__ import annotations
 
@@ -7,12 +7,21 @@ import math
 from collections.abc import Iterator
 from itertools import chain
 from pathlib import Path
+from string import ascii_uppercase
 from typing import TYPE_CHECKING, Any
 
 from rich.text import Text
 
-from workbench.cli import options, output
-from workbench.cli.output import aligned
+from workbench.cli import options
+from workbench.cli.options import Parser
+from workbench.cli.output import (
+    bold,
+    dim,
+    draw_table,
+    print_result,
+    render_finding,
+    spread_indices,
+)
 from workbench.config.keys import as_typed
 from workbench.errors import ConfigError
 from workbench.utils import formatting
@@ -37,9 +46,11 @@ AXES = {
 }
 """Axes for the losses, in words."""
 POINTS_MAX = 12
+"""Most points of the axis that are shown."""
 VALUE_MAX = 28
-"""Most points of the axis, and longest setting [characters], that are shown."""
+"""Longest value of a setting that is shown [characters]."""
 COVERAGE = ("unread_share", "repeated_share")
+"""Final figures that say how well a run covered its training set."""
 HELD = {
     "tokens": "tokens processed",
     "joint_batch": "global batch [tokens]",
@@ -47,9 +58,10 @@ HELD = {
     "time_s": "training time [s]",
     "yardstick": "validation set",
 }
+"""Quantities that should be equal for runs to be comparable, in words."""
 
 
-def add_compare(parser: options.Parser) -> None:
+def add_compare(parser: Parser) -> None:
     parser.flag("runs RUN", "folders of 2 to 26 runs", Path, nargs="+")
     parser.flag("--axis AXIS", f"horizontal axis of the losses: {', '.join(AXES)}", tuple(AXES), "tokens_processed")
     parser.flag("--reach LOSS,…", "show what each run needed to reach these losses")
@@ -63,10 +75,9 @@ def run_compare(arguments: argparse.Namespace) -> int:
     what-if and its parent) are compared event by event, others merge by merge.
     With --json `first_divergence` is null if nothing differs.
     """
-    reach = options.numbers_in(arguments.reach, "--reach 2.0,1.8")
+    reach = options.parse_numbers(arguments.reach, "--reach 2.0,1.8")
     if len(arguments.runs) < 2:
-        only = typed(arguments.runs[0])
-        raise ConfigError(f"compare needs at least two runs; type workbench compare {only} RUN")
+        raise ConfigError(f"compare needs at least two runs; type workbench compare {typed(arguments.runs[0])} RUN")
 
     from workbench.analysis.compare.comparison import compare
     from workbench.views.cards import names_of
@@ -74,225 +85,244 @@ def run_compare(arguments: argparse.Namespace) -> int:
 
     comparison = compare(*arguments.runs, axis=arguments.axis, reach=reach)
     finding = report_with_effect(comparison, names_of(comparison, comparison.labels, as_data=arguments.json))
-    lines = chain(output.finding_lines(finding), render_comparison(comparison))
-    output.print_result(arguments.json, comparison.to_json() | {"finding": finding.to_json()}, lines)
+    lines = chain(render_finding(finding), render_comparison(comparison))
+    print_result(arguments.json, comparison.to_json() | {"finding": finding.to_json()}, lines)
     return 0
 
 
 def render_comparison(comparison: Comparison) -> Iterator[Any]:
-    """Yield the comparison, in which runs are named by letters."""
-    letters = [chr(ord("A") + number) for number in range(len(comparison.labels))]
-    heads = ("", *(f">{letter}" for letter in letters))
-    yield from _runs(comparison, letters)
+    """Yield the tables of a comparison."""
+    letters = ascii_uppercase[: len(comparison.labels)]
+    heads = _build_heads("", letters)
+    yield from _render_runs(comparison, letters)
     yield ""
-    yield from _settings(comparison, letters)
+    yield from _render_settings(comparison, letters)
+
     yield ""
     verdicts = {True: "equal", False: "differs", None: "unknown"}
-    rows = [(HELD[name], verdicts[row["equal"]], *map(_held, row["values"])) for name, row in comparison.held.items()]
-    yield aligned("comparability", ("", *heads), rows)
+    rows = [
+        (HELD[name], verdicts[row["equal"]], *map(_format_held_value, row["values"]))
+        for name, row in comparison.held.items()
+    ]
+    yield draw_table("comparability", ("", *heads), rows)
     yield ""
-    yield from _divergences(comparison, letters)
+    yield from _render_divergences(comparison, letters)
+
     yield ""
-    final_rows = [comparison_row(comparison, name) for name in _list_shown_figures(comparison)]
-    yield aligned("at the end (difference to A)", heads, final_rows)
-    yield from _validation_sets(comparison, letters)
-    yield from _task_scores(comparison, letters)
-    for row in comparison.reached:
+    final_rows = [comparison_row(comparison, name) for name in _list_shown_figures(comparison, "epochs", *COVERAGE)]
+    yield draw_table("at the end (difference to A)", heads, final_rows)
+    yield from _render_validation_sets(comparison, letters)
+    yield from _render_task_scores(comparison, letters)
+
+    for target in comparison.reached:
+        rows = [_format_target_costs(axis, brackets) for axis, brackets in target["brackets"].items()]
         yield ""
-        yield aligned(
-            f"to reach {row['loss']:g} nats (range between two evaluations)",
-            heads,
-            [
-                (AXES[name], *(_bracket(name, bracket) for bracket in brackets))
-                for name, brackets in row["brackets"].items()
-            ],
-        )
-    if any(row["n"] > 1 for row in comparison.groups):
+        yield draw_table(f"to reach {target['loss']:g} nats (range between two evaluations)", heads, rows)
+    if any(group["n"] > 1 for group in comparison.groups):
         yield ""
-        yield from _groups(comparison, letters)
+        yield from _render_seed_groups(comparison, letters)
     yield ""
-    yield from _losses(comparison, letters)
+    yield from _render_losses(comparison, letters)
 
 
-def _runs(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
-    """Yield a line for each run, with its parent."""
-    names = dict(zip(comparison.labels, letters, strict=True))
+def _build_heads(first: str, letters: str) -> list[str]:
+    """Return the heads of a table that has a column of numbers for each run."""
+    return [first, *(f">{letter}" for letter in letters)]
+
+
+def _render_runs(comparison: Comparison, letters: str) -> Iterator[Text]:
+    """Yield a line for each run, with its parent if it is a what-if."""
+    letter_by_label = dict(zip(comparison.labels, letters, strict=True))
     for letter, run in zip(letters, comparison.runs, strict=True):
         line = Text.assemble((f"{letter}  {run['label']}", "bold"))
-        if run["parent"]:
-            at = f" from event {run['branch_event']}" if run["branch_event"] is not None else ""
-            line.append(f"  what-if ({run['class']}) of {names.get(run['parent'], run['parent'])}{at}", style="dim")
+        if parent := run["parent"]:
+            origin = f"  what-if ({run['class']}) of {letter_by_label.get(parent, parent)}"
+            if run["branch_event"] is not None:
+                origin += f" from event {run['branch_event']}"
+            line.append(origin, style="dim")
         yield line
 
 
-def _settings(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
+def _render_settings(comparison: Comparison, letters: str) -> Iterator[Any]:
     from workbench.analysis.compare.divergence import setting_title
-
-    for number in comparison.unknown:
-        yield Text(f"settings of {letters[number]} are unknown: it was imported from the logs of another trainer")
-    if comparison.settings:
-        rows = [(setting_title(key), *_setting_texts(key, values)) for key, values in comparison.settings.items()]
-        yield aligned("settings that differ", ("", *letters), rows)
-    elif len(letters) - len(comparison.unknown) > 1:
-        yield "no setting differs" + (" among the others" if comparison.unknown else "")
-
-
-def _setting_texts(key: str, values: list[Any]) -> list[str]:
     from workbench.analysis.compare.injected_faults import is_fault_key
     from workbench.views.fault_text import contrast_faults
 
-    if is_fault_key(key):
-        return contrast_faults(key, values)
-    return [_setting(as_typed(key, value)) for value in values]
+    for run in comparison.unknown:
+        yield Text(f"settings of {letters[run]} are unknown: it was imported from the logs of another trainer")
+
+    rows = []
+    for key, values in comparison.settings.items():
+        if is_fault_key(key):
+            cells = contrast_faults(key, values)
+        else:
+            cells = [_format_setting(as_typed(key, value)) for value in values]
+        rows.append((setting_title(key), *cells))
+
+    if rows:
+        yield draw_table("settings that differ", ("", *letters), rows)
+    elif not comparison.unknown:
+        yield "no setting differs"
+    elif len(letters) - len(comparison.unknown) > 1:
+        yield "no setting differs among the others"
 
 
-def _setting(value: Any) -> str:
+def _format_setting(value: Any) -> str:
     if value is None:
         return "–"
-    text = ", ".join(map(str, value)) if isinstance(value, list) else str(value)
-    text = " ".join(text.split()) or "none"
-    return text if len(text) <= VALUE_MAX else f"{text[: VALUE_MAX - 1]}…"
+    if isinstance(value, list):
+        value = ", ".join(map(str, value))
+    text = " ".join(str(value).split())
+    if len(text) > VALUE_MAX:
+        return f"{text[: VALUE_MAX - 1]}…"
+    return text or "none"
 
 
-def _held(value: Any) -> str:
+def _format_held_value(value: Any) -> str:
     if value is None:
         return "unknown"
-    return value[:8] if isinstance(value, str) else formatting.number(value)
+    if isinstance(value, str):  # the digest of a validation set
+        return value[:8]
+    return formatting.number(value)
 
 
-def _list_shown_figures(comparison: Comparison) -> list[str]:
-    """Return the names of the final figures, without those on the training set that no run has."""
-    optional = ("epochs", *COVERAGE)
+def _list_shown_figures(comparison: Comparison, *optional: str) -> list[str]:
+    """Return the names of the final figures, without the ``optional`` ones that no run has."""
     unknown = [name for name in optional if all(run.get(name) is None for run in comparison.figures)]
     return [name for name in comparison.differences if name not in unknown]
 
 
-def _divergences(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
-    for letter, divergence, why in zip(
-        letters[1:], comparison.divergences[1:], comparison.incomparable[1:], strict=True
-    ):
-        if why:
-            yield Text(f"first divergence of {letter} from A is unknown: {why}")
+def _render_divergences(comparison: Comparison, letters: str) -> Iterator[Any]:
+    """Yield for each run after the reference the first event at which it differs from that."""
+    for run, letter in enumerate(letters[1:], start=1):
+        divergence = comparison.divergences[run]
+        if reason := comparison.incomparable[run]:
+            yield Text(f"first divergence of {letter} from A is unknown: {reason}")
         elif divergence is None:
             yield f"{letter} is identical to A: no training input or merge differs"
         else:
             basis = "event by event" if divergence.basis == "programs" else "merge by merge"
             yield Text(f"first divergence of {letter} from A ({basis}): {divergence.text(('A', letter))}")
     if any(comparison.divergences):
-        yield Text("times count from the start of training", style="dim")
+        yield dim("times count from the start of training")
 
 
-def _bracket(axis: str, bracket: Any) -> str:
-    return formatting.between(bracket, "{:.2f}".format if axis == "time_s" else formatting.count)
+def _format_target_costs(axis: str, brackets: list[Any]) -> tuple[str, ...]:
+    """Return the row of one axis in the table of a target loss, given each run's lower and upper bound."""
+    format_cost = "{:.2f}".format if axis == "time_s" else formatting.count
+    return AXES[axis], *(formatting.between(bracket, format_cost) for bracket in brackets)
 
 
-def _validation_sets(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
-    """Yield the validation sets of the runs, and losses that cannot be compared."""
-    first = comparison.validation_sets[0]
-    yield Text(f"losses of A were measured on {tape_text.validation_set_text(first)}", style="dim")
-    for letter, label, other in zip(letters[1:], comparison.labels[1:], comparison.validation_sets[1:], strict=True):
-        if other is None or first is None or other["digest"] != first["digest"]:
-            yield Text(
-                f"losses of {letter} are not comparable with those of A: {tape_text.validation_set_text(other)}",
-                style="bold",
-            )
-            if other is not None and first is not None and other["sequences"] and first["sequences"]:
-                line = f"workbench evaluate {typed(label)} --like {typed(comparison.labels[0])}"
-                yield Text(f"to use the same validation set: {line}", style="dim")
+def _render_validation_sets(comparison: Comparison, letters: str) -> Iterator[Text]:
+    """Yield the validation set of the reference, and a warning for each run that has another one."""
+    reference, *others = comparison.validation_sets
+    yield dim(f"losses of A were measured on {tape_text.validation_set_text(reference)}")
+    for run, other in enumerate(others, start=1):
+        if other and reference and other["digest"] == reference["digest"]:
+            continue
+        yield bold(
+            f"losses of {letters[run]} are not comparable with those of A: {tape_text.validation_set_text(other)}"
+        )
+        if other and reference and other["sequences"] and reference["sequences"]:
+            command = f"workbench evaluate {typed(comparison.labels[run])} --like {typed(comparison.labels[0])}"
+            yield dim(f"to use the same validation set: {command}")
 
 
-def _task_scores(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
+def _render_task_scores(comparison: Comparison, letters: str) -> Iterator[Any]:
     """Yield the task scores if any run has some, and below them their warnings."""
     if not comparison.task_scores:
         return
     rows = []
     warnings = []
     for name, metric in comparison.task_scores.items():
-        cells = [describe_compared(score) for score in metric["runs"]]
-        rows.append((formatting.printable(name_metric(name, metric["better"])), *(lines[0] for lines in cells)))
-        for letter, lines in zip(letters, cells, strict=True):
-            warnings += [f"{name} of {letter} is {line}" for line in lines[1:]]
+        row = [formatting.printable(name_metric(name, metric["better"]))]
+        for letter, score in zip(letters, metric["runs"], strict=True):
+            cell, *remarks = describe_compared(score)
+            row.append(cell)
+            warnings += [bold(formatting.printable(f"{name} of {letter} is {remark}")) for remark in remarks]
+        rows.append(row)
     yield ""
-    yield aligned("task scores (difference to A)", ("", *(f">{letter}" for letter in letters)), rows)
-    yield from (Text(formatting.printable(warning), style="bold") for warning in warnings)
-    yield Text(STDERR_NOTE, style="dim")
+    yield draw_table("task scores (difference to A)", _build_heads("", letters), rows)
+    yield from warnings
+    yield dim(STDERR_NOTE)
 
 
-def _groups(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
-    """Yield intervals over runs that differ only in their seed."""
-    first = comparison.groups[0]
-    names = ["".join(letters[i] for i in row["runs"]) for row in comparison.groups]
-    heads = [f">{name} (n = {row['n']})" for name, row in zip(names, comparison.groups, strict=True)]
-    rows = [
-        (
-            quantity(name).title(comparison.unit),
-            *(_cell(name, row["figures"][name], row is first) for row in comparison.groups),
-        )
-        for name in comparison.differences
-        if name not in COVERAGE or name in _list_shown_figures(comparison)
-    ]
-    title = f"mean over seeds, {first['level']:.0%} t-interval [difference to {names[0]}]"
-    yield aligned(title, ("", *heads), rows)
-    methods = {row["method"] for row in comparison.groups} - {"none"}
+def _render_seed_groups(comparison: Comparison, letters: str) -> Iterator[Any]:
+    """Yield means and intervals over the runs that differ only in their seed."""
+    groups = comparison.groups
+    reference = groups[0]
+
+    def name_runs(runs: list[int], separator: str = "") -> str:
+        return separator.join(letters[run] for run in runs)
+
+    heads = [f">{name_runs(group['runs'])} (n = {group['n']})" for group in groups]
+    rows = []
+    for name in _list_shown_figures(comparison, *COVERAGE):
+        cells = [_format_group_figure(name, group["figures"][name], group is reference) for group in groups]
+        rows.append((quantity(name).title(comparison.unit), *cells))
+    title = f"mean over seeds, {reference['level']:.0%} t-interval [difference to {name_runs(reference['runs'])}]"
+    yield draw_table(title, ("", *heads), rows)
+
+    methods = {group["method"] for group in groups} - {"none"}
     if methods:
-        yield Text(f"differences: {' and '.join(sorted(methods))}", style="dim")
-    for runs, why in (
-        (comparison.copies, "exact copy of another run, counted once"),
-        (comparison.repeats, "same settings and seed as an earlier run, so not an extra seed"),
-    ):
-        if runs:
-            yield Text(f"{why}: {', '.join(letters[i] for i in runs)}", style="dim")
+        yield dim(f"differences: {' and '.join(sorted(methods))}")
+    if comparison.copies:
+        yield dim(f"exact copy of another run, counted once: {name_runs(comparison.copies, ', ')}")
+    if comparison.repeats:
+        yield dim(
+            f"same settings and seed as an earlier run, so not an extra seed: {name_runs(comparison.repeats, ', ')}"
+        )
 
 
-def _cell(name: str, stats: GroupFigure, first: bool) -> str:
-    if stats["mean"] is None:
+def _format_group_figure(name: str, figure: GroupFigure, is_reference: bool) -> str:
+    if figure["mean"] is None:
         return "none"
-    text = _interval(name, stats)
-    return text if first or stats["difference"] is None else f"{text} [{_interval(name, stats['difference'], '+')}]"
+    text = _format_interval(name, figure)
+    if is_reference or figure["difference"] is None:
+        return text
+    return f"{text} [{_format_interval(name, figure['difference'], sign='+')}]"
 
 
-def _interval(name: str, interval: MeanWithInterval, sign: str = "") -> str:
+def _format_interval(name: str, interval: MeanWithInterval, sign: str = "") -> str:
     spec = quantity(name).spec
     mean = interval["mean"]
     high = interval["high"]
-    middle = figure_text(mean, sign + spec)
+    mean_text = figure_text(mean, sign + spec)
     if mean is None or high is None or interval["low"] is None:
-        return middle
-    return f"{middle} ± {figure_text(high - mean, spec)}"
+        return mean_text
+    return f"{mean_text} ± {figure_text(high - mean, spec)}"
 
 
-def _losses(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
+def _render_losses(comparison: Comparison, letters: str) -> Iterator[Any]:
     """Yield the losses at common points of the axis."""
-    points = comparison.curves[comparison.axis].values
+    axis = comparison.axis
+    curves = comparison.curves
+    points = curves[axis].values
     if not len(points):
-        yield Text(
-            f"no losses to compare: a run has no evaluation, or the runs do not overlap in {AXES[comparison.axis]}"
-        )
+        yield Text(f"no losses to compare: a run has no evaluation, or the runs do not overlap in {AXES[axis]}")
         return
-    loss = comparison.curves["loss"].values
-    decisive = comparison.curves["told"].values
-    measured = (comparison.curves["least"] == comparison.curves["most"]).values
-    shared = comparison.curves["shared"].values
-    difference = comparison.curves["difference"].values
 
     def format_loss(run: int, point: int) -> str:
-        if shared[run, point]:
-            return "as A"
-        text = f"{'' if measured[run, point] else '~'}{loss[run, point]:.4f}"
-        if not run or math.isnan(difference[run, point]):
-            return text
-        return f"{text} ({difference[run, point]:+.4f})" if decisive[run, point] else f"{text} (~)"
+        def read(name: str) -> Any:
+            return curves[name].values[run, point]
 
-    rows = [
-        (
-            formatting.count(int(points[i])) if comparison.axis != "time_s" else f"{points[i]:.2f}",
-            *(format_loss(run, i) for run in range(len(letters))),
-        )
-        for i in output.spread_out(len(points), POINTS_MAX)
-    ]
-    heads = (f">{AXES[comparison.axis]}", *(f">{letter}" for letter in letters))
-    yield aligned("validation loss [nats] (difference to A)", heads, rows)
+        if read("shared"):
+            return "as A"
+        text = f"{read('loss'):.4f}"
+        if read("least") != read("most"):  # the point lies between two evaluations
+            text = f"~{text}"
+        if run == 0 or math.isnan(read("difference")):
+            return text
+        if not read("told"):  # the error of the interpolation could explain the difference
+            return f"{text} (~)"
+        return f"{text} ({read('difference'):+.4f})"
+
+    rows = []
+    for point in spread_indices(len(points), POINTS_MAX):
+        position = f"{points[point]:.2f}" if axis == "time_s" else formatting.count(int(points[point]))
+        rows.append((position, *(format_loss(run, point) for run in range(len(letters)))))
+    yield draw_table("validation loss [nats] (difference to A)", _build_heads(f">{AXES[axis]}", letters), rows)
     if any("~" in cell for row in rows for cell in row):
-        yield Text("~: interpolated; (~): evaluations are too sparse to resolve a difference", style="dim")
-    if len(points) > len(rows):
-        yield f"not shown: {len(points) - len(rows):,} points between these (--json has all)"
+        yield dim("~: interpolated; (~): evaluations are too sparse to resolve a difference")
+    if len(points) > POINTS_MAX:
+        yield f"not shown: {len(points) - POINTS_MAX:,} points between these (--json has all)"

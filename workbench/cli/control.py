@@ -7,7 +7,12 @@ from collections.abc import Mapping
 from inspect import signature
 from typing import TYPE_CHECKING, Any, cast
 
-from workbench.cli import options, output
+from workbench.cli import options
+from workbench.cli.options import Parser
+from workbench.cli.output import (
+    console,
+    print_result,
+)
 from workbench.errors import ConfigError
 from workbench.utils.formatting import plural
 
@@ -55,7 +60,7 @@ FLAGS = {
 """Flags by the argument of `Run` that they stand for, as arguments of `Parser.flag`."""
 
 
-def add_control(parser: options.Parser) -> None:
+def add_control(parser: Parser) -> None:
     parser.shared("run")
     parser.flag("action ACTION", "one of the above", ACTIONS)
     parser.flag("what TARGET | KEY=VALUE", "target of the action, or the settings to change", nargs="*")
@@ -103,23 +108,112 @@ def run_control(arguments: argparse.Namespace) -> int:
     no default duration lasts until heal, unless you give --for. The tape records
     the start and the end of every fault.
     """
-    from workbench.cli import live
+    from workbench.cli.live_display import render_status
     from workbench.engine.launch import attach
 
-    answer = act(attach(arguments.run), arguments)
+    answer = perform_action(attach(arguments.run), arguments)
     if arguments.action == "status":
         status = cast("RunStatus", answer)
-        parts: list[Any] = [live.render_status(status, output.console().width, len(status["learners"]) + 16)]
+        parts: list[Any] = [render_status(status, console().width, height=len(status["learners"]) + 16)]
     else:
-        parts = [_confirm_action(answer)]
-        parts += _describe_default_duration(arguments)
-        parts += [f"start it, on any machine, with its key: {line}" for line in answer.get("start", [])]
-    output.print_result(arguments.json, answer, parts)
+        parts = [_confirm_action(answer), *_describe_default_duration(arguments)]
+        parts += [f"start it, on any machine, with its key: {command}" for command in answer.get("start", [])]
+    print_result(arguments.json, answer, parts)
     return 0
 
 
+def perform_action(run: Run, arguments: argparse.Namespace) -> Mapping[str, Any]:
+    """Call the method of ``run`` that has the action's name, and return the answer as ``--json`` prints it."""
+    action = arguments.action
+    words = arguments.what
+    flags = read_action_flags(arguments)
+    if action in ("status", "stop") and words:
+        raise ConfigError(f"{action} takes no {words[0]!r} (see workbench control --help)")
+    if action == "status":
+        return run.status()
+    if action == "stop":
+        run.stop()
+        return {"done": "stop", "run": str(run.path)}
+    if action == "set":
+        return {"done": "set", "revision": run.set(settings_of(words), who=arguments.who)}
+
+    if action in ("add", "remove", "release"):
+        flags["who"] = arguments.who
+    if action == "add":
+        if words:
+            raise ConfigError(f"add takes no {words[0]!r}: new learners get the next free ids (--count N)")
+        return describe_added_learners(run, run.add(**flags))
+
+    target = parse_target(words, action)
+    reply = getattr(run, action)(target, **flags)
+    answer = {"done": action, "target": target}
+    if action == "heal":
+        answer["ended"] = reply
+    elif action == "poison":
+        answer["kind"] = flags.get("kind", POISON_KIND)
+    return answer
+
+
+def describe_added_learners(run: Run, learners: list[int]) -> dict[str, Any]:
+    """Return the answer to ``add``: the new learners, and the commands that start them if they are standalone."""
+    from workbench.engine.remote.auth import joining_line, read_listening
+
+    answer = {"done": "add", "learners": learners}
+    listening = read_listening(run.path)
+    if listening is None or listening.on:  # the supervisor or Ray starts them
+        return answer
+    status = run.status()
+    mirror = status.get("mirror")
+    url = mirror["url"] if mirror else ""
+    return answer | {"start": [joining_line(listening, status["address"], learner, url) for learner in learners]}
+
+
+def read_action_flags(arguments: argparse.Namespace) -> dict[str, Any]:
+    """Return the flags that were given, as arguments of the action's method of `Run`; refuse those that it lacks."""
+    from workbench.engine.run import Run
+
+    spellings = {name: usage.split()[0] for name, (usage, _, _) in FLAGS.items()} | {"persistent": "--persistent"}
+    parameters = signature(getattr(Run, arguments.action)).parameters
+    flags = options.omit_none(**{name: getattr(arguments, name) for name in spellings})
+    for name in flags:
+        if name not in parameters:
+            allowed = ", ".join(spellings[parameter] for parameter in parameters if parameter in spellings)
+            raise ConfigError(
+                f"{arguments.action} takes no {spellings[name]}; allowed: {allowed or 'no flags of its own'}"
+            )
+    return flags
+
+
+def parse_target(words: list[str], action: str) -> int | str:
+    """Return the number of the learner that the words after an action name, or "syncer"."""
+    if words == ["syncer"]:
+        return "syncer"
+    text = " ".join(words)
+    number = text.removeprefix("L")
+    if number.isascii() and number.isdigit():
+        return int(number)
+    raise ConfigError(f"{action} {text or '(nothing)'}: give one target, a learner (2 or L2) or syncer")
+
+
+def settings_of(words: list[str]) -> dict[str, Any]:
+    """Parse the ``KEY=VALUE`` words of the action ``set``; refuse a setting that is not live."""
+    from workbench.config.aliases import each_setting, known_key
+    from workbench.config.typed_settings import TYPED, parse_sets
+    from workbench.protocol.settings import require_live
+
+    example = "give KEY=VALUE, for example grace_gamma=0.5"
+    if not words:
+        raise ConfigError(f"set (nothing): {example}")
+    for word in each_setting(words, TYPED):
+        key, equals, _ = word.partition("=")
+        if not equals:
+            raise ConfigError(f"set {word} has no value; {example}")
+        require_live(known_key(key.strip(), TYPED))
+    return parse_sets(words)
+
+
 def _confirm_action(answer: Mapping[str, Any]) -> str:
-    """Return the line that confirms an action, such as "kill L2: done", given the result of `act`."""
+    """Return the line that confirms an action, such as "kill L2: done", given the result of `perform_action`."""
     action = answer["done"]
     target = answer.get("target")
     if isinstance(target, int):
@@ -147,90 +241,7 @@ def _describe_default_duration(arguments: argparse.Namespace) -> list[str]:
     return []
 
 
-def act(run: Run, arguments: argparse.Namespace) -> Mapping[str, Any]:
-    action = arguments.action
-    words = arguments.what
-    given = flags_of(arguments)
-    if action in ("status", "stop") and words:
-        raise ConfigError(f"{action} takes no {words[0]!r} (see workbench control --help)")
-    if action == "status":
-        return run.status()
-    if action == "stop":
-        run.stop()
-        return {"done": "stop", "run": str(run.path)}
-    if action == "set":
-        return {"done": "set", "revision": run.set(settings_of(words), who=arguments.who)}
-    given |= {"who": arguments.who} if action in ("add", "remove", "release") else {}
-    if action == "add":
-        if words:
-            raise ConfigError(f"add takes no {words[0]!r}: new learners get the next free ids (--count N)")
-        return added(run, run.add(**given))
-    target = target_of(words, action)
-    reply = getattr(run, action)(target, **given)
-    done = {"done": action, "target": target}
-    if action == "heal":
-        return done | {"ended": reply}
-    return done | ({"kind": given.get("kind", POISON_KIND)} if action == "poison" else {})
-
-
-def added(run: Run, learners: list[int]) -> dict[str, Any]:
-    """Return the result of an addition: the new learners, and the lines that start them if they are standalone."""
-    from workbench.engine.remote.auth import joining_line, read_listening
-
-    done = {"done": "add", "learners": learners}
-    listening = read_listening(run.path)
-    if listening is None or listening.on:
-        return done
-    status = run.status()
-    mirror = status.get("mirror")
-    url = mirror["url"] if mirror else ""
-    return done | {"start": [joining_line(listening, status["address"], m, url) for m in learners]}
-
-
-def flags_of(arguments: argparse.Namespace) -> dict[str, Any]:
-    """Return the flags that were given; refuse those that `Run` does not take for the action."""
-    from workbench.engine.run import Run
-
-    method = getattr(Run, arguments.action, None)
-    known = [name for name in (signature(method).parameters if method else ()) if name in (*FLAGS, "persistent")]
-    given = {name: value for name in (*FLAGS, "persistent") if (value := getattr(arguments, name)) is not None}
-    for name in given:
-        if name not in known:
-            allowed = ", ".join(map(_flag, known)) or "no flags of its own"
-            raise ConfigError(f"{arguments.action} takes no {_flag(name)}; allowed: {allowed}")
-    return given
-
-
-def _flag(name: str) -> str:
-    return FLAGS[name][0].partition(" ")[0] if name in FLAGS else f"--{name}"
-
-
-def target_of(words: list[str], action: str) -> int | str:
-    if words == ["syncer"]:
-        return "syncer"
-    number = words[0].removeprefix("L") if len(words) == 1 else ""
-    if number.isascii() and number.isdigit():
-        return int(number)
-    raise ConfigError(f"{action} {' '.join(words) or '(nothing)'}: give one target, a learner (2 or L2) or syncer")
-
-
-def settings_of(words: list[str]) -> dict[str, Any]:
-    from workbench.config.aliases import each_setting, known_key
-    from workbench.config.typed_settings import TYPED, parse_sets
-    from workbench.protocol.settings import require_live
-
-    example = "give KEY=VALUE, for example grace_gamma=0.5"
-    if not words:
-        raise ConfigError(f"set (nothing): {example}")
-    for word in each_setting(words, TYPED):
-        key, equals, _ = word.partition("=")
-        if not equals:
-            raise ConfigError(f"set {word} has no value; {example}")
-        require_live(known_key(key.strip(), TYPED))
-    return parse_sets(words)
-
-
-def add_checkpoint(parser: options.Parser) -> None:
+def add_checkpoint(parser: Parser) -> None:
     parser.shared("run")
 
 
@@ -246,8 +257,8 @@ def run_checkpoint(arguments: argparse.Namespace) -> int:
     run = attach(arguments.run)
     number = run.checkpoint(who="cli")
     path = run.folder.checkpoints / str(number)
-    data = {"run": str(run.path), "snapshot": number, "path": str(path)}
-    output.print_result(arguments.json, data, [f"checkpoint {number} of {run.path} saved to {path}"])
+    data = {"run": run.path, "snapshot": number, "path": path}
+    print_result(arguments.json, data, [f"checkpoint {number} of {run.path} saved to {path}"])
     return 0
 
 
@@ -255,7 +266,7 @@ add_snapshot = add_checkpoint
 run_snapshot = run_checkpoint
 
 
-def add_stop(parser: options.Parser) -> None:
+def add_stop(parser: Parser) -> None:
     parser.shared("run")
 
 
@@ -266,6 +277,8 @@ def run_stop(arguments: argparse.Namespace) -> int:
     run = attach(arguments.run)
     run.stop()
     code, line = run.outcome()
-    ended = f"{run.path} has ended" + (f": {line}" if line else "")
-    output.print_result(arguments.json, {"run": str(run.path), "code": code, "line": line}, [ended])
+    message = f"{run.path} has ended"
+    if line:
+        message += f": {line}"
+    print_result(arguments.json, {"run": run.path, "code": code, "line": line}, [message])
     return code

@@ -1,6 +1,6 @@
-"""Declared ranges of the dependencies, the installed packages outside them, and the commands that mend those.
+"""Declared ranges of the dependencies, the installed packages outside them, and the command that repairs those.
 
-It imports none of the packages that it judges but `packaging`.
+Of the packages that it checks it imports only `packaging`, so it works while the others are broken.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from workbench.host.accelerators import cuda_conflicts, cuda_version
 from workbench.host.plugins import JAX_EXTRAS, mismatched_plugins, overwritten_libraries, surplus_packages
 
 CHECKOUT = Path(__file__).parents[2]
-"""Folder above the package; only in a checkout it has our pyproject.toml."""
+"""Folder above the package. Only in a checkout does it have the workbench's pyproject.toml."""
 TIED = (
     {"jax", "jaxlib", "flax", "optax", "orbax-checkpoint", *JAX_EXTRAS},
     {"numpy", "numba", "llvmlite"},
@@ -30,17 +30,16 @@ TIED = (
 """Packages that limit each other's versions. pip minds the limits only of those that a command names."""
 
 
-def declared() -> dict[str, Requirement]:
+def read_requirements() -> dict[str, Requirement]:
     """Return the dependencies by canonical name, without those of extras."""
-    requirements = map(Requirement, _declared_lines())
     return {
         canonicalize_name(requirement.name): requirement
-        for requirement in requirements
+        for requirement in map(Requirement, _read_requirement_lines())
         if requirement.marker is None or requirement.marker.evaluate({"extra": ""})
     }
 
 
-def _declared_lines() -> list[str]:
+def _read_requirement_lines() -> list[str]:
     path = CHECKOUT / "pyproject.toml"
     if path.is_file():  # the metadata of an editable install stay as they were before a git pull
         project = tomllib.loads(path.read_text(encoding="utf-8")).get("project", {})
@@ -56,10 +55,10 @@ def installed_version(name: str) -> str | None:
         return None
 
 
-def unmet() -> dict[str, str]:
+def find_unmet_dependencies() -> dict[str, str]:
     """Return the problem of each dependency that is missing or outside its range, and of JAX's plugins, by name."""
     problems = {}
-    for name, requirement in declared().items():
+    for name, requirement in read_requirements().items():
         version = installed_version(name)
         if version is None:
             problems[name] = "the package is not installed"
@@ -68,49 +67,56 @@ def unmet() -> dict[str, str]:
     return problems | mismatched_plugins() | cuda_conflicts()
 
 
-def mend_command() -> str:
-    """Return the shell command that installs the unmet dependencies; if there are none, all of them anew.
+def build_repair_command() -> str:
+    """Return the shell command that installs the unmet dependencies, or reinstalls all if none is unmet.
 
     It leaves at most one CUDA plugin.
     """
-    names = set(unmet())
+    unmet = set(find_unmet_dependencies())
     cuda = cuda_version()
     surplus = surplus_packages(cuda)
     extras = {extra for plugin, extra in JAX_EXTRAS.items() if installed_version(plugin) and plugin not in surplus}
-    if not names:
-        return _shell_command([_install_arguments(declared(), extras, "--force-reinstall")])
+    if not unmet:
+        return _join_pip_calls([_build_install_call(read_requirements(), extras, "--force-reinstall")])
     if not surplus:
-        return _shell_command([_install_arguments(names, extras)])
+        return _join_pip_calls([_build_install_call(unmet, extras)])
+
     calls = [["uninstall", *surplus]]
     if libraries := overwritten_libraries(cuda):
         calls.append(["install", "--force-reinstall", "--no-deps", *libraries])
-    calls.append(_install_arguments(names | {"jax"}, extras | {f"cuda{cuda}"}))
-    return _shell_command(calls)
+    calls.append(_build_install_call(unmet | {"jax"}, extras | {f"cuda{cuda}"}))
+    return _join_pip_calls(calls)
 
 
-def _install_arguments(packages: Collection[str], jax_extras: set[str], *flags: str) -> list[str]:
+def _build_install_call(packages: Collection[str], jax_extras: set[str], *flags: str) -> list[str]:
     """Return pip's arguments that install some dependencies, and those that are tied to them."""
     names = set(packages)
     for group in TIED:
         if names & group:
             names |= group
-    requirements = declared()
+
+    requirements = read_requirements()
     requirements["jax"].extras |= jax_extras
-    words = ["--upgrade", *flags, *(str(requirement) for name, requirement in requirements.items() if name in names)]
+    words = ["install", "--upgrade", *flags]
+    words += [str(requirement) for name, requirement in requirements.items() if name in names]
     lock = CHECKOUT / "requirements.lock"
     if Path(sys.prefix) == CHECKOUT / ".venv" and lock.is_file():  # make's environment
         words += ["--constraint", str(lock)]
-    return ["install", *words]
+    return words
 
 
-def _shell_command(calls: list[list[str]]) -> str:
-    """Return the command that makes some calls of pip in this interpreter's environment; those of uv have no pip."""
+def _join_pip_calls(calls: list[list[str]]) -> str:
+    """Return one shell command that makes these calls of pip in this interpreter's environment."""
     has_pip = importlib.util.find_spec("pip") is not None
-    if not has_pip and shutil.which("uv"):
-        commands = [["uv", "pip", verb, "--python", sys.executable, *words] for verb, *words in calls]
-    else:
-        commands = [] if has_pip else [[sys.executable, "-m", "ensurepip"]]
-        for verb, *words in calls:
-            flags = ["--yes"] if verb == "uninstall" else []
-            commands.append([sys.executable, "-m", "pip", verb, *flags, *words])
+    uses_uv = not has_pip and shutil.which("uv")  # an environment that uv has made has no pip
+    commands = []
+    if not has_pip and not uses_uv:
+        commands.append([sys.executable, "-m", "ensurepip"])
+    for verb, *words in calls:
+        if uses_uv:
+            commands.append(["uv", "pip", verb, "--python", sys.executable, *words])
+            continue
+        if verb == "uninstall":
+            words.insert(0, "--yes")
+        commands.append([sys.executable, "-m", "pip", verb, *words])
     return " && ".join(map(shlex.join, commands))

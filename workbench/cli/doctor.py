@@ -1,11 +1,12 @@
-"""Verbs ``doctor`` and ``bench``: problems of this machine, and its speed."""
+"""Verb ``doctor``: the problems of this machine, and the commands that solve them.
+
+It has to work on a broken machine, so each check reports its own error, and JAX is first loaded in another process.
+"""
 
 from __future__ import annotations
 
 import argparse
 import importlib.util
-import json
-import math
 import os
 import platform
 import shutil
@@ -15,17 +16,22 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from rich.text import Text
 
 import workbench
-from workbench.cli import dependencies, options, output
+from workbench.cli import dependencies
 from workbench.cli.doctor_report import Diagnostic
+from workbench.cli.options import Parser
+from workbench.cli.output import (
+    draw_pairs,
+    print_result,
+)
 from workbench.cli.trial_step import NAME as TRAINING_STEP
 from workbench.cli.trial_step import training_step
 from workbench.config import RunConfig, load
-from workbench.config.capabilities import is_built_in_model, steps_in_process
+from workbench.config.capabilities import is_built_in_model
 from workbench.config.layouts import has_listed_layouts, refuse_listed_layouts
 from workbench.errors import ConfigError
 from workbench.host.accelerators import (
@@ -41,72 +47,86 @@ from workbench.host.cores import free_memory, size_of, total_memory, usable_core
 from workbench.host.libraries import LIBRARIES
 from workbench.tape.errors import first_line
 from workbench.utils.files import sync_descriptor
-from workbench.utils.formatting import byte_size, plural
+from workbench.utils.formatting import byte_size
 from workbench.utils.keys.redactor import KeyRedactor
 from workbench.utils.paths import existing
-
-if TYPE_CHECKING:
-    from workbench.engine.microbenchmarks import StepThroughput
 
 PACKAGES = (*LIBRARIES, "xarray", "zarr", "icechunk", "msgspec")
 GIB = 2**30
 MEMORY_MIN = 2 * GIB
 DISK_MIN = 2 * GIB
+"""Free memory and disk space below which the doctor warns [bytes]."""
 WRITE_MIN_MB_S = 50.0
 WRITE_BYTES = 32 * 2**20
 TARGET_PRESET = "llama-1b"
 
 
-def _install() -> str:
-    """Return the command that installs the packages: only a checkout has a Makefile."""
-    return "make setup" if (Path(__file__).parents[2] / "Makefile").exists() else "pip install WHEEL_OR_GIT_URL"
+def _warn_if(is_problem: bool, diagnostic: Diagnostic, note: str, remedy: str = "") -> Diagnostic:
+    """Return the diagnostic, with the note and the remedy if there is a problem."""
+    if is_problem:
+        return diagnostic._replace(note=note, type_this=remedy)
+    return diagnostic
 
 
-def python(folder: Path) -> Iterator[Diagnostic]:
-    fits = (3, 11) <= sys.version_info[:2] <= (3, 14)
-    note = "" if fits else f"Python {platform.python_version()} is not one of 3.11, 3.12, 3.13, 3.14"
+def check_python(folder: Path) -> Iterator[Diagnostic]:
+    version = platform.python_version()
+    is_supported = (3, 11) <= sys.version_info[:2] <= (3, 14)
+    is_checkout = (dependencies.CHECKOUT / "Makefile").exists()
     yield Diagnostic("system", f"{platform.platform()}; workbench {workbench.__version__}")
-    yield Diagnostic("python", f"{platform.python_version()} ({sys.executable})", note, "" if fits else _install())
+    yield _warn_if(
+        not is_supported,
+        Diagnostic("python", f"{version} ({sys.executable})"),
+        note=f"Python {version} is not one of 3.11, 3.12, 3.13, 3.14",
+        remedy="make setup" if is_checkout else "pip install WHEEL_OR_GIT_URL",
+    )
 
 
 def packages(folder: Path) -> Iterator[Diagnostic]:
     """Yield the versions of the packages that a run's bits and its tape depend on, and of any with a problem."""
-    problems = dependencies.unmet()
-    command = dependencies.mend_command()
+    problems = dependencies.find_unmet_dependencies()
+    command = dependencies.build_repair_command()
     for name in dict.fromkeys([*PACKAGES, *problems]):
         version = dependencies.installed_version(name)
-        note = problems.get(name, "")
-        yield Diagnostic(name, version or "missing", note, command if note else "", version is None, "packages")
+        diagnostic = Diagnostic(name, version or "missing", broken=version is None, group="packages")
+        yield _warn_if(name in problems, diagnostic, note=problems.get(name, ""), remedy=command)
 
 
-def bytecode(folder: Path) -> Iterator[Diagnostic]:
+def check_bytecode(folder: Path) -> Iterator[Diagnostic]:
     """Yield whether jax is compiled to bytecode; without it each start takes seconds longer."""
     spec = importlib.util.find_spec("jax")
     if spec is None or spec.origin is None:
         return
     if Path(importlib.util.cache_from_source(spec.origin)).exists():
         yield Diagnostic("bytecode", "compiled")
-    else:
-        site = Path(spec.origin).parent.parent
-        note = "the packages are not compiled to bytecode, which slows every start"
-        yield Diagnostic("bytecode", "missing", note, f"{sys.executable} -m compileall -qq -j 0 {site}")
+        return
+    yield Diagnostic(
+        "bytecode",
+        "missing",
+        note="the packages are not compiled to bytecode, which slows every start",
+        type_this=f"{sys.executable} -m compileall -qq -j 0 {Path(spec.origin).parent.parent}",
+    )
 
 
 def hardware(folder: Path) -> Iterator[Diagnostic]:
     """Yield the accelerators of this host and JAX's plugins, without loading them."""
     for device in visible():
-        driver = f", driver {device.driver}" if device.driver else ""
-        yield Diagnostic(f"{device.kind} {device.number}", device.description + driver)
-    if trouble := next((device.trouble for device in visible()), "") or why_unlisted():
-        yield Diagnostic("accelerators", "not listed in full", trouble)
+        description = device.description
+        if device.driver:
+            description += f", driver {device.driver}"
+        yield Diagnostic(f"{device.kind} {device.number}", description)
+
+    trouble = visible()[0].trouble if visible() else ""
+    trouble = trouble or why_unlisted()
+    if trouble:
+        yield Diagnostic("accelerators", "not listed in full", note=trouble)
     if trouble := numbering_trouble():
-        yield Diagnostic("GPU numbers", "ambiguous", trouble)
+        yield Diagnostic("GPU numbers", "ambiguous", note=trouble)
     if versions := plugin_versions():
         yield Diagnostic("plugin", versions)
 
 
-def devices(folder: Path) -> Iterator[Diagnostic]:
-    """Yield the devices that JAX sees."""
+def check_devices(folder: Path) -> Iterator[Diagnostic]:
+    """Yield the devices that JAX sees, with a warning if the host has an accelerator that JAX does not use."""
     import jax
 
     from workbench.training.devices.process_setup import REPLAY, prepare_process
@@ -115,95 +135,111 @@ def devices(folder: Path) -> Iterator[Diagnostic]:
     prepare_process(RunConfig(), REPLAY)  # a run may be using most of the memory
     kinds = sorted({device.device_kind for device in jax.devices()})
     value = f"{jax.device_count()} x {', '.join(kinds)} (platform {jax.default_backend()})"
-    note = f"the {accelerators[0].name} is idle: {why_unused(with_install=False)}" if why_unused() else ""
-    lacks_plugin = note and not has_plugin(accelerators[0].platform)
-    remedy = plugin_install_command(accelerators[0].platform) if lacks_plugin else ""
-    yield Diagnostic("devices", value, note, remedy)
+    if not why_unused():
+        yield Diagnostic("devices", value)
+        return
+
+    idle = accelerators[0]
+    note = f"the {idle.name} is idle: {why_unused(with_install=False)}"
+    remedy = "" if has_plugin(idle.platform) else plugin_install_command(idle.platform)
+    yield Diagnostic("devices", value, note=note, type_this=remedy)
 
 
-def cores(folder: Path) -> Iterator[Diagnostic]:
-    usable = usable_cores()
-    note = "one core: learners take turns" if usable == 1 else ""
-    yield Diagnostic("cores", f"{usable} usable of {os.cpu_count()} ({platform.machine()})", note)
+def check_cores(folder: Path) -> Iterator[Diagnostic]:
+    cores = usable_cores()
+    diagnostic = Diagnostic("cores", f"{cores} usable of {os.cpu_count()} ({platform.machine()})")
+    yield _warn_if(cores == 1, diagnostic, note="one core: learners take turns")
 
 
-def memory(folder: Path) -> Iterator[Diagnostic]:
-    free = free_memory()
-    note = "little memory is free" if free < MEMORY_MIN else ""
-    learners = 1 if len(visible()) == 1 and visible()[0].is_exclusive else 2
-    remedy = f"workbench train --set learners={learners}" if note else ""
-    yield Diagnostic("memory", f"{byte_size(free, 'GiB')} free of {byte_size(total_memory(), 'GiB')}", note, remedy)
+def check_memory(folder: Path) -> Iterator[Diagnostic]:
+    free_bytes = free_memory()
+    has_one_exclusive_device = len(visible()) == 1 and visible()[0].is_exclusive
+    yield _warn_if(
+        free_bytes < MEMORY_MIN,
+        Diagnostic("memory", f"{byte_size(free_bytes, 'GiB')} free of {byte_size(total_memory(), 'GiB')}"),
+        note="little memory is free",
+        remedy=f"workbench train --set learners={1 if has_one_exclusive_device else 2}",
+    )
 
 
-def disk(folder: Path) -> Iterator[Diagnostic]:
-    free = shutil.disk_usage(existing(folder)).free
-    note = "little space is left for tapes" if free < DISK_MIN else ""
-    remedy = "workbench train --out FOLDER (on another disk)" if note else ""
-    yield Diagnostic("disk", f"{byte_size(free, 'GiB')} free at {existing(folder)}", note, remedy)
+def check_disk(folder: Path) -> Iterator[Diagnostic]:
+    free_bytes = shutil.disk_usage(existing(folder)).free
+    yield _warn_if(
+        free_bytes < DISK_MIN,
+        Diagnostic("disk", f"{byte_size(free_bytes, 'GiB')} free at {existing(folder)}"),
+        note="little space is left for tapes",
+        remedy="workbench train --out FOLDER (on another disk)",
+    )
 
 
-def hard_links(folder: Path) -> Iterator[Diagnostic]:
+def check_hard_links(folder: Path) -> Iterator[Diagnostic]:
     """Yield a problem if the folder for runs cannot hold a tape."""
     from workbench.tape.run_folder import has_hard_links
 
     if not has_hard_links(existing(folder)):
-        note = "a tape needs them; Google Drive, gcsfuse and exFAT have none"
-        remedy = "workbench train --out FOLDER (on a local disk)"
-        yield Diagnostic("hard links", f"none at {existing(folder)}", note, remedy, broken=True)
+        yield Diagnostic(
+            "hard links",
+            f"none at {existing(folder)}",
+            note="a tape needs them; Google Drive, gcsfuse and exFAT have none",
+            type_this="workbench train --out FOLDER (on a local disk)",
+            broken=True,
+        )
 
 
-def tmpfs(folder: Path) -> Iterator[Diagnostic]:
-    """Yield the memory file system, which holds blocks that processes share."""
-    place = Path("/dev/shm")
-    if not place.is_dir():
-        yield Diagnostic("tmpfs", "none", "no /dev/shm here; files shared by processes will be on disk")
+def check_tmpfs(folder: Path) -> Iterator[Diagnostic]:
+    """Yield the free space of the memory file system, which holds the blocks that processes share."""
+    if not os.path.isdir("/dev/shm"):
+        yield Diagnostic("tmpfs", "none", note="no /dev/shm here; files shared by processes will be on disk")
         return
-    usage = shutil.disk_usage(place)
-    note = "little space is left on it" if usage.free < GIB else ""
-    yield Diagnostic("tmpfs", f"{byte_size(usage.free, 'GiB')} free at {place}", note, f"ls -l {place}" if note else "")
+    free_bytes = shutil.disk_usage("/dev/shm").free
+    diagnostic = Diagnostic("tmpfs", f"{byte_size(free_bytes, 'GiB')} free at /dev/shm")
+    yield _warn_if(free_bytes < GIB, diagnostic, note="little space is left on it", remedy="ls -l /dev/shm")
 
 
-def write_speed(folder: Path) -> Iterator[Diagnostic]:
-    """Yield the speed of writing 32 MiB and syncing it, where runs are written."""
+def check_write_speed(folder: Path) -> Iterator[Diagnostic]:
+    """Yield the speed of writing and syncing `WRITE_BYTES` in the folder for runs."""
     block = os.urandom(WRITE_BYTES)
     with tempfile.TemporaryFile(dir=existing(folder)) as file:
-        began = time.perf_counter()
+        began_s = time.perf_counter()
         file.write(block)
         file.flush()
         sync_descriptor(file.fileno())
-        speed = WRITE_BYTES / 1e6 / (time.perf_counter() - began)
-    note = "a slow disk delays journal and tape" if speed < WRITE_MIN_MB_S else ""
-    remedy = "workbench train --out FOLDER (on a faster disk)" if note else ""
-    yield Diagnostic("write speed", f"{speed:.0f} MB/s at {existing(folder)}", note, remedy)
+        speed_mb_s = WRITE_BYTES / 1e6 / (time.perf_counter() - began_s)
+    yield _warn_if(
+        speed_mb_s < WRITE_MIN_MB_S,
+        Diagnostic("write speed", f"{speed_mb_s:.0f} MB/s at {existing(folder)}"),
+        note="a slow disk delays journal and tape",
+        remedy="workbench train --out FOLDER (on a faster disk)",
+    )
 
 
-def fingerprint(folder: Path) -> Iterator[Diagnostic]:
-    """Yield the entries of the fingerprint, on which a run's bits depend, without the versions above."""
-    from workbench.training.devices.environment import fingerprint as entries
+def list_fingerprint(folder: Path) -> Iterator[Diagnostic]:
+    """Yield the entries of the fingerprint, on which a run's bits depend, except the versions and the device."""
+    from workbench.training.devices.environment import fingerprint
 
-    for name, value in entries(device=False).items():
+    for name, value in fingerprint(device=False).items():
         if name not in (*PACKAGES, "device_kind", "plugin", "matmul_precision"):
             yield Diagnostic(name, value or "not set", group="bits depend on")
 
 
 CHECKS: dict[str, Callable[[Path], Iterator[Diagnostic]]] = {
-    "python": python,
+    "python": check_python,
     "packages": packages,
-    "bytecode": bytecode,
+    "bytecode": check_bytecode,
     "hardware": hardware,
-    "devices": devices,
-    "cores": cores,
-    "memory": memory,
-    "disk": disk,
-    "hard links": hard_links,
-    "tmpfs": tmpfs,
-    "write speed": write_speed,
-    "fingerprint": fingerprint,
+    "devices": check_devices,
+    "cores": check_cores,
+    "memory": check_memory,
+    "disk": check_disk,
+    "hard links": check_hard_links,
+    "tmpfs": check_tmpfs,
+    "write speed": check_write_speed,
+    "fingerprint": list_fingerprint,
 }
 """All checks by name, in the order of the table; each takes the folder for runs."""
 
 
-def add_doctor(parser: options.Parser) -> None:
+def add_doctor(parser: Parser) -> None:
     parser.flag("--out FOLDER", "folder for runs, to check its disk (default: .)", Path, Path())
     parser.flag("--preset NAME", "report the devices, memory and disk that this preset needs; --selftest trains it")
     parser.flag("--selftest", "train, kill a learner, replay, and measure step overhead and MFU; about two minutes")
@@ -223,66 +259,63 @@ def run_doctor(arguments: argparse.Namespace) -> int:
     The exit code is 1 if something that the workbench needs is broken, or if the
     preset does not fit the --target or compile for it. Warnings alone give 0.
     """
-    if arguments.target is not None:
-        return _run_target(arguments)
-    if _settings(arguments) and arguments.preset is None:
-        raise ConfigError("--set and --mesh need --preset or --target", code="conflict")
-    config = None if arguments.preset is None else load(arguments.preset, sets=_settings(arguments))
-    # The step and the self-test come first: the checks take a TPU for this process.
-    step = _guarded(TRAINING_STEP, lambda: [training_step()])
-    trains = not step[0].broken
-    tested = _selftest(arguments) if arguments.selftest and trains else []
-    findings: list[Diagnostic] = []
-    for name, check in CHECKS.items():
-        if trains or check is not devices:  # what ended the step may abort this process too
-            findings += _guarded(name, partial(check, arguments.out))
-    findings += step
-    if config is not None and trains:
-        findings += needs(config, arguments.out)
-    findings += tested
-    keys = KeyRedactor()
-    findings = [Diagnostic(**keys.data(finding._asdict())) for finding in findings]
-    broken = any(finding.broken for finding in findings)
-    checks = [finding._asdict() for finding in findings]
-    output.print_result(arguments.json, {"ok": not broken, "checks": checks}, _drawn(findings))
-    return 1 if broken else 0
+    sets = list(arguments.sets)
+    if arguments.mesh:
+        sets.append(f"inner.mesh={arguments.mesh}")
+    if arguments.target is None:
+        return _print_report(_diagnose_machine(arguments, sets), arguments.json)
 
-
-def _settings(arguments: argparse.Namespace) -> list[str]:
-    return [*arguments.sets, f"inner.mesh={arguments.mesh}"] if arguments.mesh else list(arguments.sets)
-
-
-def _run_target(arguments: argparse.Namespace) -> int:
-    from workbench.cli.doctor_target import target_report
+    from workbench.cli.doctor_target import diagnose_target
 
     if arguments.selftest:
         raise ConfigError("--selftest tests this machine, and --target estimates another; give one", code="conflict")
-    config = load(arguments.preset or TARGET_PRESET, sets=_settings(arguments))
+    config = load(arguments.preset or TARGET_PRESET, sets=sets)
     refuse_listed_layouts(config, "--target")
-    findings, estimate = target_report(config, arguments.target)
-    fits = not any(finding.broken for finding in findings)
-    report = {"ok": fits, "checks": [finding._asdict() for finding in findings], "estimate": estimate}
-    output.print_result(arguments.json, report, _drawn(findings))
-    return 0 if fits else 1
+    diagnostics, estimate = diagnose_target(config, arguments.target)
+    return _print_report(diagnostics, arguments.json, estimate=estimate)
 
 
-def _guarded(name: str, check: Callable[[], Iterable[Diagnostic]]) -> list[Diagnostic]:
-    """Return the findings of a check, or its error as one: this verb has to work on a broken machine."""
+def _diagnose_machine(arguments: argparse.Namespace, sets: list[str]) -> list[Diagnostic]:
+    """Run all checks that the flags ask for, and redact any secret in their results. ``sets`` change the preset."""
+    config = None
+    if arguments.preset is not None:
+        config = load(arguments.preset, sets=sets)
+    elif sets:
+        raise ConfigError("--set and --mesh need --preset or --target", code="conflict")
+
+    # The step and the self-test come first: the checks take a TPU for this process.
+    (step,) = _run_check(TRAINING_STEP, lambda: [training_step()])
+    selftest_results = []
+    if arguments.selftest and not step.broken:
+        from workbench.cli.selftest import build_selftest_config, run_selftest
+
+        selftest_results = run_selftest(build_selftest_config(arguments.preset, sets), existing(arguments.out))
+
+    diagnostics = []
+    for name, check in CHECKS.items():
+        if step.broken and check is check_devices:  # what ended the step may abort this process too
+            continue
+        diagnostics += _run_check(name, partial(check, arguments.out))
+    diagnostics.append(step)
+    if config is not None and not step.broken:
+        diagnostics += needs(config, arguments.out)
+
+    redactor = KeyRedactor()
+    return [Diagnostic(**redactor.data(diagnostic._asdict())) for diagnostic in diagnostics + selftest_results]
+
+
+def _run_check(name: str, check: Callable[[], Iterable[Diagnostic]]) -> list[Diagnostic]:
+    """Return the diagnostics of a check, or its error as a diagnostic."""
     try:
         return list(check())
     except Exception as error:
-        command = dependencies.mend_command() if isinstance(error, ImportError) else ""
-        return [Diagnostic(name, "failed", f"{type(error).__name__}: {first_line(error)}", command, broken=True)]
-
-
-def _selftest(arguments: argparse.Namespace) -> list[Diagnostic]:
-    from workbench.cli.selftest import selftest, selftest_config
-
-    return selftest(selftest_config(arguments.preset, _settings(arguments)), existing(arguments.out))
+        remedy = dependencies.build_repair_command() if isinstance(error, ImportError) else ""
+        note = f"{type(error).__name__}: {first_line(error)}"
+        return [Diagnostic(name, "failed", note=note, type_this=remedy, broken=True)]
 
 
 def needs(config: RunConfig, folder: Path) -> Iterator[Diagnostic]:
-    """Yield a run's devices, what a step takes, and what a run and a replay take in all; note what is lacking."""
+    """Yield the devices of a run, the memory of its step, and the memory and disk that training and replay need."""
     from workbench.cli.doctor_host import diagnose_placement
     from workbench.config.footprint import Work
     from workbench.training.devices.placement import available
@@ -293,7 +326,8 @@ def needs(config: RunConfig, folder: Path) -> Iterator[Diagnostic]:
         yield placement
     # A step that is meant for a mesh may not compile for one device.
     if not has_listed_layouts(config) and size_of(config.inner.mesh) == 1 and is_built_in_model(config):
-        yield from _guarded("a learner needs", lambda: [need(config)])
+        yield from _run_check("a learner needs", lambda: [need(config)])
+
     for demand in (
         Demand(config, Work.REAL, folder=folder),
         Demand(config, Work.VIRTUAL, folder=folder),
@@ -304,158 +338,51 @@ def needs(config: RunConfig, folder: Path) -> Iterator[Diagnostic]:
         except ConfigError as refusal:
             note = str(refusal)
         footprint = expected_footprint(demand)
-        on_disk = f" and {size_text(footprint.disk_bytes)} of disk" if footprint.disk_bytes else ""
-        yield Diagnostic(f"a {demand.work} needs", f"about {size_text(footprint.host_bytes)} of memory{on_disk}", note)
+        value = f"about {size_text(footprint.host_bytes)} of memory"
+        if footprint.disk_bytes:
+            value += f" and {size_text(footprint.disk_bytes)} of disk"
+        yield Diagnostic(f"a {demand.work} needs", value, note=note)
 
 
 def need(config: RunConfig) -> Diagnostic:
-    """Return the memory that a learner's step takes on its device, from the compiler."""
+    """Compile a learner's step, and return the memory that it takes on its device."""
     import numpy as np
 
     from workbench.training.inner_step.step import get_train_step
 
     batch = np.zeros((config.inner.batch_size, config.model.seq_len + 1), np.uint8)
-    taken = get_train_step(config.model, config.set({"inner.mesh": ""}).inner).measure_memory(batch)
-    return Diagnostic("a learner needs", f"{byte_size(taken, 'GB', '.3g')} on its device for a step of {config.preset}")
+    step = get_train_step(config.model, config.set({"inner.mesh": ""}).inner)
+    size = byte_size(step.measure_memory(batch), "GB", ".3g")
+    return Diagnostic("a learner needs", f"{size} on its device for a step of {config.preset}")
 
 
-def _drawn(findings: list[Diagnostic]) -> Iterator[Any]:
-    """Yield the findings as a table, those of one group in a row, then the remedies."""
-    table: dict[str, list[str]] = {}
-    for finding in findings:
-        text = f"{finding.name} {finding.value}" if finding.group else finding.value
-        table.setdefault(finding.group or finding.name, []).append(text)
-    yield output.pairs("", [(name, ", ".join(values)) for name, values in table.items()])
-    notes = [finding for finding in findings if finding.note]
-    last_with_command = {finding.type_this: finding for finding in notes}
-    for finding in notes:
-        word, style = ("broken", "red") if finding.broken else ("warning", "yellow")
-        yield Text(f"{word}: {finding.name}: {finding.note}", style=style)
-        if finding.type_this and last_with_command[finding.type_this] is finding:
-            yield f"  type: {finding.type_this}"
-    if not notes:
+def _print_report(diagnostics: list[Diagnostic], as_json: bool, **json_entries: Any) -> int:
+    """Print the diagnostics; return the exit code, which is 1 if something is broken."""
+    is_broken = any(diagnostic.broken for diagnostic in diagnostics)
+    data = {"ok": not is_broken, "checks": [diagnostic._asdict() for diagnostic in diagnostics], **json_entries}
+    print_result(as_json, data, _render_diagnostics(diagnostics))
+    return 1 if is_broken else 0
+
+
+def _render_diagnostics(diagnostics: list[Diagnostic]) -> Iterator[Any]:
+    """Yield a table in which each group has one row, and then the problems with their remedies."""
+    rows: dict[str, list[str]] = {}
+    for diagnostic in diagnostics:
+        if diagnostic.group:
+            rows.setdefault(diagnostic.group, []).append(f"{diagnostic.name} {diagnostic.value}")
+        else:
+            rows.setdefault(diagnostic.name, []).append(diagnostic.value)
+    yield draw_pairs("", [(label, ", ".join(values)) for label, values in rows.items()])
+
+    problems = [diagnostic for diagnostic in diagnostics if diagnostic.note]
+    if not problems:
         yield Text("no problems found", style="green")
-
-
-WARM_S = 0.5
-SECONDS_MAX = 600.0
-LOAD_MAX = 0.5
-"""Most running processes at which the figures are trusted."""
-
-
-def add_bench(parser: options.Parser) -> None:
-    options.add_config(parser)
-    parser.flag("--seconds S", "duration of each measurement of steps (default: 8)", float, 8.0)
-    parser.flag("--out FILE", "write the figures as JSON, too", Path)
-
-
-def run_bench(arguments: argparse.Namespace) -> int:
-    """Measure this machine's speed without a run.
-    It measures the training step in one process, then in as many processes at once
-    as there are learners; then a merge, and the transfer of a fragment from a
-    learner to the syncer. Compare a run with "tokens/s, each": if one of its
-    learners reaches the same, communication and merging cost it nothing. Measure
-    while nothing else is running.
-    """
-    from workbench.training.tensors.default_fragments import fit_fragments
-
-    if not (math.isfinite(arguments.seconds) and 0 < arguments.seconds <= SECONDS_MAX):
-        raise ConfigError(f"--seconds {arguments.seconds:g} is not possible; allowed: up to {SECONDS_MAX:g}")
-    if arguments.out is not None and os.path.lexists(arguments.out):
-        raise ConfigError(f"--out {arguments.out} exists; allowed: a new file")
-    config = options.config_of(arguments)
-    if not steps_in_process(config):
-        raise ConfigError("bench measures the built-in trainer, not a script", code="conflict", key="script.command")
-    benchmark = measure(fit_fragments(config), arguments.seconds)
-    if arguments.out is not None:
-        with arguments.out.open("x", encoding="utf-8") as file:
-            file.write(json.dumps(benchmark, indent=2) + "\n")
-    output.print_result(arguments.json, benchmark, _speeds(benchmark))
-    return 0
-
-
-def measure(config: RunConfig, seconds: float) -> dict[str, Any]:
-    """Return all figures of a configuration.
-
-    ``reference`` has for each number of learners at once rates [tokens/s], durations [s] and memory [bytes]; ``merge``
-    and ``wire`` have bytes per second, those of a copy, and their ratio.
-    """
-    from workbench.algorithms.companions import is_companion
-    from workbench.engine import microbenchmarks
-    from workbench.training.devices.environment import fingerprint
-    from workbench.training.tensors.initial_weights import fragmentation_of
-
-    refuse_listed_layouts(config, "workbench bench")
-    load = os.getloadavg()[0]
-    reference = []
-    for learners in sorted({1, config.learners}):
-        _print_stage(f"the step alone, {learners} at once, {seconds:g} s")
-        reference.append(_rates(config, learners, seconds)._asdict())
-    _print_stage("a merge and a fragment transfer")
-    merge = microbenchmarks.merging(config)
-    wire = microbenchmarks.wire()
-    inner = config.inner
-    tensors = fragmentation_of(config).tensors
-    return {
-        "preset": config.preset,
-        "parameters": sum(tensor.size for tensor in tensors if not is_companion(tensor.name)),
-        "tokens_a_step": inner.batch_size * inner.gradient_accumulation_steps * config.model.seq_len,
-        "learners": config.learners,
-        "cores": usable_cores(),
-        "load_before": load,
-        "threads": config.machine.threads,
-        "merge_rule": config.merge,
-        "outer": config.outer,
-        "reference": reference,
-        "merge": {**merge._asdict(), "ratio": merge.ratio},
-        "wire": {**wire._asdict(), "ratio": wire.ratio},
-        "fingerprint": fingerprint(device=False),
-    }
-
-
-def _rates(config: RunConfig, learners: int, seconds: float) -> StepThroughput:
-    from workbench.engine.microbenchmarks import ReferenceFailed, ReferenceWorkers, rates_of
-
-    try:
-        with ReferenceWorkers(config, learners) as reference:
-            reference.measure(min(WARM_S, seconds))
-            return rates_of(reference.measure(seconds))
-    except ReferenceFailed as error:
-        raise ConfigError(str(error)) from error
-
-
-def _print_stage(what: str) -> None:
-    print(f"measuring: {what}", file=sys.stderr, flush=True)
-
-
-def _speeds(benchmark: dict[str, Any]) -> Iterator[Any]:
-    reference = benchmark["reference"]
-    merge = benchmark["merge"]
-    wire = benchmark["wire"]
-    name = benchmark["preset"] or "this configuration"
-    threads = "JAX's own number of" if benchmark["threads"] is None else benchmark["threads"]
-    yield (
-        f"{name}: {benchmark['parameters']:,} parameters, {benchmark['tokens_a_step']:,} tokens per step; "
-        f"{plural(benchmark['cores'], 'core')}, {threads} threads per learner"
-    )
-    rows = [
-        ("tokens/s, each", *(f"{row['tokens_per_s']:,.0f}" for row in reference)),
-        ("tokens/s, all", *(f"{row['tokens_per_s_all']:,.0f}" for row in reference)),
-        ("step, median", *(f"{row['step_s'] * 1e3:.1f} ms" for row in reference)),
-        ("step, 95th percentile", *(f"{row['step_p95_s'] * 1e3:.1f} ms" for row in reference)),
-        ("peak memory of a learner", *(byte_size(row["peak_bytes"], "MiB", ",.0f") for row in reference)),
-    ]
-    heads = ["the step alone", *(f">{plural(row['learners'], 'learner')}" for row in reference)]
-    yield output.aligned("", heads, rows)
-    rule = f"merge, {benchmark['merge_rule']} + {benchmark['outer']}, {plural(benchmark['learners'], 'learner')}"
-    speeds = [
-        (what, f"{byte_size(speed['bytes_per_s'], 'GB', '.2f')}/s", f"{speed['ratio']:.2f}")
-        for what, speed in ((rule, merge), ("fragment, learner to syncer", wire))
-    ]
-    yield ""
-    yield output.aligned("", ["besides the step", ">speed", ">over a copy"], speeds)
-    if benchmark["load_before"] > LOAD_MAX:
-        load = f"load {benchmark['load_before']:.1f}"
-        yield Text(f"\nother programs were running ({load}): measure again when they are not", style="yellow")
-    yield "\nthroughput ratio of a run: tokens/s of one of its learners over 'tokens/s, each'"
-    yield "of as many learners at once (1: nothing is lost besides the step)"
+    last_by_remedy = {problem.type_this: problem for problem in problems}  # a shared remedy is printed once
+    for problem in problems:
+        text = f"{problem.name}: {problem.note}"
+        if problem.broken:
+            yield Text(f"broken: {text}", style="red")
+        else:
+            yield Text(f"warning: {text}", style="yellow")
+        if problem.type_this and last_by_remedy[problem.type_this] is problem:
+            yield f"  type: {problem.type_this}"

@@ -1,4 +1,4 @@
-"""Lines of the report of ``workbench doctor``."""
+"""A line of the report of ``workbench doctor``."""
 
 from __future__ import annotations
 
@@ -6,15 +6,11 @@ from typing import NamedTuple
 
 
 class Diagnostic(NamedTuple):
-    """One line of the doctor's table, under the heading ``group`` if it has one.
+    """The result of one check. Its fields are the keys of an entry in ``--json``."""
 
-    ``note`` is the problem, ``type_this`` the command that solves it, both empty without one. The workbench cannot work
-    with something ``broken``; any other problem is a warning.
-    """
-
-    name: str
-    value: str
-    note: str = ""
-    type_this: str = ""
-    broken: bool = False
-    group: str = ""
+    name: str  # what was checked
+    value: str  # what the check found
+    note: str = ""  # the problem, if there is one
+    type_this: str = ""  # a command or flags that solve the problem
+    broken: bool = False  # whether the workbench cannot work with the problem; otherwise it is a warning
+    group: str = ""  # label of a row that it shares with other diagnostics

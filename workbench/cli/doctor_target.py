@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-import sys
+import math
 from typing import Any
 
 import jax
 
 from workbench.accelerator_cost import gpu_compile
-from workbench.accelerator_cost.gpu_facts import GPUS, Gpu
-from workbench.accelerator_cost.roofline import KERNELS, OTHER, PRODUCTS, Chip
+from workbench.accelerator_cost.gpu_facts import GPUS
+from workbench.accelerator_cost.host_fit import DeviceHost
+from workbench.accelerator_cost.roofline import KERNELS, OTHER, PRODUCTS
 from workbench.accelerator_cost.step_estimate import GIB, MEASURED_SHARE, TARGETS, StepEstimate, estimate_step
-from workbench.cli.doctor_host import DeviceHost, diagnose_host
+from workbench.cli.doctor_host import diagnose_host
 from workbench.cli.doctor_report import Diagnostic
+from workbench.cli.shell import print_to_stderr
 from workbench.config import RunConfig
 from workbench.config.idle_settings import idle_in
 from workbench.errors import ConfigError
@@ -34,96 +36,107 @@ Report = tuple[list[Diagnostic], dict[str, Any]]
 """Lines for people, and figures for ``--json``."""
 
 
-def target_report(config: RunConfig, target: str) -> Report:
-    """Return what a step needs on one of `GPUS` or `TARGETS`; too little memory is broken."""
-    if target not in (known := [*GPUS, *TARGETS]):
+def diagnose_target(config: RunConfig, target: str) -> Report:
+    """Return what a step needs on one of `GPUS` or `TARGETS`. A step that does not fit counts as broken."""
+    known = [*GPUS, *TARGETS]
+    if target not in known:
         raise ConfigError(f"--target {target} is unknown; allowed: {', '.join(known)}", code="unknown_word")
     stay_on_cpu()
-    return _gpu_report(config, target) if target in GPUS else _tpu_report(config, target)
+    if target in GPUS:
+        return _diagnose_gpu(config, target)
+    return _diagnose_tpu(config, target)
 
 
-def _gpu_report(config: RunConfig, target: str) -> Report:
-    gpu = GPUS[target]
-    gpus = size_of(config.inner.mesh)
-    attention = gpu_compile.kernel_on(config, gpu)
-    limit = gpu_compile.usable_bytes(gpu)
-    if not has_plugin(CUDA):
-        line = f"--target {target} compiles with JAX's CUDA plugin, which needs Linux but no GPU"
-        raise ConfigError(f"{line}; type {plugin_install_command(CUDA)}")
-    if mismatch_line(CUDA):
-        raise ConfigError(f"--target {target} compiles with JAX's CUDA plugin, but {plugin_trouble(CUDA)}")
-    findings = [
-        Diagnostic("target", f"{config.preset} on {gpus} x {target} ({gpu.kind})"),
-        Diagnostic("method", "compiled by XLA for this GPU; nothing has run or was measured"),
-        *(Diagnostic("setting", "without effect", note) for note in idle_in(config, "real")),
-        Diagnostic("attention", attention.kernel, attention.note),
+def _begin_report(config: RunConfig, target: str, device_kind: str, method: str, attention: Any) -> Report:
+    """Return the lines and figures with which the reports on a GPU and on a TPU both begin."""
+    chips = size_of(config.inner.mesh)
+    diagnostics = [
+        Diagnostic("target", f"{config.preset} on {chips} x {target} ({device_kind})"),
+        Diagnostic("method", method),
+        *(Diagnostic("setting", "without effect", note=note) for note in idle_in(config, "real")),
+        Diagnostic("attention", attention.kernel, note=attention.note),
     ]
-    figures = {"target": target, "chips": gpus, "attention": attention.kernel, "limit_bytes": limit}
+    return diagnostics, {"target": target, "chips": chips, "attention": attention.kernel}
+
+
+def _diagnose_gpu(config: RunConfig, target: str) -> Report:
+    gpu = GPUS[target]
+    attention = gpu_compile.kernel_on(config, gpu)
+    limit_bytes = gpu_compile.usable_bytes(gpu)
+    requirement = f"--target {target} compiles with JAX's CUDA plugin"
+    if not has_plugin(CUDA):
+        raise ConfigError(f"{requirement}, which needs Linux but no GPU; type {plugin_install_command(CUDA)}")
+    if mismatch_line(CUDA):
+        raise ConfigError(f"{requirement}, but {plugin_trouble(CUDA)}")
+
+    method = "compiled by XLA for this GPU; nothing has run or was measured"
+    diagnostics, figures = _begin_report(config, target, gpu.kind, method, attention)
+    figures["limit_bytes"] = limit_bytes
     host = DeviceHost.for_target(target)
     override(QUIET_XLA)
+    remedy: Changes = {}
     try:
         step = gpu_compile.compile_step(config, gpu)
-        remedy = {} if step.memory <= limit else _gpu_remedy(config, gpu, host)
+        if step.memory > limit_bytes:
+            print_to_stderr("doctor: the step does not fit; compiling smaller ones, which may take minutes")
+            remedy = host.fit_step(config, lambda changed: gpu_compile.fits_alone(changed, gpu))
     except jax.errors.JaxRuntimeError as error:
-        return [*findings, Diagnostic("compilation", "failed", first_line(error), broken=True)], figures
-    learners = gpu_compile.learners_that_fit(step.memory, gpu)
+        return [*diagnostics, Diagnostic("compilation", "failed", note=first_line(error), broken=True)], figures
+
+    sharers = gpu_compile.learners_that_fit(step.memory, gpu)
     memory = Diagnostic(
         "memory of a GPU",
-        f"{_gpu_size(step.memory)} of {_gpu_size(limit)}, the {MEMORY_SHARE:.0%} that JAX takes; "
-        f"{_gpu_size(step.state)} are params and opt_state",
+        f"{_format_gpu_bytes(step.memory)} of {_format_gpu_bytes(limit_bytes)}, the {MEMORY_SHARE:.0%} that JAX takes; "
+        f"{_format_gpu_bytes(step.state)} are params and opt_state",
     )
-    if learners:
-        findings += [memory, _sharing(config, gpu, learners), diagnose_host(config, host, learners)]
+    if sharers:
+        diagnostics += [memory, _diagnose_sharing(config, limit_bytes, sharers), diagnose_host(config, host, sharers)]
     else:
-        findings.append(_too_large(memory, remedy, "GPU", host))
-    return findings, figures | {"memory_bytes": step.memory, "learners_that_fit": learners, "fits_with": remedy}
+        diagnostics.append(_mark_too_large(memory, remedy, "GPU", host))
+    return diagnostics, figures | {"memory_bytes": step.memory, "learners_that_fit": sharers, "fits_with": remedy}
 
 
-def _gpu_remedy(config: RunConfig, gpu: Gpu, host: DeviceHost) -> Changes:
-    print("doctor: the step does not fit; compiling smaller ones, which may take minutes", file=sys.stderr, flush=True)
-    return host.fit_step(config, lambda changed: gpu_compile.fits_alone(changed, gpu))
-
-
-def _sharing(config: RunConfig, gpu: Gpu, learners: int) -> Diagnostic:
-    """Return how many learners fit on the GPUs of one, and what the run's learners would have of them."""
-    gpus = plural(size_of(config.inner.mesh), "GPU")
-    value = f"room for {plural(learners, 'learner')} on {gpus}"
-    if config.learners > 1:
-        share = _gpu_size(gpu_compile.usable_bytes(gpu) / config.learners)
-        value += f"; with learners = {config.learners} there, a learner's share of a GPU is {share}"
-    if config.learners > learners:
-        needed = -(-config.learners // learners) * size_of(config.inner.mesh)
-        value += f", so the run needs {needed} GPUs"
+def _diagnose_sharing(config: RunConfig, limit_bytes: float, sharers: int) -> Diagnostic:
+    """Return how many learners can share the GPUs of one, and what that means for the learners of this run."""
+    learners = config.learners
+    mesh_size = size_of(config.inner.mesh)
+    value = f"room for {plural(sharers, 'learner')} on {plural(mesh_size, 'GPU')}"
+    if learners > 1:
+        share = _format_gpu_bytes(limit_bytes / learners)
+        value += f"; with learners = {learners} there, a learner's share of a GPU is {share}"
+    if learners > sharers:
+        value += f", so the run needs {math.ceil(learners / sharers) * mesh_size} GPUs"
     return Diagnostic("sharing", value)
 
 
-def _gpu_size(num_bytes: float) -> str:
-    return byte_size(num_bytes, "GB") if num_bytes >= 1e9 else byte_size(num_bytes, "MB", ",.0f")
+def _format_gpu_bytes(num_bytes: float) -> str:
+    if num_bytes < 1e9:
+        return byte_size(num_bytes, "MB", ",.0f")
+    return byte_size(num_bytes, "GB")
 
 
-def _tpu_report(config: RunConfig, target: str) -> Report:
+def _diagnose_tpu(config: RunConfig, target: str) -> Report:
     chip = TARGETS[target]
-    chips = size_of(config.inner.mesh)
-
-    def fits(changed: RunConfig) -> bool:
-        return estimate_step(changed, chip).memory <= chip.memory
-
     host = DeviceHost.for_target(target)
     estimate = estimate_step(config, chip)
-    remedy = {} if estimate.memory <= chip.memory else host.fit_step(config, fits)
-    findings = [
-        Diagnostic("target", f"{config.preset} on {chips} x {target} ({chip.kind})"),
-        Diagnostic("method", "an estimate from the traced step; nothing was compiled or measured"),
-        *(Diagnostic("setting", "without effect", note) for note in idle_in(config, "real")),
-        Diagnostic("attention", estimate.attention.kernel, estimate.attention.note),
-        _memory(estimate, chip, remedy, host),
-    ]
-    if estimate.memory <= chip.memory:
-        findings += [*_speed(estimate), diagnose_host(config, host)]
-    figures = {
-        "target": target,
-        "chips": chips,
-        "attention": estimate.attention.kernel,
+    method = "an estimate from the traced step; nothing was compiled or measured"
+    diagnostics, figures = _begin_report(config, target, chip.kind, method, estimate.attention)
+
+    memory = Diagnostic(
+        "memory of a chip",
+        f"{_format_tpu_bytes(estimate.memory)} of {_format_tpu_bytes(chip.memory)}, also during a checkpoint; "
+        f"{_format_tpu_bytes(estimate.state)} are params and opt_state",
+    )
+    remedy: Changes = {}
+    if estimate.memory > chip.memory:
+        remedy = host.fit_step(config, lambda changed: estimate_step(changed, chip).memory <= chip.memory)
+        diagnostics.append(_mark_too_large(memory, remedy, "chip", host))
+    else:
+        if estimate.memory > TIGHT * chip.memory:
+            memory = memory._replace(note="the step barely fits by this estimate, and the compiler may count more")
+        diagnostics += [memory, *_diagnose_speed(estimate), diagnose_host(config, host)]
+
+    return diagnostics, figures | {
         "memory_bytes": estimate.memory,
         "limit_bytes": int(chip.memory),
         "seconds": estimate.seconds,
@@ -131,39 +144,15 @@ def _tpu_report(config: RunConfig, target: str) -> Report:
         "utilisation_range": estimate.utilisation_range,
         "fits_with": remedy,
     }
-    return findings, figures
 
 
-def _memory(estimate: StepEstimate, chip: Chip, remedy: Changes, host: DeviceHost) -> Diagnostic:
-    line = Diagnostic(
-        "memory of a chip",
-        f"{_size(estimate.memory)} of {_size(chip.memory)}, also during a checkpoint; "
-        f"{_size(estimate.state)} are params and opt_state",
-    )
-    if estimate.memory <= TIGHT * chip.memory:
-        return line
-    if estimate.memory <= chip.memory:
-        return line._replace(note="the step barely fits by this estimate, and the compiler may count more")
-    return _too_large(line, remedy, "chip", host)
+def _format_tpu_bytes(num_bytes: float) -> str:
+    if num_bytes < GIB:
+        return byte_size(num_bytes, "MiB", ",.0f")
+    return byte_size(num_bytes, "GiB")
 
 
-def _too_large(line: Diagnostic, remedy: Changes, device: str, host: DeviceHost) -> Diagnostic:
-    if not remedy:
-        advice = f"try a larger {device}, a smaller model, or a --mesh over several hosts"
-    elif "inner.mesh" in remedy:
-        advice = f"it does on {size_of(remedy['inner.mesh'])} {device}s for each learner"
-    else:
-        advice = "it does with these settings"
-    if "learners" in remedy:
-        advice += f", and a host with {plural(host.devices, device)} holds {plural(remedy['learners'], 'learner')}"
-    return line._replace(note=f"the step does not fit; {advice}", type_this=as_flags(remedy), broken=True)
-
-
-def _size(num_bytes: float) -> str:
-    return byte_size(num_bytes, "GiB") if num_bytes >= GIB else byte_size(num_bytes, "MiB", ",.0f")
-
-
-def _speed(estimate: StepEstimate) -> list[Diagnostic]:
+def _diagnose_speed(estimate: StepEstimate) -> list[Diagnostic]:
     names = {PRODUCTS: "products", KERNELS: "attention kernel", OTHER: "other"}
     parts = ", ".join(f"{name} {seconds(estimate.seconds[kind])}" for kind, name in names.items())
     fastest_s = sum(estimate.seconds.values())
@@ -173,3 +162,16 @@ def _speed(estimate: StepEstimate) -> list[Diagnostic]:
         Diagnostic("step", f"{times}, estimated; of the former: {parts}"),
         Diagnostic("MFU", f"{low:.0%} to {high:.0%}, estimated; published runs of larger models lie near the low end"),
     ]
+
+
+def _mark_too_large(memory: Diagnostic, remedy: Changes, device: str, host: DeviceHost) -> Diagnostic:
+    """Return the line on memory as broken, with the remedy. ``device`` is the word for one: "GPU" or "chip"."""
+    if not remedy:
+        advice = f"try a larger {device}, a smaller model, or a --mesh over several hosts"
+    elif "inner.mesh" in remedy:
+        advice = f"it does on {size_of(remedy['inner.mesh'])} {device}s for each learner"
+    else:
+        advice = "it does with these settings"
+    if "learners" in remedy:
+        advice += f", and a host with {plural(host.devices, device)} holds {plural(remedy['learners'], 'learner')}"
+    return memory._replace(note=f"the step does not fit; {advice}", type_this=as_flags(remedy), broken=True)

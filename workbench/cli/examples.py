@@ -11,7 +11,7 @@ import sys
 from importlib.util import find_spec
 from pathlib import Path
 
-from workbench.cli import options
+from workbench.cli.options import Parser
 from workbench.errors import ConfigError
 
 EXAMPLES = Path(__file__).parents[1] / "examples"
@@ -28,7 +28,7 @@ CONTENTS = (
 """Source folder, pattern and destination. The manual's commands name the destinations."""
 
 
-def add_examples(parser: options.Parser) -> None:
+def add_examples(parser: Parser) -> None:
     parser.flag("folder DIR", "where to write them; created if it does not exist", Path)
 
 
@@ -37,7 +37,7 @@ def run_examples(arguments: argparse.Namespace) -> int:
     In it, loops/ has a script for each framework, and a copy of workbench_loop.
     Existing files are never overwritten.
     """
-    from workbench.cli import output
+    from workbench.cli.output import print_result
 
     folder = arguments.folder
     written, kept = copy_examples(folder)
@@ -50,7 +50,7 @@ def run_examples(arguments: argparse.Namespace) -> int:
     ]
     if find_spec("jupyterlab") is None:
         lines.append("the notebooks need JupyterLab: pip install jupyterlab, and then jupyter lab notebooks")
-    output.print_result(arguments.json, {"folder": str(folder), "written": written, "kept": kept}, lines)
+    print_result(arguments.json, {"folder": folder, "written": written, "kept": kept}, lines)
     return 0
 
 
@@ -79,7 +79,9 @@ def _spell_program(name: str, module: str | None = None) -> str:
     if program is not None and Path(program).parent == Path(sys.executable).parent:
         return name
     python = shlex.quote(sys.executable)
-    return python if module is None else f"{python} -m {module}"
+    if module is None:
+        return python
+    return f"{python} -m {module}"
 
 
 def copy_examples(folder: Path) -> tuple[list[str], list[str]]:
@@ -99,14 +101,14 @@ def copy_examples(folder: Path) -> tuple[list[str], list[str]]:
             name = Path(destination, source.relative_to(root))
             target = folder / name
             if not os.path.lexists(target):
-                _copy(source, target)
+                _copy_file(source, target)
                 written.append(str(name))
             elif not (target.is_file() and filecmp.cmp(source, target, shallow=False)):
                 kept.append(str(name))
     return written, kept
 
 
-def _copy(source: Path, target: Path) -> None:
+def _copy_file(source: Path, target: Path) -> None:
     target.parent.mkdir(parents=True, exist_ok=True)
     try:
         shutil.copyfile(source, target)  # without the mode: an installation may be read-only

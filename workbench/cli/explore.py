@@ -10,7 +10,11 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING
 
-from workbench.cli import options, output
+from workbench.cli.options import Parser
+from workbench.cli.output import (
+    draw_pairs,
+    print_result,
+)
 from workbench.errors import ConfigError
 from workbench.host.cores import usable_cores
 from workbench.utils.progress import reporting
@@ -22,9 +26,10 @@ ORDER = (
     "\nin the order of the journal: a learner's record stands where the syncer took it, so times of different "
     "processes may go back"
 )
+"""Note below the events of a schedule."""
 
 
-def add_fuzz(parser: options.Parser) -> None:
+def add_fuzz(parser: Parser) -> None:
     parser.flag("--seeds N", "schedules to run (default 100)", int, 100)
     parser.flag("--first S", "first seed (default 0)", int, 0)
     parser.flag("--seed S", "run only this seed and print its events", int)
@@ -39,10 +44,10 @@ def run_fuzz(arguments: argparse.Namespace) -> int:
     faults as possible. `--seed S` runs one seed and prints its events in order.
     The exit code is 1 if an invariant was broken.
     """
-    for flag, least in (("seeds", 1), ("first", 0), ("seed", 0), ("processes", 1)):
+    for flag, minimum in {"seeds": 1, "first": 0, "seed": 0, "processes": 1}.items():
         value = getattr(arguments, flag)
-        if value is not None and value < least:
-            raise ConfigError(f"--{flag} {value} is not possible; allowed: whole numbers from {least}")
+        if value is not None and value < minimum:
+            raise ConfigError(f"--{flag} {value} is not possible; allowed: whole numbers from {minimum}")
 
     import msgspec
 
@@ -56,6 +61,7 @@ def run_fuzz(arguments: argparse.Namespace) -> int:
         return _print_trace(fuzzer.trace_schedule(schedule), arguments.json)
     if arguments.seed is not None:
         return _print_trace(fuzzer.run_one(arguments.seed), arguments.json)
+
     with reporting("schedules") as report:
         result = fuzzer.explore(
             seeds=arguments.seeds,
@@ -63,28 +69,22 @@ def run_fuzz(arguments: argparse.Namespace) -> int:
             processes=arguments.processes or usable_cores(),
             progress=report,
         )
-    numbers = {name: getattr(result, name) for name in ("schedules", "events", "merges")}
-    output.print_result(
-        arguments.json,
-        numbers
-        | {
-            "gap_over_bound_max": result.gap,
-            "coverage": result.coverage,
-            "failures": [{"seed": f.seed, "message": f.message, "command": f.command} for f in result.failures],
-        },
-        [
-            output.pairs("fuzz", [*numbers.items(), ("failures", len(result.failures))]),
-            *(f"seed {f.seed}: {f.message}\n  again: {f.command}" for f in result.failures),
-        ],
-    )
-    return 1 if result.failures else 0
+    counts = {"schedules": result.schedules, "events": result.events, "merges": result.merges}
+    failures = [
+        {"seed": failure.seed, "message": failure.message, "command": failure.command} for failure in result.failures
+    ]
+    data = {**counts, "gap_over_bound_max": result.gap, "coverage": result.coverage, "failures": failures}
+    table = draw_pairs("fuzz", [*counts.items(), ("failures", len(failures))])
+    lines = ["seed {seed}: {message}\n  again: {command}".format(**failure) for failure in failures]
+    print_result(arguments.json, data, [table, *lines])
+    return 1 if failures else 0
 
 
 add_explore = add_fuzz
 run_explore = run_fuzz
 
 
-def _print_trace(story: ScheduleTrace, as_json: bool) -> int:
-    """Print the trace of one schedule; return 1 if it ends with a broken rule."""
-    output.print_result(as_json, {"failure": story.failure, "story": story.text}, [f"{story.text}\n{ORDER}"])
-    return 1 if story.failure else 0
+def _print_trace(trace: ScheduleTrace, as_json: bool) -> int:
+    """Print the events of one schedule; return 1 if it has broken an invariant."""
+    print_result(as_json, {"failure": trace.failure, "story": trace.text}, [f"{trace.text}\n{ORDER}"])
+    return 1 if trace.failure else 0

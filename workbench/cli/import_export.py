@@ -7,9 +7,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from rich.text import Text
-
-from workbench.cli import options, output
+from workbench.cli.options import Parser
+from workbench.cli.output import (
+    dim,
+    print_result,
+)
 from workbench.errors import ConfigError
 from workbench.utils.files import typed
 from workbench.utils.formatting import plural
@@ -25,14 +27,15 @@ PICTURES = {"gif": ("start_s", "end_s", "theme", "speed"), "svg": ("start_s", "e
 WEIGHTS = ("checkpoint", "recompute", "trust")
 MODELS = {"hf": (*WEIGHTS, "tokenizer"), "safetensors": WEIGHTS, "orbax": WEIGHTS}
 """Formats of models, with the arguments that they take."""
-FLAGS = {"start_s": "--from", "end_s": "--to"}
-"""Flags that only some formats have."""
-FLAGS |= {name: f"--{name}" for name in ("speed", "picture", "theme", *MODELS["hf"])}
+FLAGS = {"start_s": "--from", "end_s": "--to"} | {
+    name: f"--{name}" for name in ("speed", "picture", "theme", *MODELS["hf"])
+}
+"""Flags that only some formats have, by the name of their argument."""
 CHECKPOINT_HELP = "weights of this checkpoint (default: those after the last merge)"
 TOKENIZER_HELP = "hf:OWNER/NAME or a tokenizer.json, for a run on token ids that recorded none"
 
 
-def add_import(parser: options.Parser) -> None:
+def add_import(parser: Parser) -> None:
     from workbench.importers.field_map import KEYS
 
     keys = "\n".join(f"  {line}" for line in KEYS.splitlines())
@@ -58,7 +61,7 @@ def run_import(arguments: argparse.Namespace) -> int:
     from workbench.importers.api import import_logs
 
     if arguments.suggest_map:
-        _print_map(arguments.files[0])
+        _print_suggested_map(arguments.files[0])
         return 0
     if arguments.out is None:
         raise ConfigError("--out is missing: the folder of the run, for example --out runs/imported")
@@ -67,45 +70,55 @@ def run_import(arguments: argparse.Namespace) -> int:
             arguments.files,
             arguments.map,
             arguments.out,
-            lambda share, what: report(int(100 * share), 100, f"% {what}"),
+            progress=lambda share, stage: report(int(100 * share), 100, f"% {stage}"),
         )
-    data = {**imported._asdict(), "path": str(imported.path)}
-    output.print_result(arguments.json, data, _imported(imported, recognised=arguments.map is None))
+    print_result(arguments.json, imported._asdict(), _render_import(imported, has_map=arguments.map is not None))
     return 0
 
 
-def _imported(imported: Imported, recognised: bool) -> Iterator[Any]:
-    left_out = {
+def _render_import(imported: Imported, has_map: bool) -> Iterator[Any]:
+    contents = [
+        plural(len(imported.replicas), "replica"),
+        plural(imported.steps, "step"),
+        plural(imported.syncs, "sync"),
+    ]
+    if imported.evaluations:
+        contents.append(plural(imported.evaluations, "evaluation"))
+    unused = {
         "of neither": imported.skipped,
         "cut off at the end of a file": imported.torn,
         "damaged": imported.damaged,
     }
-    counts = [plural(len(imported.replicas), "replica"), plural(imported.steps, "step"), plural(imported.syncs, "sync")]
-    counts += [plural(imported.evaluations, "evaluation")] if imported.evaluations else []
-    lines = [plural(imported.lines, "line"), *(f"{number:,} {what}" for what, number in left_out.items() if number)]
-    yield f"{imported.path}: {', '.join(counts)} from {', '.join(lines)}"
-    yield from (f"recognised {line}" for line in imported.recognised if recognised)
-    yield from (f"note: {line}" for line in imported.remarks)
-    yield Text(f"not in the log: {', '.join(imported.untold)}", style="dim")
+    lines = [plural(imported.lines, "line"), *(f"{count:,} {kind}" for kind, count in unused.items() if count)]
+    yield f"{imported.path}: {', '.join(contents)} from {', '.join(lines)}"
+
+    if not has_map:
+        for fields in imported.recognised:
+            yield f"recognised {fields}"
+    for remark in imported.remarks:
+        yield f"note: {remark}"
+    yield dim(f"not in the log: {', '.join(imported.untold)}")
     yield f"more: workbench inspect {typed(imported.path)}"
 
 
-def _print_map(path: Path) -> None:
+def _print_suggested_map(path: Path) -> None:
+    """Print a map for a log, or for the first log in a folder."""
     from workbench.importers.detect_fields import suggested_map
     from workbench.importers.field_map import logs_in
     from workbench.importers.parsers import open_log
     from workbench.importers.validate import check_files
 
-    path = logs_in([path])[0]
-    check_files([path])
-    print(suggested_map(open_log(path)))
+    log = logs_in([path])[0]
+    check_files([log])
+    print(suggested_map(open_log(log)))
 
 
-def add_checkpoint(parser: options.Parser, prefix: str = "") -> None:
+def add_checkpoint(parser: Parser, prefix: str = "") -> None:
+    """Add the flag --checkpoint, whose help begins with ``prefix``."""
     parser.add_argument("--checkpoint", "--snapshot", metavar="N", type=int, help=prefix + CHECKPOINT_HELP)
 
 
-def add_export(parser: options.Parser) -> None:
+def add_export(parser: Parser) -> None:
     parser.shared("run")
     formats = (*MODELS, *TABLES, *PICTURES)
     parser.add_argument("--format", metavar="FORMAT", choices=formats, required=True, help=", ".join(formats))
@@ -141,26 +154,43 @@ def run_export(arguments: argparse.Namespace) -> int:
     from workbench.training.devices.process_setup import stay_on_cpu
 
     stay_on_cpu()
-    path = _written(arguments.run, arguments.format, arguments.out, arguments.force, vars(arguments))
-    files = [file for file in path.rglob("*") if file.is_file()] if path.is_dir() else [path]
-    size = sum(file.stat().st_size for file in files)
-    data = {"format": arguments.format, "out": str(path), "files": len(files), "bytes": size}
-    what = plural(len(files), "file") if path.is_dir() else "one file"
-    output.print_result(arguments.json, data, [f"{path}: {what}, {size:,} bytes"])
+    path = _export_run(
+        arguments.run, arguments.format, arguments.out, force=arguments.force, **_read_format_flags(arguments)
+    )
+    files = [path]
+    contents = "one file"
+    if path.is_dir():
+        files = [file for file in path.rglob("*") if file.is_file()]
+        contents = plural(len(files), "file")
+    size_bytes = sum(file.stat().st_size for file in files)
+    data = {"format": arguments.format, "out": path, "files": len(files), "bytes": size_bytes}
+    print_result(arguments.json, data, [f"{path}: {contents}, {size_bytes:,} bytes"])
     return 0
 
 
-def _written(run: Path, form: str, out: str, force: bool, flags: dict[str, Any]) -> Path:
-    asked = {name: flags[name] for name in FLAGS if flags[name] is not None and flags[name] is not False}
-    wrong = [FLAGS[name] for name in asked if name not in {**PICTURES, **MODELS}.get(form, ())]
-    if wrong:
-        raise ConfigError(f"{', '.join(wrong)} has no effect with --format {form}; leave it out")
-    if form not in PICTURES:
+def _read_format_flags(arguments: argparse.Namespace) -> dict[str, Any]:
+    """Return those of `FLAGS` that were given; refuse any that the format does not take."""
+    given = {}
+    for name in FLAGS:
+        value = getattr(arguments, name)
+        if value is not None and value is not False:  # 0 is a value
+            given[name] = value
+
+    allowed = {**PICTURES, **MODELS}.get(arguments.format, ())
+    refused = [FLAGS[name] for name in given if name not in allowed]
+    if refused:
+        raise ConfigError(f"{', '.join(refused)} has no effect with --format {arguments.format}; leave it out")
+    return given
+
+
+def _export_run(run: Path, file_format: str, out: str, picture: str = "lanes", **flags: Any) -> Path:
+    if file_format not in PICTURES:
         from workbench.exporters.api import export
 
-        return export(run, form, out, force=force, **asked)
+        return export(run, file_format, out, **flags)
+
     from workbench.views.animation import gif, svg
 
-    if form == "gif":
-        return gif(run, out, force=force, **asked)
-    return svg(run, out, what=asked.pop("picture", "lanes"), force=force, **asked)
+    if file_format == "gif":
+        return gif(run, out, **flags)
+    return svg(run, out, what=picture, **flags)

@@ -7,21 +7,28 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, cast
 
-from workbench.cli import options, output, task_scores
-from workbench.cli.options import numbers_in
+from workbench.cli import options, task_scores
+from workbench.cli.options import Parser, parse_numbers
+from workbench.cli.output import (
+    console,
+    draw_table,
+    print_result,
+)
+from workbench.cli.raw_rows import render_rows, select_rows
 from workbench.errors import ConfigError
 from workbench.utils.files import typed
 from workbench.utils.formatting import count
 from workbench.utils.progress import reporting
 
 TABLES = ("ledger", "participation", "staleness", "goodput", "rounds", "validation")
-"""Keys of `workbench.analysis.reports.REPORTS`, and functions of `workbench.cli.tables`."""
+"""Keys of `workbench.analysis.reports.REPORTS` and of `workbench.cli.tables.RENDERERS`."""
 REACH = "--reach 2.0,1.8"
 EXAMPLE = "--at 0,10,20-30"
 RANGE_MAX = 10**6
+"""Largest end of a range in --at."""
 
 
-def add_inspect(parser: options.Parser) -> None:
+def add_inspect(parser: Parser) -> None:
     parser.shared("run or URL")
     parser.flag("table TABLE", ", ".join(TABLES), TABLES, nargs="?")
     parser.flag("--rows N", "print the first N raw rows of TABLE; -N prints the last N, and 0 prints all", int)
@@ -35,74 +42,67 @@ def run_inspect(arguments: argparse.Namespace) -> int:
     `--json` prints the same numbers and the rows from which they were computed.
     The exit code is 1 if the token accounting does not balance.
     """
-    path = arguments.run
     table = arguments.table
     if arguments.rows is not None and table is None:
         raise ConfigError(f"--rows needs a table; type one of {', '.join(TABLES)} after the run")
     if arguments.reach is not None and table != "validation":
         raise ConfigError(f"--reach needs the table validation; type workbench inspect RUN validation {REACH}")
-    losses = numbers_in(arguments.reach, REACH)
+    losses = parse_numbers(arguments.reach, REACH)
 
     from workbench.analysis import ACCESSORS
-    from workbench.analysis.reports import NEEDS, REPORTS, ROWS, imported, overview
-    from workbench.analysis.run_summary import facts
+    from workbench.analysis.reports import NEEDS, ROWS
+    from workbench.analysis.run_report import report_run
     from workbench.tape import TapeError
-    from workbench.tape.run_folder import read_outcome
+    from workbench.tape.recorded_run import open_recorded_tape
 
-    folder, written = options.readable(path)
-    path = folder if folder == Path(path) else path
-    tape = options.opened(folder)
+    path = arguments.run
+    folder, is_running = options.fetch_run(path)
+    if folder == Path(path):  # a mirror keeps its URL, and is not named by its temporary copy
+        path = str(folder)
+    tape = open_recorded_tape(folder)
     if reason := tape.wb.unsupported.get(NEEDS.get(table, "")):
         raise TapeError(f"{path} has no {table}: {reason}")
-    if table is not None:
-        more: dict[str, Any] = {"losses": losses} if table == "validation" else {}
-        report = dict(REPORTS[table](tape, **more))
-    elif tape.attrs.get("imported"):
-        report = dict(imported(tape))
-    else:
-        report = dict(overview(tape, written=written))
-    about = report.get("run") or facts(tape, written=written)
-    ended = None if written else read_outcome(folder)
-    report["run"] = about | {"outcome": None if ended is None else {"code": ended[0], "line": ended[1]}}
+
+    report = report_run(tape, folder, table, losses, is_running)
+    data = {"path": path, "table": table or "overview", **report}
     rows = None
     if table and (arguments.json or arguments.rows is not None):
-        rows = output.limited(ACCESSORS[ROWS[table]](tape), arguments.rows or 0)
-    data = {"path": str(path), "table": table or "overview", **report}
-    if arguments.json and rows is not None:
-        data["rows"] = rows.to_dict()
-    output.print_result(arguments.json, data, _render_report(path, tape, table, report, rows))
-    books = report if table == "ledger" else report.get("ledger", {})
-    return 0 if books.get("balanced", True) else 1
+        rows = select_rows(ACCESSORS[ROWS[table]](tape), arguments.rows or 0)
+        if arguments.json:
+            data["rows"] = rows.to_dict()
+    print_result(arguments.json, data, _render_report(path, tape, table, report, rows))
+
+    ledger = report if table == "ledger" else report.get("ledger", {})
+    return int(not ledger.get("balanced", True))
 
 
-def _render_report(path: Path | str, tape: Any, table: str | None, report: dict[str, Any], rows: Any) -> Iterator[Any]:
+def _render_report(path: str, tape: Any, table: str | None, report: dict[str, Any], rows: Any) -> Iterator[Any]:
     """Yield what ``inspect`` prints: the run's header, and then raw ``rows``, the named ``table`` or the overview."""
     from workbench.analysis.metrics.faults import fault_effects
     from workbench.analysis.report_types import OverviewReport
     from workbench.analysis.tables import tables_of
-    from workbench.cli import overview, tables
+    from workbench.cli.overview import overview, render_header, render_import
+    from workbench.cli.tables import RENDERERS, tabulate_recoveries
 
-    width = output.console().width
+    width = console().width
     is_imported = report["run"]["imported"]
-    yield from overview.header(str(path), report["run"])
+    yield from render_header(path, report["run"])
 
     if rows is not None:
-        yield from output.raw(str(table), rows, width)
+        yield from render_rows(str(table), rows, width)
     elif table is not None:
-        render_table = getattr(tables, table)
-        yield from render_table(report, width)
+        yield from RENDERERS[table](report, width)
         if table == "goodput" and not is_imported:
-            faults = fault_effects(tables_of(tape))
-            yield from tables.tabulate_recoveries(faults)
+            yield from tabulate_recoveries(fault_effects(tables_of(tape)))
     elif is_imported:
-        yield from overview.imported(report, width)
+        yield from render_import(report, width)
     else:
-        yield from overview.overview(cast(OverviewReport, report), width)
+        yield from overview(cast(OverviewReport, report), width)
         yield f"\nmore: workbench inspect {typed(path)} TABLE"
         yield f"TABLE is {', '.join(TABLES[:-1])} or {TABLES[-1]}"
 
 
-def add_evaluate(parser: options.Parser) -> None:
+def add_evaluate(parser: Parser) -> None:
     parser.flag("run RUN", "folder of a run; with --tasks also that of a sweep, or a model hf:OWNER/NAME", Path)
     parser.flag("--at MERGES", "measure after these numbers of merges, as in 0,10,20-30, or all; -1: after the last")
     parser.flag("--reach LOSS,…", "find the merge that first reached each of these losses")
@@ -128,8 +128,8 @@ def run_evaluate(arguments: argparse.Namespace) -> int:
     task_scores.check_task_flags(arguments)
     if arguments.tasks is not None:
         return task_scores.run_tasks(arguments)
-    at = "all" if arguments.at == "all" else merges_in(arguments.at)
-    reach = numbers_in(arguments.reach, REACH)
+    at = "all" if arguments.at == "all" else parse_merges(arguments.at)
+    reach = parse_numbers(arguments.reach, REACH)
 
     from workbench.analysis.evaluation import evaluate, to_json
     from workbench.views.tape_text import evaluation_notes
@@ -138,26 +138,32 @@ def run_evaluate(arguments: argparse.Namespace) -> int:
         curve = evaluate(arguments.run, at, reach=reach, like=arguments.like, progress=report, trust=arguments.trust)
     columns = [curve[name].values.tolist() for name in ("merges", "tokens_processed", "loss")]
     rows = [(count(merges), count(tokens), f"{loss:.4f}") for merges, tokens, loss in zip(*columns, strict=True)]
-    drawn = output.aligned("", (">merges", ">tokens processed", ">loss [nats]"), rows)
-    output.print_result(arguments.json, to_json(curve), [drawn, *evaluation_notes(curve.attrs)])
+    table = draw_table("", (">merges", ">tokens processed", ">loss [nats]"), rows)
+    print_result(arguments.json, to_json(curve), [table, *evaluation_notes(curve.attrs)])
     return 0
 
 
-def merges_in(text: str | None) -> list[int]:
+def parse_merges(text: str | None) -> list[int]:
     """Return the whole numbers of a list with ranges.
 
-    >>> merges_in("0,10,20-22,-1")
+    >>> parse_merges("0,10,20-22,-1")
     [0, 10, 20, 21, 22, -1]
     """
     merges: list[int] = []
-    for part in filter(None, map(str.strip, (text or "").split(","))):
-        first, dash, last = part[1:].partition("-")
+    for part in (text or "").split(","):
+        part = part.strip()
+        if not part:
+            continue
+        dash = part.find("-", 1)  # a dash in the first place is a minus sign
         try:
-            begin = int(part[0] + first)
-            end = int(last if dash else part[0] + first)
+            if dash < 0:
+                merges.append(int(part))
+                continue
+            first = int(part[:dash])
+            last = int(part[dash + 1 :])
         except ValueError:
             raise ConfigError(f"--at {text}: {part!r} is not a number of merges; type {EXAMPLE}") from None
-        if dash and not 0 <= begin <= end <= RANGE_MAX:
+        if not 0 <= first <= last <= RANGE_MAX:
             raise ConfigError(f"--at {text}: {part!r} is not a range; type {EXAMPLE}")
-        merges += range(begin, end + 1)
+        merges += range(first, last + 1)
     return merges

@@ -19,23 +19,13 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Any
 
 import workbench
+from workbench.cli.shell import AGAINST, DONE, INTERRUPTED, LOST, WRONG, print_note
 from workbench.errors import RunWarning
 from workbench.utils.call_scope import own_process
 from workbench.utils.formatting import printable
 
 if TYPE_CHECKING:
     from workbench.cli.options import Parser
-
-DONE = 0
-"""Exit code of a command that succeeded."""
-AGAINST = 1
-"""Exit code of a command that finished, but whose check failed."""
-WRONG = 2
-"""Exit code of an invalid request."""
-LOST = 3
-"""Exit code of a lost run."""
-INTERRUPTED = 130
-"""Exit code after Ctrl-C."""
 
 VERBS_BY_TASK = {
     "train": {
@@ -104,7 +94,6 @@ HOMES = {
     "fuzz": "explore",
     "audit": "replay",
     "snapshot": "control",
-    "resume": "train",
     "stop": "control",
     "evaluate": "inspect",
     "import": "import_export",
@@ -112,10 +101,9 @@ HOMES = {
     "syncer": "multihost",
     "learner": "multihost",
     "keys": "multihost",
-    "bench": "doctor",
     "checkpoint": "control",
 }
-"""Modules of verbs that share one; the others have one of their name."""
+"""Module of each verb that is not in a module of its own name."""
 
 TRAINING_VERBS = ("train", "resume", "syncer", "sweep", "what-if")
 """Verbs that take SIGTERM as Ctrl-C; a standalone learner handles it as a notice of preemption."""
@@ -124,16 +112,20 @@ WRONG_PATHS = (FileNotFoundError, FileExistsError, NotADirectoryError, IsADirect
 """Errors of the operating system that the request caused; others, such as a full disk, lose the run."""
 
 WRONG_NAMES = (errno.ENAMETOOLONG, errno.ELOOP)
+"""Further errors that the request caused, which have no exception class of their own."""
+
 SEE_DOCTOR = "`workbench doctor` prints the command that fixes it"
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the ``workbench`` command, by default with the words of the command line; return its exit code."""
-    words = list(sys.argv[1:] if arguments is None else arguments)
     if arguments is None:
         own_process()
+        arguments = sys.argv[1:]
+    words = list(arguments)
+
     try:
-        with _printing_run_warnings_last():
+        with _print_run_warnings_last():
             code = _dispatch(words)
         if sys.stdout is not None:
             sys.stdout.flush()
@@ -142,51 +134,54 @@ def main(arguments: Sequence[str] | None = None) -> int:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes stdout once more at exit
         return DONE
     except KeyboardInterrupt as error:
-        print(f"workbench: {str(error) or 'interrupted'}", file=sys.stderr)
+        print_note(str(error) or "interrupted")
         return INTERRUPTED
     except Exception as error:
-        if "--debug" in takewhile(lambda word: word != "--", words):  # what follows is a script's
+        if "--debug" in takewhile(lambda word: word != "--", words):  # what follows -- is a script's command
             traceback.print_exc()
         if isinstance(error, ImportError) and words[0] == "doctor":
-            line = f"the libraries cannot be loaded: {error}; type: {_mend_command()}"
-            code = AGAINST
-        else:
-            line, code = explain(error)
-        print(f"workbench: {line}", file=sys.stderr)
+            print_note(f"the libraries cannot be loaded: {error}; type: {_build_repair_command()}")
+            return AGAINST
+        line, code = explain(error)
+        print_note(line)
         return code
 
 
 @contextmanager
-def _printing_run_warnings_last() -> Iterator[None]:
-    """Print each `RunWarning` of a command after its results, so that these are its last lines."""
+def _print_run_warnings_last() -> Iterator[None]:
+    """Hold back each `RunWarning` of a command, and print it once after the results."""
     messages: dict[str, None] = {}  # an ordered set
-    show_other = warnings.showwarning
+    show_other_warning = warnings.showwarning
 
-    def show(message: Warning | str, category: type[Warning], *place: Any, **options: Any) -> None:
+    def show_warning(message: Warning | str, category: type[Warning], *place: Any, **options: Any) -> None:
         if issubclass(category, RunWarning):
             messages[str(message)] = None
         else:
-            show_other(message, category, *place, **options)
+            show_other_warning(message, category, *place, **options)
 
     try:
         with warnings.catch_warnings():
             warnings.simplefilter("always", RunWarning)
-            warnings.showwarning = show
+            warnings.showwarning = show_warning
             yield
     finally:
         if messages and sys.stdout is not None:
             with suppress(BrokenPipeError):
                 sys.stdout.flush()  # for a log that takes both streams
         for message in messages:
-            lines = map(printable, message.splitlines())
-            print("workbench:", "\n".join(lines), file=sys.stderr)
+            print_note("\n".join(map(printable, message.splitlines())))
 
 
 def _dispatch(words: list[str]) -> int:
-    if not words or words[0] in ("-h", "--help", "help"):
+    """Run the verb that the first word names, and return its exit code."""
+    if not words:
         print(overview())
-        return DONE if words else WRONG
-    if words[0] == "--version":
+        return WRONG
+    verb, *flags = words
+    if verb in ("-h", "--help", "help"):
+        print(overview())
+        return DONE
+    if verb == "--version":
         print(f"workbench {workbench.__version__}")
         return DONE
 
@@ -198,37 +193,43 @@ def _dispatch(words: list[str]) -> int:
         os.getcwd()
     except FileNotFoundError as error:
         raise ConfigError("the current folder no longer exists; change to another one (cd)") from error
-    gc.set_threshold(100_000)  # what the imports leave is no garbage, and looking for some takes time
-    atexit.register(gc.freeze)  # at the end too, when Python would look twice
-    # The kernel drops a signal to process 1 that has no handler, as that of `docker stop`.
-    with sigterm_as_interrupt() if words[0] in TRAINING_VERBS or os.getpid() == 1 else nullcontext():
-        parser = parser_of(words[0])
+
+    gc.set_threshold(100_000)  # imports create many objects and no garbage, so collections would only cost time
+    atexit.register(gc.freeze)  # likewise the two collections at exit
+
+    # The kernel drops a signal to process 1 that has no handler, such as the SIGTERM of `docker stop`.
+    handles_sigterm = verb in TRAINING_VERBS or os.getpid() == 1
+    with sigterm_as_interrupt() if handles_sigterm else nullcontext():
+        parser = parser_of(verb)
         parser.flag("--debug", "show the traceback of an error")
         keep_compiled()
-        arguments = parser.parse_args(words[1:])
+        arguments = parser.parse_args(flags)
         return int(arguments.verb(arguments))
 
 
 def parser_of(name: str) -> Parser:
-    """Return the parser of a verb; ``verb`` of its result is the function that carries it out."""
+    """Return the parser of a verb. In the parsed arguments, ``verb`` is the function that runs it."""
     from workbench.cli.options import Parser
     from workbench.config.aliases import nearest
     from workbench.errors import ConfigError
 
     if name not in VERBS:
         raise ConfigError(f"unknown command {name!r}{nearest(name, VERBS)}; allowed: {', '.join(VERBS)}")
-    word = name.replace("-", "_")
-    module = importlib.import_module(f"workbench.cli.{HOMES.get(name, word)}")
-    run = getattr(module, f"run_{word}")
+
+    identifier = name.replace("-", "_")
+    module = importlib.import_module(f"workbench.cli.{HOMES.get(name, identifier)}")
+    add_flags = getattr(module, f"add_{identifier}")
+    run_verb = getattr(module, f"run_{identifier}")
+
     parser = Parser(
         prog=f"workbench {name}",
-        description=cleandoc(run.__doc__ or ""),
+        description=cleandoc(run_verb.__doc__ or ""),
         formatter_class=argparse.RawDescriptionHelpFormatter,
         allow_abbrev=False,
     )
-    getattr(module, f"add_{word}")(parser)
+    add_flags(parser)
     parser.flag("--json", "print only JSON")
-    parser.set_defaults(verb=run)
+    parser.set_defaults(verb=run_verb)
     return parser
 
 
@@ -253,49 +254,62 @@ def explain(error: Exception) -> tuple[str, int]:
     """Return the line for the user and the exit code of an error."""
     from workbench.errors import STORAGE_FULL, ConfigError, ReplayDiffers
 
-    tape = sys.modules.get("workbench.tape.errors")
-    if tape is not None and isinstance(error, tape.StorageFull):
-        return str(error), LOST
-    if isinstance(error, ConfigError) and (error.code == STORAGE_FULL or _is_caused_by_a_full_disk(error)):
-        return str(error), LOST
-    if isinstance(error, ConfigError) or (tape is not None and isinstance(error, tape.TapeError)):
-        return str(error), WRONG
+    line = str(error)
+    tape_errors = sys.modules.get("workbench.tape.errors")  # if it is not loaded, none of its errors was raised
+    if tape_errors and isinstance(error, tape_errors.StorageFull):
+        return line, LOST
+    if isinstance(error, ConfigError):
+        if error.code == STORAGE_FULL or _is_caused_by_a_full_disk(error):
+            return line, LOST
+        return line, WRONG
+    if tape_errors and isinstance(error, tape_errors.TapeError):
+        return line, WRONG
     if isinstance(error, ReplayDiffers):
-        return str(error), AGAINST
-    if isinstance(error, WRONG_PATHS) or (isinstance(error, OSError) and error.errno in WRONG_NAMES):
-        line = str(error)
-        return line if len(line) <= 300 else f"{line[:200]}… {line[-80:]}", WRONG
+        return line, AGAINST
     if isinstance(error, OSError):
-        from workbench.tape.errors import is_full, no_room
+        return _explain_os_error(error)
 
-        return str(no_room(error.filename or "what was being written") if is_full(error) else error), LOST
     cause = f"{type(error).__name__}: {error}"
     if isinstance(error, ImportError):
         return f"the libraries cannot be loaded: {cause}; {SEE_DOCTOR}", LOST
-    return f"unexpected {cause} (--debug shows the traceback){_unmet_dependency()}", LOST
+    return f"unexpected {cause} (--debug shows the traceback){_describe_unmet_dependency()}", LOST
+
+
+def _explain_os_error(error: OSError) -> tuple[str, int]:
+    line = str(error)
+    if isinstance(error, WRONG_PATHS) or error.errno in WRONG_NAMES:
+        if len(line) > 300:  # it quotes the path
+            line = f"{line[:200]}… {line[-80:]}"
+        return line, WRONG
+
+    from workbench.tape.errors import is_full, no_room
+
+    if is_full(error):
+        line = str(no_room(error.filename or "what was being written"))
+    return line, LOST
 
 
 def _is_caused_by_a_full_disk(error: Exception) -> bool:
     return isinstance(error.__cause__, OSError) and error.__cause__.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
-def _unmet_dependency() -> str:
-    """Return a remark on the first dependency that is outside its range, the likely cause of an unexpected error."""
-    with suppress(ImportError):  # also without the workbench's own metadata
-        from workbench.cli.dependencies import unmet
+def _describe_unmet_dependency() -> str:
+    """Return a clause on the first dependency outside its range, the likely cause of an unexpected error, or ""."""
+    with suppress(ImportError):  # also raised if the workbench's own metadata are missing
+        from workbench.cli.dependencies import find_unmet_dependencies
 
-        for name, problem in unmet().items():
+        for name, problem in find_unmet_dependencies().items():
             return f"; {name}: {problem}; {SEE_DOCTOR}"
     return ""
 
 
-def _mend_command() -> str:
-    """Return the command that mends an installation in which not even the doctor loads."""
+def _build_repair_command() -> str:
+    """Return the command that repairs an installation in which not even the doctor loads."""
     try:
-        from workbench.cli.dependencies import mend_command
+        from workbench.cli.dependencies import build_repair_command
     except ImportError:
         return f"{shlex.quote(sys.executable)} -m pip install --force-reinstall packaging"
-    return mend_command()
+    return build_repair_command()
 
 
 if __name__ == "__main__":

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import argparse
-import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from workbench.cli import options
+from workbench.cli.options import Parser
+from workbench.cli.shell import print_to_stderr
 from workbench.config import RunConfig, to_toml
-from workbench.config.changes import change_config
-from workbench.config.given_keys import given_keys
 from workbench.config.layouts import MESH, get_mesh, has_listed_layouts, with_meshes
-from workbench.config.methods import method_keys
 from workbench.config.script_trust import admit_command
 from workbench.errors import ConfigError
 from workbench.utils.paths import scheme_of
@@ -26,7 +25,7 @@ PATIENCE_MAX_S = 1e7
 HOSTS_MAX = 4096
 
 
-def add_syncer(parser: options.Parser) -> None:
+def add_syncer(parser: Parser) -> None:
     parser.flag("--listen ADDRESS", "tcp://HOST:PORT; port 0: a free one", required=True)
     parser.flag("--keys FOLDER", "folder of keys, made if there is none", Path)
     parser.flag("--standby URL", "follow the run that is mirrored there, and take over when its syncer is lost")
@@ -45,103 +44,132 @@ def run_syncer(arguments: argparse.Namespace) -> int:
     faults into standalone learners.
     A standby takes its settings from the mirrored run, and needs the same keys.
     """
-    from workbench.cli.live import see_through
-    from workbench.cli.train import print_summary
     from workbench.engine.launch import launch
     from workbench.engine.mirror.supervision import LEASE_S, check_apart, new_mirror
-    from workbench.engine.remote.auth import check_listening, make_key_folder, new_listening, server_keys
+    from workbench.engine.remote.auth import make_key_folder, new_listening
     from workbench.tape.run_folder import check_free, folder_for, reserved_folder, stem_of
     from workbench.training.devices.process_setup import stay_on_cpu
 
     stay_on_cpu()
     if arguments.standby is not None:
-        return _stand_by(arguments)
-    mirror = options.mirror_of(arguments)
-    config, note = with_codec(options.config_of(arguments), arguments)
+        return _run_standby(arguments)
+
+    mirror = options.read_mirror_flags(arguments)
+    config, codec_note = with_codec(options.config_of(arguments), arguments)
     admit_command(config.script, arguments.trust)
     if arguments.out is not None:
         check_free(arguments.out)
     if mirror:  # `launch` checks it too, but only after keys have been made and announced
         check_apart(arguments.mirror, arguments.out or folder_for(config))
         new_mirror(arguments.mirror, mirror.get("lease_s", LEASE_S))
+
     new_keys = [] if arguments.keys is None else make_key_folder(arguments.keys, config.learners)
-    check_listening(arguments.listen, None if arguments.keys is None else server_keys(arguments.keys))
-    for line in (*(lines_of(arguments.keys, new_keys) if new_keys else ()), note):
-        print(line, file=sys.stderr)
+    _check_listen_flags(arguments)
+    if new_keys:
+        print_to_stderr("\n".join(describe_keys(arguments.keys, new_keys)))
+    print_to_stderr(codec_note)
+
     listening = new_listening(arguments.listen, arguments.keys, flags_of(arguments))
     with reserved_folder(arguments.out, stem_of(config)) as out:
         run = launch(config, out, detach=True, listening=listening, **mirror)
-    code, more = see_through(run, lambda: print_joining(run, listening, config.learners))
-    return print_summary(out, code, more, arguments.json, arguments.strict) if more else code
+    return watch_to_end(run, out, arguments, listening, config.learners)
 
 
-def _stand_by(arguments: argparse.Namespace) -> int:
-    from workbench.cli.live import see_through
-    from workbench.cli.train import print_summary
+def _run_standby(arguments: argparse.Namespace) -> int:
     from workbench.engine.resume import standby
 
     if arguments.command:
         raise ConfigError("-- COMMAND does not go with --standby URL; --trust allows the command of that run")
-    for flag in ("preset", "config", "sets", "until", "mirror", *options.FOR_A_SETTING):
-        if getattr(arguments, flag) not in (None, []):
-            name = "set" if flag == "sets" else flag
-            raise ConfigError(f"--{name} does not go with --standby URL, which takes everything from that run")
-    listening = listening_of(arguments)
+    for name in ("preset", "config", "sets", "until", "mirror", *options.FOR_A_SETTING):
+        if getattr(arguments, name) not in (None, []):
+            flag = "set" if name == "sets" else name
+            raise ConfigError(f"--{flag} does not go with --standby URL, which takes everything from that run")
+
+    listening = prepare_listening(arguments)
     run = standby(arguments.standby, listening, arguments.out, arguments.lease, arguments.trust, arguments.data)
     mirror = run.status()["mirror"]
     assert mirror is not None
-    print(f"standing by for {mirror['url']}", file=sys.stderr, flush=True)
-    code, more = see_through(run, lambda: print_joining(run, listening, 0))
-    return print_summary(run.path, code, more, arguments.json, arguments.strict) if more else code
+    print_to_stderr(f"standing by for {mirror['url']}")
+    return watch_to_end(run, run.path, arguments, listening)
 
 
-def listening_of(arguments: argparse.Namespace) -> Listening:
+def watch_to_end(
+    run: Run, path: Path, arguments: argparse.Namespace, listening: Listening | None = None, learners: int = 0
+) -> int:
+    """Watch a run of real processes to its end, print its summary, and return the exit code.
+
+    Parameters
+    ----------
+    run, path
+        The run, and its folder as the summary names it.
+    arguments
+        The verb's flags, of which --json and --strict are read.
+    listening, learners
+        For a run with standalone learners: the arguments of `print_join_commands`, which is called first.
+    """
+    from workbench.cli.live import see_through
+    from workbench.cli.run_results import print_summary
+
+    if listening is None:
+        code, extra_results = see_through(run)
+    else:
+        code, extra_results = see_through(run, first=lambda: print_join_commands(run, listening, learners))
+    return print_summary(path, code, extra_results, arguments.json, arguments.strict)
+
+
+def prepare_listening(arguments: argparse.Namespace) -> Listening:
     """Return where a syncer that continues a run listens. It makes no keys: the learners know only the old ones."""
-    from workbench.engine.remote.auth import check_listening, new_listening, server_keys
+    from workbench.engine.remote.auth import new_listening
 
-    check_listening(arguments.listen, None if arguments.keys is None else server_keys(arguments.keys))
+    _check_listen_flags(arguments)
     return new_listening(arguments.listen, arguments.keys)
 
 
+def _check_listen_flags(arguments: argparse.Namespace) -> None:
+    from workbench.engine.remote.auth import check_listening, server_keys
+
+    check_listening(arguments.listen, None if arguments.keys is None else server_keys(arguments.keys))
+
+
 def with_codec(config: RunConfig, arguments: argparse.Namespace) -> tuple[RunConfig, str]:
-    """Return the configuration with the codec for its network, and a note if it was not set."""
-    from workbench.engine.remote.auth import host_and_port, is_loopback
+    """Return the config with the codec for the network of --listen, and a note that explains the choice."""
+    from workbench.engine.remote.network_codec import choose_codec
 
-    if "codec" in given_keys(config) | method_keys(config.method) or options.sources_of(arguments).is_stored:
-        return config, f"codec = {config.codec}, as asked for"
-    if is_loopback(host_and_port(arguments.listen)[0]):
-        return config, f"codec = {config.codec}: {arguments.listen} is reached from this machine only"
-    return change_config(config, derived={"codec": "bf16"}), (
-        "codec = bf16: across machines a contribution travels as its difference to the base version, in 2 bytes a "
-        "parameter; --set codec=f32 sends it whole"
-    )
+    return choose_codec(config, arguments.listen, is_stored=options.read_config_sources(arguments).is_stored)
 
 
-def print_joining(run: Run, listening: Any, learners: int) -> None:
-    """Print the address and the command line of each learner, once the syncer listens."""
+def print_join_commands(run: Run, listening: Any, learners: int) -> None:
+    """Wait until the syncer listens, and print its address and the command that starts each learner.
+
+    Parameters
+    ----------
+    run
+        A new run, or a standby. While that waits, changes in the health of its mirror are printed.
+    listening
+        The `Listening` with which the run was started.
+    learners
+        Number of commands to print. It is 0 if the learners run already, and find the syncer through the mirror.
+    """
     from workbench.engine.remote.auth import joining_line
 
-    error = ""
+    mirror_error = ""
     while run.running:
-        try:
+        status: Any = {}
+        with suppress(ConfigError):  # the supervisor is starting
             status = run.status()
-        except ConfigError:
-            address = None
-            mirror = None
-        else:
-            address = status.get("address")
-            mirror = status.get("mirror")
-        if address:
-            url = mirror["url"] if mirror else ""
-            how = "start each learner with its line:" if learners else f"learners find it through {url}"
-            print(f"the syncer listens at {address}; {how}", file=sys.stderr, flush=True)
-            for m in range(learners):
-                print(f"  {joining_line(listening, address, m, url)}", file=sys.stderr, flush=True)
+        mirror = status.get("mirror") or {}
+
+        if address := status.get("address"):
+            url = mirror.get("url", "")
+            advice = "start each learner with its line:" if learners else f"learners find it through {url}"
+            print_to_stderr(f"the syncer listens at {address}; {advice}")
+            for learner in range(learners):
+                print_to_stderr(f"  {joining_line(listening, address, learner, url)}")
             return
-        if mirror and mirror["error"] != error:
-            error = mirror["error"]
-            print(error or "the mirror works again", file=sys.stderr, flush=True)
-        time.sleep(0.25 if mirror and mirror.get("standby") else 0.05)
+        if mirror and mirror["error"] != mirror_error:
+            mirror_error = mirror["error"]
+            print_to_stderr(mirror_error or "the mirror works again")
+        time.sleep(0.25 if mirror.get("standby") else 0.05)
 
 
 def flags_of(arguments: argparse.Namespace) -> list[str]:
@@ -164,7 +192,7 @@ def flags_of(arguments: argparse.Namespace) -> list[str]:
     return words
 
 
-def add_learner(parser: options.Parser) -> None:
+def add_learner(parser: Parser) -> None:
     patience = "give up after this many seconds without a syncer (600); before the first contact, after connect_limit_s"
     orphans = "where to save params and opt_state when giving up without a syncer (runs/orphans)"
     parser.flag("--connect ADDRESS", "tcp://HOST:PORT of the syncer, or the URL of its mirror", required=True)
@@ -197,19 +225,22 @@ def run_learner(arguments: argparse.Namespace) -> int:
     admit_command(config.script, arguments.trust)
     check_learner(arguments, config)
     config = fit_fragments(config)  # as its syncer did
+    host, hosts, coordinator = read_host_flags(arguments, config)
     exec_learner(  # the process turns into the learner, whose exit code is that of this command
         JoinSettings(
-            to_toml(config),
-            arguments.learner,
-            _mirror_in(arguments.connect) or arguments.connect,
-            "" if arguments.keys is None else str(arguments.keys.resolve()),
-            arguments.patience,
-            arguments.json,
-            arguments.debug,
-            *place_of(arguments, config),
-            str(arguments.orphans),
-            registry.trusted(),
-            hand_over(),
+            config=to_toml(config),
+            learner=arguments.learner,
+            address=_find_mirror_url(arguments.connect) or arguments.connect,
+            keys="" if arguments.keys is None else str(arguments.keys.resolve()),
+            patience_s=arguments.patience,
+            as_json=arguments.json,
+            debug=arguments.debug,
+            host=host,
+            hosts=hosts,
+            coordinator=coordinator,
+            orphans=str(arguments.orphans),
+            sources=registry.trusted(),
+            array_folder=hand_over(),
         )
     )
 
@@ -230,54 +261,61 @@ def _build_config_without_mesh(arguments: argparse.Namespace) -> RunConfig:
     return options.config_of(argparse.Namespace(**vars(arguments) | {"mesh": None}))
 
 
-def place_of(arguments: argparse.Namespace, config: RunConfig) -> tuple[int, int, str]:
+def read_host_flags(arguments: argparse.Namespace, config: RunConfig) -> tuple[int, int, str]:
     """Return this host's number among those of the learner, how many there are, and the address of the first."""
     from workbench.engine.remote.auth import host_and_port
     from workbench.host.cores import check_hosts
 
-    if arguments.host is None and arguments.coordinator is None:
+    text = arguments.host
+    coordinator = arguments.coordinator
+    if text is None and coordinator is None:
         return 0, 1, ""
-    number, _, count = (arguments.host or "").partition("/")
-    if not (number.isdecimal() and count.isdecimal() and int(number) < int(count) <= HOSTS_MAX and int(count) > 1):
-        raise ConfigError(
-            f"--host {arguments.host or '(nothing)'}: allowed: 0/2 and 1/2 for a learner over two hosts, and so on"
-        )
-    if arguments.coordinator is None:
-        raise ConfigError(f"--host {arguments.host} needs the address of host 0: --coordinator tcp://HOST:PORT")
-    if not host_and_port(arguments.coordinator)[1]:
-        raise ConfigError(f"--coordinator {arguments.coordinator}: port 0 is not an address; choose one that is free")
-    _check_reach("--coordinator", arguments.coordinator, arguments.keys)
-    check_hosts(get_mesh(config, arguments.learner), int(count))
-    return int(number), int(count), arguments.coordinator
+
+    host, _, hosts = (text or "").partition("/")
+    is_valid = host.isdecimal() and hosts.isdecimal() and max(int(host), 1) < int(hosts) <= HOSTS_MAX
+    if not is_valid:
+        raise ConfigError(f"--host {text or '(nothing)'}: allowed: 0/2 and 1/2 for a learner over two hosts, and so on")
+    if coordinator is None:
+        raise ConfigError(f"--host {text} needs the address of host 0: --coordinator tcp://HOST:PORT")
+    _, port = host_and_port(coordinator)
+    if port == 0:
+        raise ConfigError(f"--coordinator {coordinator}: port 0 is not an address; choose one that is free")
+    _require_keys_if_remote("--coordinator", coordinator, arguments.keys)
+    check_hosts(get_mesh(config, arguments.learner), int(hosts))
+    return int(host), int(hosts), coordinator
 
 
-def _check_reach(flag: str, address: str, keys: Path | None) -> None:
+def _require_keys_if_remote(flag: str, address: str, keys: Path | None) -> None:
     from workbench.engine.remote.auth import host_and_port, is_loopback
 
-    if keys is None and not is_loopback(host_and_port(address)[0]):
+    host, _ = host_and_port(address)
+    if keys is None and not is_loopback(host):
         raise ConfigError(
             f"{flag} {address} is on another machine, and connections between machines need keys; give "
             "--keys FOLDER with this learner's key and the syncer's public key"
         )
 
 
-def _mirror_in(address: str) -> str:
-    """Return the URL if --connect names a mirror, else an empty text."""
+def _find_mirror_url(address: str) -> str | None:
+    """Return the URL of the mirror that --connect names, or None if it names a syncer."""
     from workbench.tape.mirror.bucket import SCHEMES, is_mirror, mirror_url
 
     scheme = scheme_of(address)
-    return mirror_url(address) if scheme in SCHEMES or (not scheme and is_mirror(address)) else ""
+    if scheme in SCHEMES or (not scheme and is_mirror(address)):
+        return mirror_url(address)
+    return None
 
 
 def check_learner(arguments: argparse.Namespace, config: RunConfig) -> None:
     """Refuse an impossible request before anything is started."""
     from workbench.engine.remote.auth import LEARNERS_MAX, client_keys, host_and_port
 
-    direct = not _mirror_in(arguments.connect)
-    if direct and not host_and_port(arguments.connect)[1]:
-        raise ConfigError(
-            f"--connect {arguments.connect}: port 0 is not an address; give the one that the syncer printed"
-        )
+    address = arguments.connect
+    is_direct = _find_mirror_url(address) is None
+    if is_direct:
+        _, port = host_and_port(address)
+        if port == 0:
+            raise ConfigError(f"--connect {address}: port 0 is not an address; give the one that the syncer printed")
     if not 0 <= arguments.learner < LEARNERS_MAX:
         raise ConfigError(
             f"--learner {arguments.learner}: learners = {config.learners} here; allowed: 0 to {config.learners - 1}, "
@@ -286,12 +324,12 @@ def check_learner(arguments: argparse.Namespace, config: RunConfig) -> None:
     if not 0 <= arguments.patience <= PATIENCE_MAX_S:
         raise ConfigError(f"--patience {arguments.patience}: allowed: seconds from 0 to {PATIENCE_MAX_S:g}")
     if arguments.keys is not None:
-        client_keys(arguments.keys, arguments.learner)
-    if direct:
-        _check_reach("--connect", arguments.connect, arguments.keys)
+        client_keys(arguments.keys, arguments.learner)  # raises if they are missing or damaged
+    if is_direct:
+        _require_keys_if_remote("--connect", address, arguments.keys)
 
 
-def add_keys(parser: options.Parser) -> None:
+def add_keys(parser: Parser) -> None:
     parser.flag("folder FOLDER", "folder for the keys; it is created with mode 700", Path)
     parser.flag("--learners N", "number of learners that get a key pair (4)", int, 4)
 
@@ -303,17 +341,17 @@ def run_keys(arguments: argparse.Namespace) -> int:
     mode 700, and nothing else. The syncer's machine keeps the whole folder.
     Existing pairs stay as they are.
     """
-    from workbench.cli import output
+    from workbench.cli.output import print_result
     from workbench.engine.remote.auth import make_key_folder
 
-    new_keys = make_key_folder(arguments.folder, arguments.learners)
-    output.print_result(
-        arguments.json, {"folder": str(arguments.folder), "made": new_keys}, lines_of(arguments.folder, new_keys)
-    )
+    folder = arguments.folder
+    new_keys = make_key_folder(folder, arguments.learners)
+    print_result(arguments.json, {"folder": folder, "made": new_keys}, describe_keys(folder, new_keys))
     return 0
 
 
-def lines_of(folder: Path, new_keys: list[str]) -> list[str]:
+def describe_keys(folder: Path, new_keys: list[str]) -> list[str]:
+    """Return lines that name the new key pairs, and the files that a learner's machine needs."""
     return [
         f"{folder}: made {', '.join(new_keys) or 'nothing: all of them were there'}",
         f"each learner's machine needs two of the files: {folder}/learner-M.key and {folder}/syncer.public",

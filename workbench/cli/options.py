@@ -1,4 +1,4 @@
-"""Flags that several verbs share, and the configuration, fault plan, folder or tape for which they stand."""
+"""The argument parser, the flags that several verbs share, and the functions that read those flags."""
 
 from __future__ import annotations
 
@@ -10,23 +10,18 @@ from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from workbench.cli.shell import print_note
 from workbench.config import PRESETS, RunConfig
 from workbench.config.data_paths import join_paths, missing_paths
 from workbench.config.keys import CHOICES
 from workbench.config.methods import METHODS, parse_until
 from workbench.config.sources import ConfigSources
-from workbench.config.typed_numbers import seconds_of
 from workbench.config.typed_settings import find_group_key, parse_sets
 from workbench.errors import ConfigError
 from workbench.utils.paths import scheme_of, url_refusal
 
 if TYPE_CHECKING:
-    import xarray as xr
-
     from workbench.faults.kinds import FaultPlan
-
-SCENARIOS = Path(__file__).parents[1] / "scenarios"
-"""Scenarios that have a name."""
 
 SHARED: dict[str, tuple[Any, ...]] = {
     "run": ("run RUN", "folder of a run (the --out of workbench train)", Path),
@@ -56,19 +51,56 @@ FOR_A_SETTING = {
 """Settings that have a flag of their own, by its name."""
 
 
-def _local_path(text: str) -> Path:
+def _parse_local_path(text: str) -> Path:
+    """Return a path, and refuse a URL."""
     if scheme_of(text):
         raise argparse.ArgumentTypeError(url_refusal(text))
     return Path(text)
 
 
 class Parser(argparse.ArgumentParser):
-    """Argument parser that raises `ConfigError` instead of printing its usage and leaving."""
+    """Argument parser that raises `ConfigError` instead of printing its usage and exiting."""
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
-        self.register("type", Path, _local_path)
+        self.register("type", Path, _parse_local_path)
         self._takes_command = False
+
+    def flag(self, name: str, about: str, kind: Any = None, default: Any = None, **more: Any) -> None:
+        """Add a flag or a positional argument.
+
+        Parameters
+        ----------
+        name
+            The flag as its help shows it, such as ``--seeds N``. One with neither a value nor choices is a switch.
+        about
+            Its line of help.
+        kind
+            Type of the value, or a tuple of the allowed words. The default is text.
+        default
+            Value if the flag is not given. That of a switch is always False.
+        **more
+            Further arguments of ``add_argument``.
+        """
+        flag, _, metavar = name.partition(" ")
+        if isinstance(kind, tuple):
+            self.add_argument(flag, help=about, choices=kind, metavar=metavar or None, default=default, **more)
+        elif metavar:
+            self.add_argument(flag, help=about, type=kind, metavar=metavar, default=default, **more)
+        else:
+            self.add_argument(flag, help=about, action="store_true", **more)
+
+    def several(self, name: str, about: str, **more: Any) -> None:
+        """Add a flag that may be repeated; its value is the list of all texts."""
+        self.flag(name, f"{about}; may be repeated", default=[], action="append", **more)
+
+    def shared(self, *names: str) -> None:
+        """Add flags of `SHARED`."""
+        for name in names:
+            if name == "--data":
+                self.flag(*SHARED[name], action="append")
+            else:
+                self.flag(*SHARED[name])
 
     def take_command(self) -> None:
         """Accept a script's command after ``--``, as ``command`` of the result, and ``--trust`` for a stored one."""
@@ -83,60 +115,45 @@ class Parser(argparse.ArgumentParser):
         raise ConfigError(f"{message} (see {self.prog} --help)")
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> tuple[Any, list[str]]:
-        """Parse, and join all paths of --data: those of repeated flags, and those that a shell made of a glob.
-
-        ``nargs="+"`` would swallow the RUN of ``replay --data PATH RUN``.
-        """
+        """Parse the flags, split off a script's command, and join all paths of --data into one text."""
         words = list(sys.argv[1:] if args is None else args)
-        words, command = self._split_command(words)
+        command: list[str] = []
+        if self._takes_command and "--" in words:
+            separator = words.index("--")
+            command = words[separator + 1 :]
+            words = words[:separator]
+            if not command:
+                self.error("-- needs the command of a training script, as in -- python train.py")
+
         arguments, unknown = super().parse_known_args(words, namespace)
         if self._takes_command:
             arguments.command = command
-        paths = getattr(arguments, "data", None)
-        if not isinstance(paths, list):
-            return arguments, unknown
-        after_flag = {
-            path
-            for index, word in enumerate(words)
-            if word == "--data"
-            for path in takewhile(lambda word: not word.startswith("-"), words[index + 2 :])
-        }
-        paths += [word for word in unknown if word in after_flag]
-        arguments.data = paths[0] if len(paths) == 1 else join_paths(paths)
-        if len(paths) > 1 and (missing := missing_paths(arguments.data)):
-            self.error(f"--data {missing[0]} does not exist")
-        return arguments, [word for word in unknown if word not in after_flag]
 
-    def _split_command(self, words: list[str]) -> tuple[list[str], list[str]]:
-        if not self._takes_command or "--" not in words:
-            return words, []
-        index = words.index("--")
-        if not words[index + 1 :]:
-            self.error("-- needs the command of a training script, as in -- python train.py")
-        return words[:index], words[index + 1 :]
+        if isinstance(getattr(arguments, "data", None), list):
+            globbed_paths = _find_globbed_paths(words)
+            arguments.data = self._join_data_paths(arguments.data + [word for word in unknown if word in globbed_paths])
+            unknown = [word for word in unknown if word not in globbed_paths]
+        return arguments, unknown
 
-    def flag(self, name: str, about: str, kind: Any = None, default: Any = None, **more: Any) -> None:
-        """Add a flag as its help shows it, ``--seeds N``; one without a value is a switch.
+    def _join_data_paths(self, paths: list[str]) -> str:
+        if len(paths) == 1:
+            return paths[0]
+        joined = join_paths(paths)
+        for path in missing_paths(joined):
+            self.error(f"--data {path} does not exist")
+        return joined
 
-        ``kind`` is the type of the value, or a tuple of the allowed words.
-        """
-        word, _, value = name.partition(" ")
-        if isinstance(kind, tuple):
-            more |= {"choices": kind, "metavar": value or None, "default": default}
-        elif value:
-            more |= {"type": kind, "metavar": value, "default": default}
-        else:
-            more["action"] = "store_true"
-        self.add_argument(word, help=about, **more)
 
-    def several(self, name: str, about: str, **more: Any) -> None:
-        """Add a flag that may be repeated; its value is the list of all texts."""
-        self.flag(name, f"{about}; may be repeated", default=[], action="append", **more)
+def _find_globbed_paths(words: list[str]) -> set[str]:
+    """Return the words between the value of a --data and the next flag, where a shell puts the rest of a glob.
 
-    def shared(self, *names: str) -> None:
-        """Add some of `SHARED`."""
-        for name in names:
-            self.flag(*SHARED[name], **({"action": "append"} if name == "--data" else {}))
+    ``nargs="+"`` cannot do this, because it would swallow the RUN of ``replay --data PATH RUN``.
+    """
+    paths: set[str] = set()
+    for index, word in enumerate(words):
+        if word == "--data":
+            paths.update(takewhile(lambda later: not later.startswith("-"), words[index + 2 :]))
+    return paths
 
 
 def add_config(parser: Parser) -> None:
@@ -156,18 +173,13 @@ def add_config(parser: Parser) -> None:
     parser.set_defaults(command=[])
 
 
-def sources_of(arguments: argparse.Namespace) -> ConfigSources:
-    """Return the sources of a configuration from the flags of `add_config`."""
-    sets = sets_of(arguments)
-    return ConfigSources(arguments.preset, arguments.config, sets, script_of(arguments, sets))
-
-
 def config_of(arguments: argparse.Namespace) -> RunConfig:
-    """Return the configuration from the flags of `add_config`, with its epochs as tokens."""
-    return with_counted_epochs(sources_of(arguments).build())
+    """Return the config that the flags of `add_config` describe, with its epochs converted to tokens."""
+    return convert_epochs(read_config_sources(arguments).build())
 
 
-def with_counted_epochs(config: RunConfig) -> RunConfig:
+def convert_epochs(config: RunConfig) -> RunConfig:
+    """Call `resolve_epochs`, whose module is imported only for a run that has a budget of epochs."""
     if not config.until.epochs:
         return config
     from workbench.training.batches.token_counts import resolve_epochs
@@ -175,23 +187,40 @@ def with_counted_epochs(config: RunConfig) -> RunConfig:
     return resolve_epochs(config)
 
 
-def script_of(arguments: argparse.Namespace, sets: Iterable[str] = ()) -> dict[str, Any]:
-    """Return the settings that ``-- COMMAND`` stands for, with a working folder among ``sets``; none without it."""
+def read_config_sources(arguments: argparse.Namespace) -> ConfigSources:
+    """Return the sources of a config from the flags of `add_config`."""
+    sets = list_assignments(arguments)
+    script_settings = read_script_settings(arguments, sets)
+    return ConfigSources(preset=arguments.preset, toml=arguments.config, sets=sets, overrides=script_settings)
+
+
+def read_script_settings(arguments: argparse.Namespace, sets: Iterable[str] = ()) -> dict[str, Any]:
+    """Return the settings for ``-- COMMAND``, if it is given. ``sets`` may name the script's working folder."""
     if not arguments.command:
         return {}
     return {"script": arguments.command, "script.cwd": parse_sets(sets).get("script.cwd", "")}
 
 
-def sets_of(arguments: argparse.Namespace) -> list[str]:
-    """Return the ``KEY=VALUE`` texts that --set, --until and the flags for one setting stand for."""
-    given = {key: getattr(arguments, flag) for flag, key in FOR_A_SETTING.items()}
-    sets = [*arguments.sets, *(f"{key}={value}" for key, value in given.items() if value is not None)]
+def list_assignments(arguments: argparse.Namespace) -> list[str]:
+    """Return ``KEY=VALUE`` texts for --set, --until, --data and the flags of `FOR_A_SETTING`."""
+    sets = list(arguments.sets)
+    for flag, key in FOR_A_SETTING.items():
+        value = getattr(arguments, flag)
+        if value is not None:
+            sets.append(f"{key}={value}")
+
     for name, limit in parse_until(arguments.until).items():
-        sets.append(f"until.{name}={math.ceil(limit) if name == 'tokens' else limit}")
-    if arguments.data is not None:
-        key = find_group_key("data", arguments.data)
-        value = arguments.data
-        sets += ["data.source=path", f"{key}={join_paths(value)}"] if key == "data.path" else [f"{key}={value}"]
+        if name == "tokens":
+            limit = math.ceil(limit)
+        sets.append(f"until.{name}={limit}")
+
+    data = arguments.data
+    if data is not None:
+        key = find_group_key("data", data)
+        if key == "data.path":
+            sets.append("data.source=path")
+            data = join_paths(data)
+        sets.append(f"{key}={data}")
     return sets
 
 
@@ -206,8 +235,9 @@ def add_faults(parser: Parser) -> None:
     parser.flag("--chaos SPEC", chaos)
 
 
-def faults_of(arguments: argparse.Namespace, config: RunConfig) -> FaultPlan:
-    """Return the fault plan from the flags of `add_faults`, empty without them."""
+def read_fault_flags(arguments: argparse.Namespace, config: RunConfig) -> FaultPlan:
+    """Return the fault plan from the flags of `add_faults`. It is empty without them."""
+    from workbench.cluster_sim.fault_files import read_fault_file
     from workbench.faults.kinds import FaultPlan
     from workbench.faults.plan import virtual_chaos
     from workbench.faults.scenario import parse_chaos
@@ -215,77 +245,51 @@ def faults_of(arguments: argparse.Namespace, config: RunConfig) -> FaultPlan:
 
     plan = FaultPlan()
     if arguments.faults is not None:
-        plan += faults_in(arguments.faults, config, arguments.faults_in)
+        plan += read_fault_file(arguments.faults, config, arguments.faults_in)
     elif arguments.faults_in is not None:
         raise ConfigError("--faults-in needs a failure log; give one with --faults FILE")
-    if arguments.chaos is not None:
-        if arguments.clock == "virtual":
-            plan += virtual_chaos(arguments.chaos, config, estimate_seconds(config))
-        else:
-            plan += parse_chaos(arguments.chaos, config, None)
-    return plan
+
+    if arguments.chaos is None:
+        return plan
+    if arguments.clock == "virtual":
+        return plan + virtual_chaos(arguments.chaos, config, estimate_seconds(config))
+    return plan + parse_chaos(arguments.chaos, config, None)
 
 
-def faults_in(path: Path, config: RunConfig, length: str | None = None) -> FaultPlan:
-    """Return the faults of a scenario, or those of a failure log, compressed into ``length`` of the run."""
-    from workbench.faults.scenario import is_scenario, load_faults
-
-    known = {each.stem: each for each in SCENARIOS.glob("*.toml")}
-    path = path if path.exists() else known.get(str(path), path)
-    if not path.exists():
-        names = ", ".join(sorted(known))
-        raise ConfigError(f"--faults {path} cannot be read: no such file; allowed: a file, or {names}")
-    if is_scenario(path):
-        if length is not None:
-            raise ConfigError(f"--faults-in needs a failure log; {path} is a scenario, whose times count as written")
-        return load_faults(path, config)
-    from workbench.cluster_sim.failure_logs import read_failures
-
-    try:
-        in_s = None if length is None else seconds_of(length)
-    except ValueError as error:
-        raise ConfigError(f"--faults-in: {error}") from error
-    return read_failures(path).faults(config, in_s)
-
-
-def mirror_of(arguments: argparse.Namespace) -> dict[str, Any]:
+def read_mirror_flags(arguments: argparse.Namespace) -> dict[str, Any]:
     """Return the arguments of `workbench.launch` that --mirror and --lease stand for."""
     if arguments.mirror is None and arguments.lease is not None:
         raise ConfigError("--lease needs --mirror URL")
-    given = {"mirror": arguments.mirror, "lease_s": arguments.lease}
-    return {name: value for name, value in given.items() if value is not None}
+    return omit_none(mirror=arguments.mirror, lease_s=arguments.lease)
 
 
-def readable(run: str) -> tuple[Path, bool]:
-    """Return the folder of a run, a temporary copy for a mirror, and whether the run is being written."""
+def omit_none(**values: Any) -> dict[str, Any]:
+    """Return the values of the flags that were given, by name."""
+    return {name: value for name, value in values.items() if value is not None}
+
+
+def fetch_run(run: str) -> tuple[Path, bool]:
+    """Return a local folder with a run, and whether it is still being written. A mirror is copied temporarily."""
     from workbench.tape import being_written
     from workbench.tape.mirror.bucket import is_mirror
     from workbench.tape.mirror.copies import open_mirror, temporary_copy
 
     if not is_mirror(run):
         return Path(run), being_written(run)
+
     mirror = open_mirror(run)
-    if mirror.entry.contents.state != "held":
+    if mirror.entry.contents.state != "held":  # no host holds its lease
         return temporary_copy(mirror), False
     age_s = mirror.age_s()
-    print(f"workbench: {mirror.url} was last written {age_s:.0f} s ago", file=sys.stderr)
+    print_note(f"{mirror.url} was last written {age_s:.0f} s ago")
     return temporary_copy(mirror), age_s < mirror.entry.lease_s
 
 
-def numbers_in(text: str | None, example: str) -> list[float]:
-    """Return the numbers between the commas of a text, none for None; ``example`` is the flag with good ones."""
+def parse_numbers(text: str | None, example: str) -> list[float]:
+    """Return the comma-separated numbers of a flag's value. ``example`` shows the flag with a valid value."""
+    if text is None:
+        return []
     try:
-        return [float(part) for part in (text or "").split(",") if part.strip()]
+        return [float(part) for part in text.split(",") if part.strip()]
     except ValueError as error:
         raise ConfigError(f"{example.split()[0]} {text} is not a list of numbers; type {example}") from error
-
-
-def opened(run: Path) -> xr.DataTree:
-    """Return the tape of a run with recorded events; else raise `TapeError` with the reason why there are none."""
-    from workbench.tape import RunFolder, open_tape
-    from workbench.tape.run_folder import nothing_recorded
-
-    tape = open_tape(run)
-    if "events" in tape.children and not tape["events"].sizes["event"] and not tape.attrs["closed"]:
-        raise nothing_recorded(RunFolder(run))
-    return tape

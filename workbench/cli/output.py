@@ -1,6 +1,7 @@
-"""Output of verbs: tables, bars and curves for readers, JSON for programs, progress beside either.
+"""Results of verbs on stdout: tables and findings for readers, or JSON for programs.
 
-Results go to stdout, progress to stderr, so ``--json`` leaves nothing but JSON on stdout.
+Progress and warnings go to stderr, so ``--json`` leaves nothing but JSON on stdout. In all of `workbench.cli`, a
+function ``draw_*`` returns one thing to print, and ``render_*`` yields several.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import reduce
 from operator import getitem
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TextIO, cast
+from typing import Any, TextIO, cast
 
 from rich.console import Console, Group, RenderableType
 from rich.text import Text
@@ -26,12 +27,10 @@ from workbench.reporting.finding import Finding, head_of
 from workbench.reporting.result_text import format_table
 from workbench.utils import formatting
 from workbench.utils.files import typed
-
-if TYPE_CHECKING:
-    import xarray as xr
+from workbench.utils.formatting import printable
 
 REST = " (--json has all)"
-"""Place of the rows that a report leaves out."""
+"""End of a line that counts the rows which a report leaves out."""
 
 PLAIN = {
     **dict(zip("▁▂▃▄▅▆▇█", ".:-=+*%#", strict=True)),
@@ -58,9 +57,15 @@ PLAIN = {
 
 
 def console() -> Console:
-    """Return a console on the present stdout; characters that its encoding lacks are replaced."""
-    _show_plainly(sys.stdout)
+    """Return a console on the current stdout. Characters that its encoding lacks are replaced."""
+    _replace_missing_characters(sys.stdout)
     return _PipeAwareConsole(file=cast(TextIO, _TrimmingStream(sys.stdout)), highlight=False, markup=False, emoji=False)
+
+
+def progress_console() -> Console:
+    """Return a console on the current stderr. Characters that its encoding lacks are replaced."""
+    _replace_missing_characters(sys.stderr)
+    return Console(file=sys.stderr, highlight=False, markup=False, emoji=False)
 
 
 class _PipeAwareConsole(Console):
@@ -70,17 +75,6 @@ class _PipeAwareConsole(Console):
         """Re-raise the error being handled."""
         self.quiet = True
         raise BrokenPipeError
-
-
-def progress_console() -> Console:
-    _show_plainly(sys.stderr)
-    return Console(file=sys.stderr, highlight=False, markup=False, emoji=False)
-
-
-def _show_plainly(stream: TextIO) -> None:
-    if isinstance(stream, io.TextIOWrapper):
-        codecs.register_error("plain", in_plain_characters)
-        stream.reconfigure(errors="plain")
 
 
 class _TrimmingStream:
@@ -98,15 +92,32 @@ class _TrimmingStream:
         return getattr(self._stream, name)
 
 
+def _replace_missing_characters(stream: TextIO) -> None:
+    if isinstance(stream, io.TextIOWrapper):
+        codecs.register_error("plain", in_plain_characters)
+        stream.reconfigure(errors="plain")
+
+
 def in_plain_characters(error: UnicodeError) -> tuple[str, int]:
     """Replace characters that an encoding lacks: an error handler for `codecs.register_error`."""
     if not isinstance(error, UnicodeEncodeError):
         raise error
-    return "".join(PLAIN.get(letter, "?") for letter in error.object[error.start : error.end]), error.end
+    missing = error.object[error.start : error.end]
+    return "".join(PLAIN.get(character, "?") for character in missing), error.end
 
 
 def print_result(as_json: bool, data: Any, parts: Iterable[Any]) -> None:
-    """Print the result of a command: ``data`` as JSON, or ``parts``, of which plain text is never folded."""
+    """Print the result of a command.
+
+    Parameters
+    ----------
+    as_json
+        Whether to print ``data``, and not ``parts``.
+    data
+        The result for programs.
+    parts
+        The result for readers, as strings and Rich's renderables. A string is never folded, so it can be copied.
+    """
     if as_json:
         print_json(data)
         return
@@ -117,8 +128,8 @@ def print_result(as_json: bool, data: Any, parts: Iterable[Any]) -> None:
 
 def print_json(data: Any) -> None:
     """Print standard JSON: numpy values as numbers and lists, non-finite values as null."""
-    unicode = "utf" in (sys.stdout.encoding or "").lower()
-    print(json.dumps(_to_json_value(data), indent=2, ensure_ascii=not unicode, allow_nan=False))
+    is_unicode = "utf" in (sys.stdout.encoding or "").lower()
+    print(json.dumps(_to_json_value(data), indent=2, ensure_ascii=not is_unicode, allow_nan=False))
 
 
 def _to_json_value(value: Any) -> Any:
@@ -128,184 +139,119 @@ def _to_json_value(value: Any) -> Any:
         return [_to_json_value(item) for item in value]
     if hasattr(value, "tolist"):
         return _to_json_value(value.tolist())
-    if isinstance(value, float):
-        return value if math.isfinite(value) else None
-    return value if isinstance(value, str | int | bool) or value is None else str(value)
+    if isinstance(value, float) and not math.isfinite(value):
+        return None
+    if isinstance(value, str | int | float | None):
+        return value
+    return str(value)
 
 
-def aligned(title: str, heads: Sequence[str], rows: Sequence[Sequence[str]]) -> RenderableType:
-    """Return a table of texts; columns whose head begins with ``>`` are aligned right."""
-    return _titled(title, FittedTable(heads, rows))
+def bold(text: str) -> Text:
+    return Text(text, style="bold")
 
 
-def pairs(title: str, rows: Sequence[tuple[str, Any]]) -> RenderableType:
-    cells = [(Text(label, style="dim"), formatting.number(value)) for label, value in rows]
-    return _titled(title, FittedTable(("", ""), cells))
+def dim(text: str) -> Text:
+    return Text(text, style="dim")
 
 
-def _titled(title: str, drawn: FittedTable) -> RenderableType:
-    """Return a table under its title, which may be wider than the table."""
-    return Group(Text(title, style="bold"), drawn) if title else drawn
+def draw_table(title: str, heads: Sequence[str], rows: Sequence[Sequence[str | Text]]) -> RenderableType:
+    """Return a table that fits the terminal.
+
+    Parameters
+    ----------
+    title
+        Line above the table, which may be wider than the table. An empty one is left out.
+    heads
+        Head of each column. One that begins with ``>`` marks a column of numbers, which is aligned right.
+    rows
+        Cells of each row. Missing ones are empty, and those without a head are left out.
+    """
+    table = FittedTable(heads, rows)
+    if not title:
+        return table
+    return Group(bold(title), table)
+
+
+Row = tuple[str, Any]
+"""A label and its value."""
+
+
+def draw_pairs(title: str, rows: Iterable[Row]) -> RenderableType:
+    """Return a table of labels and values."""
+    return draw_table(title, ("", ""), [(dim(label), formatting.number(value)) for label, value in rows])
 
 
 ColumnSpecs = Sequence[tuple[str, str, Callable[[Any], str]]]
-"""Columns of a table: the head as of `aligned`, the key in a row (``a.b`` for one within another), and its writer."""
+"""For each column: its head, its key in a record (``a.b`` for a nested one), and the function that formats a value."""
 
 
-def table(title: str, rows: Sequence[Any], columns: ColumnSpecs, most: int = 10**9) -> Iterator[RenderableType]:
-    """Yield a table with a line for each row, and a line with the number of hidden ones if there are any."""
-    shown, hidden = some(rows, most)
-    cells = [[write(reduce(getitem, key.split("."), row)) for _, key, write in columns] for row in shown]
-    yield aligned(title, [head for head, _, _ in columns], cells)
-    if hidden:
-        yield hidden
+def draw_records(title: str, rows: Sequence[Any], columns: ColumnSpecs, most: int = 10**9) -> Iterator[RenderableType]:
+    """Yield a table with a line for each record, and then the number of hidden records if there are any.
+
+    Parameters
+    ----------
+    title
+        As for `draw_table`.
+    rows
+        The records, which are mappings.
+    columns
+        See `ColumnSpecs`.
+    most
+        Largest number of records that are shown.
+    """
+    shown, hidden_note = limit_rows(rows, most)
+    cells = []
+    for row in shown:
+        cells.append([format_value(reduce(getitem, key.split("."), row)) for _, key, format_value in columns])
+    yield draw_table(title, [head for head, _, _ in columns], cells)
+    if hidden_note:
+        yield hidden_note
 
 
-def some(rows: Sequence[Any], most: int) -> tuple[Sequence[Any], str]:
-    """Return the first rows, and a line with the number of hidden ones ("" if none)."""
+def limit_rows(rows: Sequence[Any], most: int) -> tuple[Sequence[Any], str]:
+    """Return the first ``most`` rows, and a line with the number of hidden ones ("" if none)."""
     return formatting.some(rows, most, REST)
 
 
-def spread_out(every: int, most: int) -> Sequence[int]:
-    """Return places in a list of ``every`` entries, at most ``most``: evenly spread, with both ends."""
-    return range(every) if every <= most else [round(i * (every - 1) / (most - 1)) for i in range(most)]
+def spread_indices(every: int, most: int) -> Sequence[int]:
+    """Return at most ``most`` evenly spaced indices into a list of length ``every``, including both ends."""
+    if every <= most:
+        return range(every)
+    return [round(index * (every - 1) / (most - 1)) for index in range(most)]
 
 
-EIGHTHS = " ▏▎▍▌▋▊▉█"
-"""A cell filled from the left, by eighths."""
-LEVELS = " ▁▂▃▄▅▆▇█"
-"""A cell filled from below, by eighths."""
-GAP = "·"
-"""Sign of a missing value."""
+def render_finding(finding: Finding) -> Iterator[Any]:
+    """Yield a finding: its grave caveats, claim, table, notes and other caveats, and an empty line."""
+    for caveat in finding.first_caveats:
+        yield Text(printable(f"{head_of(caveat)}: {caveat.text}"), style="bold yellow")
+    yield bold(printable(finding.claim))
+    if finding.table.rows:
+        yield ""
+        yield from format_table(finding.table, console().width)
+        yield ""
+    for remark in (*finding.notes, finding.basis):
+        if remark:
+            yield Text(printable(remark))
+    for caveat in finding.last_caveats:
+        yield Text(printable(f"caveat: {caveat.text}"), style="yellow")
+    yield ""
 
 
-def bar(share: float | None, width: int) -> str:
-    """Return a bar of a share of ``width`` cells; a share above zero is always visible."""
-    if share is None or not math.isfinite(share) or share <= 0:
-        return ""
-    eighths = max(1, round(min(share, 1.0) * width * 8))
-    return EIGHTHS[8] * (eighths // 8) + EIGHTHS[eighths % 8].strip()
+def next_commands(run: str | Path, has_script: bool, can_resume: bool = False) -> list[str]:
+    """Return the commands that a user may type after a run.
 
-
-def sparkline(values: Sequence[float | None], low: float = 0.0, high: float = 1.0) -> str:
-    """Return one cell for each value: empty at ``low``, full at ``high``, a dot if it is missing or not finite.
-
-    A cell above ``low`` is never empty; one that is half a percent or more below ``high`` is never full.
+    Parameters
+    ----------
+    run
+        Folder of the run.
+    has_script
+        Whether it ran a script. The commands trust a script or custom parts, since the user has just run them.
+    can_resume
+        Whether to add the command that continues the run.
     """
-    return "".join(
-        LEVELS[_level(value, low, high)] if value is not None and math.isfinite(value) else GAP for value in values
-    )
-
-
-def _level(value: float, low: float, high: float) -> int:
-    if value <= low or high <= low:
-        return 0
-    if value >= high - 0.005 * (high - low):
-        return 8
-    return min(7, max(1, round(8 * (value - low) / (high - low))))
-
-
-def curve(x: Sequence[float], y: Sequence[float], width: int, height: int, ends: tuple[str, str, str]) -> list[str]:
-    """Return lines that draw ``y`` over ascending ``x``: filled columns between a scale and an axis.
-
-    Width and height [cells] are without the scale; ``ends`` stand under the left end, the middle and the right end.
-    A value that is not finite leaves a gap, and without any other there are no lines.
-    """
-    import numpy as np
-
-    finite = list(filter(math.isfinite, y))
-    if not finite:
-        return []
-    low = min(finite)
-    high = max(finite)
-    heights = np.interp(np.linspace(x[0], x[-1], width), x, y).tolist()
-    columns = []
-    for value in heights:
-        part = (value - low) / (high - low) if high > low else 1.0
-        columns.append(round(part * (height * 8 - 1)) + 1 if math.isfinite(value) else 0)
-    lines = []
-    for row in range(height):
-        floor = (height - 1 - row) * 8
-        label = f"{high - (high - low) * row / max(height - 1, 1):.2f}" if row in (0, height // 2, height - 1) else ""
-        cells = "".join(LEVELS[min(max(column - floor, 0), 8)] for column in columns)
-        lines.append(f"{label:>7} ┤{cells.rstrip()}")
-    left, middle, right = ends
-    space = width - len(left) - len(right)
-    return [*lines, f"{'':>7} └{'─' * width}", f"{'':>9}{left}{middle:^{max(space, len(middle))}}{right}"]
-
-
-LONG = ("merge", "contribution", "row", "eval")
-"""Dimensions that grow with the run; the others are never cut."""
-
-
-def limited(data: xr.Dataset, rows: int) -> xr.Dataset:
-    """Return the first rows of a Dataset; the last for a negative number, all for 0."""
-    part = slice(rows) if rows > 0 else slice(rows, None)
-    long = [dim for dim in data.dims if dim in LONG]
-    return data.assign_coords({dim: range(data.sizes[dim]) for dim in long}).isel(dict.fromkeys(long, part))
-
-
-def raw(title: str, data: xr.Dataset, width: int) -> Iterator[RenderableType]:
-    """Yield the rows of a Dataset in tables as wide as the terminal, variables of one leading dimension together."""
-    import pandas as pd
-
-    whole = [
-        (str(name), formatting.number(variable.values))
-        for name, variable in data.data_vars.items()
-        if not variable.dims
-    ]
-    if whole:
-        yield pairs(title, whole)
-    for dim in {variable.dims[0]: None for variable in data.data_vars.values() if variable.dims}:
-        table = pd.DataFrame({head: cells for head, cells in _columns(data, dim) if head != dim}, _labels(data, dim))
-        yield Text(title, style="bold")
-        yield table.rename_axis(columns=str(dim)).to_string(line_width=width)
-
-
-def _labels(data: xr.Dataset, dim: Any) -> list[str]:
-    """Return the labels along a dimension, or positions if it has none."""
-    values = data[dim].values.tolist() if dim in data.coords else range(data.sizes[dim])
-    return [f"L{value}" if dim == "learner" else str(value) for value in values]
-
-
-def _columns(data: xr.Dataset, dim: Any) -> Iterator[tuple[str, list[str]]]:
-    """Yield heads with units, and cells, of the variables along a dimension; a second dimension goes across."""
-    for name, variable in {**data.coords, **data.data_vars}.items():
-        unit = variable.attrs.get("units", "1")
-        head = f"{name} [{unit}]" if unit not in ("", "1") and not str(name).endswith(f"_{unit}") else str(name)
-        if variable.dims == (dim,):
-            yield head, [formatting.number(value) for value in variable.values.tolist()]
-        elif len(variable.dims) == 2 and variable.dims[0] == dim:
-            for at, label in enumerate(_labels(data, variable.dims[1])):
-                yield f"{head} {label}", [formatting.number(value) for value in variable.values[:, at].tolist()]
-
-
-def finding_lines(finding: Finding) -> list[Any]:
-    """Return a finding with its claim in bold, and an empty line after it."""
-    table = ["", *format_table(finding.table, console().width), ""] if finding.table.rows else []
-    remarks = (Text(formatting.printable(text)) for text in (*finding.notes, finding.basis) if text)
-    warnings = [f"{head_of(caveat)}: {caveat.text}" for caveat in finding.first_caveats]
-    caveats = [f"caveat: {caveat.text}" for caveat in finding.last_caveats]
-    return [
-        *(Text(formatting.printable(text), style="bold yellow") for text in warnings),
-        Text(formatting.printable(finding.claim), style="bold"),
-        *table,
-        *remarks,
-        *(Text(formatting.printable(text), style="yellow") for text in caveats),
-        "",
-    ]
-
-
-def next_commands(run: str | Path, has_script: bool) -> list[str]:
-    """Return the commands that inspect and replay a run; the latter trusts the code that the user has just run."""
-    trust = _trust_flag(run, has_script)
-    return [f"\nwhat happened: workbench inspect {typed(run)}", f"bit for bit:   workbench replay {typed(run)}{trust}"]
-
-
-def resume_command(run: str | Path, has_script: bool) -> str:
-    """Return the command that continues a stopped run, as a further line of `next_commands`."""
-    return f"to continue:   workbench resume {typed(run)}{_trust_flag(run, has_script)}"
-
-
-def _trust_flag(run: str | Path, has_script: bool) -> str:
-    return " --trust" if has_script or registry.stored(Path(run)) else ""
+    folder = typed(run)
+    trust = " --trust" if has_script or registry.stored(Path(run)) else ""
+    commands = [f"\nwhat happened: workbench inspect {folder}", f"bit for bit:   workbench replay {folder}{trust}"]
+    if can_resume:
+        commands.append(f"to continue:   workbench resume {folder}{trust}")
+    return commands

@@ -1,4 +1,7 @@
-"""Reports of a run as a whole: its header, its overview on one screen, and that of an imported run."""
+"""Reports of a run as a whole: its header, its overview on one screen, and that of an imported run.
+
+An argument ``run`` is the result of `workbench.analysis.run_summary.facts`.
+"""
 
 from __future__ import annotations
 
@@ -8,8 +11,17 @@ from typing import TYPE_CHECKING, Any
 
 from rich.text import Text
 
-from workbench.cli.output import REST, aligned, pairs, some, sparkline, table
-from workbench.cli.tables import fates, verdict
+from workbench.cli.charts import draw_sparkline
+from workbench.cli.output import (
+    REST,
+    bold,
+    dim,
+    draw_pairs,
+    draw_records,
+    draw_table,
+    limit_rows,
+)
+from workbench.cli.tables import draw_balance, draw_fates
 from workbench.config.idle_settings import idle_beside
 from workbench.protocol.divergence import FAILED
 from workbench.utils.formatting import compact, count, median_p95_max, percent, plural, printable, seconds
@@ -33,101 +45,121 @@ if TYPE_CHECKING:
 Report = Mapping[str, Any]
 LEARNERS_MAX = 40
 SPARK_MAX = 40
+"""Most evaluations in the sparkline of the loss."""
 SHOWN_ELSEWHERE = ("merges", "sync_latency")
 """Rows of the summary that the header and the table of rounds have."""
 
 
-def header(path: str, run: Report) -> Iterator[Text]:
-    about = f"{run['preset'] or 'no preset'}, {run['clock'] or 'unknown'} clock, seed {run['config']['seed']}"
+def render_header(path: str, run: Report) -> Iterator[Text]:
+    """Yield the lines that name a run and say how it ended."""
     if run["imported"]:
-        about = "imported from the logs of another trainer, clocks derived"
-    yield Text.assemble((path, "bold"), f"  {about}")
-    text, style = state(run)
+        origin = "imported from the logs of another trainer, clocks derived"
+    else:
+        origin = f"{run['preset'] or 'no preset'}, {run['clock'] or 'unknown'} clock, seed {run['config']['seed']}"
+    yield Text.assemble((path, "bold"), f"  {origin}")
+    text, style = describe_state(run)
     yield Text(text, style=style)
+
     if rolled_back := run["merges_rolled_back"]:
         yield Text(
             f"merges rolled back to a checkpoint: {rolled_back:,}; the weights include {run['merges'] - rolled_back:,}"
         )
-    ended = run.get("outcome")
-    if ended and (ended["code"] or ended["line"]):
-        yield Text(f"ended with exit code {ended['code']}: {ended['line'] or 'no message'}", style="red")
+    outcome = run.get("outcome")
+    if outcome and (outcome["code"] or outcome["line"]):
+        yield Text(f"ended with exit code {outcome['code']}: {outcome['line'] or 'no message'}", style="red")
     if run["torn_bytes"]:
-        torn = count(run["torn_bytes"])
-        yield Text(f"{torn} bytes dropped: records cut off in mid-write by a crash", style="red")
-    yield Text(f"times count from the start of training, {seconds(run['began_s'])} after the launch", style="dim")
+        yield Text(f"{count(run['torn_bytes'])} bytes dropped: records cut off in mid-write by a crash", style="red")
+    yield dim(f"times count from the start of training, {seconds(run['began_s'])} after the launch")
 
 
-def state(run: Report) -> tuple[str, str]:
-    """Return how the run ended, and the style of that line."""
-    done = describe_progress(run)
-    time = f"{seconds(run['duration_s'])} of {run['clock'] or 'its own'} time"
-    if run["imported"]:  # its length is shown below, if the log has times
-        return f"the logs end after {done}", "yellow"
-    if run["state"] == "stopped" and run["state_reason"] in FAILED:
-        return f"{run['state_reason']} after {done}, {time}; the tape is closed", "red"
-    reason = f" ({word(run['state_reason'])})" if run["state_reason"] not in ("", run["state"]) else ""
-    end = describe_end(run)
-    finished = "finished" if end is None else f"finished ({end})"
-    whole = f"{finished}: {plural(run['merges'], 'merge')} in {time}"
-    return {
-        "finished": (whole, "green"),
-        "stopped": (f"stopped{reason} after {done}, {time}; the tape is closed", "yellow"),
-        "running": (f"running: {done}, {time} so far", "cyan"),
-        "cut_off": (
-            f"cut off after {done}, {time}: the run was killed or lost; its tape is intact up to the last record",
-            "red",
-        ),
-    }[run["state"]]
+def describe_state(run: Report) -> tuple[str, str]:
+    """Return the line that says how far a run has come or how it ended, and the colour of that line."""
+    progress = describe_progress(run)
+    if run["imported"]:  # its duration is shown below, if the log has times
+        return f"the logs end after {progress}", "yellow"
+
+    state = run["state"]
+    reason = run["state_reason"]
+    duration = f"{seconds(run['duration_s'])} of {run['clock'] or 'its own'} time"
+    if state == "running":
+        return f"running: {progress}, {duration} so far", "cyan"
+    if state == "cut_off":
+        loss = "the run was killed or lost; its tape is intact up to the last record"
+        return f"cut off after {progress}, {duration}: {loss}", "red"
+    if state == "finished":
+        end = describe_end(run)
+        if end is not None:
+            state += f" ({end})"
+        return f"{state}: {plural(run['merges'], 'merge')} in {duration}", "green"
+
+    if reason in FAILED:
+        return f"{reason} after {progress}, {duration}; the tape is closed", "red"
+    if reason not in ("", state):
+        state += f" ({word(reason)})"
+    return f"{state} after {progress}, {duration}; the tape is closed", "yellow"
 
 
-def failures(report: OverviewReport) -> Iterator[Text]:
+def render_failures(report: OverviewReport) -> Iterator[Text]:
     """Yield a line on a last loss that is not finite, on skipped merges, and on each part that failed."""
     for name, line in label_failures(report["failures"], REST):
-        yield Text(printable(f"{name}: {line}" if name else line), style="bold red")
+        if name:
+            line = f"{name}: {line}"
+        yield Text(printable(line), style="bold red")
 
 
 def overview(report: OverviewReport, width: int) -> Iterator[Any]:
-    run = report["run"]
-    yield from failures(report)
-    yield Text(settings(run["config_last"]), style="dim")
+    """Yield the overview of a trained or simulated run, for a terminal of ``width`` cells."""
+    yield from render_failures(report)
+    yield from map(dim, _describe_setup(report["run"]))
+    yield ""
+    yield draw_pairs("", summary_lines(report))
+    yield ""
+    yield draw_balance(report["ledger"])
+    yield draw_fates(report["ledger"], width)
+    yield from render_incidents(report)
+    yield ""
+    yield from _render_learners(report)
+
+
+def _describe_setup(run: Report) -> Iterator[str]:
+    """Yield the main settings, those that have changed or differ from the preset, and the head of the journal."""
+    yield describe_settings(run["config_last"])
     if began_with := first_settings(run):
-        yield Text(f"those are the final settings; the run began with {began_with}", style="dim")
-    rest = [setting_text(key, value, " ") for key, (_, value) in run["changed"].items() if key not in run["config"]]
-    if rest:
-        yield Text(f"changed from {run['preset'] or 'the defaults'}: {', '.join(rest)}", style="dim")
+        yield f"those are the final settings; the run began with {began_with}"
+    others = [setting_text(key, value, " ") for key, (_, value) in run["changed"].items() if key not in run["config"]]
+    if others:
+        yield f"changed from {run['preset'] or 'the defaults'}: {', '.join(others)}"
     if run["journal_head"]:
-        yield Text(f"journal head {run['journal_head']}", style="dim")
-    yield ""
-    yield pairs("", list(summary_lines(report)))
-    yield ""
-    yield verdict(report["ledger"])
-    yield fates(report["ledger"], width)
-    yield from incidents(report)
-    yield ""
-    columns = (
+        yield f"journal head {run['journal_head']}"
+
+
+def _render_learners(report: OverviewReport) -> Iterator[Any]:
+    columns: list[Any] = [
         ("", "learner", label),
         (">steps", "steps", count),
         (">step", "step_s", seconds),
         (">tokens", "tokens", compact),
         (">merged", "merged_share", percent),
-        *([(">left out", "left_out_share", percent)] if report["left_out_share"] else []),
+    ]
+    if report["left_out_share"]:
+        columns.append((">left out", "left_out_share", percent))
+    columns += [
         (">part.", "participation_of_possible", percent),
         (">goodput", "goodput", percent),
         (">alive", "alive", count),
         (">in", "contributed", count),
         (">starts", "processes", str),
-    )
-    yield from table("learners", report["learners"], columns, LEARNERS_MAX)
-    yield Text(
+    ]
+    yield from draw_records("learners", report["learners"], columns, LEARNERS_MAX)
+    yield dim(
         "step: median step time; merged: share of the learner's tokens that were merged; "
         "part.: share of all merges that include it; alive: merges during which it was running; "
         f"in: merges that include it, out of {report['participation']['merges']:,}; "
-        "starts: how often its process was started",
-        style="dim",
+        "starts: how often its process was started"
     )
 
 
-def settings(config: Report) -> str:
+def describe_settings(config: Report) -> str:
     """Return the main settings of the protocol and of the merge as one line, given their values by stored key."""
     grace_texts = {
         "none": "no grace",
@@ -183,37 +215,46 @@ def summary_lines(report: OverviewReport) -> Iterator[tuple[str, str]]:
     rows = summary_rows(report)
     loss_row = rows.pop("val_loss")
     if losses := report["validation"]["curve"]["loss"]:
-        trained = (losses[1:] if len(losses) > 2 else losses)[-SPARK_MAX:]
-        finite = list(filter(math.isfinite, trained))
-        spark = sparkline(trained, min(finite), max(finite)) if finite and len(trained) > 1 else ""
-        yield loss_row.label, f"{loss_row.line}  {spark}"
-    yield from (("evaluations", note) for note in tape_text.evaluation_notes(report["validation"]))
-    yield from ((row.label, row.line) for key, row in rows.items() if key not in SHOWN_ELSEWHERE)
+        yield loss_row.label, f"{loss_row.line}  {_draw_loss_sparkline(losses)}"
+    for note in tape_text.evaluation_notes(report["validation"]):
+        yield "evaluations", note
+    for key, row in rows.items():
+        if key not in SHOWN_ELSEWHERE:
+            yield row.label, row.line
 
 
-def incidents(report: OverviewReport) -> Iterator[Any]:
+def _draw_loss_sparkline(losses: list[float]) -> str:
+    if len(losses) > 2:
+        losses = losses[1:][-SPARK_MAX:]  # the first loss would dwarf the others
+    finite = list(filter(math.isfinite, losses))
+    if not finite or len(losses) < 2:
+        return ""
+    return draw_sparkline(losses, min(finite), max(finite))
+
+
+def render_incidents(report: OverviewReport) -> Iterator[Any]:
     """Yield the faults and incidents of a run; nothing if there were none."""
-    if report["faults"]:
+    if faults := report["faults"]:
+        shown, hidden_note = limit_rows(faults, FAULTS_MAX)
+        rows = [(injected_at(fault), injected(fault), effect(fault)) for fault in shown]
         yield ""
-        shown, hidden = some(report["faults"], FAULTS_MAX)
-        rows = [(injected_at(row), injected(row), effect(row)) for row in shown]
-        yield aligned(heading(report["faults"]), (">at", "fault", "effect"), rows)
-        if hidden:
-            yield hidden
-    if report["faults_unstruck"]:
+        yield draw_table(heading(faults), (">at", "fault", "effect"), rows)
+        if hidden_note:
+            yield hidden_note
+    if uninjected := report["faults_unstruck"]:
         yield ""
-        yield pairs("", [("never injected", uninjected_text(report["faults_unstruck"]))])
-    lines = list(sentences(report["incidents"], REST))
-    if lines:
+        yield draw_pairs("", [("never injected", uninjected_text(uninjected))])
+    if events := list(sentences(report["incidents"], REST)):
         yield ""
-        yield pairs("other events", lines)
+        yield draw_pairs("other events", events)
 
 
-def imported(report: Report, width: int) -> Iterator[Any]:
+def render_import(report: Report, width: int) -> Iterator[Any]:
     """Yield the contents of a tape that was made from another trainer's logs, and the tables that it lacks."""
-    about = report["imported"]
+    source = report["imported"]
     yield ""
-    yield pairs("", list(_imported_numbers(report, about)))
+    yield draw_pairs("", [("logs", _describe_logs(source)), *_list_imported_metrics(report)])
+
     yield ""
     columns = (
         ("", "learner", label),
@@ -226,39 +267,50 @@ def imported(report: Report, width: int) -> Iterator[Any]:
         (">lives", "lives", str),
         (">goodput", "goodput", lambda share: "" if share is None else percent(share)),
     )
-    yield from table("replicas", report["learners"], columns, LEARNERS_MAX)
+    yield from draw_records("replicas", report["learners"], columns, LEARNERS_MAX)
+
     yield ""
-    yield Text("derived from the log", style="bold")
-    for note in (*about.get("remarks", ()), *about["notes"]):
+    yield bold("derived from the log")
+    for note in (*source.get("remarks", ()), *source["notes"]):
         yield Text(f"- {note}")
-    if about["placed_by_time"]:
+    if source["placed_by_time"]:
         yield Text(
-            f"- {plural(about['placed_by_time'], 'participant')} of syncs that they do not report themselves, "
+            f"- {plural(source['placed_by_time'], 'participant')} of syncs that they do not report themselves, "
             "placed by time stamps"
         )
-    yield Text("not in the log", style="bold")
-    reasons: dict[str, list[str]] = {}
+
+    yield bold("not in the log")
+    names_by_reason: dict[str, list[str]] = {}
     for name, reason in report["untold"].items():
-        reasons.setdefault(reason, []).append(name)
-    for reason, names in reasons.items():
+        names_by_reason.setdefault(reason, []).append(name)
+    for reason, names in names_by_reason.items():
         yield Text(f"- {', '.join(names)}: {reason}")
 
 
-def _imported_numbers(report: Report, about: Report) -> Iterator[tuple[str, str]]:
-    lines = sum(file["lines"] for file in about["files"])
-    skipped = f", {about['skipped_lines']:,} of neither" if about["skipped_lines"] else ""
-    torn = f", {plural(about['torn_lines'], 'line')} cut off at the end" if about["torn_lines"] else ""
-    yield "logs", f"{plural(len(about['files']), 'file')}, {plural(lines, 'line')}{skipped}{torn}"
-    waits = report["between_syncs_s"]
-    stale = report["staleness"]["versions"]
-    timed = waits["count"] and "time_s" not in report["untold"]
-    between = f", {median_p95_max(waits, seconds)} apart (median, p95, max)" if timed else ""
-    yield "syncs", f"{report['syncs']:,}{between}"
+def _describe_logs(source: Report) -> str:
+    line_count = sum(file["lines"] for file in source["files"])
+    text = f"{plural(len(source['files']), 'file')}, {plural(line_count, 'line')}"
+    if source["skipped_lines"]:
+        text += f", {source['skipped_lines']:,} of neither"
+    if source["torn_lines"]:
+        text += f", {plural(source['torn_lines'], 'line')} cut off at the end"
+    return text
+
+
+def _list_imported_metrics(report: Report) -> Iterator[tuple[str, str]]:
+    has_times = "time_s" not in report["untold"]
+    syncs = f"{report['syncs']:,}"
+    waits_s = report["between_syncs_s"]
+    if has_times and waits_s["count"]:
+        syncs += f", {median_p95_max(waits_s, seconds)} apart (median, p95, max)"
+    yield "syncs", syncs
+
     yield "participation", percent(report["participation_of_possible"])
     yield "attendance", f"{percent(report['participation'])} of the replicas that were there"
     yield "local steps", f"{median_p95_max(report['staleness']['steps'])} in a contribution (median, p95, max)"
-    known = plural(stale["count"], "contribution")
-    yield "staleness", f"{median_p95_max(stale)} versions, of {known} with a known base"
-    if "time_s" not in report["untold"]:
+    staleness = report["staleness"]["versions"]
+    contributions = plural(staleness["count"], "contribution")
+    yield "staleness", f"{median_p95_max(staleness)} versions, of {contributions} with a known base"
+    if has_times:
         yield "counted over", f"{seconds(report['run']['duration_s'])}, from the first report of the log to its last"
     yield "goodput", "unknown" if report["goodput"] is None else percent(report["goodput"])

@@ -4,27 +4,33 @@ from __future__ import annotations
 
 import argparse
 import re
-import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from workbench.cli import options, output
+from workbench.cli import options
+from workbench.cli.options import Parser
+from workbench.cli.output import (
+    Row,
+    draw_pairs,
+    print_result,
+)
+from workbench.cli.shell import print_note
 from workbench.errors import ConfigError
+from workbench.tape.recorded_run import open_recorded_tape, verify_journal
 from workbench.utils.files import typed
 from workbench.utils.progress import reporting
 
 if TYPE_CHECKING:
-    from xarray import DataTree
-
     from workbench.replay.exact import ReplayReport
     from workbench.replay.machines import MachinesReport
     from workbench.tape.journal.hash_chain import ChainReport
 
 WRONG_SHOWN = 20
+"""Most wrong results that an audit lists."""
 
 
-def add_replay(parser: options.Parser) -> None:
+def add_replay(parser: Parser) -> None:
     upto = "stop after this merge (from 0; -1 is the last); the protocol's decisions are not checked"
     parser.shared("run or URL")
     parser.flag("--out FILE", "write the weights to a new .npz file", Path)
@@ -57,34 +63,32 @@ def run_replay(arguments: argparse.Namespace) -> int:
         raise ConfigError(f"--workers {arguments.workers}: expected 1 or more processes")
     if arguments.head is not None and not re.fullmatch(r"[0-9a-fA-F]{64}", arguments.head):
         raise ConfigError(f"--head {arguments.head!r:.80}: expected the 64 hex digits that workbench inspect prints")
-    if arguments.out is None:
-        return _replay(arguments, None)
+    out = arguments.out
+    if out is None:
+        return _replay_and_report(arguments, weights_file=None)
 
     from workbench.exporters.api import AtomicOutput
 
-    out = arguments.out
     if out.suffix not in ("", ".npz"):
         raise ConfigError(f"--out {out}: an .npz archive is written; type --out {typed(out.with_suffix('.npz'))}")
     with AtomicOutput(out, folder=False, force=arguments.force) as file:  # refuses a wrong name before the work
-        return _replay(arguments, file)
+        return _replay_and_report(arguments, weights_file=file)
 
 
-def _replay(arguments: argparse.Namespace, file: Path | None) -> int:
-    """Replay and print the report; the weights go to ``file``."""
-    import numpy as np
-
+def _replay_and_report(arguments: argparse.Namespace, weights_file: Path | None) -> int:
+    """Check the weights, the protocol's decisions and the journal; print the report and return the exit code."""
     from workbench.replay.environment import check_training
     from workbench.replay.exact import replay
     from workbench.replay.machines import rerun_machines
     from workbench.tape import config_difference
 
-    folder, _ = options.readable(arguments.run)
-    tape = options.opened(folder)
-    check_training(tape, str(arguments.run))
-    config = config_difference(folder, tape)
-    chain = _chain(tape, arguments.head)
+    folder, _ = options.fetch_run(arguments.run)
+    tape = open_recorded_tape(folder)
+    check_training(tape, arguments.run)
+    config_warning = config_difference(folder, tape)
+    chain = verify_journal(tape, arguments.head)
     with reporting("merges replayed") as report:
-        session = replay(
+        result = replay(
             tape,
             progress=report,
             upto=arguments.upto,
@@ -93,124 +97,130 @@ def _replay(arguments: argparse.Namespace, file: Path | None) -> int:
             kept_bytes=0,  # only the last weights are asked for
             trust=arguments.trust,
             data=arguments.data,
-        )
-        result = session.report
-        why_not = _why_no_machines(arguments, result)
-        machines = None if why_not else rerun_machines(tape)
-    if file is not None:
-        with file.open("wb") as stream:
-            np.savez(stream, allow_pickle=False, **_for_npz(result.weights()))
-    if config is not None:
-        print(f"workbench: warning: {config}", file=sys.stderr)
+        ).report
+        skip_reason = _find_reason_to_skip_protocol(arguments, result)
+        protocol = None if skip_reason else rerun_machines(tape)
+
+    if weights_file is not None:
+        _write_npz(weights_file, result.weights())
+    if config_warning is not None:
+        print_note(f"warning: {config_warning}")
     if result.bit_exact is False:
-        _name_changed_inputs(Path(folder))
-    records = machines.records if machines else None
+        from workbench.sweeps.training import changed_inputs_of
+
+        for path in changed_inputs_of(folder):
+            print_note(f"{path}, which a custom part of this run read, has changed since")
+
     data = {
         **result.to_json(),
-        "machines_agree": machines.equal if machines and records else None,
-        "machine_records": records,
-        "machines_first_difference": machines.first_difference if machines else None,
-        "config_difference": config,
+        **_summarize_protocol(protocol),
+        "config_difference": config_warning,
         "journal_chain": chain._asdict() if chain else None,
-        "not_checked": _not_checked(arguments, machines),
+        "not_checked": list(_list_unchecked_parts(arguments, protocol)),
     }
-    rows = [*_rows(result, arguments.upto, arguments.since), *_machine_rows(machines, why_not)]
-    rows += _chain_rows(chain)
-    rows += [] if file is None else [(_which(arguments.upto), arguments.out)]
-    head = [f"journal head {chain.head}"] if chain else []  # outside the table, which would break it over two lines
-    output.print_result(arguments.json, data, [output.pairs("replay", rows), *head])
-    differs = result.bit_exact is False or (machines is not None and not machines.equal)
-    return 1 if differs or (chain is not None and chain.is_broken) else 0
+    weights_name = "final weights" if arguments.upto is None else "weights after it"
+    rows = [
+        *_list_result_rows(result, arguments.upto, arguments.since, weights_name),
+        *_list_protocol_rows(protocol, skip_reason),
+        *_list_journal_rows(chain),
+    ]
+    if weights_file is not None:
+        rows.append((weights_name, arguments.out))
+    parts = [draw_pairs("replay", rows)]
+    if chain:
+        parts.append(f"journal head {chain.head}")  # outside the table, which would break it over two lines
+    print_result(arguments.json, data, parts)
+
+    if result.bit_exact is False or (protocol and not protocol.equal) or (chain and chain.is_broken):
+        return 1
+    return 0
 
 
-def _for_npz(weights: Mapping[str, Any]) -> dict[str, Any]:
-    """Return weights with bfloat16 as float32, which holds it exactly. An .npz file would have only its raw bytes."""
+def _write_npz(path: Path, weights: Mapping[str, Any]) -> None:
+    """Write weights, with bfloat16 as float32, which holds it exactly. An .npz file would have only its raw bytes."""
+    import numpy as np
+
     widened = {name: tensor.astype("float32") for name, tensor in weights.items() if tensor.dtype.name == "bfloat16"}
-    return {**weights, **widened}
+    with path.open("wb") as file:
+        np.savez(file, allow_pickle=False, **{**weights, **widened})
 
 
-def _why_no_machines(arguments: argparse.Namespace, result: ReplayReport) -> str:
-    """Return why the protocol's decisions are not checked; "" if they are."""
+def _find_reason_to_skip_protocol(arguments: argparse.Namespace, result: ReplayReport) -> str | None:
     if arguments.upto is not None:
         return "--upto"
     if arguments.weights_only:
         return "--weights-only"
-    return "the replay began at a checkpoint" if result.start.checkpoint else ""
+    if result.start.checkpoint:
+        return "the replay began at a checkpoint"
+    return None
 
 
-def _not_checked(arguments: argparse.Namespace, machines: MachinesReport | None) -> list[str]:
-    is_left_out = {
-        "before_from": arguments.since is not None,
-        "after_upto": arguments.upto is not None,
-        "protocol": machines is None,
+def _summarize_protocol(protocol: MachinesReport | None) -> dict[str, Any]:
+    if protocol is None:
+        return dict.fromkeys(["machines_agree", "machine_records", "machines_first_difference"])
+    return {
+        "machines_agree": protocol.equal if protocol.records else None,
+        "machine_records": protocol.records,
+        "machines_first_difference": protocol.first_difference,
     }
-    return [name for name, is_true in is_left_out.items() if is_true]
 
 
-def _name_changed_inputs(folder: Path) -> None:
-    from workbench.sweeps.training import changed_inputs_of
-
-    for path in changed_inputs_of(folder):
-        print(f"workbench: {path}, which a custom part of this run read, has changed since", file=sys.stderr)
-
-
-def _chain(tape: DataTree, expected: str | None) -> ChainReport | None:
-    """Verify the journal beside a tape; None if there is none."""
-    from workbench.tape.journal.hash_chain import verify_chain
-    from workbench.tape.run_files import folder_of
-    from workbench.tape.run_folder import RunFolder
-
-    folder = folder_of(tape)
-    if folder is None or not RunFolder(folder).journal.is_file():
-        if expected is not None:
-            raise ConfigError("--head checks the journal, but this tape has none beside it; give the run's folder")
-        return None
-    end = int(tape.attrs["journal_offset"])
-    recorded = tape.attrs.get("journal_head")
-    return verify_chain(RunFolder(folder).journal, end, recorded, expected and expected.lower())
+def _list_unchecked_parts(arguments: argparse.Namespace, protocol: MachinesReport | None) -> Iterator[str]:
+    if arguments.since is not None:
+        yield "before_from"
+    if arguments.upto is not None:
+        yield "after_upto"
+    if protocol is None:
+        yield "protocol"
 
 
-def _chain_rows(chain: ChainReport | None) -> list[tuple[str, Any]]:
+def _list_result_rows(result: ReplayReport, upto: int | None, since: int | None, weights_name: str) -> Iterator[Row]:
+    yield "bit-exact", "nothing to compare" if result.bit_exact is None else result.bit_exact
+    yield "verdict", result.verdict
+    compared = "merges compared"
+    if since is not None:
+        yield "began at", result.start.text()
+        compared += f", after merge {since}"
+
+    if upto is None:
+        yield "merges on the tape", result.merges
+    elif upto >= 0:
+        yield f"merges up to merge {upto}", result.merges
+    else:
+        yield f"merges up to merge {result.merges - 1} ({upto}, counted from the end)", result.merges
+
+    yield compared, result.merges_compared
+    yield "inner steps compared", result.steps
+    yield f"hash of the {weights_name}", f"{result.final_digest:016x}"
+    if result.first_difference is not None:
+        yield "first difference", result.first_difference
+
+
+def _list_protocol_rows(protocol: MachinesReport | None, skip_reason: str | None) -> Iterator[Row]:
+    if protocol is None:
+        yield "protocol matches", f"not checked ({skip_reason})"
+    elif not protocol.records:
+        yield "protocol matches", "nothing to compare: the tape holds no record"
+    else:
+        yield "protocol matches", protocol.equal
+        yield "events reproduced", f"{protocol.compared:,} of {protocol.records:,}"
+        if protocol.first_difference is not None:
+            yield "first record that differs", protocol.first_difference
+
+
+def _list_journal_rows(chain: ChainReport | None) -> Iterator[Row]:
     if chain is None:
-        return [("journal matches", "there is no journal")]
-    rows: list[tuple[str, Any]] = [] if chain.matches_tape is None else [("journal matches", chain.matches_tape)]
-    rows += [] if chain.matches_expected is None else [("--head matches", chain.matches_expected)]
-    rows += [("bytes written after it", f"{chain.bytes_after_expected:,}")] if chain.bytes_after_expected else []
-    return rows
+        yield "journal matches", "there is no journal"
+        return
+    if chain.matches_tape is not None:
+        yield "journal matches", chain.matches_tape
+    if chain.matches_expected is not None:
+        yield "--head matches", chain.matches_expected
+    if chain.bytes_after_expected:
+        yield "bytes written after it", chain.bytes_after_expected
 
 
-def _which(upto: int | None) -> str:
-    return "final weights" if upto is None else "weights after it"
-
-
-def _rows(result: ReplayReport, upto: int | None, since: int | None) -> list[tuple[str, Any]]:
-    last = "on the tape"
-    if upto is not None:
-        last = f"up to merge {upto if upto >= 0 else f'{result.merges - 1} ({upto}, counted from the end)'}"
-    rows = [
-        ("bit-exact", "nothing to compare" if result.bit_exact is None else result.bit_exact),
-        ("verdict", result.verdict),
-        *([] if since is None else [("began at", result.start.text())]),
-        (f"merges {last}", result.merges),
-        ("merges compared" if since is None else f"merges compared, after merge {since}", result.merges_compared),
-        ("inner steps compared", result.steps),
-        (f"hash of the {_which(upto)}", f"{result.final_digest:016x}"),
-    ]
-    return rows if result.first_difference is None else [*rows, ("first difference", result.first_difference)]
-
-
-def _machine_rows(machines: MachinesReport | None, why_not: str) -> list[tuple[str, Any]]:
-    if machines is None:
-        return [("protocol matches", f"not checked ({why_not})")]
-    if not machines.records:
-        return [("protocol matches", "nothing to compare: the tape holds no record")]
-    again = f"{machines.compared:,} of {machines.records:,}"
-    rows: list[tuple[str, Any]] = [("protocol matches", machines.equal), ("events reproduced", again)]
-    first = machines.first_difference
-    return rows if first is None else [*rows, ("first record that differs", first)]
-
-
-def add_audit(parser: options.Parser) -> None:
+def add_audit(parser: Parser) -> None:
     parser.shared("run", "--data", "--trust")
 
 
@@ -225,19 +235,15 @@ def run_audit(arguments: argparse.Namespace) -> int:
     from workbench.replay.audit import audit
 
     with reporting("merges replayed") as report:
-        audited = audit(
-            options.opened(arguments.run),
-            progress=report,
-            trust=arguments.trust,
-            data=arguments.data,
-        )
+        result = audit(open_recorded_tape(arguments.run), progress=report, trust=arguments.trust, data=arguments.data)
     rows = [
-        ("verdict", audited.verdict),
-        ("inner steps recomputed", audited.steps),
-        ("of these with noted tensors", audited.noted or "none (audit_every was 0)"),
-        *(("wrong", wrong.text()) for wrong in audited.wrong[:WRONG_SHOWN]),
+        ("verdict", result.verdict),
+        ("inner steps recomputed", result.steps),
+        ("of these with noted tensors", result.noted or "none (audit_every was 0)"),
+        *(("wrong", mismatch.text()) for mismatch in result.wrong[:WRONG_SHOWN]),
     ]
-    if len(audited.wrong) > WRONG_SHOWN:
-        rows.append(("", f"and {len(audited.wrong) - WRONG_SHOWN} more (--json)"))
-    output.print_result(arguments.json, audited.to_json(), [output.pairs("audit", rows)])
-    return 1 if audited.wrong else 0
+    hidden = len(result.wrong) - WRONG_SHOWN
+    if hidden > 0:
+        rows.append(("", f"and {hidden} more (--json)"))
+    print_result(arguments.json, result.to_json(), [draw_pairs("audit", rows)])
+    return 1 if result.wrong else 0

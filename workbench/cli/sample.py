@@ -5,14 +5,17 @@ from __future__ import annotations
 import argparse
 import re
 
-from workbench.cli import options, output
 from workbench.cli.import_export import TOKENIZER_HELP, add_checkpoint
+from workbench.cli.options import Parser
+from workbench.cli.output import (
+    print_json,
+)
 from workbench.utils.progress import reporting
 
 CONTROL_CHARACTERS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 
-def add_sample(parser: options.Parser) -> None:
+def add_sample(parser: Parser) -> None:
     parser.shared("run")
     parser.flag("--prompt TEXT", "text to continue (default: start a new document)", str, "")
     parser.flag("--max-new-tokens N", "longest continuation (64)", int, 64)
@@ -40,7 +43,7 @@ def run_sample(arguments: argparse.Namespace) -> int:
             progress=report,
         )
     if arguments.json:
-        output.print_json({"prompt": arguments.prompt, "text": text})
+        print_json({"prompt": arguments.prompt, "text": text})
     else:
         # A barely trained model emits any byte, which a terminal would take for an escape sequence.
         print(CONTROL_CHARACTERS.sub("\ufffd", text))

@@ -5,19 +5,17 @@ from __future__ import annotations
 import argparse
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING
-from urllib.parse import urlsplit
 
-from workbench.cli import options, output
+from workbench.cli.options import Parser
+from workbench.cli.output import (
+    print_result,
+)
 from workbench.errors import ConfigError
-
-if TYPE_CHECKING:
-    from workbench.dashboard.server import Pages
 
 PORT_MAX = 65535
 
 
-def add_serve(parser: options.Parser) -> None:
+def add_serve(parser: Parser) -> None:
     alert = (
         "send an alert when a run stalls, fails or lacks a checkpoint; TARGET is a command, which gets the "
         "text as its last argument, or a webhook (http…), which gets JSON"
@@ -38,25 +36,38 @@ def run_serve(arguments: argparse.Namespace) -> int:
     read-only. If you give just one run, both open it. Ctrl-C stops the dashboard,
     and the runs continue.
     """
-    pages = _pages(arguments)
+    _check_flags(arguments)
+
+    from workbench.dashboard.startup import open_dashboard
+    from workbench.tape.run_folder import RUNS
+
+    pages = open_dashboard(
+        arguments.runs or [RUNS],
+        address=arguments.address,
+        port=arguments.port,
+        hosts=arguments.host,
+        alert=arguments.alert,
+        trust=arguments.trust,
+    )
     access = pages.site.access
     first_page = pages.site.folders.choose_first_page(arguments.runs)
-    control = pages.url(access.control, first_page)
-    view = pages.url(access.view, first_page)
-    lines = [f"with controls:  {control}", f"read-only:      {view}", *pages.elsewhere(access.control, first_page)]
-    lines.append("Ctrl-C stops the dashboard; runs continue.")
-    output.print_result(arguments.json, {"control": control, "view": view, "port": pages.port}, lines)
+    control_url = pages.url(access.control, first_page)
+    view_url = pages.url(access.view, first_page)
+    lines = [
+        f"with controls:  {control_url}",
+        f"read-only:      {view_url}",
+        *pages.elsewhere(access.control, first_page),
+        "Ctrl-C stops the dashboard; runs continue.",
+    ]
+    print_result(arguments.json, {"control": control_url, "view": view_url, "port": pages.port}, lines)
     sys.stdout.flush()
     pages.run()
     return 0
 
 
-def _pages(arguments: argparse.Namespace) -> Pages:
-    """Return the server for the flags."""
+def _check_flags(arguments: argparse.Namespace) -> None:
     from workbench.analysis.run_sets.saved import is_saved
-    from workbench.dashboard.auth import LOOPBACK, LastServerState, is_loopback, new_access
-    from workbench.dashboard.folders import RunDirectories, demo_folder
-    from workbench.dashboard.site import Site
+    from workbench.dashboard.auth import is_loopback
     from workbench.tape.run_folder import RUNS
 
     if not 0 <= arguments.port <= PORT_MAX:
@@ -71,22 +82,3 @@ def _pages(arguments: argparse.Namespace) -> Pages:
             f"--address {arguments.address} accepts connections from other machines; give the host name that they "
             "will use with --host NAME"
         )
-    from workbench.dashboard.server import Pages, hub_url
-
-    hub = urlsplit(hub_url()).hostname
-    hosts = (*LOOPBACK, *([hub] if hub else []), *arguments.host)
-    folders = arguments.runs or [RUNS]
-    last = LastServerState(folders)
-    site = Site(
-        RunDirectories([*folders, *demo_folder()]), new_access(last.view, last.control, hosts), trust=arguments.trust
-    )
-    site.get_ready()
-    site.guard(arguments.alert)
-    try:
-        pages = Pages(site, arguments.address, arguments.port or last.port)
-    except ConfigError:
-        if arguments.port or not last.port:
-            raise
-        pages = Pages(site, arguments.address)  # another program has the port by now
-    last.keep(site.access, pages.port)
-    return pages

@@ -5,11 +5,14 @@ from __future__ import annotations
 import argparse
 import re
 
-from workbench.cli import options, output
+from workbench.cli.options import Parser
+from workbench.cli.output import (
+    print_result,
+)
 from workbench.errors import ConfigError
 
 
-def add_share(parser: options.Parser) -> None:
+def add_share(parser: Parser) -> None:
     parser.flag("source RUN|SWEEP", "folder of a run or of a sweep, a saved study, or the URL of a run's mirror")
     parser.flag("--out FILE.html", "file to write (default: named after the run, in the current folder)")
     parser.flag(
@@ -32,22 +35,23 @@ def run_share(arguments: argparse.Namespace) -> int:
     """
     from workbench.training.devices.process_setup import stay_on_cpu
 
-    merges = None if arguments.merges is None else _merge_range(arguments.merges)
+    merges = None if arguments.merges is None else _parse_merge_range(arguments.merges)
     stay_on_cpu()
     from workbench.views.sharing.api import write_shared
 
     path, shared = write_shared(
         arguments.source, arguments.out, merges=merges, note=arguments.note, force=arguments.force
     )
-    size = path.stat().st_size
-    lines = [f"{path}: {size:,} bytes; open it in a browser, or mail it"]
+    size_bytes = path.stat().st_size
+    lines = [f"{path}: {size_bytes:,} bytes; open it in a browser, or mail it"]
     if shared.thinned:
         lines += [shared.thinned, "to show a part of the run in full detail, add --merges FIRST:LAST"]
-    output.print_result(arguments.json, {"out": str(path), "bytes": size, "thinned": shared.thinned}, lines)
+    print_result(arguments.json, {"out": path, "bytes": size_bytes, "thinned": shared.thinned}, lines)
     return 0
 
 
-def _merge_range(text: str) -> tuple[int | None, int | None]:
+def _parse_merge_range(text: str) -> tuple[int | None, int | None]:
+    """Return the ends of ``FIRST:LAST``, with None for one that is left out."""
     match = re.fullmatch(r"(\d{0,18}):(\d{0,18})", text.strip())
     if match is None:
         raise ConfigError(f"--merges {text[:40]} is not a range; type FIRST:LAST, as in 200:400, 200: or :400")

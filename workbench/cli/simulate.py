@@ -1,15 +1,24 @@
-"""Verb ``simulate``."""
+"""Verb ``simulate``. Here ``numbers`` are parameters of the cluster by name, each a value or a list of values."""
 
 from __future__ import annotations
 
 import argparse
 import logging
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from workbench.cli import options, output
+from workbench.cli import options
+from workbench.cli.charts import draw_bar
+from workbench.cli.options import Parser
+from workbench.cli.output import (
+    console,
+    draw_pairs,
+    draw_records,
+    draw_table,
+    print_result,
+)
 from workbench.config.aliases import each_setting
 from workbench.errors import ConfigError
 from workbench.utils import formatting
@@ -19,7 +28,6 @@ from workbench.utils.progress import reporting
 from workbench.views.tape_text import word
 
 if TYPE_CHECKING:
-    from workbench.cluster_sim.failures import FailureLog
     from workbench.cluster_sim.hardware import Cluster
     from workbench.cluster_sim.sweeps import Simulation
 
@@ -31,7 +39,7 @@ NAMES = {"data_parallel": "1, restarts", "elastic_data_parallel": "1, resizes"}
 """Rows of the published tables that have no number of learners."""
 
 
-def add_simulate(parser: options.Parser) -> None:
+def add_simulate(parser: Parser) -> None:
     method_help = "decoupled (default), diloco, elastic_data_parallel, data_parallel"
     parser.flag("--preset NAME", "cluster to start from: paper (default), llama3, rsc, ft-hsdp")
     parser.flag("--chips N,…", "number of chips, as in 1200000 or 1.2M")
@@ -69,110 +77,103 @@ def run_simulate(arguments: argparse.Namespace) -> int:
 
     cluster = cluster_of(arguments.preset)
     numbers = numbers_of(arguments)
-    description = None
+    log_summary = None
     if arguments.log is not None:
         from workbench.cluster_sim.failure_logs import read_failures
+        from workbench.cluster_sim.summaries import summarize_log
 
         log = read_failures(arguments.log, nodes=arguments.nodes, unit=arguments.log_unit)
-        description = _described(log)
+        log_summary = summarize_log(log)
         cluster = log.cluster(cluster, node_chips=arguments.node_chips)
         if not arguments.json:
-            _show_log(log, description, arguments.node_chips)
+            _print_log_summary(log_summary, arguments.node_chips)
+
     if arguments.paper:
-        return _compare_published(cluster.set(**numbers), arguments)
+        return _compare_with_paper(cluster.set(**numbers), arguments)
     if arguments.numbers:
-        return _list_numbers(cluster.set(**numbers), arguments.json)
-    if arguments.plan:
-        return _plan(cluster, numbers, arguments)
-    if arguments.out is not None:
-        return _write_tape(cluster, numbers, arguments)
-    return _simulate(cluster, numbers, arguments, description)
+        _print_parameters(cluster.set(**numbers), arguments.json)
+    elif arguments.plan:
+        _print_plan(cluster, numbers, arguments)
+    elif arguments.out is not None:
+        _write_tape(cluster, numbers, arguments)
+    else:
+        _print_goodputs(cluster, numbers, arguments, log_summary)
+    return 0
 
 
 def numbers_of(arguments: argparse.Namespace) -> dict[str, Any]:
-    """Return the numbers of the cluster from the flags: a value by name, or a list of several."""
-    given = {"chips": arguments.chips, "learners": arguments.learners, "mtbi_years": arguments.mtbi_years}
-    texts = {name: text for name, text in given.items() if text is not None}
-    for item in each_setting(arguments.sets, ()):
-        name, separator, text = item.partition("=")
-        if not separator:
-            raise ConfigError(f"--set {item[:80]} has no value; type --set KEY=VALUE")
+    """Return the parameters of the cluster that the flags give."""
+    texts = options.omit_none(chips=arguments.chips, learners=arguments.learners, mtbi_years=arguments.mtbi_years)
+    for assignment in each_setting(arguments.sets, ()):
+        name, equals, text = assignment.partition("=")
+        if not equals:
+            raise ConfigError(f"--set {assignment[:80]} has no value; type --set KEY=VALUE")
         texts[name.strip()] = text
-    return {name: text if name == "repair" else one_or_list(name, text) for name, text in texts.items()}
+    # The value of repair is a distribution, which the cluster parses.
+    return {name: text if name == "repair" else parse_number_or_list(name, text) for name, text in texts.items()}
 
 
-def one_or_list(name: str, text: str) -> Any:
-    """Return the number of a text, or a list where it holds commas; k, M, G and T stand for thousands and so on."""
+def parse_number_or_list(name: str, text: str) -> Any:
+    """Return the number of a text, or a list if it has commas. k, M, G and T stand for thousands and so on."""
     from workbench.cluster_sim.hardware import GROUPED, number_in
 
-    if GROUPED.fullmatch(text.strip()):
-        whole = number_in(name, text)
-        if ",0" in text:  # no number of a list begins so
-            return whole
-        apart = text.strip().replace(",", ", ")
-        raise ConfigError(f"{name} = {text.strip()} may mean {whole}, or {apart}; type {whole}, or '{apart}'")
+    text = text.strip()
+    if GROUPED.fullmatch(text):  # its commas may separate thousands
+        number = number_in(name, text)
+        if ",0" in text:  # no number of a list begins with 0
+            return number
+        as_list = text.replace(",", ", ")
+        raise ConfigError(f"{name} = {text} may mean {number}, or {as_list}; type {number}, or '{as_list}'")
+
     numbers = [number_in(name, part) for part in text.split(",") if part.strip()]
     if not numbers:
         raise ConfigError(f"{name} has no value; allowed: a number, or several with commas")
-    return numbers if len(numbers) > 1 else numbers[0]
+    if len(numbers) == 1:
+        return numbers[0]
+    return numbers
 
 
-def _only_one(numbers: dict[str, Any], flag: str, more: str) -> None:
-    """Refuse lists of numbers where one cluster is needed."""
-    several = [name for name, value in numbers.items() if isinstance(value, list)]
-    if several:
-        raise ConfigError(f"{flag} takes one value of {several[0]}{more}")
+def _refuse_lists(numbers: dict[str, Any], flag: str, advice: str) -> None:
+    for name, value in numbers.items():
+        if isinstance(value, list):
+            raise ConfigError(f"{flag} takes one value of {name}{advice}")
 
 
-def _described(log: FailureLog) -> dict[str, Any]:
-    """Return a summary of a failure log as plain data; with too few repairs no distribution is fitted."""
-    distributions = ("exponential", "weibull") if len(log.repairs_s) >= 5 else ()
-    fits = {distribution: log.fit(distribution) for distribution in distributions}
-    return {
-        "name": log.name,
-        "nodes": log.nodes,
-        "days": log.days,
-        "failures": len(log.start_s),
-        "per_1000_node_days": 1000 * log.per_node_day,
-        "away": log.away,
-        "rows": log.counts,
-        "repair": {
-            distribution: {"law": str(fit.law), "misfit": fit.misfit, "bound": fit.bound, "fits": fit.fits}
-            for distribution, fit in fits.items()
-        },
-    }
-
-
-def _show_log(log: FailureLog, description: dict[str, Any], node_chips: int) -> None:
-    odd = [f"{number:,} {word(what)}" for what, number in log.counts.items() if number and what != "rows"]
-    lines = [
-        ("failures", f"{len(log.start_s):,} of {log.nodes:,} nodes in {log.days:.4g} days"),
-        ("rate", f"{description['per_1000_node_days']:.3g} per 1,000 node-days"),
+def _print_log_summary(log: dict[str, Any], node_chips: int) -> None:
+    """Print the result of `summarize_log`."""
+    rows = [
+        ("failures", f"{log['failures']:,} of {log['nodes']:,} nodes in {log['days']:.4g} days"),
+        ("rate", f"{log['per_1000_node_days']:.3g} per 1,000 node-days"),
         ("node", f"assumed to have {node_chips:,} chips (--node-chips)"),
-        ("away", percent(log.away)),
+        ("away", percent(log["away"])),
     ]
-    for distribution, fit in description["repair"].items():
-        fits = "fits" if fit["fits"] else "does not fit"
-        lines.append(
-            (f"repair, {distribution}", f"{fit['law']}; misfit {fit['misfit']:.3f}, {fits} (up to {fit['bound']:.3f})")
-        )
-    lines.append(("rows", f"{log.counts['rows']:,}{', among them ' if odd else ''}{', '.join(odd)}"))
-    output.console().print(output.pairs(log.name, lines))
+    for distribution, fit in log["repair"].items():
+        verdict = "fits" if fit["fits"] else "does not fit"
+        text = f"{fit['law']}; misfit {fit['misfit']:.3f}, {verdict} (up to {fit['bound']:.3f})"
+        rows.append((f"repair, {distribution}", text))
+
+    counts = log["rows"]
+    text = f"{counts['rows']:,}"
+    irregular = [f"{number:,} {word(kind)}" for kind, number in counts.items() if number and kind != "rows"]
+    if irregular:
+        text += f", among them {', '.join(irregular)}"
+    console().print(draw_pairs(log["name"], [*rows, ("rows", text)]))
     print()
 
 
-def _write_tape(cluster: Cluster, numbers: dict[str, Any], arguments: argparse.Namespace) -> int:
-    from workbench.analysis.reports import overview as report_overview
+def _write_tape(cluster: Cluster, numbers: dict[str, Any], arguments: argparse.Namespace) -> None:
+    from workbench.analysis.reports import overview
     from workbench.analysis.run_summary import summary
-    from workbench.cli import overview
-    from workbench.cli.train import remark
+    from workbench.cli.overview import render_header, summary_lines
+    from workbench.cli.run_results import describe_virtual_progress
     from workbench.cluster_sim.protocol_rounds import ROUNDS, RoundRules, simulate_tape
     from workbench.tape import open_tape
 
-    method_axis = {"method": arguments.method.split(",")} if "," in arguments.method else {}
-    _only_one({**numbers, **method_axis}, "--out", ": a tape holds one run")
+    _refuse_lists(numbers, "--out", ": a tape holds one run")
+    if "," in arguments.method:
+        raise ConfigError("--out takes one value of method: a tape holds one run")
     rounds = arguments.rounds or ROUNDS
-    rules = RoundRules(1 if arguments.quorum is None else arguments.quorum)
+    rules = RoundRules(quorum=1 if arguments.quorum is None else arguments.quorum)
     with reporting("merges") as report:
         path = simulate_tape(
             cluster.set(**numbers),
@@ -181,159 +182,154 @@ def _write_tape(cluster: Cluster, numbers: dict[str, Any], arguments: argparse.N
             rounds=rounds,
             seed=arguments.seed,
             rules=rules,
-            progress=lambda now: report(now.merges, rounds, remark(now)),
+            progress=lambda now: report(now.merges, rounds, describe_virtual_progress(now)),
         )
+
     tape = open_tape(path)
-    overview_report = report_overview(tape)
+    overview_report = overview(tape)
     parts = [
-        *overview.header(str(path), overview_report["run"]),
-        output.pairs("", [*overview.summary_lines(overview_report)]),
+        *render_header(str(path), overview_report["run"]),
+        draw_pairs("", summary_lines(overview_report)),
         f"\nwhat happened:    workbench inspect {typed(path)}",
         f"to train with it: workbench train --under {typed(path)}",
     ]
-    output.print_result(arguments.json, {**summary(tape), "tape": str(path)}, parts)
-    return 0
+    print_result(arguments.json, {**summary(tape), "tape": path}, parts)
 
 
-def _simulate(
-    cluster: Cluster, numbers: dict[str, Any], arguments: argparse.Namespace, log: dict[str, Any] | None
-) -> int:
+def _print_goodputs(
+    cluster: Cluster, numbers: dict[str, Any], arguments: argparse.Namespace, log_summary: dict[str, Any] | None
+) -> None:
+    """Simulate each combination of the numbers and methods. After Ctrl-C, print the runs that are done."""
     from workbench.cluster_sim.hardware import number_in
+    from workbench.cluster_sim.summaries import list_cells
     from workbench.cluster_sim.sweeps import simulate
 
     methods = [name.strip() for name in arguments.method.split(",") if name.strip()]
-    if "learners" not in numbers and methods != ["data_parallel"]:
-        chips = numbers.get("chips", cluster.chips)
-        every = chips if isinstance(chips, list) else [chips]
-        numbers["learners"] = [m for m in (1, 2, 4, 8, 16) if not any(n % m for n in every)]
+    method = methods if len(methods) > 1 else "".join(methods)  # a list would become a dimension
+    if "learners" not in numbers and method != "data_parallel":
+        numbers["learners"] = _list_default_learners(numbers.get("chips", cluster.chips))
     simulation = simulate(
         cluster.set(learners=1),
-        method=methods if len(methods) > 1 else (methods or [""])[0],
+        method=method,
         days=arguments.days,
         seeds=arguments.seeds,
         rounds=arguments.rounds,
         quorum=arguments.quorum,
-        tokens=number_in("tokens", arguments.tokens) if arguments.tokens else 0.0,
+        tokens=number_in("tokens", arguments.tokens or "0"),
         **numbers,
     )
-    if not int(simulation.seeds.sum()):
+    runs_done = int(simulation.seeds.sum())
+    if runs_done == 0:
         raise KeyboardInterrupt("interrupted before the first run was done")
-    rows = _cells(simulation)
-    output.print_result(arguments.json, rows if log is None else {"log": log, "cells": rows}, _drawn(simulation, rows))
+
+    cells = list_cells(simulation)
+    data = cells if log_summary is None else {"log": log_summary, "cells": cells}
+    print_result(arguments.json, data, _render_goodputs(simulation, cells))
     if simulation.attrs["interrupted"]:
-        raise KeyboardInterrupt(f"interrupted after {plural(int(simulation.seeds.sum()), 'run')}")
-    return 0
+        raise KeyboardInterrupt(f"interrupted after {plural(runs_done, 'run')}")
 
 
-def _cells(simulation: Simulation) -> list[dict[str, Any]]:
-    """Return each combination as plain data; intervals as ``NAME_low`` and ``NAME_high``."""
-    names = list(map(str, simulation.data_vars))
-    ends = {
-        name.replace("interval", end): simulation[name].sel(limit=end, drop=True)
-        for name in names
-        if name.endswith("_interval")
-        for end in ("low", "high")
-    }
-    table = simulation.drop_dims("limit").assign(ends)
-    dimensions = list(simulation.seeds.dims)
-    if not dimensions:
-        return [{str(name): variable.item() for name, variable in table.data_vars.items()}]
-    return table.to_dataframe(dimensions).reset_index().to_dict("records")
+def _list_default_learners(chips: Any) -> list[int]:
+    """Return the powers of two up to 16 that divide a number of chips, or each of a list."""
+    if not isinstance(chips, list):
+        chips = [chips]
+    return [learners for learners in (1, 2, 4, 8, 16) if all(size % learners == 0 for size in chips)]
 
 
-def _drawn(simulation: Simulation, rows: list[dict[str, Any]]) -> Iterator[Any]:
-    """Return the table, with a bar for each goodput."""
+def _render_goodputs(simulation: Simulation, cells: list[dict[str, Any]]) -> Iterator[Any]:
+    """Yield a table with a row and a bar for each result of `list_cells`."""
 
-    def with_dash_for_nan(write: Any) -> Any:
-        return lambda value: "–" if value != value else str(write(value))
+    def or_dash(format_value: Callable[[Any], str]) -> Callable[[Any], str]:
+        return lambda value: "–" if math.isnan(value) else format_value(value)
 
-    more = {
-        "participation": ("attendance", percent),
-        "staleness_steps": ("local steps", tenths),
-        "relative_time": ("relative time", "{:.3f}".format),
-        "time_to_budget": ("days", tenths),
-        "cost": ("cost", count),
-    }
-    columns: output.ColumnSpecs = [
-        *((name if name == "method" else f">{word(name)}", name, _value) for name in map(str, simulation.seeds.dims)),
-        (">goodput", "goodput", with_dash_for_nan(percent)),
-        ("", "goodput", lambda share: output.bar(share, BAR)),
-        (">± points", "half", with_dash_for_nan("{:.1f}".format)),
-        (">uptime", "uptime", with_dash_for_nan(percent)),
-        (">failures/day", "failures", with_dash_for_nan(count)),
+    columns: list[Any] = []
+    for name in map(str, simulation.seeds.dims):
+        if name == "method":
+            columns.append((name, name, word))
+        else:
+            columns.append((f">{word(name)}", name, formatting.number))
+    columns += [
+        (">goodput", "goodput", or_dash(percent)),
+        ("", "goodput", lambda share: draw_bar(share, BAR)),
+        (">± points", "half_width", or_dash("{:.1f}".format)),
+        (">uptime", "uptime", or_dash(percent)),
+        (">failures/day", "failures", or_dash(count)),
         (">Gbit/s", "bandwidth", "{:.3g}".format),
-        *((f">{head}", name, with_dash_for_nan(write)) for name, (head, write) in more.items() if name in simulation),
     ]
-    halves = [{**row, "half": (row["goodput_high"] - row["goodput_low"]) * 50} for row in rows]
-    days = simulation.attrs["days"]
-    seeds = max(row["seeds"] for row in rows)
-    title = f"goodput; {plural(seeds, 'run')} of {days:g} days"
-    return output.table(title, halves, columns)
+    optional_columns = [
+        (">attendance", "participation", percent),
+        (">local steps", "staleness_steps", tenths),
+        (">relative time", "relative_time", "{:.3f}".format),
+        (">days", "time_to_budget", tenths),
+        (">cost", "cost", count),
+    ]
+    columns += [
+        (head, name, or_dash(format_value)) for head, name, format_value in optional_columns if name in simulation
+    ]
+
+    rows = [{**cell, "half_width": (cell["goodput_high"] - cell["goodput_low"]) * 50} for cell in cells]  # [points]
+    seeds = max(cell["seeds"] for cell in cells)
+    return draw_records(f"goodput; {plural(seeds, 'run')} of {simulation.attrs['days']:g} days", rows, columns)
 
 
-def _value(value: Any) -> str:
-    return word(value) if isinstance(value, str) else formatting.number(value)
-
-
-def _plan(cluster: Cluster, numbers: dict[str, Any], arguments: argparse.Namespace) -> int:
+def _print_plan(cluster: Cluster, numbers: dict[str, Any], arguments: argparse.Namespace) -> None:
     from workbench.cluster_sim.planning import plan
+    from workbench.cluster_sim.summaries import list_cells
 
-    _only_one(numbers, "--plan", "; type several without --plan")
+    _refuse_lists(numbers, "--plan", "; type several without --plan")
     if arguments.quorum not in (None, 1):
         logger.warning("--plan ignores --quorum; for learners that wait for each other, use --method diloco")
-    recommendation = plan(cluster, method=arguments.method, days=arguments.days, seeds=arguments.seeds, **numbers)
-    rows = _cells(recommendation.curve)
-    names = ("learners", "goodput", "single", "bandwidth_gbit_s", "worth", "sentence")
-    data = {**{name: getattr(recommendation, name) for name in names}, "curve": rows}
-    output.print_result(arguments.json, data, [*_drawn(recommendation.curve, rows), f"\n{recommendation.sentence}"])
-    return 0
+    advice = plan(cluster, method=arguments.method, days=arguments.days, seeds=arguments.seeds, **numbers)
+
+    cells = list_cells(advice.curve)
+    fields = ("learners", "goodput", "single", "bandwidth_gbit_s", "worth", "sentence")
+    data = {name: getattr(advice, name) for name in fields} | {"curve": cells}
+    print_result(arguments.json, data, [*_render_goodputs(advice.curve, cells), f"\n{advice.sentence}"])
 
 
-def _compare_published(cluster: Cluster, arguments: argparse.Namespace) -> int:
+def _compare_with_paper(cluster: Cluster, arguments: argparse.Namespace) -> int:
     """Print the published tables beside the simulated ones; return 1 if they are not reproduced."""
-    from workbench.cluster_sim import published
+    from workbench.cluster_sim.published import CHIPS, GOODPUT, RMS_POINTS, WORST_POINTS, judge_reproduction, reproduce
 
-    rows = published.reproduce(cluster, seeds=arguments.seeds)
-    if not rows:
+    results = reproduce(cluster, seeds=arguments.seeds)
+    if not results:
         raise KeyboardInterrupt("interrupted before the first system was done")
-    off = abs(published.misses(rows))
-    worst = float(off.max())
-    rms = float((off**2).mean() ** 0.5)
+
     parts: list[Any] = []
-    heads = ["learners", *(f">{chips / 1e6:g}M" for chips in published.CHIPS)]
-    for name in ("goodput", "uptime"):
-        lines = []
-        for first in range(0, len(rows), len(published.CHIPS)):
-            row = rows[first : first + len(published.CHIPS)]
-            cells = [f"{getattr(cell, name):.1f} / {getattr(cell, f'{name}_published')}" for cell in row]
-            lines.append([NAMES.get(row[0].system, f"{row[0].learners}"), *cells])
-        parts += [output.aligned(f"{name} by chips, simulated / published [%]", heads, lines), ""]
-    bounds = f"reproduced: at most {published.WORST_POINTS:g} and {published.RMS_POINTS:g}"
-    parts.append(f"{off.size} cells: at most {worst:.1f} points off, {rms:.2f} RMS ({bounds})")
-    output.print_result(arguments.json, [row._asdict() for row in rows], parts)
-    if len(rows) < len(published.GOODPUT) * len(published.CHIPS):
+    heads = ["learners", *(f">{chips / 1e6:g}M" for chips in CHIPS)]
+    for metric in ("goodput", "uptime"):
+        cells_by_system: dict[str, list[str]] = {}
+        for result in results:
+            system = NAMES.get(result.system, str(result.learners))
+            cell = f"{getattr(result, metric):.1f} / {getattr(result, f'{metric}_published')}"
+            cells_by_system.setdefault(system, []).append(cell)
+        rows = [[system, *cells] for system, cells in cells_by_system.items()]
+        parts += [draw_table(f"{metric} by chips, simulated / published [%]", heads, rows), ""]
+
+    worst, rms, is_reproduced = judge_reproduction(results)
+    bounds = f"reproduced: at most {WORST_POINTS:g} and {RMS_POINTS:g}"
+    parts.append(f"{2 * len(results)} cells: at most {worst:.1f} points off, {rms:.2f} RMS ({bounds})")
+    print_result(arguments.json, [result._asdict() for result in results], parts)
+    if len(results) < len(GOODPUT) * len(CHIPS):
         raise KeyboardInterrupt("interrupted; the other systems are missing")
-    return 0 if worst <= published.WORST_POINTS and rms <= published.RMS_POINTS else 1
+    return 0 if is_reproduced else 1
 
 
-def _list_numbers(cluster: Cluster, as_json: bool) -> int:
-    numbers = [
-        number if isinstance(number.value, int | float) else number._replace(value=str(number.value))
-        for number in cluster.numbers()
-    ]
+def _print_parameters(cluster: Cluster, as_json: bool) -> None:
     rows = []
-    for number in numbers:
-        value = number.value
-        low, high = number.limits
-        if isinstance(value, str):
-            amount = value
+    records = []
+    for parameter in cluster.numbers():
+        value = parameter.value
+        if not isinstance(value, int | float):  # a distribution
+            value = text = str(value)
         elif value < 1e6:
-            amount = f"{value:,g}"
+            text = f"{value:,g}"
         else:
-            amount = f"{value:.4g}"
+            text = f"{value:.4g}"
+        low, high = parameter.limits
         limits = f"{low:g} to {high:g}" if high < math.inf else "a distribution of repair times"
-        rows.append([number.name, amount, number.unit, f"{number.about} ({limits}). Source: {number.source}"])
+        rows.append([parameter.name, text, parameter.unit, f"{parameter.about} ({limits}). Source: {parameter.source}"])
+        records.append(parameter._asdict() | {"value": value})
+
     heads = ["parameter", ">value", "unit", "meaning (range) and source"]
-    drawn = output.aligned(f"cluster {cluster.preset}", heads, rows)
-    output.print_result(as_json, [number._asdict() for number in numbers], [drawn])
-    return 0
+    print_result(as_json, records, [draw_table(f"cluster {cluster.preset}", heads, rows)])

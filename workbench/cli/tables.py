@@ -1,4 +1,8 @@
-"""Reports of ``workbench inspect RUN TABLE``, a function each: it yields what to print, and computes nothing."""
+"""Reports of ``workbench inspect RUN TABLE``.
+
+Each function of `RENDERERS` takes the report of its name in `workbench.analysis.reports.REPORTS`, and the width of the
+terminal [cells]. It yields what to print.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +12,16 @@ from typing import Any
 
 from rich.text import Text
 
-from workbench.cli.output import ColumnSpecs, aligned, bar, curve, some, sparkline, spread_out, table
+from workbench.cli.charts import draw_bar, draw_curve, draw_sparkline
+from workbench.cli.output import (
+    ColumnSpecs,
+    bold,
+    dim,
+    draw_records,
+    draw_table,
+    limit_rows,
+    spread_indices,
+)
 from workbench.utils import formatting
 from workbench.utils.formatting import (
     count,
@@ -31,6 +44,9 @@ Report = Mapping[str, Any]
 LEDGER_COLUMNS_MAX = 8
 """Most columns of the ledger by learner whose heads fit on one line of a terminal."""
 LEARNERS_MAX = 64
+FAULTS_SHOWN = 20
+SPREAD = ("median", "p95", "max")
+"""Statistics by which a distribution is shown."""
 
 MEANINGS = REASONS | {
     "unknown": "the reason was not recorded",
@@ -43,15 +59,22 @@ MEANINGS = REASONS | {
 """Meanings of the tape's reasons, and of those that only an analysis finds."""
 
 
-def meaning(reason: str) -> str:
+def explain_reason(reason: str) -> str:
     """Return what a reason means, "" for an unknown one."""
     return MEANINGS.get(reason, "")
 
 
-def _bars(width: int, least: int = 18) -> int:
-    """Return the cells of a full bar beside a table."""
-    return least + max(0, min(width - 80, 40))
+def _fit_bar_width(terminal_width: int, min_width: int = 18) -> int:
+    """Return the cells of a full bar, which grows with a terminal of 80 to 120 cells."""
+    return min_width + max(0, min(terminal_width - 80, 40))
 
+
+def _draw_padded_bar(share: float, terminal_width: int) -> str:
+    bar_width = _fit_bar_width(terminal_width)
+    return draw_bar(share, bar_width).ljust(bar_width)
+
+
+# The token ledger
 
 FATES = {
     "merged": "entered a merge",
@@ -65,9 +88,9 @@ FATES = {
 """Fates of tokens, with their meanings."""
 
 
-def ledger(report: Report, width: int) -> Iterator[Any]:
-    yield verdict(report)
-    yield fates(report, width)
+def render_ledger(report: Report, width: int) -> Iterator[Any]:
+    yield draw_balance(report)
+    yield draw_fates(report, width)
     if report["reasons"]:
         yield ""
         columns: ColumnSpecs = [
@@ -75,9 +98,10 @@ def ledger(report: Report, width: int) -> Iterator[Any]:
             ("reason", "reason", word),
             (">tokens", "tokens", count),
             (">share", "share", percent),
-            ("explanation", "reason", meaning),
+            ("explanation", "reason", explain_reason),
         ]
-        yield from table("reasons", report["reasons"], columns)
+        yield from draw_records("reasons", report["reasons"], columns)
+
     yield ""
     columns = [
         ("learner", "learner", label),
@@ -86,40 +110,41 @@ def ledger(report: Report, width: int) -> Iterator[Any]:
         (">merged share", "merged_share", percent),
     ]
     if len(columns) > LEDGER_COLUMNS_MAX:
-        columns = [(head.replace(" ", "\n"), key, write) for head, key, write in columns]
-    yield from table("tokens by learner", report["by_learner"], columns, LEARNERS_MAX)
+        columns = [(head.replace(" ", "\n"), key, format_value) for head, key, format_value in columns]
+    yield from draw_records("tokens by learner", report["by_learner"], columns, LEARNERS_MAX)
 
 
-def verdict(report: Report) -> Text:
-    """Return whether the ledger balances, with the numbers."""
-    books = f"{report['learners']} learners x {report['fragments']} fragments"
+def draw_balance(report: Report) -> Text:
+    """Return the line that says whether the ledger balances."""
+    accounts = f"{report['learners']} learners x {report['fragments']} fragments"
     if report["balanced"]:
-        return Text(f"token accounting: balanced, {count(report['processed'])} tokens in {books}", style="green")
-    return Text(f"token accounting: NOT balanced in {books}: {report['fault']}", style="bold red")
+        return Text(f"token accounting: balanced, {count(report['processed'])} tokens in {accounts}", style="green")
+    return Text(f"token accounting: NOT balanced in {accounts}: {report['fault']}", style="bold red")
 
 
-def fates(report: Report, width: int) -> Any:
-    """Return tokens by fate with their shares as bars, without empty fates."""
-    cells = _bars(width)
-    rows = [
-        (word(fate), count(tokens), percent(share), f"{bar(share, cells):<{cells}}", FATES[fate])
-        for fate, tokens, share in sorted(
-            ((fate, report["fates"][fate], report["shares"][fate]) for fate in FATES), key=lambda row: -row[1]
-        )
-        if tokens
-    ]
-    return aligned("", ("fate", ">tokens", ">share", "of processed", ""), rows)
+def draw_fates(report: Report, width: int) -> Any:
+    """Return a table of the fates that have tokens, the largest first."""
+    tokens = report["fates"]
+    rows = []
+    for fate in sorted(FATES, key=tokens.get, reverse=True):
+        if tokens[fate]:
+            share = report["shares"][fate]
+            rows.append((word(fate), count(tokens[fate]), percent(share), _draw_padded_bar(share, width), FATES[fate]))
+    return draw_table("", ("fate", ">tokens", ">share", "of processed", ""), rows)
 
 
-def participation(report: Report, width: int) -> Iterator[Any]:
+# Participation
+
+
+def render_participation(report: Report, width: int) -> Iterator[Any]:
     headline = participation_row(report)
-    yield Text(f"{headline.label} {headline.value} {headline.unit}", style="bold")
+    yield bold(f"{headline.label} {headline.value} {headline.unit}")
     yield Text(of_expected(report))
-    yield Text(
+    yield dim(
         "possible: merges x learners; expected: in sync, connected, and under no fault or outage from the opening of "
-        "the round to its close",
-        style="dim",
+        "the round to its close"
     )
+
     yield ""
     columns = (
         ("", "learner", label),
@@ -132,104 +157,117 @@ def participation(report: Report, width: int) -> Iterator[Any]:
         (">extra", "included_unexpected", count),
         (">in merges", "contributed", count),
     )
-    yield from table("", report["by_learner"], columns, LEARNERS_MAX)
-    yield Text("expected = included + excluded; extra: merged though not expected", style="dim")
+    yield from draw_records("", report["by_learner"], columns, LEARNERS_MAX)
+    yield dim("expected = included + excluded; extra: merged though not expected")
+
     yield ""
-    yield _participation_over_time(report)
+    yield _draw_attendance(report["over_time"], report["by_learner"])
     if report["left_out"] or report["not_expected"]:
         yield ""
-        yield _why_not_in(report)
+        yield _draw_absence_reasons(report)
         for reason, remedy in report["remedies"].items():
             if remedy:
                 yield Text(f"excluded ({word(reason)})? Try {remedy}", style="yellow")
 
 
-def _participation_over_time(report: Report) -> Any:
-    series = report["over_time"]
-    learners = len(report["by_learner"])
-    edges = series["edges_s"]
-    lines = [(label(row["learner"]), sparkline(row["over_time"]), "") for row in report["by_learner"][:LEARNERS_MAX]]
-    lines.append(("all", sparkline(series["participation"]), ""))
-    mean = sparkline(series["contributors"], 0.0, float(learners))
-    lines.append(("in a merge", mean, f"mean of {learners} learners"))
-    span = f"{seconds(edges[0])} to {seconds(edges[-1])}"
-    title = f"attendance over time, {span}, {len(edges) - 1} bins (blank: 0; dot: not expected, or no merge)"
-    return aligned(title, ("", "", ""), lines)
+def _draw_attendance(series: Report, learners: Sequence[Report]) -> Any:
+    """Return sparklines of the attendance over time: for each learner, for all, and of the learners in a merge."""
+    rows = [(label(row["learner"]), draw_sparkline(row["over_time"]), "") for row in learners[:LEARNERS_MAX]]
+    rows += [
+        ("all", draw_sparkline(series["participation"]), ""),
+        ("in a merge", draw_sparkline(series["contributors"], high=len(learners)), f"mean of {len(learners)} learners"),
+    ]
+    edges_s = series["edges_s"]
+    span = f"{seconds(edges_s[0])} to {seconds(edges_s[-1])}"
+    title = f"attendance over time, {span}, {len(edges_s) - 1} bins (blank: 0; dot: not expected, or no merge)"
+    return draw_table(title, ("", "", ""), rows)
 
 
-def _why_not_in(report: Report) -> Any:
+def _draw_absence_reasons(report: Report) -> Any:
     rows = []
     for kind in ("left_out", "not_expected"):
-        for reason, number in report[kind].items():
-            who = [row["learner"] for row in report["by_learner"] if reason in row[kind]]
-            named = ", ".join(map(label, who)) if len(who) <= 4 else f"{len(who)} learners"
-            rows.append((word(kind), word(reason), count(number), named, meaning(reason)))
-    return aligned("why learners missed merges", ("", "reason", ">times", "learners", "explanation"), rows)
+        for reason, times in report[kind].items():
+            labels = [label(row["learner"]) for row in report["by_learner"] if reason in row[kind]]
+            learners = ", ".join(labels) if len(labels) <= 4 else f"{len(labels)} learners"
+            rows.append((word(kind), word(reason), count(times), learners, explain_reason(reason)))
+    return draw_table("why learners missed merges", ("", "reason", ">times", "learners", "explanation"), rows)
 
+
+# Staleness
 
 METRICS = {"versions": format_number, "steps": format_number, "seconds": format_number, "lag": milliseconds}
 """Formats of the columns of staleness by learner."""
-SPREAD = ("median", "p95", "max")
 
 
-def staleness(report: Report, width: int) -> Iterator[Any]:
+def render_staleness(report: Report, width: int) -> Iterator[Any]:
     from workbench.analysis.metrics.contribution_staleness import DEFINITIONS
 
     for headline in (staleness_row(report), dropped_staleness_row(report)):
-        yield Text(f"{headline.label} {headline.line}", style="bold")
+        yield bold(f"{headline.label} {headline.line}")
+
     yield ""
-    shown, _ = some(report["learners"], LEARNERS_MAX)
-    cells = [(label(row["learner"]), *format_staleness_cells(row)) for row in shown]
-    yield aligned("by learner", ("", *(f">{head}" for head in STALENESS_HEADS)), cells)
-    yield Text(STALENESS_NOTE, style="dim")
+    rows = [(label(row["learner"]), *format_staleness_cells(row)) for row in report["learners"][:LEARNERS_MAX]]
+    yield draw_table("by learner", ("", *(f">{head}" for head in STALENESS_HEADS)), rows)
+    yield dim(STALENESS_NOTE)
+
     yield ""
+    spreads = []
+    for key, metric in DEFINITIONS.items():
+        format_value = seconds if metric.unit == "s" else format_number
+        cells = [format_value(report["all"][key][statistic]) for statistic in SPREAD]
+        spreads.append((metric.name, *cells, metric.definition))
+    yield draw_table("merged work", ("", ">median", ">p95", ">max", ""), spreads)
+
+    yield ""
+    yield from _render_staleness_by_learner(report)
+    yield ""
+    yield from _render_sync_intervals(report["effective_period"], sync_interval=report["period"])
+
+
+def _render_staleness_by_learner(report: Report) -> Iterator[Any]:
+    learners, hidden_note = limit_rows(report["by_learner"], LEARNERS_MAX)
     rows = []
-    for key, measure in DEFINITIONS.items():
-        write = seconds if measure.unit == "s" else format_number
-        rows.append((measure.name, *(write(report["all"][key][which]) for which in SPREAD), measure.definition))
-    yield aligned("merged work", ("", ">median", ">p95", ">max", ""), rows)
-    yield ""
-    learners, hidden = some(report["by_learner"], LEARNERS_MAX)
-    rows = [
-        (
-            label(row["learner"]),
-            *(median_p95_max(row[key], write, "/") for key, write in METRICS.items()),
-            median_p95_max(report["behind"][row["learner"]], tenths, "/"),
-        )
-        for row in learners
-    ]
+    for row in learners:
+        cells = [median_p95_max(row[key], format_value, "/") for key, format_value in METRICS.items()]
+        rows.append((label(row["learner"]), *cells, median_p95_max(report["behind"][row["learner"]], tenths, "/")))
     heads = ("", ">staleness", ">local steps", ">base age [s]", ">merge lag [ms]", ">versions behind")
-    yield aligned("merged work by learner: median/p95/max", heads, rows)
-    yield Text("versions behind: mean over fragments of version - base, after each merge while connected", style="dim")
-    if hidden:
-        yield hidden
-    yield ""
-    yield from _sync_interval_table(report)
+    yield draw_table("merged work by learner: median/p95/max", heads, rows)
+    yield dim("versions behind: mean over fragments of version - base, after each merge while connected")
+    if hidden_note:
+        yield hidden_note
 
 
-def _sync_interval_table(report: Report) -> Iterator[Any]:
-    """Yield the effective sync interval of each learner, with a warning if it is far from H."""
-    sync_interval = report["period"]
+def _render_sync_intervals(learners: Sequence[Report], sync_interval: int) -> Iterator[Any]:
+    """Yield the effective sync interval of each learner, with a warning if it is far from the configured one."""
+    low = f"{0.5 * sync_interval:g}"
+    high = f"{1.5 * sync_interval:g}"
     columns: ColumnSpecs = (
         ("", "learner", label),
         (">updates", "count", count),
-        *((f">{which}", which, format_number) for which in SPREAD),
-        (f">below {0.5 * sync_interval:g}", "below", count),
-        (f">above {1.5 * sync_interval:g}", "above", count),
+        *((f">{statistic}", statistic, format_number) for statistic in SPREAD),
+        (f">below {low}", "below", count),
+        (f">above {high}", "above", count),
     )
     title = f"effective sync interval: local steps between two updates of a fragment, H = {sync_interval}"
-    yield from table(title, report["effective_period"], columns, LEARNERS_MAX)
-    for row in report["effective_period"]:
-        if row["unusual"]:
-            far = f"above 1.5 x H = {1.5 * sync_interval:g}"
-            why = "updates reach it late, so it trains on stale parameters"
-            if row["median"] < sync_interval:
-                far = f"below 0.5 x H = {0.5 * sync_interval:g}"
-                why = "it is slower than the others, and much of its work is discarded before it is merged"
-            who = label(row["learner"])
-            steps = format_number(row["median"])
-            yield Text(f"warning: {who} updates a fragment every {steps} steps, {far}: {why}", style="yellow")
+    yield from draw_records(title, learners, columns, LEARNERS_MAX)
 
+    for row in learners:
+        if not row["unusual"]:
+            continue
+        if row["median"] < sync_interval:
+            problem = (
+                f"below 0.5 x H = {low}: "
+                "it is slower than the others, and much of its work is discarded before it is merged"
+            )
+        else:
+            problem = f"above 1.5 x H = {high}: updates reach it late, so it trains on stale parameters"
+        steps = format_number(row["median"])
+        yield Text(
+            f"warning: {label(row['learner'])} updates a fragment every {steps} steps, {problem}", style="yellow"
+        )
+
+
+# Goodput
 
 CAUSES = {
     "useful": "completed steps",
@@ -245,35 +283,38 @@ CAUSES = {
 """Uses of allocated time: goodput, and the causes of badput."""
 
 
-def goodput(report: Report, width: int) -> Iterator[Any]:
-    allocated = f"{seconds(report['useful_s'])} useful of {seconds(report['allocated_s'])} allocated"
-    yield Text(f"goodput {percent(report['goodput'])}: {allocated}", style="bold")
-    yield Text(f"uptime {percent(report['uptime'])}: at least one learner made progress", style="dim")
+def render_goodput(report: Report, width: int) -> Iterator[Any]:
+    times = f"{seconds(report['useful_s'])} useful of {seconds(report['allocated_s'])} allocated"
+    yield bold(f"goodput {percent(report['goodput'])}: {times}")
+    yield dim(f"uptime {percent(report['uptime'])}: at least one learner made progress")
+
     yield ""
-    cells = _bars(width)
     times_s = {"useful": report["useful_s"], **report["badput_s"]}
+    shares = {"useful": report["goodput"], **report["badput"]}
     rows = [
-        (cause, percent(share), seconds(times_s[cause]), f"{bar(share, cells):<{cells}}", CAUSES[cause])
-        for cause, share in {"useful": report["goodput"], **report["badput"]}.items()
+        (cause, percent(share), seconds(times_s[cause]), _draw_padded_bar(share, width), CAUSES[cause])
+        for cause, share in shares.items()
         if share or cause == "useful"
     ]
-    yield aligned("", ("", ">share", ">learner time", "of allocated", ""), rows)
+    yield draw_table("", ("", ">share", ">learner time", "of allocated", ""), rows)
+
     yield ""
-    learners, hidden = some(report["by_learner"], LEARNERS_MAX)
+    learners, hidden_note = limit_rows(report["by_learner"], LEARNERS_MAX)
     columns: ColumnSpecs = (
-        ("", "learner", lambda learner: "all" if learner == "all" else label(learner)),
+        ("", "learner", lambda learner: "all" if learner is None else label(learner)),
         (">allocated", "allocated_s", seconds),
         (">goodput", "goodput", percent),
-        *((f">{cause}", f"badput.{cause}", percent) for cause in report["causes"] if report["badput"][cause]),
+        *((f">{cause}", f"badput.{cause}", percent) for cause in report["causes"] if shares[cause]),
     )
-    yield from table("by learner", [*learners, {**report, "learner": "all"}], columns)
-    if hidden:
-        yield hidden
+    total = {**report, "learner": None}
+    yield from draw_records("by learner", [*learners, total], columns)
+    if hidden_note:
+        yield hidden_note
+
     yield ""
-    edges = [seconds(edge) for edge in report["edges_s"]]
-    part = seconds(report["edges_s"][1] - report["edges_s"][0])
-    lines = [(label(row["learner"]), sparkline(row["over_time"])) for row in learners]
-    yield aligned(f"useful time, {edges[0]} to {edges[-1]}, {part} per cell", ("", ""), lines)
+    edges_s = report["edges_s"]
+    title = f"useful time, {seconds(edges_s[0])} to {seconds(edges_s[-1])}, {seconds(edges_s[1] - edges_s[0])} per cell"
+    yield draw_table(title, ("", ""), [(label(row["learner"]), draw_sparkline(row["over_time"])) for row in learners])
 
 
 def tabulate_recoveries(faults: Sequence[Report]) -> Iterator[Any]:
@@ -286,10 +327,12 @@ def tabulate_recoveries(faults: Sequence[Report]) -> Iterator[Any]:
     phase_heads = [">" + name.replace(" ", "\n") for name in PHASES.values()]
     rows = [(injected_at(fault), named(fault), *format_recovery_times(fault)) for fault in shown]
     yield ""
-    yield aligned("recovery: time since the fault", (">at", "fault", *phase_heads), rows)
+    yield draw_table("recovery: time since the fault", (">at", "fault", *phase_heads), rows)
     if hidden_note:
         yield hidden_note
 
+
+# Rounds
 
 STATES = {
     "open": "opened → first ready",
@@ -302,140 +345,178 @@ STATES = {
     "total": "first ready → update sent",
 }
 """States of a round."""
-FAULTS_SHOWN = 20
 
 
-def rounds(report: Report, width: int) -> Iterator[Any]:
-    ends = ", ".join(f"{number:,} {outcome}" for outcome, number in report["outcomes"].items())
-    yield Text(f"{plural(report['opened'], 'round')} opened: {ends or 'none'}", style="bold")
-    for kind in ("skipped", "aborted"):
-        for reason, number in report[kind].items():
-            why = f": {meaning(reason)}" if meaning(reason) else ""
-            yield Text(f"{kind}: {plural(number, 'round')}, {word(reason)}{why}")
+def render_rounds(report: Report, width: int) -> Iterator[Any]:
+    outcomes = ", ".join(f"{rounds:,} {outcome}" for outcome, rounds in report["outcomes"].items())
+    yield bold(f"{plural(report['opened'], 'round')} opened: {outcomes or 'none'}")
+    for outcome in ("skipped", "aborted"):
+        for reason, rounds in report[outcome].items():
+            line = Text(f"{outcome}: {plural(rounds, 'round')}, {word(reason)}")
+            if reason in MEANINGS:
+                line.append(f": {MEANINGS[reason]}")
+            yield line
     if report["restarted"]:
         yield Text(f"restarted: {plural(report['restarted'], 'round')} found open after a restart of the syncer")
     if report["quorums_again"]:
         yield Text(f"quorum lost during a round: {plural(report['quorums_again'], 'time')}")
+
     yield ""
     rows = [
-        (about, *(seconds(report["durations_s"][state][statistic]) for statistic in SPREAD))
-        for state, about in STATES.items()
+        (phase, *(seconds(report["durations_s"][state][statistic]) for statistic in SPREAD))
+        for state, phase in STATES.items()
     ]
-    yield aligned("phases of a merged round", ("", ">median", ">p95", ">max"), rows)
+    yield draw_table("phases of a merged round", ("", ">median", ">p95", ">max"), rows)
+
     yield ""
     columns: ColumnSpecs = (
         (">learners", "learners", str),
         (">merges", "merges", count),
         (">share", "share", percent),
-        ("", "share", lambda share: bar(share, _bars(width, 40))),
+        ("", "share", lambda share: draw_bar(share, _fit_bar_width(width, min_width=40))),
     )
-    yield from table("learners per merge", report["contributors"], columns)
+    yield from draw_records("learners per merge", report["contributors"], columns)
+
     yield ""
-    yield from waits(report)
+    yield from render_waits(report)
     if report["at_faults"]:
         yield ""
-        columns = (
-            (">at", "start_s", moment),
-            ("fault", "kind", str),
-            ("target", "learner", lambda learner: "syncer" if learner < 0 else label(learner)),
-            (">for", "for_s", seconds),
-            (">longest", "longest_s", lambda value: "" if value is None else seconds(value)),
-            (">bound B", "bound_s", _bound),
-        )
-        title = "longest wait for a merge around each fault, and the liveness bound B before it"
-        yield from table(title, report["at_faults"][:FAULTS_SHOWN], columns)
-        hidden = len(report["at_faults"]) - FAULTS_SHOWN
-        if hidden > 0:
-            yield f"not shown: {plural(hidden, 'later fault')} (--json has all)"
+        yield from _render_waits_at_faults(report["at_faults"])
 
 
-def _bound(value: float) -> str:
-    return seconds(value) if math.isfinite(value) else "none"
-
-
-def waits(report: Report) -> Iterator[Any]:
-    """Yield the waits between merges, and those while a merge was due."""
+def render_waits(report: Report) -> Iterator[Any]:
+    """Yield the waits between merges, and those during which a quorum was there."""
     yield Text(f"between two merges: {median_p95_max(report['between_merges_s'], seconds)}  (median / p95 / max)")
-    if why := not_due(report):
-        yield Text(f"the longest, {seconds(report['between_merges_s']['max'])}: {why}")
+    if reason := not_due(report):
+        yield Text(f"the longest, {seconds(report['between_merges_s']['max'])}: {reason}")
     if report["self_stopped_s"]:
         yield Text(f"the syncer was paused for {seconds(report['self_stopped_s'])} in total (not counted as waiting)")
-    available = percent(report["merge_availability"]) if report["contributors"] else "(nothing was merged)"
-    if not report["gaps"]:
-        yield Text(f"merge availability {available}: no wait with a quorum exceeded the liveness bound B")
+
+    availability = percent(report["merge_availability"]) if report["contributors"] else "(nothing was merged)"
+    gaps = report["gaps"]
+    if not gaps:
+        yield Text(f"merge availability {availability}: no wait with a quorum exceeded the liveness bound B")
         return
+
     columns: ColumnSpecs = (
         (">from", "start_s", moment),
         (">lasted", "gap_s", seconds),
-        (">bound B", "bound_s", _bound),
-        (">beyond B", "excess_s", lambda value: seconds(value) if value else ""),
+        (">bound B", "bound_s", _format_bound),
+        (">beyond B", "excess_s", lambda excess_s: seconds(excess_s) if excess_s else ""),
     )
-    title = f"merge availability {available}: longest waits with a quorum"
-    yield from table(title, report["gaps"], columns)
-    hidden = report["gaps_found"] - len(report["gaps"])
+    yield from draw_records(f"merge availability {availability}: longest waits with a quorum", gaps, columns)
+    hidden = report["gaps_found"] - len(gaps)
     if hidden > 0:
         yield f"not shown: {plural(hidden, 'shorter one')}"
 
 
+def _render_waits_at_faults(faults: Sequence[Report]) -> Iterator[Any]:
+    columns: ColumnSpecs = (
+        (">at", "start_s", moment),
+        ("fault", "kind", str),
+        ("target", "learner", lambda learner: "syncer" if learner < 0 else label(learner)),
+        (">for", "for_s", seconds),
+        (">longest", "longest_s", lambda longest_s: "" if longest_s is None else seconds(longest_s)),
+        (">bound B", "bound_s", _format_bound),
+    )
+    title = "longest wait for a merge around each fault, and the liveness bound B before it"
+    yield from draw_records(title, faults[:FAULTS_SHOWN], columns)
+    hidden = len(faults) - FAULTS_SHOWN
+    if hidden > 0:
+        yield f"not shown: {plural(hidden, 'later fault')} (--json has all)"
+
+
+def _format_bound(bound_s: float) -> str:
+    if not math.isfinite(bound_s):
+        return "none"
+    return seconds(bound_s)
+
+
+# Validation loss
+
 POINTS_MAX = 20
+"""Most evaluations that are listed."""
 HEIGHT = 8
+"""Height of the loss curve [cells]."""
 SCALE = 12
 """Width of the scale beside the curve [cells]."""
 
 
-def validation(report: Report, width: int) -> Iterator[Any]:
-    series = report["curve"]
+def render_validation(report: Report, width: int) -> Iterator[Any]:
     if not report["evaluations"]:
         yield Text("no evaluations on this tape (eval_every = 0, or the run ended before the first)")
         return
-    best = f", best {report['best']:.3f}" if report["best"] < report["last"] else ""
-    losses = f"{series['loss'][0]:.3f} → {report['last']:.3f} {formatting.short_unit(report['unit'])}"
-    yield Text(f"validation loss {losses}{best}", style="bold")
+
+    unit = formatting.short_unit(report["unit"])
+    headline = f"validation loss {report['curve']['loss'][0]:.3f} → {report['last']:.3f} {unit}"
+    if report["best"] < report["last"]:
+        headline += f", best {report['best']:.3f}"
+    yield bold(headline)
     if report["accuracy"] is not None:
         yield f"accuracy {report['accuracy']:.1f} % of the validation images"
     if report["metrics"]:
         yield Text(tape_text.format_metrics(report["metrics"]))
-    yield Text(f"measured on {tape_text.validation_set_text(report['yardstick'])}", style="dim")
-    yield from (Text(f"evaluations: {note}", style="yellow") for note in tape_text.evaluation_notes(report))
-    first = 1 if report["first"] is not None else 0
-    if report["evaluations"] > first + 1:
-        merges = series["merges"][first:]
-        ends = (f"{merges[0]:,}", "merges", f"{merges[-1]:,}")
-        yield Text("\n".join(curve(merges, series["loss"][first:], min(width, 120) - SCALE, HEIGHT, ends)))
-        if first:
-            yield Text(f"the untrained model ({report['first']:.3f}) is not drawn", style="dim")
+    yield dim(f"measured on {tape_text.validation_set_text(report['yardstick'])}")
+    for note in tape_text.evaluation_notes(report):
+        yield Text(f"evaluations: {note}", style="yellow")
+
+    yield from _render_loss_curve(report["curve"], untrained_loss=report["first"], width=width)
     yield ""
-    yield from _points(series, report["unit"])
+    yield from _render_evaluations(report["curve"], unit)
     if report["reached"]:
         yield ""
-        yield _reached(report["reached"])
+        yield _draw_target_costs(report["reached"])
 
 
-def _points(series: Report, unit: str) -> Iterator[Any]:
-    columns: dict[str, tuple[str, Any]] = {
-        "merges": (">merges", count),
-        "tokens_processed": (">tokens processed", count),
-        "tokens": (">tokens merged", count),
-        "time_s": (">time", seconds),
-        "loss": (f">loss [{formatting.short_unit(unit)}]", "{:.4f}".format),
-    }
-    if "accuracy" in series:
-        columns["accuracy"] = (">accuracy [%]", "{:.1f}".format)
-    every = len(series["loss"])
-    rows = [[write(series[name][at]) for name, (_, write) in columns.items()] for at in spread_out(every, POINTS_MAX)]
-    yield aligned("", [head for head, _ in columns.values()], rows)
-    if every > len(rows):
-        yield f"not shown: {every - len(rows):,} evaluations between these (--rows 0 or --json has all)"
+def _render_loss_curve(series: Report, untrained_loss: float | None, width: int) -> Iterator[Text]:
+    """Yield the curve of the losses after that of the untrained model, if there are at least two."""
+    start = 0 if untrained_loss is None else 1
+    merges = series["merges"][start:]
+    if len(merges) < 2:
+        return
+    axis_labels = (f"{merges[0]:,}", "merges", f"{merges[-1]:,}")
+    yield Text("\n".join(draw_curve(merges, series["loss"][start:], min(width, 120) - SCALE, HEIGHT, axis_labels)))
+    if untrained_loss is not None:
+        yield dim(f"the untrained model ({untrained_loss:.3f}) is not drawn")
 
 
-def _reached(reaches: list[Report]) -> Any:
-    """Return the cost of first reaching each loss."""
-    formats = {"merges": count, "tokens_processed": count, "tokens": count, "time_s": seconds}
-    rows = [
-        (f"{row['loss']:g}", *(formatting.between(row["brackets"][name], write) for name, write in formats.items()))
-        if row["merges"] is not None
-        else (f"{row['loss']:g}", "not reached", "", "", "")
-        for row in reaches
+def _render_evaluations(series: Report, unit: str) -> Iterator[Any]:
+    columns: list[Any] = [
+        (">merges", "merges", count),
+        (">tokens processed", "tokens_processed", count),
+        (">tokens merged", "tokens", count),
+        (">time", "time_s", seconds),
+        (f">loss [{unit}]", "loss", "{:.4f}".format),
     ]
+    if "accuracy" in series:
+        columns.append((">accuracy [%]", "accuracy", "{:.1f}".format))
+
+    evaluations = len(series["loss"])
+    rows = [{key: series[key][index] for _, key, _ in columns} for index in spread_indices(evaluations, POINTS_MAX)]
+    yield from draw_records("", rows, columns)
+    if evaluations > POINTS_MAX:
+        yield f"not shown: {evaluations - POINTS_MAX:,} evaluations between these (--rows 0 or --json has all)"
+
+
+def _draw_target_costs(targets: list[Report]) -> Any:
+    """Return a table of what it cost to first reach each target loss."""
+    formats = {"merges": count, "tokens_processed": count, "tokens": count, "time_s": seconds}
+    rows = []
+    for target in targets:
+        if target["merges"] is None:
+            costs = ["not reached"]
+        else:
+            costs = [formatting.between(target["brackets"][axis], format_cost) for axis, format_cost in formats.items()]
+        rows.append((f"{target['loss']:g}", *costs))
     title = "cost to first reach each loss (range between two evaluations)"
-    return aligned(title, (">loss", ">merges", ">tokens processed", ">tokens merged", ">time"), rows)
+    return draw_table(title, (">loss", ">merges", ">tokens processed", ">tokens merged", ">time"), rows)
+
+
+RENDERERS = {
+    "ledger": render_ledger,
+    "participation": render_participation,
+    "staleness": render_staleness,
+    "goodput": render_goodput,
+    "rounds": render_rounds,
+    "validation": render_validation,
+}

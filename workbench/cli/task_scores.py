@@ -6,9 +6,12 @@ import argparse
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from rich.text import Text
-
-from workbench.cli import options, output
+from workbench.cli.options import Parser
+from workbench.cli.output import (
+    dim,
+    draw_table,
+    print_result,
+)
 from workbench.errors import ConfigError
 from workbench.utils.formatting import printable
 from workbench.utils.progress import reporting
@@ -21,7 +24,7 @@ LOSS_FLAGS = ("at", "reach", "like")
 SCORE_FIELDS = ("task", "metric", "value", "stderr", "better", "chance", "at_chance", "setup")
 
 
-def add_task_flags(parser: options.Parser) -> None:
+def add_task_flags(parser: Parser) -> None:
     parser.flag("--tasks TASK,…", "score on these tasks of lm-eval: names, or YAML files", nargs="+", action="extend")
     parser.flag("--limit N", "with --tasks: only the first N documents of each", int)
     parser.flag("--num-fewshot N", "with --tasks: examples in each prompt (default: the task's own number)", int)
@@ -30,16 +33,15 @@ def add_task_flags(parser: options.Parser) -> None:
 
 def check_task_flags(arguments: argparse.Namespace) -> None:
     """Refuse a flag that would be ignored: one for the loss with --tasks, or one for tasks without."""
-    has_tasks = arguments.tasks is not None
-    for name in LOSS_FLAGS if has_tasks else TASK_FLAGS:
-        if getattr(arguments, name) is None:
-            continue
-        flag = f"--{name.replace('_', '-')}"
-        if has_tasks:
-            raise ConfigError(
-                f"{flag} is for the validation loss, and --tasks scores the last weights; give one of them"
-            )
-        raise ConfigError(f"{flag} needs --tasks")
+    if arguments.tasks is None:
+        ignored = TASK_FLAGS
+        problem = "needs --tasks"
+    else:
+        ignored = LOSS_FLAGS
+        problem = "is for the validation loss, and --tasks scores the last weights; give one of them"
+    for name in ignored:
+        if getattr(arguments, name) is not None:
+            raise ConfigError(f"--{name.replace('_', '-')} {problem}")
 
 
 def run_tasks(arguments: argparse.Namespace) -> int:
@@ -56,7 +58,7 @@ def run_tasks(arguments: argparse.Namespace) -> int:
             trust=arguments.trust,
         )
     runs = [_describe_run(scores.sel(run=name)) for name in scores["run"].values]
-    output.print_result(arguments.json, {"runs": runs}, _render_scores(runs))
+    print_result(arguments.json, {"runs": runs}, _render_scores(runs))
     return 1 if any(run["failure"] for run in runs) else 0
 
 
@@ -82,7 +84,8 @@ def _render_scores(runs: list[dict[str, Any]]) -> Iterator[Any]:
             rows.append((title, format_score(score["value"], score["stderr"]), remark))
             setups[score["task"]] = score["setup"]
         if rows:
-            yield output.aligned(printable(run["run"]), ("score", "value", ""), rows)
+            yield draw_table(printable(run["run"]), ("score", "value", ""), rows)
             yield ""
-    yield from (Text(printable(f"{task}: {setup}"), style="dim") for task, setup in setups.items())
-    yield Text(STDERR_NOTE, style="dim")
+    for task, setup in setups.items():
+        yield dim(printable(f"{task}: {setup}"))
+    yield dim(STDERR_NOTE)

@@ -24,38 +24,47 @@ ERROR_LINE = re.compile(r"^(?:[\w.]+(?:Error|Exception)\b|F\d{4} ).*", re.MULTIL
 
 
 def training_step() -> Diagnostic:
-    """Return the losses before and after one step, or why it failed and the command that mends it."""
+    """Return the losses before and after one step, or why it failed and the command that repairs it."""
     from workbench.engine.processes import child
 
     environment = child_environment()
-    process = _run(environment)
+    process = _run_step_process(environment)
     if process.returncode == 0:
         return Diagnostic(NAME, process.stdout.splitlines()[-1])
-    errors = ERROR_LINE.findall(process.stderr) or [f"the process ended with {child.how_ended(process.returncode)}"]
-    return Diagnostic(NAME, "failed", errors[-1][: child.LINE_MAX], _remedy(environment), broken=True)
+
+    errors = ERROR_LINE.findall(process.stderr)
+    cause = errors[-1] if errors else f"the process ended with {child.how_ended(process.returncode)}"
+    return Diagnostic(NAME, "failed", note=cause[: child.LINE_MAX], type_this=_find_remedy(environment), broken=True)
 
 
-def _run(environment: dict[str, str]) -> subprocess.CompletedProcess[str]:
-    command = python_command(__name__)
+def _run_step_process(environment: dict[str, str]) -> subprocess.CompletedProcess[str]:
+    """Run `main` in a new interpreter."""
     return subprocess.run(
-        command, env=environment, capture_output=True, text=True, errors="replace", timeout=STEP_LIMIT_S
+        python_command(__name__),
+        env=environment,
+        capture_output=True,
+        text=True,
+        errors="replace",
+        timeout=STEP_LIMIT_S,
     )
 
 
-def _remedy(environment: dict[str, str]) -> str:
+def _find_remedy(environment: dict[str, str]) -> str:
     """Return a change of variables with which the step does succeed, or else the command that installs packages."""
-    if not dependencies.unmet():
-        for command, changed in _other_environments(environment):
-            if _run(changed).returncode == 0:
+    if not dependencies.find_unmet_dependencies():
+        for command, changed in _propose_environments(environment):
+            if _run_step_process(changed).returncode == 0:
                 return command
-    return dependencies.mend_command()
+    return dependencies.build_repair_command()
 
 
-def _other_environments(environment: dict[str, str]) -> Iterator[tuple[str, dict[str, str]]]:
+def _propose_environments(environment: dict[str, str]) -> Iterator[tuple[str, dict[str, str]]]:
     """Yield shell commands that are worth trying, each with the environment that it leaves."""
     for variable in JAX_VARIABLES:
         if variable in environment:
-            yield f"unset {variable}", {name: value for name, value in environment.items() if name != variable}
+            changed = dict(environment)
+            del changed[variable]
+            yield f"unset {variable}", changed
     if usable():
         yield "export JAX_PLATFORMS=cpu", environment | {"JAX_PLATFORMS": "cpu"}
 

@@ -5,14 +5,23 @@ from __future__ import annotations
 import argparse
 import json
 import math
-import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from rich.text import Text
 
-from workbench.cli import options, output
+from workbench.cli.options import Parser
+from workbench.cli.output import (
+    Row,
+    dim,
+    draw_pairs,
+    draw_table,
+    next_commands,
+    print_result,
+    render_finding,
+)
+from workbench.cli.shell import print_note
 from workbench.config import from_toml
 from workbench.config.aliases import documented_key
 from workbench.config.keys import as_typed
@@ -55,7 +64,7 @@ DURATIONS = {
 """Durations with the kinds of `workbench.replay.what_if.durations` that they consist of."""
 
 
-def add_what_if(parser: options.Parser) -> None:
+def add_what_if(parser: Parser) -> None:
     without = (
         "remove a fault, given by its number, its kind (kill), or its kind and learner (kill:2). An outage "
         "goes by its kind, whoever caused it: death, preemption, hang, suspension, partition or silence, as in "
@@ -96,88 +105,85 @@ def run_what_if(arguments: argparse.Namespace) -> int:
     fresh data, once with the change and once without it.
     """
     _check_flags(arguments)
-    path = arguments.run
-    values = parse_sets(arguments.sets)
-    moved = all_moved(arguments.move)
+    changes = parse_sets(arguments.sets)
+    moved = parse_moves(arguments.move)
 
+    from workbench.cluster_sim.fault_files import read_fault_file
     from workbench.faults.scenario import faults_from
     from workbench.replay.environment import check_training
     from workbench.replay.what_if.api import what_if
     from workbench.tape import being_written
+    from workbench.tape.recorded_run import open_recorded_tape
 
-    goes_on = being_written(path)
-    tape = options.opened(path)
-    check_training(tape, str(path))
-    if goes_on:
-        merges = tape["merges"].sizes["merge"]
-        print(f"workbench: {path} is still running; the answer covers its first {merges:,} merges", file=sys.stderr)
-    added: Sequence[Any] = ()
+    path = str(arguments.run)
+    is_running = being_written(path)
+    tape = open_recorded_tape(arguments.run)
+    check_training(tape, path)
+    if is_running:
+        print_note(f"{path} is still running; the answer covers its first {tape['merges'].sizes['merge']:,} merges")
+
+    # The arguments that a what-if and an effect have in common.
+    question = {
+        "from_round": arguments.from_round,
+        "without": arguments.without,
+        "moved": moved,
+        "trust": arguments.trust,
+    }
     if arguments.faults is not None:
         config = from_toml(tape.attrs["config"])
-        added = faults_from(options.faults_in(arguments.faults, config), config)
+        question["added"] = faults_from(read_fault_file(arguments.faults, config), config)
+
     if arguments.pairs is not None:
-        return _run_effect(arguments, tape, values, moved, added)
+        from workbench.effects.api import effect
+
+        with reporting("pairs") as report:
+            result = effect(
+                tape,
+                changes,
+                pairs=arguments.pairs,
+                horizon=arguments.horizon,
+                on=arguments.on,
+                progress=report,
+                **question,
+            )
+        print_result(arguments.json, result.to_json(), render_finding(result.finding))
+        return 0
+
     with reporting("merges") as report:
         answer = what_if(
             tape,
-            values,
+            changes,
             seeds=arguments.seeds,
-            from_round=arguments.from_round,
-            without=arguments.without,
-            moved=moved,
-            added=added,
             resimulate=arguments.resimulate,
             out=arguments.out,
-            path=str(path),
-            trust=arguments.trust,
+            path=path,
             progress=lambda done, total: report(done, total if is_limit(total) else None),
+            **question,
         )
-    output.print_result(arguments.json, answer.to_json(), render_answer(answer, str(path), "script" in tape.attrs))
+    print_result(arguments.json, answer.to_json(), render_answer(answer, path, has_script="script" in tape.attrs))
     return 1 if answer.unlike else 0
 
 
 def _check_flags(arguments: argparse.Namespace) -> None:
-    if arguments.pairs is None and (arguments.horizon is not None or arguments.on or "each" in arguments.without):
-        raise ConfigError("--horizon, --on and '--without each' need --pairs; add --pairs 5", code="conflict")
-    if arguments.pairs is not None and (arguments.seeds != 1 or arguments.resimulate or arguments.out):
+    if arguments.pairs is None:
+        if arguments.horizon is not None or arguments.on or "each" in arguments.without:
+            raise ConfigError("--horizon, --on and '--without each' need --pairs; add --pairs 5", code="conflict")
+    elif arguments.seeds != 1 or arguments.resimulate or arguments.out:
         raise ConfigError("--pairs writes no run; leave out --out, --seeds and --resimulate", code="conflict")
 
 
-def _run_effect(
-    arguments: argparse.Namespace, tape: Any, values: dict[str, Any], moved: dict[int, float], added: Sequence[Any]
-) -> int:
-    from workbench.effects.api import effect
-
-    with reporting("pairs") as report:
-        result = effect(
-            tape,
-            values,
-            pairs=arguments.pairs,
-            horizon=arguments.horizon,
-            from_round=arguments.from_round,
-            without=arguments.without,
-            moved=moved,
-            added=added,
-            on=arguments.on,
-            progress=report,
-            trust=arguments.trust,
-        )
-    output.print_result(arguments.json, result.to_json(), output.finding_lines(result.finding))
-    return 0
-
-
-def all_moved(texts: Sequence[str]) -> dict[int, float]:
-    """Return the times [s] by fault, from texts ``N=SECONDS``."""
+def parse_moves(texts: Sequence[str]) -> dict[int, float]:
+    """Return the new time [s] by number of the fault, from texts ``N=SECONDS``."""
     moved: dict[int, float] = {}
     for text in texts:
         number, _, seconds = text.partition("=")
         try:
             fault = int(number)
             time_s = float(seconds)
+            is_valid = 0 <= time_s < math.inf
         except ValueError:
-            fault = 0
-            time_s = math.nan
-        if not 0 <= time_s < math.inf:
+            is_valid = False
+        if not is_valid:
             raise ConfigError(
                 f"--move {text}: expected the number of a fault and seconds from the start of training, as in --move "
                 "1=2.5"
@@ -189,57 +195,65 @@ def all_moved(texts: Sequence[str]) -> dict[int, float]:
 
 
 def render_answer(answer: WhatIf, run: str, has_script: bool = False) -> Iterator[Any]:
-    """Yield the answer: its finding, class, change and branch, then the parent's numbers beside it."""
+    """Yield the finding of a what-if, how it was computed, and its numbers beside those of the parent.
+
+    Parameters
+    ----------
+    answer
+        Result of `workbench.what_if`.
+    run
+        Folder of the parent, as the user typed it.
+    has_script
+        Whether the parent ran a script, which a replay has to trust.
+    """
     if answer.finding is not None:
-        yield from output.finding_lines(answer.finding)
-    yield output.pairs(f"what if: {run}", list(_facts(answer)))
-    yield Text("times count from the start of training", style="dim")
-    heads = [
-        "",
-        ">parent" if answer.recomputed_parent is None else ">parent, recomputed",
-        ">what if",
-        *([">min", ">max"] if answer.seeds > 1 else []),
-    ]
-    yield output.aligned("", heads, [[quantity(name).title(), *_cells(answer, name)] for name in ROWS])
+        yield from render_finding(answer.finding)
+    yield draw_pairs(f"what if: {run}", _list_facts(answer))
+    yield dim("times count from the start of training")
+    yield _draw_numbers(answer)
     if answer.finding is None:
-        yield from (Text(f"caveat: {caveat.text}", style="yellow") for caveat in answer.caveats)
+        for caveat in answer.caveats:
+            yield Text(f"caveat: {caveat.text}", style="yellow")
     if answer.kind == "schedule" and answer.calibration is None:
-        yield Text(
-            "the what-if is simulated, so the timing model may cause part of the difference; to measure its error:",
-            style="dim",
+        yield dim(
+            "the what-if is simulated, so the timing model may cause part of the difference; to measure its error:"
         )
         yield f"  workbench what-if {typed(run)} --resimulate"
-    yield from output.next_commands(answer.path, has_script)
+    yield from next_commands(answer.path, has_script)
 
 
-def _cells(answer: WhatIf, name: str) -> list[str]:
-    spread = answer.interval[name] or (None, None, None)
-    values = answer.parent[name], *spread[: 3 if answer.seeds > 1 else 1]
-    return [quantity(name).text(value) for value in values]
+def _draw_numbers(answer: WhatIf) -> Any:
+    heads = ["", ">parent" if answer.recomputed_parent is None else ">parent, recomputed", ">what if"]
+    if answer.seeds > 1:
+        heads += [">min", ">max"]
+
+    rows = []
+    for name in ROWS:
+        median_min_max = answer.interval[name] or (None, None, None)
+        cells = map(quantity(name).text, (answer.parent[name], *median_min_max))
+        rows.append([quantity(name).title(), *cells])
+    return draw_table("", heads, rows)  # cells without a head are left out
 
 
-def _facts(answer: WhatIf) -> Iterator[tuple[str, Any]]:
-    branched = answer.branch_event is not None
-    arithmetic = ARITHMETIC.format(" from the branch on" if branched else "") + ("; exact" if answer.exact else "")
-    yield "class", arithmetic if answer.kind == "arithmetic" else SCHEDULE
+def _list_facts(answer: WhatIf) -> Iterator[Row]:
+    """Yield what was changed, and how the answer was computed."""
+    yield "class", _describe_class(answer)
     yield "route", f"{answer.route}, because {answer.reason}"
-    changes = ", ".join(f"{documented_key(key)} = {as_typed(key, value)}" for key, value in answer.changes.items())
-    gone = "; ".join(answer.without)
-    new = "; ".join(answer.added)
-    parts = (changes, gone and f"without {gone}", new and f"with {new}")
-    since = "" if answer.from_round is None else f", from round {answer.from_round} on"
-    yield "changed", ("; ".join(part for part in parts if part) or "nothing") + since
-    if again := ", ".join(_changed_again(answer)):
-        yield "changed again", f"during the run, as in the parent: {again}"
-    if answer.unlike is not None:
-        every = f"all {answer.shared_events:,} events were reproduced bit for bit"
-        yield "the parent", f"{answer.unlike:,} events differ from the recording" if answer.unlike else every
+    yield "changed", _describe_change(answer)
+    if overrides := ", ".join(_list_later_overrides(answer)):
+        yield "changed again", f"during the run, as in the parent: {overrides}"
+
+    if answer.unlike:
+        yield "the parent", f"{answer.unlike:,} events differ from the recording"
+    elif answer.unlike == 0:
+        yield "the parent", f"all {answer.shared_events:,} events were reproduced bit for bit"
     if answer.calibration is not None:
         yield "timing model", answer.calibration.text()
-        parent, *children = answer.calibration.merges
-        if any(merges != parent for merges in children):
-            yield "merges", f"{', '.join(map(str, children))} vs {parent}"
-    yield from _branch(answer)
+        parent_merges, *simulated_merges = answer.calibration.merges
+        if any(merges != parent_merges for merges in simulated_merges):
+            yield "merges", f"{', '.join(map(str, simulated_merges))} vs {parent_merges}"
+
+    yield from _list_branch_facts(answer)
     if answer.start.checkpoint or answer.start.passed_over:
         yield "began at", answer.start.text()
     if answer.seeds > 1:
@@ -250,20 +264,49 @@ def _facts(answer: WhatIf) -> Iterator[tuple[str, Any]]:
         yield "sampled", f"durations of {drawn(answer)}, from similar ones on the tape"
 
 
-def _changed_again(answer: WhatIf) -> Iterator[str]:
-    """Yield the live changes of the parent that replace what was asked for."""
+def _describe_class(answer: WhatIf) -> str:
+    if answer.kind != "arithmetic":
+        return SCHEDULE
+    text = ARITHMETIC.format("" if answer.branch_event is None else " from the branch on")
+    if answer.exact:
+        text += "; exact"
+    return text
+
+
+def _describe_change(answer: WhatIf) -> str:
+    clauses = []
+    if answer.changes:
+        clauses.append(
+            ", ".join(f"{documented_key(key)} = {as_typed(key, value)}" for key, value in answer.changes.items())
+        )
+    if answer.without:
+        clauses.append(f"without {'; '.join(answer.without)}")
+    if answer.added:
+        clauses.append(f"with {'; '.join(answer.added)}")
+
+    text = "; ".join(clauses) or "nothing"
+    if answer.from_round is not None:
+        text += f", from round {answer.from_round} on"
+    return text
+
+
+def _list_later_overrides(answer: WhatIf) -> list[str]:
+    """Return the parent's live changes that come after the what-if's own, and set one of the same settings."""
     from workbench.protocol.records import POLICY_AUTHOR
     from workbench.replay.what_if.recompute import WHO
 
-    child_settings = answer.tape["settings"].dataset
-    rows = list(zip(*(child_settings[name].values.tolist() for name in ("key", "value", "who")), strict=True))
-    own = [at for at, (_, _, who) in enumerate(rows) if who == WHO]
-    for key, value, who in rows[max(own, default=-1) + 1 :]:
-        if key in answer.changes and who != POLICY_AUTHOR:  # a caveat tells of a policy
-            yield f"{documented_key(key)} = {json.loads(value)}"
+    settings = answer.tape["settings"].dataset
+    overrides: list[str] = []
+    for key, value, author in zip(*(settings[name].values.tolist() for name in ("key", "value", "who")), strict=True):
+        if author == WHO:  # the what-if's own change
+            overrides = []
+        elif key in answer.changes and author != POLICY_AUTHOR:  # a caveat reports the changes of a policy
+            overrides.append(f"{documented_key(key)} = {json.loads(value)}")
+    return overrides
 
 
-def _branch(answer: WhatIf) -> Iterator[tuple[str, str]]:
+def _list_branch_facts(answer: WhatIf) -> Iterator[Row]:
+    """Yield the event at which the what-if leaves its parent, and how much the two share."""
     if answer.branch_event is None:
         if answer.kind == "schedule":
             yield "branch", "none: the protocol makes the same decisions"
@@ -272,16 +315,19 @@ def _branch(answer: WhatIf) -> Iterator[tuple[str, str]]:
     elif not answer.branch_event and not answer.shared_events:
         yield "branch", "at the start of the run: nothing is shared"
     else:
-        before = "" if answer.from_round is None else f"just before round {answer.from_round} opens: "
-        yield "branch", before + (answer.branch or f"event {answer.branch_event}")
+        branch = answer.branch or f"event {answer.branch_event}"
+        if answer.from_round is not None:
+            branch = f"just before round {answer.from_round} opens: {branch}"
+        yield "branch", branch
         yield "shared", f"the first {plural(answer.shared_events, 'event')} of the parent; what follows is recomputed"
 
 
 def drawn(answer: WhatIf) -> str:
-    """Return how many durations of each kind were missing on the tape, of those needed."""
-    parts = []
+    """Return how many durations of each kind were sampled because the tape lacked them, as "3 of 40 steps"."""
+    clauses = []
     for name, kinds in DURATIONS.items():
-        missing, needed = (sum(counts.get(kind, 0) for kind in kinds) for counts in (answer.drawn, answer.used))
-        if missing:
-            parts.append(f"{missing:,} of {needed:,} {name}")
-    return ", ".join(parts)
+        sampled = sum(answer.drawn.get(kind, 0) for kind in kinds)
+        needed = sum(answer.used.get(kind, 0) for kind in kinds)
+        if sampled:
+            clauses.append(f"{sampled:,} of {needed:,} {name}")
+    return ", ".join(clauses)

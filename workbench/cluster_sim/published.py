@@ -73,3 +73,11 @@ def reproduce(cluster: Cluster | None = None, *, seeds: int = 3) -> list[Publish
 def misses(rows: list[PublishedResult]) -> np.ndarray:
     """Return the deviation of each goodput and uptime from the published one [points]."""
     return np.array([(row.goodput - row.goodput_published, row.uptime - row.uptime_published) for row in rows])
+
+
+def judge_reproduction(rows: list[PublishedResult]) -> tuple[float, float, bool]:
+    """Return the largest and the root mean square deviation [points], and whether both count as reproduced."""
+    deviations = abs(misses(rows))
+    worst = float(deviations.max())
+    rms = float((deviations**2).mean() ** 0.5)
+    return worst, rms, worst <= WORST_POINTS and rms <= RMS_POINTS

@@ -75,3 +75,16 @@ def trust_run(run: Path) -> None:
     except (OSError, UnicodeDecodeError) as error:
         raise ConfigError(f"cannot read the custom parts in {run / registry.FOLDER}: {error}") from error
     trust_command(read_config(run).script)
+
+
+def read_newest_digest(folder: RunFolder) -> str:
+    """Return the xxh3-64 [hex] of the newest version of all fragments, in their order, of a run that is over."""
+    from workbench.algorithms.digest import digest_of_weights
+    from workbench.algorithms.fragment_slots import VERSION, read_slots
+    from workbench.tape.journal.file import read_header
+    from workbench.tape.local_slots import working_folder
+    from workbench.tape.run_files import fragmentation_of_header
+
+    fragmentation = fragmentation_of_header(read_header(folder.journal), read_config(folder.path).fragments)
+    fragments = read_slots(working_folder(folder).slots, fragmentation.sizes)
+    return digest_of_weights(slots.theta[int(slots.header[:, VERSION].argmax())] for slots in fragments)

@@ -7,9 +7,11 @@ Merged contributions are ranges inside intervals.
 
 from __future__ import annotations
 
+import math
 from array import array
-from collections.abc import Hashable
+from collections.abc import Hashable, Mapping
 from dataclasses import dataclass, field
+from typing import Any
 
 from workbench.protocol.records import UNKNOWN_ALPHA
 
@@ -310,3 +312,9 @@ class LearnerAccount:
             del ends[missing:]
         else:
             ends.extend([self.total] * missing)
+
+
+def is_balanced(summary: Mapping[str, Any]) -> bool:
+    """Return whether the token fates in a run's summary add up to the tokens that were processed."""
+    total = sum(summary[f"tokens_{fate}"] for fate in (*CLOSED_FATES, LOCAL))
+    return math.isclose(total, summary["tokens_processed"], rel_tol=1e-9, abs_tol=1e-6)

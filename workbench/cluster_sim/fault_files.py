@@ -1,0 +1,47 @@
+"""Faults for a run from a file of either kind: a scenario, or a cluster's failure log."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from workbench.config import RunConfig
+from workbench.config.typed_numbers import seconds_of
+from workbench.errors import ConfigError
+from workbench.faults.kinds import FaultPlan
+from workbench.faults.scenario import is_scenario, load_faults
+
+SCENARIOS = Path(__file__).parents[1] / "scenarios"
+"""Folder of the built-in scenarios."""
+
+
+def read_fault_file(path: Path, config: RunConfig, length: str | None = None) -> FaultPlan:
+    """Return the faults of a scenario or of a failure log.
+
+    Parameters
+    ----------
+    path
+        A file, or the name of a built-in scenario.
+    config
+        Settings of the run that gets the faults.
+    length
+        Duration to which a failure log is scaled, such as ``10m``. The default is the expected length of the run.
+    """
+    if not path.exists():
+        built_in = {file.stem: file for file in SCENARIOS.glob("*.toml")}
+        if str(path) not in built_in:
+            names = ", ".join(sorted(built_in))
+            raise ConfigError(f"--faults {path} cannot be read: no such file; allowed: a file, or {names}")
+        path = built_in[str(path)]
+
+    if is_scenario(path):
+        if length is not None:
+            raise ConfigError(f"--faults-in needs a failure log; {path} is a scenario, whose times count as written")
+        return load_faults(path, config)
+
+    from workbench.cluster_sim.failure_logs import read_failures
+
+    try:
+        length_s = None if length is None else seconds_of(length)
+    except ValueError as error:
+        raise ConfigError(f"--faults-in: {error}") from error
+    return read_failures(path).faults(config, length_s)
