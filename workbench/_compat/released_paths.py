@@ -574,6 +574,8 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "LEGEND": "cli.live_display.LEGEND",
         "STEPPING": "cli.live_display.STEPPING",
         "COLOURS": "cli.live_display.COLOURS",
+        "BAD": "cli.live_display.BAD",
+        "DIM": "cli.live_display.DIM",
         "HeadingLine": "cli.live_display.HeadingLine",
         "Status": "supervisor.status.RunStatus",
         "heading": "cli.live_display.build_heading",

@@ -13,10 +13,7 @@ from rich.text import Text
 
 from workbench.cli import options
 from workbench.cli.options import Parser
-from workbench.cli.output import (
-    draw_table,
-    print_result,
-)
+from workbench.cli.output import draw_table, print_result
 from workbench.cli.shell import print_to_stderr
 from workbench.config.capabilities import steps_in_process
 from workbench.errors import ConfigError

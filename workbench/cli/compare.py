@@ -14,14 +14,7 @@ from rich.text import Text
 
 from workbench.cli import options
 from workbench.cli.options import Parser
-from workbench.cli.output import (
-    bold,
-    dim,
-    draw_table,
-    print_result,
-    render_finding,
-    spread_indices,
-)
+from workbench.cli.output import bold, dim, draw_table, print_result, render_finding, spread_indices
 from workbench.config.keys import as_typed
 from workbench.errors import ConfigError
 from workbench.utils import formatting

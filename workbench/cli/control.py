@@ -9,10 +9,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from workbench.cli import options
 from workbench.cli.options import Parser
-from workbench.cli.output import (
-    console,
-    print_result,
-)
+from workbench.cli.output import console, print_result
 from workbench.errors import ConfigError
 from workbench.utils.formatting import plural
 

@@ -24,10 +24,7 @@ import workbench
 from workbench.cli import dependencies
 from workbench.cli.doctor_report import Diagnostic
 from workbench.cli.options import Parser
-from workbench.cli.output import (
-    draw_pairs,
-    print_result,
-)
+from workbench.cli.output import draw_pairs, print_result
 from workbench.cli.trial_step import NAME as TRAINING_STEP
 from workbench.cli.trial_step import training_step
 from workbench.config import RunConfig, load

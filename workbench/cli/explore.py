@@ -11,10 +11,7 @@ import argparse
 from typing import TYPE_CHECKING
 
 from workbench.cli.options import Parser
-from workbench.cli.output import (
-    draw_pairs,
-    print_result,
-)
+from workbench.cli.output import draw_pairs, print_result
 from workbench.errors import ConfigError
 from workbench.host.cores import usable_cores
 from workbench.utils.progress import reporting

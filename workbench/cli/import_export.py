@@ -8,10 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from workbench.cli.options import Parser
-from workbench.cli.output import (
-    dim,
-    print_result,
-)
+from workbench.cli.output import dim, print_result
 from workbench.errors import ConfigError
 from workbench.utils.files import typed
 from workbench.utils.formatting import plural

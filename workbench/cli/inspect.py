@@ -9,11 +9,7 @@ from typing import Any, cast
 
 from workbench.cli import options, task_scores
 from workbench.cli.options import Parser, parse_numbers
-from workbench.cli.output import (
-    console,
-    draw_table,
-    print_result,
-)
+from workbench.cli.output import console, draw_table, print_result
 from workbench.cli.raw_rows import render_rows, select_rows
 from workbench.errors import ConfigError
 from workbench.utils.files import typed

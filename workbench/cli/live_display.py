@@ -12,9 +12,7 @@ from typing import Any, NamedTuple
 from rich.console import Group
 from rich.text import Text
 
-from workbench.cli.output import (
-    dim,
-)
+from workbench.cli.output import dim
 from workbench.config.length.text import merges_and_progress_text, progress_text
 from workbench.faults.plan import skipped_line
 from workbench.health.text import describe_short_start, health_notes
@@ -51,13 +49,14 @@ LEGEND = ("loss: last batch, in nats", "behind: versions behind, mean over fragm
 STEPPING = ("training", "slow", "stalled", "syncing", "quarantined")
 """States in which a learner's loss, lag and speed are shown."""
 BAD = "red"
+DIM = "dim"
 COLOURS = {
     "training": "green",
     "slow": "yellow",
     "syncing": "cyan",
     "starting": "cyan",
     "waiting": "cyan",
-    "left": "dim",
+    "left": DIM,
 }
 """Style of each state of a learner. All others are `BAD`."""
 
@@ -74,7 +73,7 @@ def render_status(status: RunStatus, width: int, height: int) -> Group:
     """Return the display of a run's status, for a terminal of ``width`` by ``height`` cells."""
     heading = []
     for entry in build_heading(status):
-        line = Text(f"{entry.label:<{LABEL_WIDTH}} ", style="" if entry.style else "dim")
+        line = Text(f"{entry.label:<{LABEL_WIDTH}} ", style="" if entry.style else DIM)
         heading.append(line.append(entry.text, style=entry.style or "none"))
 
     legend = [dim("; ".join(LEGEND))]
@@ -208,7 +207,7 @@ def _draw_learner_line(learner: LearnerProcessStatus, label_width: int) -> Text:
         line.append(cell.rjust(column_width))
 
     if note := describe_learner(learner, state):
-        line.append(f"  {note}", style="dim")
+        line.append(f"  {note}", style=DIM)
     return line
 
 
@@ -297,7 +296,7 @@ def describe_status(status: RunStatus) -> str:
     if lag := mirror_lag(status):
         clauses.append(f"mirror {lag}")
     if status.get("loading"):
-        clauses.append(describe_start(status) or "")
+        clauses.append(str(describe_start(status)))
 
     not_training = [learner for learner in status["learners"] if state_of(learner) != "training"]
     clauses.append(" ".join(f"{learner['label']} {state_of(learner)}" for learner in not_training))

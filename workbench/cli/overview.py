@@ -12,15 +12,7 @@ from typing import TYPE_CHECKING, Any
 from rich.text import Text
 
 from workbench.cli.charts import draw_sparkline
-from workbench.cli.output import (
-    REST,
-    bold,
-    dim,
-    draw_pairs,
-    draw_records,
-    draw_table,
-    limit_rows,
-)
+from workbench.cli.output import REST, bold, dim, draw_pairs, draw_records, draw_table, limit_rows
 from workbench.cli.tables import draw_balance, draw_fates
 from workbench.config.idle_settings import idle_beside
 from workbench.protocol.divergence import FAILED

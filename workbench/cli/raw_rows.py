@@ -7,10 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from rich.console import RenderableType
 
-from workbench.cli.output import (
-    bold,
-    draw_pairs,
-)
+from workbench.cli.output import bold, draw_pairs
 from workbench.utils import formatting
 
 if TYPE_CHECKING:

@@ -10,11 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from workbench.cli import options
 from workbench.cli.options import Parser
-from workbench.cli.output import (
-    Row,
-    draw_pairs,
-    print_result,
-)
+from workbench.cli.output import Row, draw_pairs, print_result
 from workbench.cli.shell import print_note
 from workbench.errors import ConfigError
 from workbench.tape.recorded_run import open_recorded_tape, verify_journal

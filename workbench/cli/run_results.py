@@ -7,11 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from workbench.cli.output import (
-    draw_pairs,
-    next_commands,
-    print_result,
-)
+from workbench.cli.output import draw_pairs, next_commands, print_result
 from workbench.cli.shell import AGAINST, print_note
 from workbench.protocol.divergence import FAILED
 from workbench.tape.ledger.book import is_balanced

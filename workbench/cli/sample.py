@@ -7,9 +7,7 @@ import re
 
 from workbench.cli.import_export import TOKENIZER_HELP, add_checkpoint
 from workbench.cli.options import Parser
-from workbench.cli.output import (
-    print_json,
-)
+from workbench.cli.output import print_json
 from workbench.utils.progress import reporting
 
 CONTROL_CHARACTERS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")

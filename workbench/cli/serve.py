@@ -7,9 +7,7 @@ import sys
 from pathlib import Path
 
 from workbench.cli.options import Parser
-from workbench.cli.output import (
-    print_result,
-)
+from workbench.cli.output import print_result
 from workbench.errors import ConfigError
 
 PORT_MAX = 65535

@@ -6,9 +6,7 @@ import argparse
 import re
 
 from workbench.cli.options import Parser
-from workbench.cli.output import (
-    print_result,
-)
+from workbench.cli.output import print_result
 from workbench.errors import ConfigError
 
 

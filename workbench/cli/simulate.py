@@ -12,13 +12,7 @@ from typing import TYPE_CHECKING, Any
 from workbench.cli import options
 from workbench.cli.charts import draw_bar
 from workbench.cli.options import Parser
-from workbench.cli.output import (
-    console,
-    draw_pairs,
-    draw_records,
-    draw_table,
-    print_result,
-)
+from workbench.cli.output import console, draw_pairs, draw_records, draw_table, print_result
 from workbench.config.aliases import each_setting
 from workbench.errors import ConfigError
 from workbench.utils import formatting

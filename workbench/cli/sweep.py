@@ -10,11 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from workbench.cli.options import Parser
-from workbench.cli.output import (
-    draw_table,
-    print_result,
-    render_finding,
-)
+from workbench.cli.output import draw_table, print_result, render_finding
 from workbench.config.aliases import documented_key, each_setting, known_key
 from workbench.config.keys import METHOD, parse
 from workbench.config.typed_settings import NAMED_BY, SCRIPT, TYPED

@@ -13,15 +13,7 @@ from typing import Any
 from rich.text import Text
 
 from workbench.cli.charts import draw_bar, draw_curve, draw_sparkline
-from workbench.cli.output import (
-    ColumnSpecs,
-    bold,
-    dim,
-    draw_records,
-    draw_table,
-    limit_rows,
-    spread_indices,
-)
+from workbench.cli.output import ColumnSpecs, bold, dim, draw_records, draw_table, limit_rows, spread_indices
 from workbench.utils import formatting
 from workbench.utils.formatting import (
     count,

@@ -7,11 +7,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from workbench.cli.options import Parser
-from workbench.cli.output import (
-    dim,
-    draw_table,
-    print_result,
-)
+from workbench.cli.output import dim, draw_table, print_result
 from workbench.errors import ConfigError
 from workbench.utils.formatting import printable
 from workbench.utils.progress import reporting

@@ -9,9 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from workbench.cli import options
 from workbench.cli.options import Parser
-from workbench.cli.output import (
-    print_json,
-)
+from workbench.cli.output import print_json
 from workbench.cli.run_results import print_summary, watch_virtual_run
 from workbench.cli.shell import print_note
 from workbench.config import RunConfig, flatten, presets, registry

@@ -12,15 +12,7 @@ from typing import TYPE_CHECKING, Any
 from rich.text import Text
 
 from workbench.cli.options import Parser
-from workbench.cli.output import (
-    Row,
-    dim,
-    draw_pairs,
-    draw_table,
-    next_commands,
-    print_result,
-    render_finding,
-)
+from workbench.cli.output import Row, dim, draw_pairs, draw_table, next_commands, print_result, render_finding
 from workbench.cli.shell import print_note
 from workbench.config import from_toml
 from workbench.config.aliases import documented_key
