@@ -63,7 +63,9 @@ def run_bench(arguments: argparse.Namespace) -> int:
 def _render_speeds(speeds: dict[str, Any]) -> Iterator[Any]:
     """Yield the result of `measure_machine`."""
     name = speeds["preset"] or "this configuration"
-    threads = "JAX's own number of" if speeds["threads"] is None else speeds["threads"]
+    threads = speeds["threads"]
+    if threads is None:
+        threads = "JAX's own number of"
     yield (
         f"{name}: {speeds['parameters']:,} parameters, {speeds['tokens_a_step']:,} tokens per step; "
         f"{plural(speeds['cores'], 'core')}, {threads} threads per learner"

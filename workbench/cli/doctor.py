@@ -25,6 +25,7 @@ from workbench.cli import dependencies
 from workbench.cli.doctor_report import Diagnostic
 from workbench.cli.options import Parser
 from workbench.cli.output import draw_pairs, print_result
+from workbench.cli.shell import choose_exit_code
 from workbench.cli.trial_step import NAME as TRAINING_STEP
 from workbench.cli.trial_step import training_step
 from workbench.config import RunConfig, load
@@ -112,9 +113,9 @@ def hardware(folder: Path) -> Iterator[Diagnostic]:
             description += f", driver {device.driver}"
         yield Diagnostic(f"{device.kind} {device.number}", description)
 
-    trouble = visible()[0].trouble if visible() else ""
-    trouble = trouble or why_unlisted()
-    if trouble:
+    if visible() and visible()[0].trouble:
+        yield Diagnostic("accelerators", "not listed in full", note=visible()[0].trouble)
+    elif trouble := why_unlisted():
         yield Diagnostic("accelerators", "not listed in full", note=trouble)
     if trouble := numbering_trouble():
         yield Diagnostic("GPU numbers", "ambiguous", note=trouble)
@@ -138,7 +139,9 @@ def check_devices(folder: Path) -> Iterator[Diagnostic]:
 
     idle = accelerators[0]
     note = f"the {idle.name} is idle: {why_unused(with_install=False)}"
-    remedy = "" if has_plugin(idle.platform) else plugin_install_command(idle.platform)
+    remedy = ""
+    if not has_plugin(idle.platform):
+        remedy = plugin_install_command(idle.platform)
     yield Diagnostic("devices", value, note=note, type_this=remedy)
 
 
@@ -306,7 +309,9 @@ def _run_check(name: str, check: Callable[[], Iterable[Diagnostic]]) -> list[Dia
     try:
         return list(check())
     except Exception as error:
-        remedy = dependencies.build_repair_command() if isinstance(error, ImportError) else ""
+        remedy = ""
+        if isinstance(error, ImportError):
+            remedy = dependencies.build_repair_command()
         note = f"{type(error).__name__}: {first_line(error)}"
         return [Diagnostic(name, "failed", note=note, type_this=remedy, broken=True)]
 
@@ -358,7 +363,7 @@ def _print_report(diagnostics: list[Diagnostic], as_json: bool, **json_entries: 
     is_broken = any(diagnostic.broken for diagnostic in diagnostics)
     data = {"ok": not is_broken, "checks": [diagnostic._asdict() for diagnostic in diagnostics], **json_entries}
     print_result(as_json, data, _render_diagnostics(diagnostics))
-    return 1 if is_broken else 0
+    return choose_exit_code(has_failed=is_broken)
 
 
 def _render_diagnostics(diagnostics: list[Diagnostic]) -> Iterator[Any]:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from workbench.cli.options import Parser
 from workbench.cli.output import draw_pairs, print_result
+from workbench.cli.shell import choose_exit_code
 from workbench.errors import ConfigError
 from workbench.host.cores import usable_cores
 from workbench.utils.progress import reporting
@@ -74,7 +75,7 @@ def run_fuzz(arguments: argparse.Namespace) -> int:
     table = draw_pairs("fuzz", [*counts.items(), ("failures", len(failures))])
     lines = ["seed {seed}: {message}\n  again: {command}".format(**failure) for failure in failures]
     print_result(arguments.json, data, [table, *lines])
-    return 1 if failures else 0
+    return choose_exit_code(has_failed=failures)
 
 
 add_explore = add_fuzz
@@ -84,4 +85,4 @@ run_explore = run_fuzz
 def _print_trace(trace: ScheduleTrace, as_json: bool) -> int:
     """Print the events of one schedule; return 1 if it has broken an invariant."""
     print_result(as_json, {"failure": trace.failure, "story": trace.text}, [f"{trace.text}\n{ORDER}"])
-    return 1 if trace.failure else 0
+    return choose_exit_code(has_failed=trace.failure)

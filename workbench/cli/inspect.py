@@ -11,6 +11,7 @@ from workbench.cli import options, task_scores
 from workbench.cli.options import Parser, parse_numbers
 from workbench.cli.output import console, draw_table, print_result
 from workbench.cli.raw_rows import render_rows, select_rows
+from workbench.cli.shell import choose_exit_code
 from workbench.errors import ConfigError
 from workbench.utils.files import typed
 from workbench.utils.formatting import count
@@ -69,7 +70,7 @@ def run_inspect(arguments: argparse.Namespace) -> int:
     print_result(arguments.json, data, _render_report(path, tape, table, report, rows))
 
     ledger = report if table == "ledger" else report.get("ledger", {})
-    return int(not ledger.get("balanced", True))
+    return choose_exit_code(has_failed=not ledger.get("balanced", True))
 
 
 def _render_report(path: str, tape: Any, table: str | None, report: dict[str, Any], rows: Any) -> Iterator[Any]:

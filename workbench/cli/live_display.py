@@ -311,7 +311,9 @@ def _describe_progress(status: RunStatus) -> str:
     progress = read_progress(status)
     if progress.unit != "merges":
         return merges_and_progress_text(status["merges"], progress)
-    return f"merges {progress.done}/{'?' if progress.total is None else progress.total}"
+    if progress.total is None:
+        return f"merges {progress.done}/?"
+    return f"merges {progress.done}/{progress.total}"
 
 
 def list_watched_values(status: RunStatus) -> tuple[Any, ...]:

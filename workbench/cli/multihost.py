@@ -63,7 +63,9 @@ def run_syncer(arguments: argparse.Namespace) -> int:
         check_apart(arguments.mirror, arguments.out or folder_for(config))
         new_mirror(arguments.mirror, mirror.get("lease_s", LEASE_S))
 
-    new_keys = [] if arguments.keys is None else make_key_folder(arguments.keys, config.learners)
+    new_keys = []
+    if arguments.keys is not None:
+        new_keys = make_key_folder(arguments.keys, config.learners)
     _check_listen_flags(arguments)
     if new_keys:
         print_to_stderr("\n".join(describe_keys(arguments.keys, new_keys)))
@@ -128,7 +130,10 @@ def prepare_listening(arguments: argparse.Namespace) -> Listening:
 def _check_listen_flags(arguments: argparse.Namespace) -> None:
     from workbench.engine.remote.auth import check_listening, server_keys
 
-    check_listening(arguments.listen, None if arguments.keys is None else server_keys(arguments.keys))
+    keys = None
+    if arguments.keys is not None:
+        keys = server_keys(arguments.keys)
+    check_listening(arguments.listen, keys)
 
 
 def with_codec(config: RunConfig, arguments: argparse.Namespace) -> tuple[RunConfig, str]:

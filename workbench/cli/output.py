@@ -250,7 +250,9 @@ def next_commands(run: str | Path, has_script: bool, can_resume: bool = False) -
         Whether to add the command that continues the run.
     """
     folder = typed(run)
-    trust = " --trust" if has_script or registry.stored(Path(run)) else ""
+    trust = ""
+    if has_script or registry.stored(Path(run)):
+        trust = " --trust"
     commands = [f"\nwhat happened: workbench inspect {folder}", f"bit for bit:   workbench replay {folder}{trust}"]
     if can_resume:
         commands.append(f"to continue:   workbench resume {folder}{trust}")

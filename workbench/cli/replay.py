@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from workbench.cli import options
 from workbench.cli.options import Parser
 from workbench.cli.output import Row, draw_pairs, print_result
-from workbench.cli.shell import print_note
+from workbench.cli.shell import choose_exit_code, print_note
 from workbench.errors import ConfigError
 from workbench.tape.recorded_run import open_recorded_tape, verify_journal
 from workbench.utils.files import typed
@@ -95,7 +95,9 @@ def _replay_and_report(arguments: argparse.Namespace, weights_file: Path | None)
             data=arguments.data,
         ).report
         skip_reason = _find_reason_to_skip_protocol(arguments, result)
-        protocol = None if skip_reason else rerun_machines(tape)
+        protocol = None
+        if skip_reason is None:
+            protocol = rerun_machines(tape)
 
     if weights_file is not None:
         _write_npz(weights_file, result.weights())
@@ -127,9 +129,8 @@ def _replay_and_report(arguments: argparse.Namespace, weights_file: Path | None)
         parts.append(f"journal head {chain.head}")  # outside the table, which would break it over two lines
     print_result(arguments.json, data, parts)
 
-    if result.bit_exact is False or (protocol and not protocol.equal) or (chain and chain.is_broken):
-        return 1
-    return 0
+    differs = result.bit_exact is False or (protocol and not protocol.equal)
+    return choose_exit_code(has_failed=differs or (chain and chain.is_broken))
 
 
 def _write_npz(path: Path, weights: Mapping[str, Any]) -> None:
@@ -242,4 +243,4 @@ def run_audit(arguments: argparse.Namespace) -> int:
     if hidden > 0:
         rows.append(("", f"and {hidden} more (--json)"))
     print_result(arguments.json, result.to_json(), [draw_pairs("audit", rows)])
-    return 1 if result.wrong else 0
+    return choose_exit_code(has_failed=result.wrong)

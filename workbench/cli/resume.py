@@ -71,7 +71,9 @@ def _resume_from_mirror(arguments: argparse.Namespace, settings: dict[str, Any])
     from workbench.engine.resume import refuse_mirror, resume
 
     refuse_mirror(arguments.mirror)
-    listening = prepare_listening(arguments) if arguments.listen else None
+    listening = None
+    if arguments.listen:
+        listening = prepare_listening(arguments)
     run = resume(
         arguments.run,
         arguments.checkpoint,

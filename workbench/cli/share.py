@@ -33,7 +33,9 @@ def run_share(arguments: argparse.Namespace) -> int:
     """
     from workbench.training.devices.process_setup import stay_on_cpu
 
-    merges = None if arguments.merges is None else _parse_merge_range(arguments.merges)
+    merges = None
+    if arguments.merges is not None:
+        merges = _parse_merge_range(arguments.merges)
     stay_on_cpu()
     from workbench.views.sharing.api import write_shared
 

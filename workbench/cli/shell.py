@@ -14,6 +14,13 @@ INTERRUPTED = 130
 """Exit code after Ctrl-C."""
 
 
+def choose_exit_code(has_failed: object) -> int:
+    """Return the exit code of a command that has finished, given whether its check has failed."""
+    if has_failed:
+        return AGAINST
+    return DONE
+
+
 def print_to_stderr(line: str) -> None:
     print(line, file=sys.stderr, flush=True)
 

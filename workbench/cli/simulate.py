@@ -13,6 +13,7 @@ from workbench.cli import options
 from workbench.cli.charts import draw_bar
 from workbench.cli.options import Parser
 from workbench.cli.output import console, draw_pairs, draw_records, draw_table, print_result
+from workbench.cli.shell import choose_exit_code
 from workbench.config.aliases import each_setting
 from workbench.errors import ConfigError
 from workbench.utils import formatting
@@ -104,7 +105,7 @@ def numbers_of(arguments: argparse.Namespace) -> dict[str, Any]:
             raise ConfigError(f"--set {assignment[:80]} has no value; type --set KEY=VALUE")
         texts[name.strip()] = text
     # The value of repair is a distribution, which the cluster parses.
-    return {name: text if name == "repair" else parse_number_or_list(name, text) for name, text in texts.items()}
+    return texts | {name: parse_number_or_list(name, text) for name, text in texts.items() if name != "repair"}
 
 
 def parse_number_or_list(name: str, text: str) -> Any:
@@ -306,7 +307,7 @@ def _compare_with_paper(cluster: Cluster, arguments: argparse.Namespace) -> int:
     print_result(arguments.json, [result._asdict() for result in results], parts)
     if len(results) < len(GOODPUT) * len(CHIPS):
         raise KeyboardInterrupt("interrupted; the other systems are missing")
-    return 0 if is_reproduced else 1
+    return choose_exit_code(has_failed=not is_reproduced)
 
 
 def _print_parameters(cluster: Cluster, as_json: bool) -> None:
@@ -321,7 +322,9 @@ def _print_parameters(cluster: Cluster, as_json: bool) -> None:
         else:
             text = f"{value:.4g}"
         low, high = parameter.limits
-        limits = f"{low:g} to {high:g}" if high < math.inf else "a distribution of repair times"
+        limits = "a distribution of repair times"
+        if high < math.inf:
+            limits = f"{low:g} to {high:g}"
         rows.append([parameter.name, text, parameter.unit, f"{parameter.about} ({limits}). Source: {parameter.source}"])
         records.append(parameter._asdict() | {"value": value})
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from workbench.cli.options import Parser
 from workbench.cli.output import draw_table, print_result, render_finding
+from workbench.cli.shell import choose_exit_code
 from workbench.config.aliases import documented_key, each_setting, known_key
 from workbench.config.keys import METHOD, parse
 from workbench.config.typed_settings import NAMED_BY, SCRIPT, TYPED
@@ -99,7 +100,7 @@ def run_sweep(arguments: argparse.Namespace) -> int:
         metric = verdicts[0].variable  # the full name, if --by gave an alias
     print_result(arguments.json, data, _render_sweep(results, findings, metric))
     # A diverged run is no failure, because sweeps of learning rates go past the edge on purpose.
-    return 0 if results["outcome"].isin(["finished", "diverged"]).all() else 1
+    return choose_exit_code(has_failed=not results["outcome"].isin(["finished", "diverged"]).all())
 
 
 def _read_shared_settings(arguments: argparse.Namespace) -> dict[str, Any]:
@@ -116,7 +117,10 @@ def _read_shared_settings(arguments: argparse.Namespace) -> dict[str, Any]:
             settings[name] = _parse_toml_or_word(value)
             continue
         key = known_key(name, TYPED)
-        settings[key] = value if key in (*NAMED_BY, METHOD) else parse(key, value)
+        if key in (*NAMED_BY, METHOD):  # a name, which the sweep resolves
+            settings[key] = value
+            continue
+        settings[key] = parse(key, value)
 
     flags = {"preset": arguments.preset, "model": arguments.model, "data": arguments.data, SCRIPT: arguments.command}
     return settings | {key: value for key, value in flags.items() if value}

@@ -384,7 +384,9 @@ def render_waits(report: Report) -> Iterator[Any]:
     if report["self_stopped_s"]:
         yield Text(f"the syncer was paused for {seconds(report['self_stopped_s'])} in total (not counted as waiting)")
 
-    availability = percent(report["merge_availability"]) if report["contributors"] else "(nothing was merged)"
+    availability = "(nothing was merged)"
+    if report["contributors"]:
+        availability = percent(report["merge_availability"])
     gaps = report["gaps"]
     if not gaps:
         yield Text(f"merge availability {availability}: no wait with a quorum exceeded the liveness bound B")

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from workbench.cli.options import Parser
 from workbench.cli.output import dim, draw_table, print_result
+from workbench.cli.shell import choose_exit_code
 from workbench.errors import ConfigError
 from workbench.utils.formatting import printable
 from workbench.utils.progress import reporting
@@ -55,7 +56,7 @@ def run_tasks(arguments: argparse.Namespace) -> int:
         )
     runs = [_describe_run(scores.sel(run=name)) for name in scores["run"].values]
     print_result(arguments.json, {"runs": runs}, _render_scores(runs))
-    return 1 if any(run["failure"] for run in runs) else 0
+    return choose_exit_code(has_failed=any(run["failure"] for run in runs))
 
 
 def _describe_run(run: xr.Dataset) -> dict[str, Any]:
@@ -75,7 +76,9 @@ def _render_scores(runs: list[dict[str, Any]]) -> Iterator[Any]:
     for run in runs:
         rows = []
         for name, score in run["scores"].items():
-            remark = state_chance(score["chance"]) if score["at_chance"] else ""
+            remark = ""
+            if score["at_chance"]:
+                remark = state_chance(score["chance"])
             title = printable(name_metric(name, score["better"]))
             rows.append((title, format_score(score["value"], score["stderr"]), remark))
             setups[score["task"]] = score["setup"]

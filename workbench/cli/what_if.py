@@ -13,7 +13,7 @@ from rich.text import Text
 
 from workbench.cli.options import Parser
 from workbench.cli.output import Row, dim, draw_pairs, draw_table, next_commands, print_result, render_finding
-from workbench.cli.shell import print_note
+from workbench.cli.shell import choose_exit_code, print_note
 from workbench.config import from_toml
 from workbench.config.aliases import documented_key
 from workbench.config.keys import as_typed
@@ -153,7 +153,7 @@ def run_what_if(arguments: argparse.Namespace) -> int:
             **question,
         )
     print_result(arguments.json, answer.to_json(), render_answer(answer, path, has_script="script" in tape.attrs))
-    return 1 if answer.unlike else 0
+    return choose_exit_code(has_failed=answer.unlike)
 
 
 def _check_flags(arguments: argparse.Namespace) -> None:
