@@ -21,7 +21,7 @@ import workbench as wb
 from workbench.analysis.tables import tables_of
 from workbench.views.sharing.scenes import SCENES, DemoScene
 from workbench.views.timeline import TimelineData, WhatIfLine, timeline_data, what_if_line
-from workbench.views.timeline.effects import stored_effects
+from workbench.views.timeline.effects import read_effect_tracks
 from workbench.views.timeline.model import EffectTrack, FaultSpan, MergeTrack
 
 TAPE = Path(__file__).parent / "demo-tape"
@@ -162,7 +162,7 @@ class SceneMaker:
             self._path, self._scratch / f"effect-of-{min(changes)}", ignore=shutil.ignore_patterns("effects")
         )
         wb.effect(copy, **changes)
-        return stored_effects(wb.open_tape(copy))[0]
+        return read_effect_tracks(wb.open_tape(copy))[0]
 
     def _child(self, name: str, **changes: Any) -> xr.DataTree:
         return wb.open_tape(wb.what_if(self._path, out=self._scratch / name, **changes).runs[0])

@@ -8,7 +8,7 @@ import pytest
 
 from tests.benchmarks import bar
 from tests.engine.real_runs import of_kind, records_of
-from workbench.cli.main import parser_of
+from workbench.cli.main import build_parser
 from workbench.config import load
 from workbench.faults.scenario import load_faults
 from workbench.protocol.records import Kind, learner_of
@@ -30,7 +30,7 @@ def test_the_demo_is_long_enough_for_both_killed_learners_to_return(tmp_path):
     recipe = make_demo(tmp_path / "demo", "--dry-run").replace("\\\n", "")
     commands = [shlex.split(line) for line in recipe.splitlines()]
     train_words = next(words[2:] for words in commands if words[1:2] == ["train"])
-    arguments = parser_of("train").parse_args(train_words)
+    arguments = build_parser("train").parse_args(train_words)
     config = load(arguments.preset, sets=arguments.sets)
     kills = load_faults(ROOT / arguments.faults, config).faults
     assert [kill.kind for kill in kills] == ["kill", "kill"]

@@ -13,7 +13,7 @@ from workbench.faults import plan as stored_plans
 from workbench.faults import scenario
 from workbench.faults.active import ActiveFault, ActiveFaults
 from workbench.faults.kinds import FACTOR, Fault, FaultPlan
-from workbench.faults.scenario import plan_of, scenario_of
+from workbench.faults.scenario import build_fault_plan, format_scenario
 from workbench.run_plan import plan_run
 from workbench.sweeps.scavenging import scavenging
 from workbench.utils import limits
@@ -53,12 +53,14 @@ REQUESTS = [
     ("scavenged", lambda: scavenging(CONFIG, 100, HUGE)),
     ("times", lambda: wb.train_virtual(CONFIG, faults=[REPEATED])),
     ("times", lambda: plan_run(CONFIG, "real", FaultPlan((Fault("kill", 0, 0, every_ns=1, times=HUGE),)))),
-    ("times", lambda: plan_of([KILL | {"every_s": 0.001}], CONFIG)),
-    ("faults", lambda: plan_of(read_sparingly(KILL), CONFIG)),
-    ("faults", lambda: plan_of([{"kind": "add", "at_s": 1, "every_s": 1, "times": 5000}], CONFIG)),
+    ("times", lambda: build_fault_plan([KILL | {"every_s": 0.001}], CONFIG)),
+    ("faults", lambda: build_fault_plan(read_sparingly(KILL), CONFIG)),
+    ("faults", lambda: build_fault_plan([{"kind": "add", "at_s": 1, "every_s": 1, "times": 5000}], CONFIG)),
     (
         "faults",
-        lambda: plan_of([{"kind": "lose_up", "learner": 0, "at_s": 1, "every_s": 0.001, "times": 2000}], CONFIG),
+        lambda: build_fault_plan(
+            [{"kind": "lose_up", "learner": 0, "at_s": 1, "every_s": 0.001, "times": 2000}], CONFIG
+        ),
     ),
 ]
 
@@ -82,26 +84,28 @@ def test_a_count_beyond_its_limit_is_refused(key, call, tmp_path, monkeypatch):
 )
 def test_a_scenario_may_reach_a_limit_and_only_a_stored_one_may_pass_it(make_tables, limit, tmp_path):
     path = tmp_path / "faults.toml"
-    path.write_text(scenario_of(make_tables(limit)))
-    assert sum(fault.times for fault in plan_of(path, CONFIG).faults) == limit
-    path.write_text(scenario_of(make_tables(limit + 1)))
+    path.write_text(format_scenario(make_tables(limit)))
+    assert sum(fault.times for fault in build_fault_plan(path, CONFIG).faults) == limit
+    path.write_text(format_scenario(make_tables(limit + 1)))
     with pytest.raises(wb.ConfigError) as refusal:
-        plan_of(path, CONFIG)
+        build_fault_plan(path, CONFIG)
     assert refusal.value.code == "out_of_range"
-    stored = stored_plans.plan_of({"scenario": path.read_text()}, CONFIG, "virtual")
+    stored = stored_plans.decode_plan({"scenario": path.read_text()}, CONFIG, "virtual")
     assert sum(fault.times for fault in stored.faults) == limit + 1
 
 
-@pytest.mark.parametrize(("mentions", "unreached"), [(334, "fault_of"), (limits.SCENARIO_VALUES_MAX + 1, "parse_toml")])
+@pytest.mark.parametrize(
+    ("mentions", "unreached"), [(334, "parse_fault"), (limits.SCENARIO_VALUES_MAX + 1, "parse_toml")]
+)
 def test_the_faults_of_links_are_counted_before_they_are_built(mentions, unreached, tmp_path, monkeypatch):
     path = tmp_path / "faults.toml"
     link = "[[link]]\nlearners = [{}]\ndelay_s = 0.1\nbytes_per_s = 1e6\nshare = 0.1\n"
     path.write_text(link.format("0," * 333))
-    assert len(plan_of(path, CONFIG).faults) == 999
+    assert len(build_fault_plan(path, CONFIG).faults) == 999
     path.write_text(link.format("0," * mentions))
     monkeypatch.delattr(scenario, unreached)
     with pytest.raises(wb.ConfigError) as refusal:
-        plan_of(path, CONFIG)
+        build_fault_plan(path, CONFIG)
     assert (refusal.value.code, refusal.value.key) == ("out_of_range", "faults")
 
 
@@ -109,21 +113,21 @@ def test_the_faults_of_all_links_count_together(tmp_path, monkeypatch):
     path = tmp_path / "faults.toml"
     path.write_text("[[link]]\nlearners = [0, 1]\ndelay_s = 0.1\n" * 2)
     monkeypatch.setattr(scenario, "PLANNED_FAULTS_MAX", 3)
-    monkeypatch.delattr(scenario, "fault_of")
+    monkeypatch.delattr(scenario, "parse_fault")
     with pytest.raises(wb.ConfigError) as refusal:
-        plan_of(path, CONFIG)
+        build_fault_plan(path, CONFIG)
     assert (refusal.value.code, refusal.value.key) == ("out_of_range", "faults")
 
 
 def test_a_fault_may_repeat_until_the_run_ends():
-    assert plan_of([SLOW | {"every_s": 0.1}], CONFIG).faults[0].times == 0
+    assert build_fault_plan([SLOW | {"every_s": 0.1}], CONFIG).faults[0].times == 0
 
 
 def test_endless_repetitions_count_for_the_length_of_the_run():
     tables = [SLOW | {"learner": learner, "every_s": 2} for learner in range(64)]
-    assert len(plan_of(tables, CONFIG.set(learners=64, rounds=100)).faults) == 64
+    assert len(build_fault_plan(tables, CONFIG.set(learners=64, rounds=100)).faults) == 64
     with pytest.raises(wb.ConfigError) as refusal:
-        plan_of(tables, CONFIG.set(learners=64, rounds=10**6))
+        build_fault_plan(tables, CONFIG.set(learners=64, rounds=10**6))
     assert refusal.value.key == "times"
 
 

@@ -99,7 +99,7 @@ def test_no_file_has_a_planted_key(tmp_path, monkeypatch, capsys):
     table = SimpleNamespace(listed=rows, summary=rows.get, paths=dict.fromkeys(rows), _goodput={})
     (out / "runs.csv").write_bytes(RunTable.to_csv(table))
     monkeypatch.setattr(doctor, "CHECKS", {})
-    monkeypatch.setattr(doctor, "training_step", lambda: Diagnostic("step", "failed", "http://a:hunter-27@proxy"))
+    monkeypatch.setattr(doctor, "try_training_step", lambda: Diagnostic("step", "failed", "http://a:hunter-27@proxy"))
     capsys.readouterr()
     main(["doctor"])
     (out / "doctor.txt").write_text(capsys.readouterr().out)

@@ -23,11 +23,11 @@ def _pointing_to_doctor() -> Iterator[None]:
 
 def html(obj: object) -> str:
     """Return the notebook card of an object, for its ``_repr_html_``."""
-    from workbench.views.card_types import card_of
+    from workbench.views.card_types import render_card
     from workbench.views.jupyter import without_scripts
 
     with without_scripts():
-        return str(card_of(obj))
+        return str(render_card(obj))
 
 
 def comparison_text(comparison: Any) -> str:
@@ -47,9 +47,9 @@ def failures(tape: Any, since_resume: bool) -> Any:
 def incident_notes(tape: Any) -> list[str]:
     """Return a line for each incident of a run that its user would not expect."""
     from workbench.analysis.reports import unexpected_incidents
-    from workbench.views.incident_text import surprises
+    from workbench.views.incident_text import label_surprises
 
-    return [f"{label}: {line}" if label else line for label, line in surprises(unexpected_incidents(tape))]
+    return [f"{label}: {line}" if label else line for label, line in label_surprises(unexpected_incidents(tape))]
 
 
 def unread_data_notes(tape: Any) -> list[str]:

@@ -22,7 +22,8 @@ from workbench.datasets.prepare import store_data_files
 from workbench.faults.counts import check_fault_counts, needs_counted_tokens
 from workbench.faults.kinds import NO_FAULTS, FaultPlan
 from workbench.faults.plan import REAL
-from workbench.faults.scenario import FaultPlanLike, check_injectable, plan_of
+from workbench.faults.scenario import FaultPlanLike, build_fault_plan
+from workbench.faults.tables import check_injectable
 from workbench.tape.outages import SimulatedCluster, config_under, outages
 from workbench.tape.run_folder import RunFolder, create_run_folder, folder_for, reserved_folder, stem_of
 from workbench.training.batches.token_counts import estimate_seconds, has_nominal_tokens
@@ -176,7 +177,7 @@ def plan_run(
         outage_plan = outages(cluster, config, clock, keep_batch=keep_batch, like=like)
     notes = list(outage_plan.notes)
 
-    fault_plan = plan_of(faults, config)
+    fault_plan = build_fault_plan(faults, config)
     # Adding even an empty plan sorts the faults by time, which decides their numbers.
     # A virtual run without a cluster numbers them in the order in which they were given.
     if clock == REAL or cluster is not None:

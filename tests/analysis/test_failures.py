@@ -17,7 +17,7 @@ from workbench.protocol.records import Kind
 from workbench.reporting.caveat import Caveat
 from workbench.reporting.finding import Finding
 from workbench.views.result import result_html
-from workbench.views.run_heading import heading_of
+from workbench.views.run_heading import build_heading
 
 ERROR = "mine, line 3: IndexError: 7"
 
@@ -80,9 +80,9 @@ def test_only_the_last_losses_count(training, validation, expected):
 
 def test_failures_lead_the_terminal_and_the_heading():
     report = overview(tables_with(skip(1, "rule", line=ERROR), rec(Kind.EVALUATED, 3, value=math.nan)))
-    loss, skips, part, *_rest = map(str, terminal.overview(report, width=120))
+    loss, skips, part, *_rest = map(str, terminal.render_overview(report, width=120))
     assert "NaN" in loss and "1 merge" in skips and "IndexError" in part
-    heading = heading_of(report)
+    heading = build_heading(report)
     assert heading.tone == "bad"
     assert heading.sentence.index("NaN") < heading.sentence.index("1 merge") < heading.sentence.index("learners")
 

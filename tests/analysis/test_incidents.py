@@ -13,7 +13,7 @@ from workbench.analysis.metrics.incidents import (
 )
 from workbench.analysis.tables import tables_of_records
 from workbench.protocol.records import SUPERVISOR, SYNCER, Kind, Record, process_of
-from workbench.views.incident_text import label_failures, sentences
+from workbench.views.incident_text import label_failures, label_incidents
 
 NOTHING: dict[str, list[object]] = {name: [] for name in ("starved", "stalled", "quorums_lost", "own_stops")}
 
@@ -114,7 +114,7 @@ def test_refusals_flags_and_quarantines_are_reported_by_learner() -> None:
     assert settings_changed(tables) == []
     report = {"refused": refused(tables), "quarantines": quarantines(tables)}
     quiet = {**NOTHING, "syncer_restarts": 0, "own_ends": [], "settings_changed": []}
-    lines = dict(sentences({**quiet, **report}))
+    lines = dict(label_incidents({**quiet, **report}))
     assert lines.keys() == {"refused", "quarantined", "released"}
     assert_mentions(lines["refused"], "L1", "nonfinite", "2 times", "guard", "once")
     assert_mentions(lines["quarantined"], "L1", " 6 s", "guard", "3 in a row")

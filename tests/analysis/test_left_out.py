@@ -14,7 +14,7 @@ from workbench.dashboard.live.history import RunHistory
 from workbench.dashboard.live.tracks import live_tracks
 from workbench.errors import ReplayDiffers
 from workbench.protocol.records import Kind
-from workbench.views.run_heading import heading_of
+from workbench.views.run_heading import build_heading
 from workbench.views.timeline import timeline_data
 
 ROUNDS = 8
@@ -85,7 +85,7 @@ def test_the_left_out_share_is_all_that_was_merged_of_that_learner(tape):
     assert dropped["left_out_share"] == pytest.approx(dropped["merged_share"])
     assert tape.wb.left_out_share() == pytest.approx(tape.wb.merged_share() / 4)
     assert tape.wb.summary()["left_out_share"] == report["left_out_share"] == tape.wb.left_out_share() > 0
-    assert "rule" in heading_of(report).figures[-1][2]
+    assert "rule" in build_heading(report).figures[-1][2]
 
 
 def test_the_live_page_agrees_with_the_replay_page(tape):

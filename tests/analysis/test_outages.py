@@ -31,8 +31,8 @@ from workbench.faults.kinds import Fault
 from workbench.protocol.records import SUPERVISOR, SYNCER, Kind, process_of
 from workbench.tape import open_tape
 from workbench.tape.outage_table import outages_of_records
-from workbench.views.incident_text import sentences, surprises
-from workbench.views.run_heading import heading_of
+from workbench.views.incident_text import label_incidents, label_surprises
+from workbench.views.run_heading import build_heading
 
 LIMIT_NS = 2 * SECOND
 L0 = process_of(0)
@@ -270,9 +270,9 @@ def test_every_entry_names_an_outage_from_outside(tmp_path):
     assert outage["for_s"].item() == pytest.approx(12, abs=0.1)
 
     report = overview(tape)
-    assert_mentions(dict(sentences(report["incidents"]))["suspension"], "L1", "12 s")
-    assert "suspension" in dict(surprises(unexpected_incidents(tape)))
-    assert_mentions(heading_of(report).sentence, "suspension", "L1")
+    assert_mentions(dict(label_incidents(report["incidents"]))["suspension"], "L1", "12 s")
+    assert "suspension" in dict(label_surprises(unexpected_incidents(tape)))
+    assert_mentions(build_heading(report).sentence, "suspension", "L1")
 
     merge = LONG_CONFIG.rounds // 3
     (absence,) = (absence for absence in tape.wb.why(merge).missed if absence.learner == 1)

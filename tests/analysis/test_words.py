@@ -17,11 +17,11 @@ from workbench.analysis.run_sets.records import record_of
 from workbench.analysis.tables import tables_of, tables_of_records
 from workbench.cli.main import main
 from workbench.exporters import perfetto
-from workbench.faults.kinds import Fault, injected
+from workbench.faults.kinds import Fault, build_injected_columns
 from workbench.protocol.records import Kind
 from workbench.protocol.rules import NEWEST
 from workbench.sweeps.training import RESULT, VARIABLES, RunSpec, result_from, result_of
-from workbench.views.sources import bands
+from workbench.views.sources import read_fault_bands
 from workbench.views.summary_table import quantity, summary_rows
 
 FAR = CONFIG.set({"virtual.far_s": (0, 0, 0.5), "max_staleness": 4, "rounds": 120})
@@ -112,7 +112,7 @@ def test_a_fault_lasts_until_its_learner_is_merged_again_on_every_surface(tape):
     length_s = (back_ns - KILL.at_ns) / SECOND
     assert span.recovered and length_s > KILL.for_ns / SECOND + 0.5
 
-    (band,) = bands(tape)
+    (band,) = read_fault_bands(tape)
     assert band.end_s - band.start_s == pytest.approx(length_s)
     assert tape.wb.fault_costs()["after_s"].sel(phase="merge").item() == pytest.approx(length_s)
     (drawn,) = views.behind(tape).traverse(lambda element: element, [hv.VSpans])
@@ -133,7 +133,7 @@ def test_a_corruption_with_a_count_left_lasts_until_the_run_ends(stamped_after_n
     place = len(records) // 2
     now_ns = records[place].time_ns
     scale = Fault("scale", 0, learner=1, factor=-2.0, count=10**6)
-    columns = injected(scale, 1, now_ns - stamped_after_ns, effect=True)
+    columns = build_injected_columns(scale, 1, now_ns - stamped_after_ns, effect=True)
     record = rec(Kind.FAULT_INJECTED, now_ns / SECOND, **columns)
     tables = tables_of_records([*records[:place], record, *records[place:]], CONFIG)
     (span,) = fault_spans(tables)

@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 
 from workbench.faults.kinds import NO_FAULTS
-from workbench.faults.plan import REAL, facts_of
+from workbench.faults.plan import REAL, encode_plan
 from workbench.protocol.events import CheckpointRequested
 from workbench.run_plan import build_run_config, plan_run
 from workbench.training.checkpoints.checkpoint_files import save_initial
@@ -48,7 +48,7 @@ def make_lost_run(path: Path, merges: int) -> None:
     """Train for so many merges, and leave the folder as a crash does: the tape is up to date, but not closed."""
     program = prepare_program(build_run_config(None, SETTINGS, "virtual"))
     config = program.config
-    header = run_header(config, program.corpus, program, REAL, facts_of(NO_FAULTS, config, REAL))
+    header = run_header(config, program.corpus, program, REAL, encode_plan(NO_FAULTS, config, REAL))
     folder = plan_run(config, "virtual", NO_FAULTS).create_folder(path)
     backend = JaxBackend(config, program, folder.checkpoints, folder.slots)
     save_initial(folder.path, backend.initial)

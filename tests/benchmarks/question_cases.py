@@ -25,7 +25,7 @@ from workbench.dashboard.live.watcher import RunWatcher
 from workbench.dashboard.site import Site
 from workbench.effects.findings import identify_fault
 from workbench.protocol.records import Kind, Record
-from workbench.views.status import state_of
+from workbench.views.status import name_state
 
 FORK_ROUND = 300
 """After 100 of 160 merges, midway between two checkpoints."""
@@ -72,7 +72,7 @@ def inject_faults(watcher: RunWatcher) -> list[Record]:
     watcher.send(ACTIONS["kill"].command(KILLED))
     time.sleep(DOWN_S)
     watcher.send(ACTIONS["revive"].command(KILLED))
-    wait_until(lambda: state_of(run.status()["learners"][KILLED]) == "training")
+    wait_until(lambda: name_state(run.status()["learners"][KILLED]) == "training")
     run.wait(rounds=run.status()["merges"] + RECOVERY_MERGES)
     with watcher.lock:
         recent = watcher.history.summarize_recent_merges(watcher.history.end_s)

@@ -17,7 +17,7 @@ from packaging.requirements import Requirement
 from tests.distribution import JAX_FAMILY, ROOT, requirements
 from workbench.cli import dependencies, doctor, trial_step
 from workbench.cli.doctor import CHECKS, Diagnostic
-from workbench.cli.main import explain, main
+from workbench.cli.main import explain_error, main
 from workbench.config import load
 
 pytestmark = pytest.mark.usefixtures("real_processes")  # the doctor makes its trial step in another interpreter
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.usefixtures("real_processes")  # the doctor makes its t
 @pytest.fixture
 def few_checks(monkeypatch: pytest.MonkeyPatch) -> None:
     """Leave out the checks that start JAX's devices."""
-    monkeypatch.setattr(doctor, "training_step", lambda: Diagnostic("training step", "left out"))
+    monkeypatch.setattr(doctor, "try_training_step", lambda: Diagnostic("training step", "left out"))
     monkeypatch.delitem(CHECKS, "devices")
 
 
@@ -51,7 +51,7 @@ def test_devices_are_named() -> None:
 @pytest.mark.slow
 def test_the_compiler_says_what_a_learner_needs() -> None:
     config = load("tiny-4").set({"model.layers": 1, "model.width": 16, "model.mlp": 32})
-    assert 0.0001 < float(doctor.need(config).value.partition(" GB")[0]) < 0.1
+    assert 0.0001 < float(doctor.diagnose_step_memory(config).value.partition(" GB")[0]) < 0.1
 
 
 def test_a_check_that_raises_is_reported_and_the_others_go_on(
@@ -115,7 +115,7 @@ def test_a_command_that_mends_several_problems_is_printed_once(few_checks, monke
 
 @pytest.mark.slow
 def test_the_step_lowers_the_loss_of_an_untrained_model():
-    finding = trial_step.training_step()
+    finding = trial_step.try_training_step()
     before, after = map(float, re.findall(r"\d+\.\d+", finding.value))
     assert not finding.broken
     assert after < before == pytest.approx(math.log(256), rel=0.15)
@@ -138,7 +138,7 @@ def test_a_failed_step_gives_its_cause_a_command_and_exit_code_1(flax, cause, tm
 
 def test_a_failure_within_the_ranges_installs_everything_anew(tmp_path, monkeypatch):
     shadow_package("numpy", "raise ImportError('a truncated file')", tmp_path, monkeypatch)
-    command = trial_step.training_step().type_this
+    command = trial_step.try_training_step().type_this
     assert "--force-reinstall" in command
     assert list(installs(command).values()) == list(requirements().values())
 
@@ -147,7 +147,7 @@ def test_a_failure_within_the_ranges_installs_everything_anew(tmp_path, monkeypa
 def test_a_variable_that_aborts_xla_is_named(tmp_path, monkeypatch):
     monkeypatch.setenv("XLA_FLAGS", "--xla_no_such_flag")
     monkeypatch.chdir(tmp_path)  # for a core dump
-    finding = trial_step.training_step()
+    finding = trial_step.try_training_step()
     assert finding.broken and "--xla_no_such_flag" in finding.note
     assert finding.type_this == "unset XLA_FLAGS"
 
@@ -170,9 +170,9 @@ def test_verbs_point_to_the_doctor_if_a_library_does_not_load(words, tmp_path, m
 
 
 def test_an_unexpected_error_points_to_the_doctor_only_beside_an_untested_version(monkeypatch):
-    assert "workbench doctor" not in explain(AttributeError("no config"))[0]
+    assert "workbench doctor" not in explain_error(AttributeError("no config"))[0]
     pretend_versions(monkeypatch, {"jax": "99.0"})
-    assert "workbench doctor" in explain(AttributeError("no config"))[0]
+    assert "workbench doctor" in explain_error(AttributeError("no config"))[0]
 
 
 def test_little_space_is_a_warning_only(

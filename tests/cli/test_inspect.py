@@ -26,8 +26,8 @@ from workbench.tape import JournalWriter, open_tape, read_header, read_journal
 from workbench.tape.run_folder import OUTCOME_FILE
 from workbench.utils.files import write_private
 from workbench.utils.formatting import seconds
-from workbench.views.incident_text import heading
-from workbench.views.summary_table import _merge_availability, availability
+from workbench.views.incident_text import count_faults_by_kind
+from workbench.views.summary_table import describe_availability, summarize_merge_availability
 
 RunJson = Callable[..., dict[str, Any]]
 
@@ -119,9 +119,9 @@ def test_a_wait_in_which_no_merge_was_due_is_explained_beside_the_availability()
     def lines(quorum: int) -> list[str]:
         return [str(line) for line in tables.render_waits(report(quorum)) if isinstance(line, Text)]
 
-    assert re.fullmatch(r"100 %, \D+ \d+ ms", availability(report(2)))
+    assert re.fullmatch(r"100 %, \D+ \d+ ms", describe_availability(report(2)))
     wait = r"100 %, \D+ (2\d\.\d s)"
-    waited = re.fullmatch(rf"{wait} \(.*quorum.* ([\d.]+) (ms|s)\b.*\)", availability(report(3)))
+    waited = re.fullmatch(rf"{wait} \(.*quorum.* ([\d.]+) (ms|s)\b.*\)", describe_availability(report(3)))
     assert waited and float(waited[2]) / (1e3 if waited[3] == "ms" else 1) < 5.0
     (longest,) = [line for line in lines(3) if "the longest, " in line]
     assert_mentions(longest, waited[1], "quorum", f"{waited[2]} {waited[3]}")
@@ -182,9 +182,9 @@ def test_faults_without_effect_are_counted_apart() -> None:
     rows: list[Any] = [
         {"kind": kind, "effect": effect} for kind, effect in (("kill", True), ("kill", False), ("nan", False))
     ]
-    assert heading(rows).endswith(": 1 kill (2 without a target)")
-    assert heading(rows[:1]).endswith(": 1 kill")
-    assert heading(rows[1:2]).endswith(": none (1 without a target)")
+    assert count_faults_by_kind(rows).endswith(": 1 kill (2 without a target)")
+    assert count_faults_by_kind(rows[:1]).endswith(": 1 kill")
+    assert count_faults_by_kind(rows[1:2]).endswith(": none (1 without a target)")
 
 
 @pytest.mark.parametrize("table", TABLES)
@@ -366,5 +366,5 @@ def test_changed_settings_are_shown_by_their_documented_keys_and_json_keeps_the_
 def test_a_run_without_a_merge_has_no_share_of_merge_availability() -> None:
     report = REPORTS["overview"](tables_of_records([began(0.0), joined(0, 0.0), ended(0.1)], CONFIG))
     assert report["run"]["merges"] == 0
-    assert "%" not in _merge_availability(report).value
+    assert "%" not in summarize_merge_availability(report).value
     assert not [line for line in tables.render_waits(report["rounds"]) if "%" in str(line)]

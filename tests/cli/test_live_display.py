@@ -15,9 +15,9 @@ from workbench.cli.live_display import (
     describe_failures,
     describe_status,
     list_watched_values,
+    name_state,
     new_notices,
     render_status,
-    state_of,
     suggest_release,
 )
 
@@ -147,7 +147,7 @@ def test_digits_change_in_their_places() -> None:
 )
 def test_states_have_a_word_and_a_sign(facts: Status, word: str) -> None:
     entry = learner(0, **facts)
-    assert state_of(entry) == word
+    assert name_state(entry) == word
     assert f"{STATES[word]} {word}" in drawn(status(learners=0) | {"learners": [entry]})[7]
 
 

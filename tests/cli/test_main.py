@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from workbench.cli.main import FIRST_COMMANDS, VERBS, main, parser_of
+from workbench.cli.main import FIRST_COMMANDS, VERBS, build_parser, main
 from workbench.config import ConfigError
 from workbench.tape.errors import StorageFull, TapeError
 
@@ -30,7 +30,7 @@ def test_help_names_every_verb_and_the_exit_codes(capsys: pytest.CaptureFixture[
 @pytest.mark.parametrize("command", FIRST_COMMANDS)
 def test_the_commands_with_which_the_help_begins_are_understood(command: str) -> None:
     verb, *words = command.split()
-    _, unknown = parser_of(verb).parse_known_args(words)
+    _, unknown = build_parser(verb).parse_known_args(words)
     assert unknown == []
 
 

@@ -153,7 +153,7 @@ def test_without_a_syncer_the_first_line_comes_soon_and_the_exit_at_the_limit(tm
 
 def test_the_command_line_of_a_learner_repeats_what_the_run_was_given() -> None:
     words = ["--preset", "tiny-4", "--seed", "3", "--set", "quorum=2", "--set", "lead=none", "--keys", "my keys"]
-    listening = new_listening("tcp://10.0.0.1:0", None, multihost.flags_of(parsed(*words)))
+    listening = new_listening("tcp://10.0.0.1:0", None, multihost.list_learner_flags(parsed(*words)))
     line = joining_line(listening, "tcp://10.0.0.1:5000", 2)
     assert line == (
         "workbench learner --connect tcp://10.0.0.1:5000 --learner 2 --preset tiny-4 --seed 3 --keys 'my keys' "

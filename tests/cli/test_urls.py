@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import workbench as wb
-from workbench.cli.main import VERBS, main, parser_of
+from workbench.cli.main import VERBS, build_parser, main
 from workbench.config import ConfigError, load
 from workbench.utils.paths import scheme_of
 
@@ -25,7 +25,7 @@ def nothing_is_written(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("verb", VERBS)
 def test_every_argument_of_type_path_refuses_a_url(verb):
-    parser = parser_of(verb)
+    parser = build_parser(verb)
     for action in parser._actions:
         if action.type is Path:
             with pytest.raises(Exception, match="is a URL"):

@@ -12,7 +12,7 @@ import workbench as wb
 from workbench.cluster_sim.failure_logs.sacct import nodes_of
 from workbench.config import ConfigError, RunConfig
 from workbench.faults.kinds import FaultPlan
-from workbench.faults.plan import facts_of, numbered, plan_of
+from workbench.faults.plan import decode_plan, encode_plan, number_faults
 from workbench.faults.scenario import is_scenario
 
 ROWS = [
@@ -72,8 +72,8 @@ def test_the_plan_is_read_again_from_a_tape_and_a_seed_draws_the_nodes(tmp_path:
     config = RunConfig(learners=2)
     plans = [log.faults(config.set(seed=seed), in_s=10) for seed in range(8)]
     assert len({plan.scenario for plan in plans}) > 1
-    facts = facts_of(plans[0], config, "real")
-    assert "faults" not in facts and plan_of(facts, config, "real").faults == numbered(plans[0]).faults
+    facts = encode_plan(plans[0], config, "real")
+    assert "faults" not in facts and decode_plan(facts, config, "real").faults == number_faults(plans[0]).faults
 
 
 def test_a_log_without_ends_uses_the_usual_time_away(tmp_path: Path) -> None:

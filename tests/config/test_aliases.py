@@ -9,13 +9,14 @@ from typing import Any
 import pytest
 
 import workbench as wb
-from workbench.cli.control import settings_of
+from workbench.cli.control import parse_live_settings
 from workbench.config.aliases import ALIASES, SEVERAL_MEANINGS, documented_key
 from workbench.config.keys import SETTINGS, options_of, value_of
 from workbench.config.load import load
 from workbench.config.sources import ConfigSources
 from workbench.config.typed_settings import read_settings
-from workbench.faults.scenario import fault_of, parse_chaos
+from workbench.faults.chaos import parse_chaos
+from workbench.faults.tables import parse_fault
 from workbench.replay.what_if.changes import resolve_changes
 from workbench.sweeps.planning import plan_sweep
 
@@ -96,7 +97,7 @@ def test_a_later_source_overrides_any_name_but_one_source_gives_only_one() -> No
 
 
 def test_live_changes_and_faults_take_aliases() -> None:
-    assert settings_of(["lr=0.01", "outer_lr=0.7"]) == {"inner.rate": 0.01, "outer_rate": 0.7}
-    assert fault_of({"kind": "packet_loss", "learner": 0, "at_s": 1}, "test", 2).kind == "loss"
+    assert parse_live_settings(["lr=0.01", "outer_lr=0.7"]) == {"inner.rate": 0.01, "outer_rate": 0.7}
+    assert parse_fault({"kind": "packet_loss", "learner": 0, "at_s": 1}, "test", 2).kind == "loss"
     mtbf, mtbi = (parse_chaos(f"{key}=5s", wb.RunConfig(), 60.0).faults for key in ("mtbf", "mtbi"))
     assert mtbf and mtbf == mtbi

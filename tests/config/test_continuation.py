@@ -24,7 +24,7 @@ def continued(parent, folder, *flags):
     (folder / "config.toml").write_text(to_toml(parent))
     parser = options.Parser()
     options.add_config(parser)
-    return options.config_of(parser.parse_args(["--model", str(folder), *flags]))
+    return options.build_config(parser.parse_args(["--model", str(folder), *flags]))
 
 
 @pytest.mark.parametrize("method", METHODS)

@@ -82,7 +82,7 @@ def by_flags(file, change):
     parser = options.Parser()
     options.add_config(parser)
     flags = [f"--set={key}={value}" for key, value in change.items()]
-    return options.config_of(parser.parse_args(["--config", str(file), *flags], argparse.Namespace()))
+    return options.build_config(parser.parse_args(["--config", str(file), *flags], argparse.Namespace()))
 
 
 def by_keywords(file, change):

@@ -5,7 +5,7 @@ import re
 import msgspec
 import pytest
 
-from workbench.cli.sweep import _pair
+from workbench.cli.sweep import _parse_pair
 from workbench.config import ConfigError, RunConfig, load
 from workbench.config.aliases import documented_key
 from workbench.config.keys import SETTINGS
@@ -67,7 +67,7 @@ def test_a_sweep_names_the_impossible_run_and_keeps_the_code():
 
 def test_between_takes_the_documented_key():
     axes = plan_sweep({"learning_rate": [0.1, 0.5], "outer_lr": [0.1, 0.5]}, seeds=1).axes
-    assert _pair("inner.learning_rate=0.5,0.1", axes) == ("inner.rate", (0.5, 0.1))
+    assert _parse_pair("inner.learning_rate=0.5,0.1", axes) == ("inner.rate", (0.5, 0.1))
 
 
 @pytest.mark.parametrize("values", [{"pull_limit_min_s": 3.0}, {"quorum": 5}])

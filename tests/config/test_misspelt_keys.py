@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from workbench.cli.control import settings_of
+from workbench.cli.control import parse_live_settings
 from workbench.cli.main import main
 from workbench.config import ConfigError
 from workbench.config.load import load
@@ -55,9 +55,9 @@ def test_verbs_name_the_misspelt_key(words, capsys, tmp_path, monkeypatch):
 
 
 def test_control_takes_several_settings_in_one_word():
-    assert settings_of(["grace=none, quorum=2"]) == {"grace": "none", "quorum": 2}
+    assert parse_live_settings(["grace=none, quorum=2"]) == {"grace": "none", "quorum": 2}
     with pytest.raises(ConfigError, match="'qourum'"):
-        settings_of(["grace=none qourum=2"])
+        parse_live_settings(["grace=none qourum=2"])
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ import workbench as wb
 from workbench.config import load, to_toml
 from workbench.config.arguments import resolve_config
 from workbench.config.typed_settings import parse_sets, read_settings
-from workbench.faults.scenario import faults_from, plan_of
+from workbench.faults.scenario import build_fault_plan, build_faults
 from workbench.sweeps.planning import plan_sweep
 
 LAB = wb.preset("lab-4")
@@ -47,9 +47,9 @@ def test_values_of_array_libraries_count_as_their_python_values():
 
 def test_one_fault_needs_no_list_and_none_means_no_fault():
     kill = {"kind": "kill", "learner": 1, "at_s": 4, "down_s": 2}
-    assert plan_of(kill, LAB) == plan_of([kill], LAB)
-    assert len(faults_from(kill, LAB)) == 1
-    assert plan_of(None, LAB).faults == faults_from(None, LAB) == ()
+    assert build_fault_plan(kill, LAB) == build_fault_plan([kill], LAB)
+    assert len(build_faults(kill, LAB)) == 1
+    assert build_fault_plan(None, LAB).faults == build_faults(None, LAB) == ()
 
 
 @pytest.mark.parametrize(

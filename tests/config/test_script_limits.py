@@ -7,8 +7,8 @@ from workbench.cli.main import main
 from workbench.config import ConfigError, RunConfig, ScriptConfig, load, to_toml
 from workbench.config.methods import METHODS
 from workbench.config.script_limits import check_abilities, check_changes
-from workbench.faults.plan import horizon_s
-from workbench.faults.scenario import parse_chaos
+from workbench.faults.chaos import parse_chaos
+from workbench.faults.plan import estimate_run_s
 from workbench.protocol.settings import fixed_settings_of, settings_book_of
 from workbench.replay.what_if.changes import resolve_changes
 from workbench.run_plan import plan_run
@@ -81,8 +81,8 @@ def test_the_command_line_refuses_before_it_makes_a_folder(flags, tmp_path, caps
 def test_a_budget_sets_no_schedule():
     config = load(script=SCRIPT)
     assert config.ending_at(tokens=1e6).inner == config.inner == resolve_changes(config, {"rounds": 400}).config.inner
-    assert horizon_s(config.ending_at(seconds=30)) == 30
-    assert refused_key(horizon_s, config.ending_at(tokens=1e6)) == "until.tokens"
+    assert estimate_run_s(config.ending_at(seconds=30)) == 30
+    assert refused_key(estimate_run_s, config.ending_at(tokens=1e6)) == "until.tokens"
 
 
 @pytest.mark.parametrize("change", [{"inner.batch": 2}, {"inner.accumulation": 2}, {"global_batch": 64}], ids=str)

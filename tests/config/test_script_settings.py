@@ -8,8 +8,8 @@ import pytest
 
 import workbench as wb
 from workbench.cli import options
-from workbench.cli.main import main, parser_of
-from workbench.cli.multihost import flags_of
+from workbench.cli.main import build_parser, main
+from workbench.cli.multihost import list_learner_flags
 from workbench.config import ConfigError, RunConfig, ScriptConfig, from_toml, load, registry, to_toml
 from workbench.config.script_trust import command_text, require_trusted
 from workbench.sweeps.planning import plan_sweep
@@ -42,15 +42,15 @@ def stored_config():
     ids=lambda w: w[0],
 )
 def test_the_words_after_two_dashes_are_the_command(words, tmp_path):
-    arguments = parser_of(words[0]).parse_args([*words[1:], "--set", "learners=3", "--", *COMMAND])
-    config = options.config_of(arguments)
+    arguments = build_parser(words[0]).parse_args([*words[1:], "--set", "learners=3", "--", *COMMAND])
+    config = options.build_config(arguments)
     assert (config.script.command, config.script.cwd, config.learners) == (tuple(COMMAND), str(tmp_path), 3)
     assert config.data.path == "" and is_trusted(config)
-    assert flags_of(arguments)[-len(COMMAND) - 1 :] == ["--", *COMMAND]
+    assert list_learner_flags(arguments)[-len(COMMAND) - 1 :] == ["--", *COMMAND]
 
 
 def test_a_typed_working_folder_is_made_absolute(tmp_path):
-    config = options.config_of(parser_of("train").parse_args(["--set", "script.cwd=below", "--", "python"]))
+    config = options.build_config(build_parser("train").parse_args(["--set", "script.cwd=below", "--", "python"]))
     assert config.script.cwd == str(tmp_path / "below") and is_trusted(config)
 
 

@@ -100,6 +100,6 @@ def test_the_command_merges_rarely_unless_merges_or_faults_are_given(flags, peri
     launched = []
     monkeypatch.setattr("workbench.training.devices.process_setup.stay_on_cpu", lambda: None)
     monkeypatch.setattr("workbench.engine.launch.launch", lambda config, *_, **__: launched.append(config))
-    monkeypatch.setattr("workbench.cli.live.see_through", lambda run: (0, {}))
+    monkeypatch.setattr("workbench.cli.live.watch_until_ended", lambda run: (0, {}))
     assert main(["train", "--method", "data_parallel", "--out", str(tmp_path / "run"), *flags.split()]) == 0
     assert [config.period for config in launched] == [period]

@@ -11,7 +11,7 @@ from workbench.dashboard.live.command_history import KEPT, CommandHistory
 from workbench.dashboard.live.commands import ControlCommand
 from workbench.dashboard.live.controls import clicks_html
 from workbench.protocol.records import SUPERVISOR, SYNCER, Kind, Record, process_of
-from workbench.views.tape_text import because
+from workbench.views.tape_text import explain_reason
 
 L1 = process_of(1)
 
@@ -80,8 +80,8 @@ def test_bad_numbers_are_followed_to_the_guard_that_refused_them_or_the_merge_th
     for record in (injected("nan"), merged(40, 1.2, 1), applied, dropped, merged(44, 2.1, 0)):
         kept.note(record)
     assert stage_numbers(click) == [[1.0], [44, 1.5], [2.0]]
-    assert_mentions(click.seen, "recorded", "outer gradient", "round 44", f"refused: {because('nonfinite')}")
-    for guard, words in (("norm", f"refused: {because('guard')}, guard_norm"), ("", "merged: no guard")):
+    assert_mentions(click.seen, "recorded", "outer gradient", "round 44", f"refused: {explain_reason('nonfinite')}")
+    for guard, words in (("norm", f"refused: {explain_reason('guard')}, guard_norm"), ("", "merged: no guard")):
         kept, click = clicked_fault("nan")
         verdict = merged(44, 2.0, 1)
         if guard:

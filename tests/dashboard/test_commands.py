@@ -25,7 +25,8 @@ from workbench.dashboard.live.steering import (
     merge_options,
     stale_delay_s,
 )
-from workbench.faults.scenario import Storm, scenario_of
+from workbench.faults.chaos import Storm
+from workbench.faults.scenario import format_scenario
 from workbench.protocol.records import SUPERVISOR, SYNCER, Kind, process_of
 from workbench.views.tape_text import REASONS
 
@@ -139,7 +140,7 @@ def test_buttons_and_form_have_one_target_and_only_what_applies_to_it_is_offered
     assert not controls.advice.visible
     stragglers = wb.situation("stragglers")
     watched.config = stragglers.config
-    watched.journal.scenario = scenario_of(stragglers.faults)
+    watched.journal.scenario = format_scenario(stragglers.faults)
     controls.update()
     assert controls.advice.visible and stragglers.advice in controls.advice.object
 

@@ -18,7 +18,7 @@ from workbench.cli.main import main
 from workbench.dashboard.compare.tables import LinkedRuns, figures_html, settings_html
 from workbench.dashboard.replay.recording import Recording
 from workbench.dashboard.study.figures import FigureChoice, comparison_figures
-from workbench.faults.scenario import scenario_of
+from workbench.faults.scenario import format_scenario
 from workbench.protocol.records import Kind
 from workbench.tape import open_tape
 from workbench.views.cards import named_finding
@@ -201,7 +201,7 @@ def test_runs_of_a_sweep_are_named_without_letters_or_digests(tmp_path: Path) ->
 def test_faults_in_words_keep_whatever_differs() -> None:
     kills = [{"kind": "kill", "learner": 3, "at_s": at_s, "down_s": 12} for at_s in range(9)]
     losses = [{"kind": "loss", "learner": 1, "at_s": 20, "share": share} for share in (0.25, 0.75)]
-    first, second = contrast_faults("faults.scenario", [scenario_of([*kills, loss]) for loss in losses])
+    first, second = contrast_faults("faults.scenario", [format_scenario([*kills, loss]) for loss in losses])
     assert_mentions(first, "0.25", "kill of L3", "12 s", "4 more")
     assert "0.75" in second and "[[" not in second
     assert_mentions(contrast_faults("faults.scenario", ["", "[[link]]\nlearners = [2]\ndelay_s = 0.4"])[1], "L2", "0.4")

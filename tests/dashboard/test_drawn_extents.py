@@ -15,7 +15,7 @@ from workbench.dashboard.live.tracks import live_tracks
 from workbench.faults.kinds import Fault, FaultPlan
 from workbench.protocol.events import SettingsRequested
 from workbench.protocol.records import Kind
-from workbench.views.figure_style import rendered
+from workbench.views.figure_style import render_bokeh
 from workbench.views.timeline import timeline_data, timeline_page
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.world import World
@@ -95,12 +95,12 @@ def test_recorded_and_live_grace_windows_end_before_the_transfer(run):
 
 @pytest.mark.parametrize("width", [None, 1400])
 def test_the_labels_of_a_figure_touch_their_events(run, width):
-    labels = list(rendered(views.loss(run.tape, x="time_s", width=width)).select(Label))
+    labels = list(render_bokeh(views.loss(run.tape, x="time_s", width=width)).select(Label))
     assert {label.text: label.x for label in labels} == pytest.approx(run.labels)
 
 
 def test_labels_over_merges_follow_the_merges_between_two_evaluations(run):
-    labels = rendered(views.loss(run.tape, x="merges", width=1400)).select(Label)
+    labels = render_bokeh(views.loss(run.tape, x="merges", width=1400)).select(Label)
     merges_before = {text: (run.times(Kind.MERGED) < time_s).sum() for text, time_s in run.labels.items()}
     assert {label.text: int(label.x) for label in labels} == merges_before
 

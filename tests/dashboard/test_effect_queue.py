@@ -16,7 +16,7 @@ from workbench.dashboard.folders import DEMO
 from workbench.effects import asking
 from workbench.effects.findings import HORIZON, ProposedChange, read_findings
 from workbench.errors import ConfigError
-from workbench.views.timeline.effects import effect_track
+from workbench.views.timeline.effects import build_effect_track
 
 
 @pytest.fixture
@@ -72,7 +72,7 @@ def test_a_viewer_or_a_malformed_message_starts_nothing(may_control, incident):
 def test_a_failure_to_look_further_says_why_and_keeps_the_answer(queue, finding, monkeypatch, error, named):
     monkeypatch.setattr(asking, "answer", Mock(side_effect=error))
     feed, timeline = feed_of(queue)
-    feed.add_stored([effect_track(finding)])
+    feed.add_stored([build_effect_track(finding)])
     feed.on_message({"ask": finding.incident})
     until(lambda: not queue.open_questions(), "it has failed")
     feed.update()
@@ -99,7 +99,7 @@ def test_a_click_asks_the_next_question_or_completes_the_last(
     monkeypatch.setattr(asking, "answer", Mock(return_value=finding))
     feed, _ = feed_of(queue)
     if known is not None:
-        feed.add_stored([effect_track(msgspec.structs.replace(finding, horizon=20, **known))])
+        feed.add_stored([build_effect_track(msgspec.structs.replace(finding, horizon=20, **known))])
     feed.on_message({"ask": finding.incident})
     until(lambda: not queue.open_questions(), "it is answered")
     asked = asking.answer.call_args.kwargs

@@ -31,7 +31,7 @@ from workbench.dashboard.live.run_state import (
     was_lost,
 )
 from workbench.engine.run_files import PLAN_FILE
-from workbench.faults.scenario import Storm
+from workbench.faults.chaos import Storm
 from workbench.protocol.divergence import ADVICE, DIVERGED
 from workbench.protocol.records import Kind, process_of
 from workbench.protocol.syncer.guards import HEALED

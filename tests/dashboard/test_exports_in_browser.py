@@ -26,7 +26,7 @@ from tests.engine.real_runs import until
 from tests.tapes import DEMO
 from workbench.dashboard.urls import PageAddress, address_in
 from workbench.tape import open_tape
-from workbench.views.status import then_cells
+from workbench.views.status import make_recorded_cells
 
 pytestmark = pytest.mark.slow
 
@@ -130,7 +130,7 @@ def test_the_lanes_and_the_grid_open_and_name_the_learners(tab: Tab, browser: An
     texts, width = svg_content(browser, *save("lanes SVG"))
     assert {f"L{m}" for m in range(4)} <= set(texts) and width > DRAWN_FROM
     texts, _ = svg_content(browser, *save("grid SVG"))
-    states = {cell["word"] for cell in then_cells(open_tape(DEMO).wb.at(AT))}
+    states = {cell["word"] for cell in make_recorded_cells(open_tape(DEMO).wb.at(AT))}
     assert states <= set(texts)
 
 

@@ -14,19 +14,19 @@ from workbench.dashboard.live import commands
 from workbench.dashboard.live.command_history import CommandHistory
 from workbench.dashboard.live.settings_form import SettingsForm
 from workbench.faults.kinds import FAULT_KINDS, SYNCER_KINDS
-from workbench.faults.scenario import fault_of, keys_of
 from workbench.faults.situations import ADVICE, situation
+from workbench.faults.tables import list_parameter_keys, parse_fault
 from workbench.utils.progress import FOR_PAGE, reporting, tell_page
 
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_form_of_a_fault_asks_for_its_own_numbers_and_its_usual_values_are_taken(kind: str) -> None:
     fields = usual_numbers(kind)
-    assert set(fields) <= set(keys_of(kind)) and set(keys_of(kind)) - set(fields) <= {"for_s"}
+    assert set(fields) <= set(list_parameter_keys(kind)) and set(list_parameter_keys(kind)) - set(fields) <= {"for_s"}
     learner = {} if kind in SYNCER_KINDS else {"learner": 0}
-    usual = fault_of({"kind": kind, **learner}, kind, 1, now=True)
+    usual = parse_fault({"kind": kind, **learner}, kind, 1, now=True)
     values = {key: number_of(key, text) for key, text in fields.items() if text}
-    assert fault_of({"kind": kind, **learner, **values}, kind, 1, now=True) == usual
+    assert parse_fault({"kind": kind, **learner, **values}, kind, 1, now=True) == usual
     assert set(KINDS) | {"late"} == set(FAULT_KINDS)
 
 

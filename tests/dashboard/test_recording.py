@@ -14,8 +14,8 @@ from workbench.protocol.records import SYNCER, Kind, process_of
 from workbench.tape import TapeError
 from workbench.tape.causality import run_state
 from workbench.views.cards import tape_card
-from workbench.views.status import STATES, then_cell
-from workbench.views.timeline.explanation import cone_of
+from workbench.views.status import STATES, make_recorded_cell
+from workbench.views.timeline.explanation import build_cone
 
 
 @pytest.fixture(scope="module")
@@ -49,7 +49,7 @@ def test_a_look_agrees_with_the_tape(recording: Recording) -> None:
     assert all(
         (row_event in tape.wb.past(event)) == (rel == "past") for row_event, rel in look.rows if row_event != event
     )
-    cells = [then_cell(learner, look.moment) for learner in look.moment.learners]
+    cells = [make_recorded_cell(learner, look.moment) for learner in look.moment.learners]
     assert len(cells) == len(tape.wb.learners) and all(cell["sign"] == STATES[cell["word"]] for cell in cells)
 
 
@@ -57,7 +57,7 @@ def test_a_killed_learner_is_down_at_the_cursor(recording: Recording) -> None:
     words = set()
     for event in range(0, recording.count, max(1, recording.count // 150)):
         moment = recording.tape.wb.at(event)
-        words |= {then_cell(learner, moment)["word"] for learner in moment.learners}
+        words |= {make_recorded_cell(learner, moment)["word"] for learner in moment.learners}
     assert {"training", "down"} <= words, words
 
 
@@ -101,7 +101,7 @@ def test_past_and_future_of_a_look_are_those_of_the_tape(recording: Recording, p
     expected = {row_event: str(relations[row_event]) for row_event, _ in look.rows}
     assert dict(look.rows) == expected | {event: "now"}
     process = recording.column("process")
-    reach = cone_of(recording.tape, event)["reach"]
+    reach = build_cone(recording.tape, event)["reach"]
     assert [learner for learner, *_ in reach] == [-1, *recording.tape.wb.learners]
     for learner, until_s, from_s in reach:
         mine = process == (SYNCER if learner < 0 else process_of(learner))

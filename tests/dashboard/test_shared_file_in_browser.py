@@ -45,9 +45,9 @@ def test_dragging_and_the_arrow_keys_move_the_cursor_and_why(browser, shared, pi
     tab = opened(browser, shared)
     page = tab.page
     timeline = tab.page.locator(".tl")
-    (kill,) = (band for band in wb.views.sources.bands(tape) if band.kind == "kill")
+    (kill,) = (band for band in wb.views.sources.read_fault_bands(tape) if band.kind == "kill")
     middle_s = (kill.start_s + kill.end_s) / 2
-    _, end_s = wb.views.sources.span_s(tape)
+    _, end_s = wb.views.sources.find_span_s(tape)
     box = page.locator(".tl-overview").bounding_box()
     page.mouse.move(box["x"] + 2, box["y"] + 10)
     page.mouse.down()

@@ -53,7 +53,7 @@ def test_python_and_command_ask_for_the_same_cluster(choice: SimulatorInputs) ->
     verb.add_simulate(parser)
     args = parser.parse_args(shlex.split(made["command"])[2:])
     assert args.plan and (args.method, args.days, args.seeds) == (case.method, case.days, 3)
-    assert cluster_of(args.preset).set(learners=1, **verb.numbers_of(args)) == case.cluster
+    assert cluster_of(args.preset).set(learners=1, **verb.read_cluster_numbers(args)) == case.cluster
 
 
 @pytest.mark.parametrize("choice", CHOICES.values(), ids=CHOICES)
@@ -74,7 +74,7 @@ def test_a_training_is_under_the_same_cluster_with_its_learners(choice: Simulato
     parser = Parser()
     verb.add_simulate(parser)
     args = parser.parse_args(simulating)
-    assert cluster_of(args.preset).set(**verb.numbers_of(args)) == case.cluster.set(learners=4)
+    assert cluster_of(args.preset).set(**verb.read_cluster_numbers(args)) == case.cluster.set(learners=4)
     assert training == ["--under", str(args.out)]
 
 

@@ -9,7 +9,7 @@ from tests.engine.real_runs import until
 from workbench.dashboard.components.fault_form import KINDS as FORM_KINDS
 from workbench.dashboard.components.fault_form import StormForm
 from workbench.dashboard.live.storm import StormThread
-from workbench.faults.scenario import RATE_MAX, STORM_KINDS, Storm, StormFault
+from workbench.faults.chaos import RATE_MAX, STORM_KINDS, Storm, StormFault
 
 
 def test_every_kind_of_a_storm_can_be_asked_for_by_hand() -> None:

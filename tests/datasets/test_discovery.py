@@ -17,7 +17,7 @@ from workbench.engine.remote.ray_nodes import CORPUS, travelling_corpus
 def parse(*words: str) -> object:
     parser = options.Parser()
     options.add_config(parser)
-    return options.config_of(parser.parse_args(words))
+    return options.build_config(parser.parse_args(words))
 
 
 def test_all_ways_to_name_files_give_one_corpus(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -29,7 +29,7 @@ import workbench as wb
 from tests.docs.blocks import MADE, PAGES, PROGRAMS, ROOT, blocks, commands, inline_commands
 from tests.docs.short_presets import ENDLESS, SMALL, shorten
 from tests.engine.real_runs import until
-from workbench.cli.main import main, parser_of
+from workbench.cli.main import build_parser, main
 from workbench.config.methods import PRESETS
 from workbench.effects.idle_workers import close_idle_workers
 from workbench.tape import TapeError
@@ -196,7 +196,7 @@ def _is_under_way(run: str) -> bool:
 def check(words: list[str]) -> None:
     """Check the words of a command that is not run."""
     if words[0] == "workbench":
-        parser_of(words[1]).parse_args(words[2:])
+        build_parser(words[1]).parse_args(words[2:])
     elif words[0] == "make":
         assert re.search(rf"^{words[1]}:", (ROOT / "Makefile").read_text(encoding="utf-8"), re.MULTILINE), words
     elif words[0] == "python":
@@ -289,6 +289,6 @@ def test_every_command_and_code_block_runs(page: Path, workspace: Workspace) -> 
 def test_commands_in_running_text_have_verbs_and_flags_that_exist(page: Path) -> None:
     for line in inline_commands(page):
         words = shlex.split(line.partition(" -- ")[0])  # the rest is a script's command
-        known = {flag for action in parser_of(words[1])._actions for flag in action.option_strings}
+        known = {flag for action in build_parser(words[1])._actions for flag in action.option_strings}
         assert {word for word in words if word.startswith("--")} <= known, line
         assert words[0] in PROGRAMS

@@ -19,7 +19,7 @@ from workbench.config import capabilities
 from workbench.config.learning_rates import learning_rates
 from workbench.config.methods import METHODS
 from workbench.faults.kinds import Fault
-from workbench.faults.scenario import check_for_script, check_injectable
+from workbench.faults.tables import check_for_script, check_injectable
 from workbench.reporting.caveat import CODES
 from workbench.sweeps.conditions import Conditions, with_length
 from workbench.sweeps.duration import cpu_seconds

@@ -31,7 +31,7 @@ from workbench.host.worker_pool import WorkerPool
 from workbench.replay.what_if.plan import WhatIfQuestion
 from workbench.views.sharing.redaction import Redactor
 from workbench.views.timeline import timeline_data
-from workbench.views.timeline.effects import effect_track
+from workbench.views.timeline.effects import build_effect_track
 
 
 @pytest.fixture(scope="module")
@@ -75,7 +75,7 @@ def test_stored_tokens_of_progress_are_not_shown(kill, tmp_path):
 
 def test_the_texts_of_a_stored_table_stay_text(kill):
     row = CostRow(span="<img>", outcome="<img>", interval=(0.1, None, None))
-    table = effect_track(msgspec.structs.replace(kill.build_finding(), rows=[row]))["table_html"]
+    table = build_effect_track(msgspec.structs.replace(kill.build_finding(), rows=[row]))["table_html"]
     assert table.count("&lt;img&gt;") == 2
     assert Redactor().text(table) == table
 

@@ -18,7 +18,7 @@ from workbench.effects.outer_steps import OuterStepMeter, compare_outer_steps
 from workbench.reporting.caveat import CODES, OF_EFFECTS, OF_WHAT_IFS, Caveat
 from workbench.reporting.side_effects import format_step_ratio
 from workbench.views.timeline import timeline_data
-from workbench.views.timeline.effects import effect_track
+from workbench.views.timeline.effects import build_effect_track
 
 CHANGES = [(0.8, {"merge": "mean"}), (2.5, {"grace": "fixed", "grace_s": 0.5})]
 
@@ -97,4 +97,4 @@ def test_every_caveat_of_an_effect_has_a_rank():
 
 def test_a_finding_of_an_earlier_release_shows_its_first_caveat():
     finding = msgspec.structs.replace(read_findings(DEMO, 0)[0], gravest_caveat=None, caveats=["first", "second"])
-    assert effect_track(finding)["remarks"] == ["caveat: first"]
+    assert build_effect_track(finding)["remarks"] == ["caveat: first"]

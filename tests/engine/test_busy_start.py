@@ -25,7 +25,7 @@ from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer.loading_learners import START_LIMITS_MAX
 from workbench.replay.machines import rerun_machines
 from workbench.supervisor.machine import Supervisor
-from workbench.views.status import troubles
+from workbench.views.status import label_troubles
 
 
 def test_a_standalone_learner_repeats_its_notice_until_it_has_loaded(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -80,7 +80,7 @@ def test_the_summary_names_the_learners_that_missed_the_start() -> None:
 def test_the_log_names_a_short_start_and_the_status_does_until_all_have_joined(starts: int, is_in_status: bool) -> None:
     status = {"began_without": [1], "learners": [{"learner": 0, "starts": 1}, {"learner": 1, "starts": starts}]}
     assert ("start", 0) in new_notices(status)
-    assert ("start" in dict(troubles(status))) == is_in_status
+    assert ("start" in dict(label_troubles(status))) == is_in_status
 
 
 @pytest.mark.slow

@@ -20,7 +20,7 @@ import pytest
 
 from tests.engine.real_runs import GUARD_S, Journal, is_alive, kill_everything, of_kind, records_of, tiny, until
 from tests.messages import assert_mentions
-from workbench.cli.main import explain
+from workbench.cli.main import explain_error
 from workbench.config import ConfigError
 from workbench.engine import control
 from workbench.engine.launch import Run, attach, launch
@@ -180,7 +180,7 @@ def ill_treated(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
         with pytest.raises(ConfigError) as raised:
             run.snapshot()
         facts["full"] = str(raised.value)
-        assert explain(raised.value)[1] == 3
+        assert explain_error(raised.value)[1] == 3
         resource.prlimit(checkpoint_writer, resource.RLIMIT_FSIZE, room)
         facts["second"] = run.snapshot()
         for name in ("wb-keeper", "wb-recorder", "wb-evaluator"):

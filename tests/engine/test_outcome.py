@@ -16,7 +16,7 @@ import pytest
 
 from tests.engine.real_runs import tiny
 from tests.messages import assert_mentions
-from workbench.cli.live import _end
+from workbench.cli.live import _stop_run
 from workbench.config import ConfigError, to_toml
 from workbench.engine.launch import Run
 from workbench.engine.supervisor.process import _error_message
@@ -81,7 +81,7 @@ def test_a_run_is_stopped_however_often_ctrl_c_is_pressed(folder: RunFolder) -> 
             self.given_up += 1
 
     run = Busy(folder, None)
-    _end(run)
+    _stop_run(run)
     assert run.stopped and run.given_up == 2
 
 

@@ -12,7 +12,7 @@ from workbench.engine.launch import launch
 from workbench.faults.kinds import PROCESS_ENDED
 from workbench.protocol.records import Kind, process_of
 from workbench.replay.exact import replay
-from workbench.views.status import quorum_of
+from workbench.views.status import count_quorum
 from workbench.virtual.train import train_virtual
 
 pytestmark = [pytest.mark.usefixtures("real_processes"), pytest.mark.slow]
@@ -27,7 +27,7 @@ def test_a_hung_learner_is_missed_and_can_be_healed_or_revived(tmp_path: Path) -
             run.revive("syncer")
 
         run.hang(1)
-        until(lambda: quorum_of(run.status()) == (1, ", waiting for L1"), "the status misses the hung learner")
+        until(lambda: count_quorum(run.status()) == (1, ", waiting for L1"), "the status misses the hung learner")
         assert run.status()["learners"][1]["connected"]
         assert run.heal(1) == 1
         until(lambda: journal.has_merged(1, Kind.FAULT_ENDED), "the healed learner is merged")

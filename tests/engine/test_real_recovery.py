@@ -18,7 +18,7 @@ from workbench.replay.machines import rerun_machines
 from workbench.tape import open_tape
 from workbench.tape.checkpoints.resume_point import checkpoint_numbers, resumable
 from workbench.training.checkpoints.checkpoint_files import read_manifest
-from workbench.views.incident_text import sentences
+from workbench.views.incident_text import label_incidents
 
 pytestmark = pytest.mark.usefixtures("real_processes")
 
@@ -155,7 +155,7 @@ def test_inspect_tells_who_came_back_and_how(recovered_run: dict[str, Any]) -> N
         (1, recovered_run["snapshot"]),
     ]
     assert incidents["syncer_restarts"] == 0
-    lines = [line for kind, line in sentences(incidents) if kind in ("recovered", "checkpoints", "resumed")]
+    lines = [line for kind, line in label_incidents(incidents) if kind in ("recovered", "checkpoints", "resumed")]
     print(*lines, sep="\n")
     assert any(f"the state of {first['donor']}" in line for line in lines)
     assert any(f"back to checkpoint {recovered_run['snapshot']} (epoch 1)" in line for line in lines)

@@ -18,7 +18,6 @@ from tests.engine.real_runs import GUARD_S, Journal, is_alive, of_kind, records_
 from tests.messages import assert_mentions
 from tests.typed_dicts import mismatches
 from workbench.analysis.run_summary import summary
-from workbench.cli.train import is_balanced
 from workbench.config import ConfigError
 from workbench.engine import control
 from workbench.engine.launch import Run, attach, launch
@@ -31,7 +30,8 @@ from workbench.supervisor.status import RunStatus
 from workbench.tape import open_tape
 from workbench.tape.errors import TapeError
 from workbench.tape.journal.file import JournalWriter, read_journal
-from workbench.views.status import SILENT_S, syncer_silence
+from workbench.tape.ledger.book import is_balanced
+from workbench.views.status import SILENT_S, describe_syncer_silence
 
 pytestmark = pytest.mark.usefixtures("real_processes")
 
@@ -133,8 +133,8 @@ def silence_of_a_stalled_syncer(run: Run) -> str:
     finally:
         os.kill(pid, signal.SIGCONT)
     merged(run, 3)
-    until(lambda: syncer_silence(run.status()) == "", "it is heard again")
-    return syncer_silence(status)
+    until(lambda: describe_syncer_silence(run.status()) == "", "it is heard again")
+    return describe_syncer_silence(status)
 
 
 def test_a_stopped_run_leaves_no_process_or_runtime_file(injected: FaultyRun) -> None:

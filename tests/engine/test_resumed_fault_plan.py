@@ -11,7 +11,7 @@ from tests.tape.headers import rewrite_header
 from workbench.engine.launch import launch
 from workbench.engine.resume import resume
 from workbench.faults.kinds import Fault, FaultPlan
-from workbench.faults.plan import facts_of
+from workbench.faults.plan import encode_plan
 from workbench.protocol.records import Kind, Record
 from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
@@ -49,7 +49,9 @@ def resumed_run(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
     stored = resumable(path)
     rest = rest_for(stored)
     due_ns = stored.history.time_ns - rest.began_ns + MS
-    rewrite_header(path, faults=facts_of(FaultPlan((*PLAN, Fault("kill", due_ns, 1, SECOND))), stored.config, "real"))
+    rewrite_header(
+        path, faults=encode_plan(FaultPlan((*PLAN, Fault("kill", due_ns, 1, SECOND))), stored.config, "real")
+    )
     journal = Journal(path)
     with resume(path) as run:
         until(lambda: run.status()["learners"][1]["acting"] == ["slow"], "what lasted acts on")

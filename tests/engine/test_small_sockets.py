@@ -8,7 +8,7 @@ from tests.paced.sitecustomize import MACOS_BUFFER_BYTES
 from workbench.engine import control
 from workbench.engine.launch import launch
 from workbench.engine.resume import resume
-from workbench.faults.scenario import parse_chaos
+from workbench.faults.chaos import parse_chaos
 from workbench.replay.exact import replay
 from workbench.tape.checkpoints.resume_point import rest_for, resumable
 

@@ -6,34 +6,34 @@ import workbench as wb
 from tests.engine.real_runs import tiny
 from workbench.engine.run import Run
 from workbench.faults.kinds import FAULTS, NO_FAULTS
-from workbench.faults.scenario import faults_from, plan_of, scenario_of
+from workbench.faults.scenario import build_fault_plan, build_faults, format_scenario
 from workbench.sweeps.planning import plan_sweep
 
 DELAY = {"kind": "delay", "learner": 1, "at_s": 0.1}
-(WARNING,) = plan_of([DELAY, DELAY], tiny()).warnings
+(WARNING,) = build_fault_plan([DELAY, DELAY], tiny()).warnings
 
 
 @pytest.mark.parametrize("kind", FAULTS)
 def test_exactly_the_faults_that_got_a_duration_by_default_warn(kind):
     table = {"kind": kind, "learner": 1} | ({} if kind == "late" else {"at_s": 1})
-    plan = plan_of([table], tiny())
+    plan = build_fault_plan([table], tiny())
     assert bool(plan.warnings) == bool(plan.faults[0].for_ns)
     if plan.warnings:
-        given = plan_of([table | {"start_s" if kind == "late" else "for_s": 3}], tiny())
+        given = build_fault_plan([table | {"start_s" if kind == "late" else "for_s": 3}], tiny())
         assert (given.faults, given.warnings) == (plan.faults, ())
 
 
 def test_a_file_warns_of_its_faults_but_not_of_its_links(tmp_path):
     path = tmp_path / "faults.toml"
-    path.write_text(scenario_of([DELAY]) + "[[link]]\nlearners = [0]\nshare = 0.1\n")
-    assert (NO_FAULTS + plan_of(path, tiny())).warnings == (WARNING,)
+    path.write_text(format_scenario([DELAY]) + "[[link]]\nlearners = [0]\nshare = 0.1\n")
+    assert (NO_FAULTS + build_fault_plan(path, tiny())).warnings == (WARNING,)
 
 
 @pytest.mark.slow
 def test_a_run_and_the_faults_of_a_what_if_warn_once_each(tmp_path, caplog):
     wb.train_virtual(tiny(2, rounds=3), tmp_path / "run", [DELAY])
     assert caplog.messages.count(WARNING) == 1
-    faults_from([DELAY], tiny())
+    build_faults([DELAY], tiny())
     assert caplog.messages.count(WARNING) == 2
 
 

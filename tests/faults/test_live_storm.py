@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 
 from workbench.faults.chaos import RATE_MAX, STORM_KINDS, Storm
-from workbench.faults.tables import fault_of
+from workbench.faults.tables import parse_fault
 
 STEP_S = 0.05
 
@@ -39,7 +39,7 @@ def test_the_same_seed_is_the_same_storm() -> None:
 
 def test_every_kind_of_a_storm_is_a_fault_with_usual_numbers() -> None:
     for kind in STORM_KINDS:
-        assert fault_of({"kind": kind, "learner": 1}, kind, 2, now=True).kind == kind
+        assert parse_fault({"kind": kind, "learner": 1}, kind, 2, now=True).kind == kind
 
 
 @pytest.mark.parametrize("seed", range(3))

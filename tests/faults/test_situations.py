@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 import workbench as wb
-from workbench.faults.scenario import plan_of
+from workbench.faults.scenario import build_fault_plan
 from workbench.faults.situations import ADVICE, find_advice
 
 
@@ -12,7 +12,7 @@ from workbench.faults.situations import ADVICE, find_advice
 @pytest.mark.parametrize("learners", [4, 7])
 def test_a_run_is_known_by_its_config_and_scenario(name, learners):
     situation = wb.situation(name, learners=learners, rounds=50)
-    scenario = plan_of(situation.faults, situation.config).scenario
+    scenario = build_fault_plan(situation.faults, situation.config).scenario
     assert find_advice(situation.config, scenario) == situation.advice
     afflicted = {"calm": [], "corrupt_learner": [learners - 1]}.get(name, list(range(1, learners)))
     assert [fault["learner"] for fault in situation.faults] == afflicted
@@ -21,14 +21,14 @@ def test_a_run_is_known_by_its_config_and_scenario(name, learners):
 @pytest.mark.parametrize("name", ["stragglers", "far_site", "corrupt_learner"])
 def test_a_run_that_follows_the_advice_from_the_start_does_not_get_it(name):
     situation = wb.situation(name)
-    scenario = plan_of(situation.faults, situation.config).scenario
+    scenario = build_fault_plan(situation.faults, situation.config).scenario
     assert find_advice(situation.config.set(situation.change), scenario) is None
 
 
 def test_other_runs_get_no_advice():
     config = wb.preset("lab-4")
     assert find_advice(wb.preset("tiny-4"), "") is find_advice(config, "") is None
-    assert find_advice(config, plan_of([{"kind": "kill", "learner": 1, "at_s": 1}], config).scenario) is None
+    assert find_advice(config, build_fault_plan([{"kind": "kill", "learner": 1, "at_s": 1}], config).scenario) is None
 
 
 @pytest.mark.parametrize("name", ["straggler", "", None, ["calm"]])

@@ -11,20 +11,20 @@ from tests.virtual.worlds import SECOND, config_of
 from workbench.config import ConfigError
 from workbench.config.length.conversions import horizon_of
 from workbench.faults.chaos import REAL_FAULTS, parse_chaos
-from workbench.faults.kinds import Fault, FaultPlan, build_ended_columns, injected
+from workbench.faults.kinds import Fault, FaultPlan, build_ended_columns, build_injected_columns
 from workbench.faults.plan import (
     FaultHistory,
     InterruptedFault,
-    facts_of,
+    decode_plan,
+    describe_remaining_plan,
+    describe_skipped_faults,
+    draw_virtual_chaos,
+    drop_remaining_faults,
+    encode_plan,
+    estimate_run_s,
+    find_remaining_plan,
     has_passed,
-    horizon_s,
-    numbered,
-    plan_of,
-    rest_line,
-    rest_of,
-    skipped_line,
-    virtual_chaos,
-    without,
+    number_faults,
 )
 from workbench.faults.scenario import load_faults
 from workbench.protocol.records import SUPERVISOR, SYNCER, Kind, Record, process_of
@@ -41,7 +41,7 @@ def record(kind: Kind, time_s: float, **columns: Any) -> Record:
 
 
 def injections(fault: Fault, number: int, at_s: float, effect: bool = True) -> Record:
-    return record(Kind.FAULT_INJECTED, at_s, **injected(fault, number, int(at_s * SECOND), effect))
+    return record(Kind.FAULT_INJECTED, at_s, **build_injected_columns(fault, number, int(at_s * SECOND), effect))
 
 
 def began(at_s: float) -> Record:
@@ -51,42 +51,42 @@ def began(at_s: float) -> Record:
 def rest_after(plan, records, config, clock):
     history = FaultHistory()
     history.note(records)
-    return rest_of(plan, history, config, clock)
+    return find_remaining_plan(plan, history, config, clock)
 
 
 def test_texts_tell_a_plan_and_give_it_back(tmp_path: Path) -> None:
     (tmp_path / "s.toml").write_text(SCENARIO)
     scripted = load_faults(tmp_path / "s.toml", CONFIG)
-    for clock, horizon in (("real", None), ("virtual", horizon_s(CONFIG))):
+    for clock, horizon in (("real", None), ("virtual", estimate_run_s(CONFIG))):
         plan = scripted + parse_chaos("mtbi=40s,kinds=kill,loss", CONFIG, horizon)
-        facts = facts_of(plan, CONFIG, clock)
+        facts = encode_plan(plan, CONFIG, clock)
         assert facts == {"chaos": plan.chaos, "scenario": SCENARIO} | ({} if clock == "real" else {"zero": "rounds"})
-        again = plan_of(facts, CONFIG, clock)
-        assert again.faults == numbered(plan).faults
+        again = decode_plan(facts, CONFIG, clock)
+        assert again.faults == number_faults(plan).faults
         assert [fault.planned for fault in again.faults] == list(range(1, len(plan.faults) + 1))
 
 
 def test_random_faults_go_on_when_a_virtual_run_takes_longer_than_expected() -> None:
     spec = "mtbi=40s,kinds=kill"
-    expected_s = horizon_s(CONFIG)
-    plan = virtual_chaos(spec, CONFIG, horizon_s(CONFIG))
+    expected_s = estimate_run_s(CONFIG)
+    plan = draw_virtual_chaos(spec, CONFIG, estimate_run_s(CONFIG))
     within_expected = parse_chaos(spec, CONFIG, expected_s).faults
     assert within_expected and plan.faults[: len(within_expected)] == within_expected
     assert plan.faults[-1].at_ns > 9 * expected_s * SECOND
-    assert plan_of(facts_of(plan, CONFIG, "virtual"), CONFIG, "virtual").faults == numbered(plan).faults
+    assert decode_plan(encode_plan(plan, CONFIG, "virtual"), CONFIG, "virtual").faults == number_faults(plan).faults
 
 
 def test_random_faults_fill_a_budget_of_time() -> None:
     config = CONFIG.ending_at(seconds=5000)
-    assert horizon_s(config) == 5000
-    faults = virtual_chaos("mtbi=40s,kinds=kill", config, horizon_s(config)).faults
+    assert estimate_run_s(config) == 5000
+    faults = draw_virtual_chaos("mtbi=40s,kinds=kill", config, estimate_run_s(config)).faults
     assert len(faults) == pytest.approx(config.learners * 5000 / 40, rel=0.15)
     assert 4900 * SECOND < faults[-1].at_ns < 5000 * SECOND
 
 
 def test_a_generous_cap_on_the_time_to_a_loss_gives_a_bounded_number_of_faults() -> None:
     config = CONFIG.set(eval_every=10).ending_at(seconds=86_400, loss=0.5)
-    assert len(virtual_chaos("mtbi=2s,kinds=stall", config, horizon_s(config)).faults) == pytest.approx(
+    assert len(draw_virtual_chaos("mtbi=2s,kinds=stall", config, estimate_run_s(config)).faults) == pytest.approx(
         REAL_FAULTS, rel=0.1
     )
 
@@ -95,21 +95,21 @@ def test_a_header_that_lists_no_faults_keeps_those_of_the_planned_steps() -> Non
     config = CONFIG.ending_at(seconds=5000).set({"inner.horizon": horizon_of(CONFIG)})  # as releases stored it
     spec = "mtbi=4s,kinds=kill"
     planned_s = config.inner.horizon * config.virtual.step_s
-    stored = plan_of({"chaos": spec, "scenario": ""}, config, "virtual")
-    assert planned_s < 500 and stored.faults == numbered(parse_chaos(spec, config, planned_s)).faults
+    stored = decode_plan({"chaos": spec, "scenario": ""}, config, "virtual")
+    assert planned_s < 500 and stored.faults == number_faults(parse_chaos(spec, config, planned_s)).faults
 
 
 def test_frequent_faults_are_drawn_for_the_expected_length_and_no_longer() -> None:
     spec = "mtbi=0.05s,kinds=loss"
-    faults = virtual_chaos(spec, CONFIG, horizon_s(CONFIG)).faults
-    assert len(faults) > REAL_FAULTS and faults == parse_chaos(spec, CONFIG, horizon_s(CONFIG)).faults
+    faults = draw_virtual_chaos(spec, CONFIG, estimate_run_s(CONFIG)).faults
+    assert len(faults) > REAL_FAULTS and faults == parse_chaos(spec, CONFIG, estimate_run_s(CONFIG)).faults
 
 
 def test_faults_that_no_text_gives_stand_in_the_header_themselves() -> None:
     plan = FaultPlan((Fault("loss", 5, 1, 7, share=0.5), Fault("kill_syncer", 9)))
-    facts = facts_of(plan, CONFIG, "virtual")
+    facts = encode_plan(plan, CONFIG, "virtual")
     assert facts["faults"][1] == {"kind": "kill_syncer", "at_ns": 9}
-    assert plan_of(facts, CONFIG, "virtual").faults == numbered(plan).faults
+    assert decode_plan(facts, CONFIG, "virtual").faults == number_faults(plan).faults
 
 
 @pytest.mark.parametrize(
@@ -118,18 +118,18 @@ def test_faults_that_no_text_gives_stand_in_the_header_themselves() -> None:
 )
 def test_a_header_that_tells_no_plan_is_refused_in_a_line(facts: dict[str, Any]) -> None:
     with pytest.raises(ConfigError, match=r"plan of faults.*cannot be read"):
-        plan_of(facts, CONFIG, "real")
+        decode_plan(facts, CONFIG, "real")
 
 
 def test_injected_faults_are_done_and_the_rest_keep_their_times() -> None:
-    plan = numbered(FaultPlan((Fault("kill", SECOND, 0, SECOND), Fault("stall", 9 * SECOND, 1, SECOND))))
+    plan = number_faults(FaultPlan((Fault("kill", SECOND, 0, SECOND), Fault("stall", 9 * SECOND, 1, SECOND))))
     rest = rest_after(plan, [began(0.5), injections(plan.faults[0], 4, 1.5)], CONFIG, "real")
     assert (rest.injections, rest.to_come, rest.acting, rest.began_ns) == (4, [plan.faults[1]], [], SECOND // 2)
 
 
 def test_a_fault_that_repeats_has_the_times_that_are_left() -> None:
     fault = Fault("kill", 2 * SECOND, 0, SECOND, every_ns=4 * SECOND, times=4, at_merge=3)
-    plan = numbered(FaultPlan((fault,)))
+    plan = number_faults(FaultPlan((fault,)))
     records = [began(1.0), injections(plan.faults[0], 1, 3.0), injections(plan.faults[0], 2, 7.0, effect=False)]
     for clock, at_s in (("real", 10), ("virtual", 11)):
         (left,) = rest_after(plan, records, CONFIG, clock).to_come
@@ -139,7 +139,7 @@ def test_a_fault_that_repeats_has_the_times_that_are_left() -> None:
 
 
 def test_an_endlessly_repeating_fault_stays_pending() -> None:
-    plan = numbered(FaultPlan((Fault("kill", 0, 0, SECOND, every_ns=SECOND, times=0),)))
+    plan = number_faults(FaultPlan((Fault("kill", 0, 0, SECOND, every_ns=SECOND, times=0),)))
     records = [injections(plan.faults[0], number, number) for number in range(1, 6)]
     (left,) = rest_after(plan, records, CONFIG, "virtual").to_come
     assert (left.at_ns, left.times) == (6 * SECOND, 0)
@@ -149,7 +149,7 @@ def test_an_active_fault_resumes_with_its_random_draws() -> None:
     loss = Fault("loss", SECOND, 2, 0, share=0.5, seed=11)
     asked = Fault("cut", 2 * SECOND, 1, 5 * SECOND)
     over = Fault("delay", 2 * SECOND, 3, SECOND, delay_ns=5)
-    plan = numbered(FaultPlan((loss,)))
+    plan = number_faults(FaultPlan((loss,)))
     done = record(Kind.FAULT_ENDED, 3.0, **build_ended_columns(over, 3, 2 * SECOND, 3 * SECOND, "over"))
     gone = Fault("cut", 2 * SECOND, 0)
     records = [injections(plan.faults[0], 1, 1.0), injections(asked, 2, 2.0), injections(over, 3, 2.0), done]
@@ -161,7 +161,7 @@ def test_an_active_fault_resumes_with_its_random_draws() -> None:
 
 
 def test_a_learner_that_has_not_started_late_yet_is_waited_for() -> None:
-    plan = numbered(FaultPlan((Fault("late", 0, 1, 9 * SECOND), Fault("late", 0, 2, SECOND))))
+    plan = number_faults(FaultPlan((Fault("late", 0, 1, 9 * SECOND), Fault("late", 0, 2, SECOND))))
     records = [injections(plan.faults[0], 1, 0.0), injections(plan.faults[1], 2, 0.0)]
     records.append(record(Kind.PROCESS_STARTED, 1.0, peer=process_of(2)))
     rest = rest_after(plan, records, CONFIG, "real")
@@ -169,8 +169,8 @@ def test_a_learner_that_has_not_started_late_yet_is_waited_for() -> None:
 
 
 def test_without_its_plan_nothing_is_to_come_and_what_lasted_is_over() -> None:
-    plan = numbered(FaultPlan((Fault("cut", SECOND, 2), Fault("kill", 9 * SECOND, 0))))
-    rest = without(rest_after(plan, [injections(plan.faults[0], 1, 1.0)], CONFIG, "real"))
+    plan = number_faults(FaultPlan((Fault("cut", SECOND, 2), Fault("kill", 9 * SECOND, 0))))
+    rest = drop_remaining_faults(rest_after(plan, [injections(plan.faults[0], 1, 1.0)], CONFIG, "real"))
     assert not rest.to_come and [hand.fault.for_ns for hand in rest.acting] == [1]
 
 
@@ -184,7 +184,9 @@ def test_has_passed_compares_time_merge_and_round() -> None:
 
 
 def test_both_lines_say_what_there_is_and_nothing_where_there_is_nothing() -> None:
-    assert rest_line(rest_after(FaultPlan(), [], CONFIG, "real")) == "" and skipped_line([]) == ""
-    plan = numbered(FaultPlan((Fault("kill", 0, 0), Fault("kill", 0, 1))))
-    assert "2 to come" in rest_line(rest_after(plan, [], CONFIG, "real"))
-    assert skipped_line([f"kill of L{m} at 3 s" for m in range(6)]).endswith("kill of L3 at 3 s and 2 more")
+    assert (
+        describe_remaining_plan(rest_after(FaultPlan(), [], CONFIG, "real")) == "" and describe_skipped_faults([]) == ""
+    )
+    plan = number_faults(FaultPlan((Fault("kill", 0, 0), Fault("kill", 0, 1))))
+    assert "2 to come" in describe_remaining_plan(rest_after(plan, [], CONFIG, "real"))
+    assert describe_skipped_faults([f"kill of L{m} at 3 s" for m in range(6)]).endswith("kill of L3 at 3 s and 2 more")

@@ -331,7 +331,7 @@ def test_the_table_of_participation_gives_the_same_advice(name):
     values, faults, _, settings = CASES[name]
     # A learner under a fault is not expected, so here the bandwidth is the link's own.
     world = phased_world(even_config(SMALL | values))
-    world.network.times.bytes_per_s = lambda learner, direction: sum(f.bytes_per_s for f in faults if learner == 2)
+    world.network.durations.bytes_per_s = lambda learner, direction: sum(f.bytes_per_s for f in faults if learner == 2)
     report = participation.report(tables_of_world(finished(world)))
     assert report["remedy_settings"][next(iter(report["left_out"]))] == settings
 

@@ -72,7 +72,7 @@ def test_the_syncers_link_is_measured_where_no_setting_tells_it(quorum):
 @pytest.mark.slow
 def test_unequal_narrow_links_that_no_setting_tells_are_not_the_syncers():
     world = phased_world(even_config(SMALL | {"quorum": 3}))
-    world.network.times.bytes_per_s = lambda learner, direction: HALF * (0.5, 1, 1.5)[learner]
+    world.network.durations.bytes_per_s = lambda learner, direction: HALF * (0.5, 1, 1.5)[learner]
     assert causes(lost_work(tables_of_world(finished(world)))) == for_all("narrow_link")
 
 

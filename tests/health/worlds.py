@@ -17,7 +17,7 @@ from workbench.faults.kinds import Fault, FaultPlan
 from workbench.protocol.records import SYNCER
 from workbench.protocol.rules import NEWEST
 from workbench.virtual.backend import SymbolicBackend
-from workbench.virtual.network import ConfiguredDurations
+from workbench.virtual.durations import ConfiguredDurations
 from workbench.virtual.world import World
 
 MB = 10**6

@@ -10,7 +10,7 @@ from unittest.mock import ANY, MagicMock, Mock
 import pytest
 
 from workbench.config import RunConfig
-from workbench.replay.environment import _script_device_lines
+from workbench.replay.environment import _compare_script_device
 from workbench.training.devices import environment
 from workbench.training.script.start_warnings import start_warnings
 from workbench.utils.files import sync_to_disk
@@ -42,7 +42,7 @@ def test_each_chip_has_its_own_cpu_features(monkeypatch, tmp_path):
 )
 def test_a_replay_finds_mps_only_on_a_mac(monkeypatch, chip, device, differences):
     pretend_chip(monkeypatch, chip)
-    assert len(list(_script_device_lines({"device": device}, RunConfig()))) == differences
+    assert len(list(_compare_script_device({"device": device}, RunConfig()))) == differences
 
 
 @pytest.mark.parametrize(("accelerator", "device", "count"), [("cpu", "mps", 1), ("auto", "mps", 0), ("cpu", "cpu", 0)])

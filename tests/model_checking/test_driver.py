@@ -14,9 +14,9 @@ from workbench.protocol import actions as act
 from workbench.protocol import events as ev
 from workbench.protocol.messages import BULK, CONTROL, Fragment, Refused, Update
 from workbench.protocol.records import SUPERVISOR, SYNCER, Kind, Record, learner_of
+from workbench.protocol.settings import SECOND
 from workbench.virtual import lifecycle
 from workbench.virtual.backend import SymbolicBackend
-from workbench.virtual.network import SECOND
 from workbench.virtual.world import World
 
 SMALL = Small(quorum=2)
@@ -94,7 +94,7 @@ def in_virtual_time(listener: Listener, seed: int) -> list[Record]:
     config = dataclasses.replace(SMALL.config(), virtual=virtual, seed=seed)
     world = World(config, SymbolicBackend(2), observer=listener)
     # no two inputs at one instant: there the order of the event heap would decide
-    world.network.acting.begin(ActiveFault(1, Fault("delay", 0, 1, delay_ns=900_000)))
+    world.network.active_faults.begin(ActiveFault(1, Fault("delay", 0, 1, delay_ns=900_000)))
     world.at(int(KILLED_AT * SECOND), kill, (world, listener))
     world.run(until_ns=int(END * SECOND))
     return world.records

@@ -14,8 +14,8 @@ from workbench.protocol.syncer_status import MemberStatus, SyncerStatus
 from workbench.supervisor.status import RunStatus
 from workbench.tape import open_tape
 from workbench.tape.store import to_records
-from workbench.virtual.fuzz.fuzzer import build, play
-from workbench.virtual.fuzz.random_schedules import draw
+from workbench.virtual.fuzz.fuzzer import build_world, run_world
+from workbench.virtual.fuzz.random_schedules import draw_schedule
 
 ROOT = Path(__file__).parents[2]
 OWN_TYPES = {
@@ -34,9 +34,9 @@ def detail_mismatches(records):
 
 @pytest.fixture(scope="module", params=[1, 2])
 def world(request):
-    schedule = draw(request.param)
-    world, _ = build(schedule)
-    assert not play(world, schedule)
+    schedule = draw_schedule(request.param)
+    world, _ = build_world(schedule)
+    assert not run_world(world, schedule)
     return world
 
 

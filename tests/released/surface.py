@@ -372,7 +372,7 @@ def main_of_release(runs: Path) -> None:
     """Write down the surface of the release that is imported, with the help of its stored runs."""
     from workbench.config.validate import CHOICES, RANGES  # of the release alone
     from workbench.faults.kinds import FAULT_KINDS
-    from workbench.faults.scenario import keys_of
+    from workbench.faults.tables import list_parameter_keys
 
     defaults = settings_of(wb.RunConfig())
     values: dict[str, Any] = {key: list(words) for key, words in CHOICES.items()}
@@ -384,7 +384,7 @@ def main_of_release(runs: Path) -> None:
         if beside is None:
             raise SystemExit(f"{key} = {value} is refused beside all that is tried")
         allowed.append([key, value, beside])
-    faults = {kind: list(keys_of(kind)) for kind in FAULT_KINDS}
+    faults = {kind: list(list_parameter_keys(kind)) for kind in FAULT_KINDS}
     os.chdir(runs)
     with tempfile.TemporaryDirectory() as scratch:
         surface = {

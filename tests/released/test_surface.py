@@ -29,7 +29,7 @@ def injected(runs: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str, 
     with pytest.MonkeyPatch.context() as patch:
         patch.chdir(runs)
         # A tape numbers its words in order of first use, so the run must go as in the release.
-        patch.setattr(training_run, "plan_clock", lambda facts, clock: clock)
+        patch.setattr(training_run, "read_plan_clock", lambda facts, clock: clock)
         patch.setattr(syncer.new_state, "__defaults__", (rules.FAR_PACE,))
         return surface.run_with_faults(OLD["faults"], tmp_path_factory.mktemp("struck") / "run")
 

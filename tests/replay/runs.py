@@ -20,7 +20,7 @@ from workbench.replay.program import read_programs
 from workbench.replay.report import ReplayReport, build_report
 from workbench.tape import Input, JournalWriter, Recorder, open_tape
 from workbench.training.program import TrainingProgram, run_header
-from workbench.virtual.fuzz.fuzzer import release_again
+from workbench.virtual.fuzz.fuzzer import release_periodically
 from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.lifecycle import lose_everything, resume_run
 from workbench.virtual.world import World
@@ -126,7 +126,7 @@ def live(
         world.now += int(down_s * SECOND)
         resume_run(world, -1 if back else None)
     if release_every_ns:
-        world.at(release_every_ns, release_again, (world, release_every_ns))
+        world.at(release_every_ns, release_periodically, (world, release_every_ns))
     world.run(until_ns=600 * SECOND)
     assert world.finished in REACHED, (world.finished, world.failed, world.now)
     return Live(config, program, plan, log, numbers.digest(), numbers.current)

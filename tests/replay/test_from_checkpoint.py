@@ -18,7 +18,7 @@ from workbench.algorithms.digest import digest
 from workbench.cli.main import main
 from workbench.config import load
 from workbench.protocol.records import Kind
-from workbench.replay.checkpoint_start import programs_from
+from workbench.replay.checkpoint_start import read_programs_from_checkpoint
 from workbench.replay.exact import open_for_replay
 from workbench.replay.extent import Extents
 from workbench.replay.stored_checkpoints import StoredCheckpoints
@@ -45,7 +45,10 @@ def check_every_checkpoint(run: Path) -> list[int]:
 def test_late_merges_with_error_feedback_and_a_kill_replay_from_every_checkpoint(late_run):
     tape, config, _ = open_for_replay(late_run, False, None)
     stored = StoredCheckpoints(tape)
-    starts = [programs_from(tape, config, stored, checkpoint).start for checkpoint in stored.on_disk()[1:]]
+    starts = [
+        read_programs_from_checkpoint(tape, config, stored, checkpoint).start
+        for checkpoint in stored.list_on_disk()[1:]
+    ]
     assert any(start.in_flight and start.bases for start in starts), "a late contribution crosses a cut"
     assert check_every_checkpoint(late_run) == [1, 2, 3]
 

@@ -22,7 +22,7 @@ from workbench.replay.program import ProgramStep
 from workbench.replay.report import ReplayDiffers
 from workbench.tape import loss_gain_file
 from workbench.training.tensors.initial_weights import initial_weights
-from workbench.views.figure_style import rendered
+from workbench.views.figure_style import render_bokeh
 
 POISON = Fault("flip", 2 * SECOND, learner=1)
 FAR = Fault("delay", SECOND, learner=2, for_ns=100 * SECOND, delay_ns=SECOND // 4)
@@ -344,10 +344,10 @@ def test_stale_work_is_compared_with_the_fresh_work_of_its_own_merges(runs):
     assert sampled.min().tolist() == [0, 0, 0] and (sampled.max() > 0).all()
 
     assert wb.open_tape(runs["mean"][1]).wb.loss_gain_by_staleness().sizes == {"staleness": 0}
-    assert rendered(wb.views.loss_gain(runs["mean"][1]))
+    assert render_bokeh(wb.views.loss_gain(runs["mean"][1]))
     figure = wb.views.loss_gain(worth_of(folder))
     assert figure.Scatter.I.array()[0] == pytest.approx([1, pairs.mean(), len(pairs)])
     assert figure.Rectangles.I.array()[0, [1, 3]] == pytest.approx(interval)
-    assert rendered(figure)
+    assert render_bokeh(figure)
     with pytest.raises(wb.ConfigError, match="loss=True"):
         wb.views.loss_gain(wb.open_tape(folder).wb.usefulness())

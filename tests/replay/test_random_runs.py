@@ -11,7 +11,7 @@ from tests.replay.runs import SECOND, config_of, live, replayed
 from workbench.config import VirtualConfig
 from workbench.replay.machines import Rerun
 from workbench.virtual.fuzz import random_schedules
-from workbench.virtual.fuzz.random_schedules import draw
+from workbench.virtual.fuzz.random_schedules import draw_schedule
 
 RUNS = 16
 ROUNDS = 10
@@ -22,7 +22,7 @@ SHARE = ROUNDS / random_schedules.ROUNDS
 @pytest.mark.slow_except("1", "2")
 @pytest.mark.parametrize("seed", range(RUNS))
 def test_a_random_run_replays_in_journal_order_and_in_another(seed: int, corpus_path: Path) -> None:
-    schedule = draw(seed)
+    schedule = draw_schedule(seed)
     virtual = VirtualConfig(**{**schedule.virtual, "slow": tuple(schedule.virtual["slow"])})
     config = config_of(corpus_path, **{**schedule.config, "rounds": ROUNDS, "seed": seed, "virtual": virtual})
     faults = [replace(fault, at_ns=int(fault.at_ns * SHARE)) for fault in schedule.faults]

@@ -14,7 +14,7 @@ from workbench.analysis.compare.standings import report_comparison
 from workbench.analysis.reach_costs import TokenCurve
 from workbench.sweeps.verdicts import findings, verdicts
 from workbench.views.figure_style import FigureStyle
-from workbench.views.run_sets import differences_of_runs, paired_differences
+from workbench.views.run_sets import draw_paired_differences, paired_differences
 
 SEEDS = np.array([2.5, 1.7, 2.1, 1.6, 2.2])
 NOISE = np.array([1, -1, 2, -2, 0]) / 1000
@@ -89,7 +89,7 @@ def test_a_failed_value_is_not_among_the_leading():
 def test_the_figure_has_the_intervals_of_the_text():
     parts = [windows(SEEDS + 0.028 - scale * NOISE, SEEDS, SEEDS + 0.001 + NOISE) for scale in (1, 3)]
     runs = xr.concat(parts, "learners").assign_coords(learners=[2, 4])
-    figure = differences_of_runs(runs, "val_loss", "grace_s", FigureStyle.of(None, None, "light"))
+    figure = draw_paired_differences(runs, "val_loss", "grace_s", FigureStyle.of(None, None, "light"))
     (bars,) = (layer for layer in figure if type(layer) is hv.ErrorBars)
     answers = [answer for answer in verdicts(runs) if answer.key == "grace_s"]
     expected = sorted((answer.between[1], -answer.difference, answer.high - answer.difference) for answer in answers)
@@ -102,7 +102,7 @@ def test_the_figure_has_no_difference_where_the_text_has_none():
     runs["validation_set"] = runs["grace_s"].astype(str).broadcast_like(runs["val_loss"])
     differences, _ = paired_differences(runs, "val_loss", "grace_s")
     assert differences["val_loss"].count("seed").values.tolist() == [0, 5, 0]
-    hv.render(differences_of_runs(runs, "val_loss", "grace_s", FigureStyle.of(None, None, "light")))
+    hv.render(draw_paired_differences(runs, "val_loss", "grace_s", FigureStyle.of(None, None, "light")))
 
 
 def halving(every, evaluations=11):

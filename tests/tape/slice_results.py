@@ -12,7 +12,7 @@ from workbench.dashboard.replay.recording import STEPS, Recording
 from workbench.dashboard.replay.result import interesting_event
 from workbench.dashboard.urls import SHOWN
 from workbench.views.timeline import merge_window, timeline_data
-from workbench.views.timeline.explanation import cone_of
+from workbench.views.timeline.explanation import build_cone
 from workbench.views.timeline.tracks import merge_facts
 
 
@@ -53,7 +53,7 @@ def _at_cursor(recording: Recording, event: int) -> dict[str, Any]:
         "moment": details.moment.to_dict(),
         "details": (details.rows, details.counts, details.arrows, details.mark),
         "record": repr(recording.record(event)),
-        "cone": cone_of(tape, event),
+        "cone": build_cone(tape, event),
         "cut": tape.wb.cut(time_ns=int(recording.column("time_ns")[event])).lengths,
         "at time": recording.at_time(time_s),
         "steps": [recording.step(event, by, forward, 0) for by in (*STEPS, "lane") for forward in (False, True)],

@@ -24,7 +24,7 @@ from workbench.tape.slices import events as sliced_events
 from workbench.tape.slices.extents import EXTENTS, Extent
 from workbench.tape.slices.tape import sliced
 from workbench.virtual.fuzz import fuzzer
-from workbench.virtual.fuzz.random_schedules import draw
+from workbench.virtual.fuzz.random_schedules import draw_schedule
 from workbench.virtual.world import World
 
 ROOT = Path(__file__).parents[2]
@@ -40,8 +40,8 @@ def use_tiny_slices(monkeypatch: pytest.MonkeyPatch, rows: int = SLICE_ROWS) -> 
 
 
 def rolled_back_run(folder: Path) -> xr.DataTree:
-    schedule = draw(ROLLED_BACK_SEED)
-    world, _ = fuzzer.build(schedule)
+    schedule = draw_schedule(ROLLED_BACK_SEED)
+    world, _ = fuzzer.build_world(schedule)
     world.run(until_ns=120 * 10**9, until=lambda world: len(world.records) > 5000)
     tape = taped(folder, world.records, schedule.run_config(), manifest={})
     assert tape["merges"]["epoch"].values.any()
@@ -109,9 +109,9 @@ class MachineVersions:
 
 def assert_versions_are_those_of_the_machines(seed: int, folder: Path) -> int:
     """Return the number of learners that were compared shortly after a return to a checkpoint."""
-    schedule = draw(seed)
+    schedule = draw_schedule(seed)
     machines = MachineVersions()
-    world, _ = fuzzer.build(schedule)
+    world, _ = fuzzer.build_world(schedule)
     world.observer = machines
     world.run(until_ns=120 * 10**9, until=lambda world: len(world.records) > 5000)
     tape = taped(folder, world.records, schedule.run_config(), manifest={})

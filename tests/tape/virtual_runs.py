@@ -17,7 +17,7 @@ from workbench.protocol.syncer.state import SyncerState
 from workbench.tape import JournalWriter, Recorder, open_tape
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.fuzz import fuzzer
-from workbench.virtual.fuzz.random_schedules import draw
+from workbench.virtual.fuzz.random_schedules import draw_schedule
 from workbench.virtual.world import World
 
 LIMIT_NS = 120 * 10**9
@@ -91,7 +91,7 @@ class Taped(NamedTuple):
 
 def taped(seed: int, folder: Path, every: int = 25) -> Taped:
     """The run of a seed of the explorer, to its end or its time limit, laid onto a tape."""
-    schedule = draw(seed, without=("more", "recovery", "stale"))  # no peer states, checkpoints or resumes
+    schedule = draw_schedule(seed, without=("more", "recovery", "stale"))  # no peer states, checkpoints or resumes
     config = schedule.run_config()
     looks = Looks(every)
     world = World(
@@ -103,7 +103,7 @@ def taped(seed: int, folder: Path, every: int = 25) -> Taped:
     for change in schedule.changes:
         world.at(change.at_ns, world.ask, (SettingsRequested(dict(change.values), "test"),))
     if schedule.release_every_ns:
-        world.at(schedule.release_every_ns, fuzzer.release_again, (world, schedule.release_every_ns))
+        world.at(schedule.release_every_ns, fuzzer.release_periodically, (world, schedule.release_every_ns))
     world.run(until_ns=LIMIT_NS)
     looks.look(world)
     folder.mkdir(parents=True)

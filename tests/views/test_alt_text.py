@@ -16,7 +16,7 @@ from workbench.views.alt_text import ROWS_MAX, caption, figure_table_html
 
 @pytest.mark.parametrize("name", sorted(views.FIGURES))
 def test_every_figure_has_a_sentence_and_a_table(name: str) -> None:
-    table = figure_table_html(figure_style.rendered(getattr(views, name)(faulty())))
+    table = figure_table_html(figure_style.render_bokeh(getattr(views, name)(faulty())))
     assert caption(name).endswith((".", ";", ":")) and len(caption(name)) > 20
     assert "<td>" in table and "no table" not in table
 

@@ -23,7 +23,7 @@ from workbench.replay.what_if.result import WhatIf
 from workbench.tape.run_folder import OUTCOME_FILE, create_run_folder
 from workbench.views import markup
 from workbench.views.run_card import run_card, status_parts
-from workbench.views.status import COLOURS, STATES, state_of
+from workbench.views.status import COLOURS, STATES, name_state
 
 EVIL = "<script>alert('x')</script>"
 GOING = {"state": "running", "number": 1, "connected": True, "healed": True, "counts": True, "step": 120, "loss": 3.25}
@@ -97,7 +97,7 @@ def test_a_run_that_starts_and_one_that_is_over_have_a_card_too(tmp_path: Path) 
 
 def test_every_state_has_a_sign_and_a_colour() -> None:
     assert STATES.keys() == COLOURS.keys()
-    assert state_of({"label": "L0", **GOING, "acting": ["cut_up"]}) == "partitioned"
+    assert name_state({"label": "L0", **GOING, "acting": ["cut_up"]}) == "partitioned"
 
 
 def test_a_tape_has_a_text_and_a_card(tmp_path: Path) -> None:

@@ -28,7 +28,7 @@ from workbench.protocol.records import Kind
 from workbench.tape import open_tape
 from workbench.views.figure_style import AxisSpec, FigureStyle, _place_band_labels
 from workbench.views.palette import LIGHT, THEMES
-from workbench.views.sources import EventBand, bands, span_s
+from workbench.views.sources import EventBand, find_span_s, read_fault_bands
 
 FIGURES = sorted(views.FIGURES)
 FROM_DATASETS = {
@@ -138,11 +138,17 @@ def test_a_hundred_thousand_steps_stay_few_points(name: str) -> None:
 
 
 def test_faults_stand_behind_and_are_named() -> None:
-    assert [band.name for band in bands(faulty())] == ["kill L1", "nan L0", "kill syncer", "stall L2", "slow L0"]
+    assert [band.name for band in read_fault_bands(faulty())] == [
+        "kill L1",
+        "nan L0",
+        "kill syncer",
+        "stall L2",
+        "slow L0",
+    ]
     made = views.behind(faulty())
     spans = made.traverse(lambda element: element, [hv.VSpans])[0]
     assert made.traverse(lambda element: element)[1] is spans  # the first layer: behind all others
-    assert list(spans["fault"]) == [band.name for band in bands(faulty())]
+    assert list(spans["fault"]) == [band.name for band in read_fault_bands(faulty())]
     labels = [item.text for item in drawn(made).center if type(item).__name__ == "Label"]
     assert labels == list(spans["fault"])
 
@@ -151,7 +157,7 @@ def test_times_count_from_the_start_of_rounds() -> None:
     figure = drawn(views.loss(faulty(), x="time_s"))
     assert figure.xaxis[0].axis_label == "training time [s]"
     assert figure.yaxis[0].axis_label == "validation loss [nats per byte]"
-    whole = span_s(faulty())
+    whole = find_span_s(faulty())
     assert whole is not None and figure.x_range.end >= whole[1], "to the end, though the last loss was before"
 
 
@@ -252,7 +258,7 @@ def test_a_page_asks_for_nothing_outside_and_escapes_its_texts(tmp_path: Path) -
 def test_a_figure_that_nobody_holds_is_gone() -> None:
     from workbench.views import figure_style
 
-    left = weakref.ref(figure_style.rendered(views.norms(faulty())))
+    left = weakref.ref(figure_style.render_bokeh(views.norms(faulty())))
     gc.collect()
     assert left() is None
 

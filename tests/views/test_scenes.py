@@ -11,7 +11,7 @@ import workbench as wb
 from workbench.analysis.reports import overview
 from workbench.dashboard.folders import DEMO
 from workbench.views.sharing.scenes import SCENES, read_scenes
-from workbench.views.timeline.effects import stored_effects
+from workbench.views.timeline.effects import read_effect_tracks
 
 
 @pytest.fixture(scope="module")
@@ -36,7 +36,7 @@ def test_the_scenes_show_the_demo_tape(tape, scenes):
         assert start_s <= scene["cursor_s"] <= end_s and 3 < (end_s - start_s) / scene["speed"] < 20
     assert [len(scene["what_ifs"]) for scene in scenes.values()] == [0, 0, 1, 1, 1]
     assert [len(scene["data"]["effects"]) for scene in scenes.values()] == [0, 1, 1, 1, 1]
-    assert scenes["Kill"]["data"]["effects"][0] in stored_effects(tape), "run data/make_scenes.py"
+    assert scenes["Kill"]["data"]["effects"][0] in read_effect_tracks(tape), "run data/make_scenes.py"
 
 
 def test_the_numbers_agree_with_the_analyses_of_the_tape(tape, scenes):

@@ -8,18 +8,18 @@ from hypothesis import strategies as st
 from tests.views.runs import faulty
 from workbench import views
 from workbench.config import ConfigError
-from workbench.views.lines import smoothed
+from workbench.views.lines import compute_moving_average
 
 
 @given(st.floats(-1e6, 1e6), st.integers(1, 50), st.floats(0.0, 0.99))
 def test_a_series_of_equal_values_stays_as_it_is(value: float, count: int, smooth: float) -> None:
-    assert (smoothed(np.full(count, value), smooth) == value).all()
+    assert (compute_moving_average(np.full(count, value), smooth) == value).all()
 
 
 @given(st.lists(st.floats(-1e6, 1e6), min_size=1, max_size=50), st.floats(0, 0.999))
 @example([5.304401397705078, 5.2], 0.9)
 def test_the_average_begins_at_the_first_value_and_stays_within_the_values(values: list[float], smooth: float) -> None:
-    means = smoothed(np.array(values), smooth)
+    means = compute_moving_average(np.array(values), smooth)
     assert means[0] == values[0]
     assert min(values) <= means.min() and means.max() <= max(values)
 
@@ -28,7 +28,7 @@ def test_every_value_has_the_weight_that_the_formula_gives() -> None:
     values = np.array([3.0, np.nan, 1.0, 4.0, 1.0, 5.0])
     smooth = 0.7
     finite = np.isfinite(values)
-    for n, mean in enumerate(smoothed(values, smooth).tolist()):
+    for n, mean in enumerate(compute_moving_average(values, smooth).tolist()):
         kept = values[: n + 1][finite[: n + 1]]
         weights = smooth ** np.arange(len(kept) - 1, -1, -1.0)
         assert mean == pytest.approx((weights * kept).sum() / weights.sum())

@@ -17,8 +17,8 @@ from workbench.config import ConfigError
 from workbench.views.animation import FRAMES_MAX, GridAnimation, svg_text
 from workbench.views.learner_grid import GridFrame, grid_images, grid_svg
 from workbench.views.palette import DARK, LIGHT
-from workbench.views.sources import bands, span_s
-from workbench.views.status import COLOURS, STATES, cell, then_cells
+from workbench.views.sources import find_span_s, read_fault_bands
+from workbench.views.status import COLOURS, STATES, make_cell, make_recorded_cells
 
 NAMES = {"s": "http://www.w3.org/2000/svg"}
 
@@ -40,7 +40,7 @@ def test_a_title_stays_text() -> None:
 
 def test_every_state_is_drawn_with_its_sign_and_colour() -> None:
     """A sign that the font lacks would raise a warning."""
-    cells = [cell(f"L{n}", state, n, 0.0, 1.0, []) for n, state in enumerate(STATES)]
+    cells = [make_cell(f"L{n}", state, n, 0.0, 1.0, []) for n, state in enumerate(STATES)]
     few, every = grid_images([GridFrame("", cells[:1]), GridFrame("", cells)], LIGHT, 640)
     assert few.size == every.size
     for image, states in ((few, ["training"]), (every, STATES)):
@@ -54,7 +54,7 @@ def test_the_grid_says_what_the_cells_of_the_pages_say(tape: xr.DataTree, theme:
     shown = texts(svg_text(tape, "grid", end_s=4.0, theme=theme))
     film = GridAnimation(tape, end_s=4.0, theme=theme)
     event = int(np.searchsorted(film._reached_s, 4.0, "right")) - 1
-    cells = then_cells(tape.wb.at(event))
+    cells = make_recorded_cells(tape.wb.at(event))
     assert len(cells) == len(tape.wb.learners)
     for learner in cells:
         assert {learner["label"], learner["word"], learner["numbers"]} <= set(shown)
@@ -62,7 +62,7 @@ def test_the_grid_says_what_the_cells_of_the_pages_say(tape: xr.DataTree, theme:
 
 
 def test_a_gif_has_its_duration_and_its_captions_change(tape: xr.DataTree, tmp_path: Path) -> None:
-    _, whole_s = span_s(tape) or (0.0, 0.0)
+    _, whole_s = find_span_s(tape) or (0.0, 0.0)
     path = views.gif(tape, tmp_path / "grid.gif", end_s=whole_s, speed=whole_s / 2, per_second=10)
     with Image.open(path) as film:
         lengths = []
@@ -80,7 +80,7 @@ def test_lanes_name_their_processes_and_the_faults_in_their_time(tape: xr.DataTr
     labels = ElementTree.parse(path).iterfind(".//s:text[@y]", NAMES)
     from_the_top = [label.text for label in sorted(labels, key=lambda label: float(label.attrib["y"]))]
     assert [name for name in from_the_top if name in ("syncer", "L0", "L1", "L2")] == ["syncer", "L1", "L0"]
-    faults = {band.name.rpartition(" ")[0] for band in bands(tape) if band.name.endswith(("L0", "L1"))}
+    faults = {band.name.rpartition(" ")[0] for band in read_fault_bands(tape) if band.name.endswith(("L0", "L1"))}
     assert faults and {*faults, "step"} <= set(from_the_top)
     assert faults.isdisjoint(texts(svg_text(tape, start_s=-2.0, end_s=-1.0)))
 

@@ -15,7 +15,7 @@ from workbench.analysis import reports
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault
 from workbench.protocol.rules import NEWEST
-from workbench.views.run_heading import heading_of, imported_heading
+from workbench.views.run_heading import build_heading, imported_heading
 from workbench.views.timeline import merge_window, timeline_data, timeline_html, what_if_line
 
 
@@ -121,13 +121,16 @@ def test_text_cannot_end_the_element_of_the_data(tape, whole):
 
 
 def test_the_heading_has_the_figures_of_the_summary(tape, tmp_path):
-    heading = heading_of(reports.overview(tape))
+    heading = build_heading(reports.overview(tape))
     summary = tape.wb.summary()
     expected = [summary["val_loss_last"], 100 * summary["goodput"], 100 * summary["merged_share"]]
     assert [float(figure.value.rstrip(" %")) for figure in heading.figures] == pytest.approx(expected, rel=1e-3)
     assert (heading.state, heading.tone) == ("finished", "") and "86 merges" in heading.sentence
     early = taped(tmp_path / "run", simulated()[:30])
-    assert [heading_of(reports.overview(early, written=written)).tone for written in (False, True)] == ["bad", "live"]
+    assert [build_heading(reports.overview(early, written=written)).tone for written in (False, True)] == [
+        "bad",
+        "live",
+    ]
 
 
 def test_an_import_without_syncs_has_its_losses_and_nothing_that_its_log_cannot_tell(tmp_path):

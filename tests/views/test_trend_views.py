@@ -17,7 +17,7 @@ from workbench.dashboard.study.finding import find_studies
 from workbench.dashboard.study.page import StudyView
 from workbench.dashboard.urls import STUDY, PageAddress
 from workbench.errors import ConfigError
-from workbench.views.figure_style import rendered
+from workbench.views.figure_style import render_bokeh
 from workbench.views.run_sets import paired_differences
 from workbench.views.static import svg_text
 from workbench.views.trends import CAPTION
@@ -48,7 +48,7 @@ def test_a_failed_point_breaks_the_band_and_is_marked(runs, failed, bands):
     figure = wb.views.trend(runs)
     assert len(list_layers(figure, hv.Area)) == bands
     assert list_layers(figure, hv.Scatter)[-1].dimension_values(0).tolist() == failed
-    assert rendered(figure) and svg_text(figure)
+    assert render_bokeh(figure) and svg_text(figure)
 
 
 def test_two_points_are_drawn_as_a_map(runs):

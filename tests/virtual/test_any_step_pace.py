@@ -16,7 +16,7 @@ from workbench.protocol.settings import SECOND
 from workbench.run_plan import plan_run
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.fuzz import fuzzer
-from workbench.virtual.fuzz.random_schedules import draw
+from workbench.virtual.fuzz.random_schedules import draw_schedule
 from workbench.virtual.world import World
 
 PERIOD = 24
@@ -63,10 +63,10 @@ def test_the_schedule_follows_the_fastest_learner_through_failures():
 @pytest.mark.timeout(3600)
 def test_no_invariant_breaks(seeds):
     for seed in seeds:
-        schedule = draw(seed)
+        schedule = draw_schedule(seed)
         config = schedule.config | {"pace": "any_step", "lead": None, "fold_at": "receipt", "dynamic_steps": False}
         config["fragments"] = config["period"]
-        assert fuzzer.run(msgspec.structs.replace(schedule, config=config)).failure == "", seed
+        assert fuzzer.run_schedule(msgspec.structs.replace(schedule, config=config)).failure == "", seed
 
 
 @pytest.mark.parametrize("setting", [{"lead": 1}, {"fold_at": "due"}, {"fragments": 4}])

@@ -63,7 +63,7 @@ def adopted_checkpoints(records):
 @pytest.mark.parametrize("rules", [NEWEST, HEALTHY_WORK])
 def test_a_learner_that_reads_a_large_checkpoint_gets_the_model_once(rules):
     world = stopped(small_world(rules=rules), 20.5)
-    world.times.adopt_ns = lambda learner, number, source: 20 * SECOND if source == "snapshot" else SECOND
+    world.durations.adopt_ns = lambda learner, number, source: 20 * SECOND if source == "snapshot" else SECOND
     records = resumed(world)
     adopted_ns = min(r.time_ns for r in records if r.kind == Kind.STATE_ADOPTED and r.reason == "snapshot")
     updates = sum(r.kind == Kind.UPDATE_SENT and r.time_ns < adopted_ns for r in records)

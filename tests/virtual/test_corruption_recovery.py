@@ -80,9 +80,9 @@ def unsound_steps(records: list[Record], learner: int) -> list[str]:
 def run(seed: int) -> World:
     """Run a schedule under all invariants: one of them is that nobody trains on another's bad numbers."""
     schedule = drawn(seed)
-    world, _ = fuzzer.build(schedule)
-    world.run(until_ns=fuzzer.last_ns(schedule) + 60 * SECOND)
-    assert world.finished == "rounds", fuzzer.stuck(world)
+    world, _ = fuzzer.build_world(schedule)
+    world.run(until_ns=fuzzer.find_last_event_ns(schedule) + 60 * SECOND)
+    assert world.finished == "rounds", fuzzer.describe_stuck_run(world)
     return world
 
 
@@ -101,7 +101,7 @@ def test_every_learner_is_sound_again_and_none_infects_another(chunk: int) -> No
 def test_a_learner_that_poisons_for_long_comes_back_by_itself() -> None:
     config = {"learners": 3, "rounds": 120, "period": 2, "fragments": 2, "overlap": 0, "lead": None, "quorum": 2}
     fault = Fault("nan", SECOND, 1, count=5)
-    world, _ = fuzzer.build(Schedule(1, config, {"step_s": 0.1, "start_s": 0.05}, (fault,)))
+    world, _ = fuzzer.build_world(Schedule(1, config, {"step_s": 0.1, "start_s": 0.05}, (fault,)))
     world.run(until_ns=60 * SECOND)
     asked = [
         (r.detail["values"]["quarantined"], r.detail["who"]) for r in world.records if r.kind == Kind.SETTING_CHANGED

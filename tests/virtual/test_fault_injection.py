@@ -68,7 +68,7 @@ def test_healing_ends_what_lasts_and_nothing_of_others() -> None:
     finished(world)
     assert ends(world) == [("cut", "healed"), ("slow", "healed")]
     assert all(r.detail["until_ns"] == FOREVER_NS for r in injections(world))
-    assert world.network.acting.is_cut(2) and not world.network.acting.is_cut(1)
+    assert world.network.active_faults.is_cut(2) and not world.network.active_faults.is_cut(1)
 
 
 def test_a_slow_down_goes_with_the_learner_and_not_with_its_process() -> None:

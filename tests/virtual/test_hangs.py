@@ -8,7 +8,7 @@ import pytest
 
 from tests.virtual.worlds import MS, SECOND, config_of, contributors, finished, of_kind, world_of
 from workbench.faults.kinds import NO_FAULTS, PROCESS_ENDED, Fault
-from workbench.faults.plan import FaultHistory, rest_of
+from workbench.faults.plan import FaultHistory, find_remaining_plan
 from workbench.protocol.records import Kind, Record, process_of
 from workbench.protocol.syncer.status import StatusTracker
 from workbench.protocol.syncer_status import SyncerStatus
@@ -143,7 +143,7 @@ def test_a_run_that_is_resumed_from_its_journal_records_the_end_of_a_hang() -> N
     history = FaultHistory()
     history.note(lost.records)
     world = World(lost.config, lost.arithmetic, history=lost.records)
-    lifecycle.resume_run(world, rest=rest_of(NO_FAULTS, history, lost.config, "virtual"))
+    lifecycle.resume_run(world, rest=find_remaining_plan(NO_FAULTS, history, lost.config, "virtual"))
     assert ends_of_hangs(finished(world)) == [PROCESS_ENDED]
     assert 1 in contributors(world)[-1]
 
@@ -190,11 +190,11 @@ SCHEDULE = Schedule(
 
 
 def test_the_fuzzer_notices_a_hang_that_outlasts_its_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert fuzzer.run(SCHEDULE).failure == ""
+    assert fuzzer.run_schedule(SCHEDULE).failure == ""
     monkeypatch.setattr(hung_steps, "compute_limit_s", lambda *arguments, is_first: LIMIT_S - 1)
-    assert fuzzer.run(SCHEDULE).failure.startswith("InvariantBroken: 22")
+    assert fuzzer.run_schedule(SCHEDULE).failure.startswith("InvariantBroken: 22")
 
 
 def test_the_fuzzer_notices_a_hang_that_passes_to_the_next_process(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("workbench.faults.injector.FaultInjector.end_hangs", lambda injector, learner: None)
-    assert fuzzer.run(SCHEDULE).failure.startswith("InvariantBroken: 21")
+    assert fuzzer.run_schedule(SCHEDULE).failure.startswith("InvariantBroken: 21")

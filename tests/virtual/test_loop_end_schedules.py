@@ -6,7 +6,7 @@ import pytest
 from workbench.config import ScriptConfig
 from workbench.protocol.records import LOOP_END
 from workbench.virtual.fuzz import fuzzer
-from workbench.virtual.fuzz.random_schedules import Schedule, draw
+from workbench.virtual.fuzz.random_schedules import Schedule, draw_schedule
 
 
 def end_loops(seed, monkeypatch):
@@ -27,9 +27,9 @@ def end_loops(seed, monkeypatch):
 @pytest.mark.parametrize("seed", [*range(12), 163])
 def test_no_round_waits_for_a_step_that_will_not_come(seed, monkeypatch):
     end_loops(seed, monkeypatch)
-    schedule = draw(seed, without=["spoilt"])  # no fault can act on a script's gradients
+    schedule = draw_schedule(seed, without=["spoilt"])  # no fault can act on a script's gradients
     config = schedule.config | {"script": ScriptConfig(command=("python",))}
-    assert not fuzzer.run(msgspec.structs.replace(schedule, config=config)).failure
+    assert not fuzzer.run_schedule(msgspec.structs.replace(schedule, config=config)).failure
 
 
 @pytest.mark.parametrize("quorum", [3, 4])
@@ -39,6 +39,6 @@ def test_work_that_is_too_little_for_the_merge_rule_does_not_keep_the_run_going(
     config = {"learners": 4, "rounds": 400, "period": 2, "fragments": 2, "overlap": 1, "lead": None, "pace": pace}
     config |= {"merge": "median", "quorum": quorum, "script": ScriptConfig(command=("python",))}
     schedule = Schedule(4, config, {"step_s": 0.1, "slow": [1.0, 1.3, 1.7, 2.0]}, faults=())
-    world, _ = fuzzer.build(schedule)
-    assert not fuzzer.play(world, schedule)
+    world, _ = fuzzer.build_world(schedule)
+    assert not fuzzer.run_world(world, schedule)
     assert world.finished == "script"

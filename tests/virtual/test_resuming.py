@@ -16,7 +16,7 @@ from workbench.analysis.run_summary import facts
 from workbench.analysis.tables import tables_of_records
 from workbench.config import ConfigError
 from workbench.faults.kinds import NO_FAULTS, Fault, FaultPlan
-from workbench.faults.plan import facts_of, skipped_line
+from workbench.faults.plan import describe_skipped_faults, encode_plan
 from workbench.protocol.records import Kind
 from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
@@ -327,12 +327,12 @@ def test_faults_due_during_downtime_are_skipped_and_reported(lost: Path) -> None
     run = lost
     stored = resumable(run)
     due = FaultPlan((Fault("kill", 0, 1, 300 * MS, at_merge=stored.merges), Fault("kill", 0, 2, 300 * MS, at_merge=40)))
-    rewrite_header(run, faults=facts_of(due, stored.config, "virtual"))
+    rewrite_header(run, faults=encode_plan(due, stored.config, "virtual"))
     skipped: list[str] = []
     resume_virtual(run, say=skipped.append)
     assert check(run) == [0]
     assert injections(run) == [(1, "kill", False), (2, "kill", True)]
-    assert skipped_line([f"kill of L1 at merge {stored.merges}"]) in skipped
+    assert describe_skipped_faults([f"kill of L1 at merge {stored.merges}"]) in skipped
 
 
 def spoils(v: Any, w: Any, state: Any) -> Any:

@@ -16,7 +16,7 @@ from workbench.faults.kinds import Fault, FaultPlan
 from workbench.protocol.records import Kind, learner_of, process_of
 from workbench.protocol.rules import DIRECT_STATES, NEWEST
 from workbench.training.checkpoints.states import from_bytes
-from workbench.views.incident_text import recovered
+from workbench.views.incident_text import describe_recovery
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.durations import ConfiguredDurations
 from workbench.virtual.jax_backend import JaxBackend
@@ -108,7 +108,11 @@ def test_a_run_of_earlier_rules_keeps_the_relay():
 
 def test_the_overview_names_either_route_if_the_tape_does():
     row = {"time_s": 9.0, "learner": 1, "source": "peer", "donor": "L0", "snapshot": None, "took_s": 1.0, "bytes": 9}
-    lines = {recovered(row), recovered({**row, "route": "direct"}), recovered({**row, "route": "relay"})}
+    lines = {
+        describe_recovery(row),
+        describe_recovery({**row, "route": "direct"}),
+        describe_recovery({**row, "route": "relay"}),
+    }
     assert len(lines) == 3
 
 

@@ -9,12 +9,12 @@ import msgspec
 import pytest
 
 from workbench.protocol.records import Kind, Record
+from workbench.protocol.settings import SECOND
 from workbench.replay.machines import Rerun
 from workbench.tape import Input
 from workbench.virtual.fuzz import fuzzer
 from workbench.virtual.fuzz.fuzzer import STOPPED
-from workbench.virtual.fuzz.random_schedules import Schedule, ScheduledOutage, draw
-from workbench.virtual.network import SECOND
+from workbench.virtual.fuzz.random_schedules import Schedule, ScheduledOutage, draw_schedule
 
 SEEDS = 80
 ROUNDS = 14
@@ -26,7 +26,7 @@ _decoded = msgspec.msgpack.Decoder(list[Record]).decode
 
 def short(seed: int) -> Schedule:
     """A short schedule with few faults, one stop or more, and perhaps a loss."""
-    drawn = draw(seed, without=("more", "guards", "roster", "stops", "stale"))
+    drawn = draw_schedule(seed, without=("more", "guards", "roster", "stops", "stale"))
     rng = random.Random(f"short {seed}")
     length = ROUNDS / drawn.config["fragments"] * drawn.config["period"] * 0.1
     at = sorted(rng.uniform(0.05, max(length, 0.5)) for _ in range(rng.choice((1, 1, 2, 3))))
@@ -44,11 +44,11 @@ def test_every_invariant_holds_through_stops_and_resumes() -> None:
     starts: Counter[str] = Counter()
     failed = []
     for seed in range(SEEDS):
-        world, _ = fuzzer.build(short(seed))
+        world, _ = fuzzer.build_world(short(seed))
         try:
-            world.run(until_ns=fuzzer.last_ns(short(seed)) + int(fuzzer.LIMIT_S * SECOND))
+            world.run(until_ns=fuzzer.find_last_event_ns(short(seed)) + int(fuzzer.LIMIT_S * SECOND))
             if world.failed or world.finished != "rounds":
-                failed.append((seed, world.failed or fuzzer.stuck(world)))
+                failed.append((seed, world.failed or fuzzer.describe_stuck_run(world)))
         except AssertionError as broken:
             failed.append((seed, str(broken)))
         ends.update(r.reason for r in world.records if r.kind == Kind.RUN_ENDED)
@@ -70,8 +70,8 @@ def test_the_machine_decides_again_as_it_did(seed: int) -> None:
         records.extend(_decoded(_encoded(made)))
 
     schedule = short(seed)
-    world, _ = fuzzer.build(schedule, journal)
-    world.run(until_ns=fuzzer.last_ns(schedule) + int(fuzzer.LIMIT_S * SECOND))
+    world, _ = fuzzer.build_world(schedule, journal)
+    world.run(until_ns=fuzzer.find_last_event_ns(schedule) + int(fuzzer.LIMIT_S * SECOND))
     assert world.finished == "rounds"
     report = Rerun(schedule.run_config(), records).run(inputs)
     assert report.equal, report.first_difference
@@ -90,7 +90,7 @@ def test_a_syncer_that_is_down_hears_of_the_stop_when_it_is_back() -> None:
         losses=(ScheduledOutage(SECOND * 6 // 10, SECOND, False, True),),
         wanted_ns=(),
     )
-    world, _ = fuzzer.build(plain)
+    world, _ = fuzzer.build_world(plain)
     world.run(until_ns=60 * SECOND)
     reasons = [r.reason for r in world.records if r.kind == Kind.SYNCER_STARTED]
     assert world.finished == "rounds" and reasons[0] == "new" and reasons[-1] == "resume" and "restart" in reasons
@@ -100,7 +100,7 @@ def test_a_syncer_that_is_down_hears_of_the_stop_when_it_is_back() -> None:
 @pytest.mark.slow
 def test_a_run_that_is_stopped_before_its_quorum_came_sleeps_until_its_learners_are_gone() -> None:
     """Its syncer once woke up every nanosecond to judge a quorum that no longer mattered."""
-    world, _ = fuzzer.build(short(220))
+    world, _ = fuzzer.build_world(short(220))
     for _ in range(10_000):
         if world.finished:
             break

@@ -12,7 +12,7 @@ from workbench.config.idle_settings import idle_in
 from workbench.config.validate import SYNCER_BANDWIDTH
 from workbench.protocol.records import Kind
 from workbench.virtual.fuzz import fuzzer
-from workbench.virtual.fuzz.random_schedules import draw
+from workbench.virtual.fuzz.random_schedules import draw_schedule
 from workbench.virtual.shared_link import SharedLink, SharedTransfer
 
 FOUR = PATIENT | {"learners": 4, "quorum": 4, "period": 4, "fragments": 4, "rounds": 24}
@@ -84,8 +84,8 @@ def test_the_default_stays_out_of_stored_settings():
 def test_random_faults_on_a_limited_link_break_no_invariant(seeds):
     failures = {}
     for seed in seeds:
-        schedule = draw(seed)
+        schedule = draw_schedule(seed)
         virtual = schedule.virtual | {"syncer_bandwidth": (3e4, 1e5)[seed % 2]}
-        if failure := fuzzer.run(msgspec.structs.replace(schedule, virtual=virtual)).failure:
+        if failure := fuzzer.run_schedule(msgspec.structs.replace(schedule, virtual=virtual)).failure:
             failures[seed] = failure
     assert failures == {}

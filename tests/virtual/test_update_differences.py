@@ -12,7 +12,7 @@ from workbench.protocol.records import Kind, learner_of
 from workbench.protocol.syncer.updates import DIFFERENCE_TRIES
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.fuzz import fuzzer
-from workbench.virtual.fuzz.random_schedules import draw
+from workbench.virtual.fuzz.random_schedules import draw_schedule
 
 WHOLE_BYTES = 64_000
 DIFFERENCE_BYTES = 9_000
@@ -98,10 +98,10 @@ def test_a_link_too_narrow_for_whole_fragments_catches_up_with_differences():
 def test_no_invariant_breaks_under_random_faults(count):
     most_differences = 0
     for seed in range(count):
-        schedule = draw(seed)
-        world, _ = fuzzer.build(schedule)
+        schedule = draw_schedule(seed)
+        world, _ = fuzzer.build_world(schedule)
         world.arithmetic.difference_bytes = world.arithmetic.fragment_bytes // 7
-        assert not fuzzer.play(world, schedule), seed
+        assert not fuzzer.run_world(world, schedule), seed
         sent = (r.version - r.base_version for r in of_kind(world, Kind.UPDATE_SENT) if r.detail)
         most_differences = max([most_differences, *sent])
     assert most_differences == 7

@@ -274,7 +274,7 @@ def test_messages_of_a_killed_process_count_unless_its_exit_was_known(delay_ms: 
 def test_losses_slow_a_run_down_but_do_not_stop_it() -> None:
     calm, lossy = (finished(world_of(CONFIG.set({"virtual.loss": loss}))) for loss in (0.0, 0.1))
     assert len(of_kind(lossy, Kind.MERGED)) == len(of_kind(calm, Kind.MERGED)) == 40
-    assert lossy.network.count > 0 and lossy.now > calm.now
+    assert lossy.network.message_count > 0 and lossy.now > calm.now
     for learner in range(3):
         steps = own_steps(lossy, learner)
         assert [r.step for r in steps] == list(range(1, len(steps) + 1))

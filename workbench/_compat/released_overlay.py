@@ -31,7 +31,7 @@ class OverlayFigures:
     def __init__(self, linked: LinkedRuns, along: str, theme: str) -> None:
         x = OF_CURVES[along]
         draw = (_group_losses, _group_differences) if linked.has_seeds else (_losses, _differences)
-        self.losses, self.differences = (figure_style.rendered(figure(linked, x, theme)) for figure in draw)
+        self.losses, self.differences = (figure_style.render_bokeh(figure(linked, x, theme)) for figure in draw)
         self._cursors = [cursor(figure, theme) for figure in (self.losses, self.differences)]
 
     def move(self, value: float) -> None:

@@ -12,7 +12,7 @@ from workbench.analysis.timelines import TimeAxis
 from workbench.dashboard.components.widgets import Component
 from workbench.dashboard.replay.recording import Recording
 from workbench.protocol.records import Kind
-from workbench.views.sources import SETTING, EventBand, marks
+from workbench.views.sources import SETTING, EventBand, read_event_bands
 
 BINS = 240
 MARKS_MAX = 300
@@ -45,7 +45,7 @@ class Scrubber(Component):
 
 def overview(recording: Recording, axis: str) -> dict[str, Any]:
     along = recording.timeline(axis)
-    bands = marks(recording.tape)
+    bands = read_event_bands(recording.tape)
     events = recording.places("exclusion")
     marked = [_mark(recording, along, band) for band in bands]
     shown = events[:: max(1, -(-len(events) // MARKS_MAX))].tolist()

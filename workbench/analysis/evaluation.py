@@ -295,7 +295,7 @@ def geometry(run: RunLike, progress: Progress | None = None, trust: Any = False)
     execution = Replay(config, open_program(config, text, source=folder_of(tape)), programs)
     gradients = _watched(execution, progress)
     attrs = {"source": RECOMPUTED}
-    if approximation := ApproximationCheck(tape).require(execution.findings):
+    if approximation := ApproximationCheck(tape).check_and_describe(execution.findings):
         logger.warning("the geometry is %s", approximation)
         attrs["approximation"] = approximation
     pairs, columns = _measured(gradients, (merges, learners))

@@ -20,7 +20,7 @@ from workbench.replay.approximation import ApproximationCheck
 from workbench.replay.environment import check_training
 from workbench.replay.exact import open_with_programs
 from workbench.replay.execution import Replay
-from workbench.replay.extent import cut_of, limits, merge_table_differences
+from workbench.replay.extent import compare_merge_table, count_steps_in_cut, resolve_cut
 from workbench.replay.program import ProgramStep
 from workbench.replay.report import ReplayDiffers
 from workbench.tape import TapeError
@@ -51,7 +51,7 @@ def merge_losses(
 ) -> dict[int, MergeLosses]:
     """Return the losses of some rows of /merges: stored ones, and the others by one replay, which stores them.
 
-    Raises as `workbench.replay.exact.replay` does, and `ReplayDiffers` as `ApproximationCheck.require` does.
+    Raises as `workbench.replay.exact.replay` does, and `ReplayDiffers` as `ApproximationCheck.check_and_describe` does.
     """
     validation_set = read_validation_set(tape)
     file = LossGainFile(folder_of(tape), str(tape.attrs["run_id"]), validation_set.digest if validation_set else "")
@@ -83,7 +83,7 @@ class _LeaveOneOutReplay:
 
     def __init__(self, tape: xr.DataTree, histories: dict[int, str], trust: Any, data: str | Path | None) -> None:
         tape, config, corpus, programs = open_with_programs(tape, trust, data)
-        if contradictions := merge_table_differences(tape, programs.merges):
+        if contradictions := compare_merge_table(tape, programs.merges):
             raise ReplayDiffers(f"the tape contradicts itself: {contradictions[0].text()}")
         self._program = open_program(config, corpus, source=folder_of(tape))
         self._replay = Replay(config, self._program, programs)
@@ -92,7 +92,7 @@ class _LeaveOneOutReplay:
         self._syncer.before_merge = self._leave_out
         self._histories = histories
         self._last = max(histories)
-        self._limits = limits(programs, cut_of(tape, programs, self._last))
+        self._limits = count_steps_in_cut(programs, resolve_cut(tape, programs, self._last))
         self._current_loss: tuple[Any, float | None] = (None, None)  # versions of the weights, and their loss
         self._before: float | None = None
         self._without: dict[int, float | None] = {}
@@ -101,7 +101,7 @@ class _LeaveOneOutReplay:
     def run(self, report: ProgressCallback) -> None:
         def after_merge(done: int, total: int) -> None:
             merge = done - 1
-            approximation = self._check.require(self._replay.findings)
+            approximation = self._check.check_and_describe(self._replay.findings)
             if merge in self._histories:
                 history = self._histories[merge]
                 after = self._loss_now()

@@ -45,7 +45,7 @@ from workbench.analysis.report_types import (
 from workbench.analysis.run_summary import RUNNING, facts, processes_started, step_times
 from workbench.analysis.statistics import spread
 from workbench.analysis.tables import NS, Tables, TableSource, or_none, tables_of
-from workbench.faults.plan import plan_clock
+from workbench.faults.plan import read_plan_clock
 from workbench.health.changes import changes_text
 
 SummaryT = TypeVar("SummaryT")
@@ -146,7 +146,7 @@ def _collect_incidents(source: TableSource, clock: str, failures: RunFailures) -
 
 
 def unexpected_incidents(tape: xr.DataTree) -> SurprisesReport:
-    """Return the parts of a finished run's `overview` that `workbench.views.incident_text.surprises` reads."""
+    """Return the parts of a finished run's `overview` that `workbench.views.incident_text.label_surprises` reads."""
     tables = tables_of(tape)
     clock = str(tape.attrs.get("clock", ""))
     return {
@@ -164,7 +164,7 @@ def unexpected_incidents(tape: xr.DataTree) -> SurprisesReport:
 
 
 def _uninjected(tables: Tables, planned: dict[str, Any], clock: str) -> list[UninjectedFault]:
-    return uninjected_faults(tables, str(planned.get("scenario", "")), plan_clock(planned, clock))
+    return uninjected_faults(tables, str(planned.get("scenario", "")), read_plan_clock(planned, clock))
 
 
 def _starved(tables: Tables) -> list[StarvedLearner]:

@@ -46,7 +46,7 @@ def run_bench(arguments: argparse.Namespace) -> int:
         raise ConfigError(f"--seconds {arguments.seconds:g} is not possible; allowed: up to {SECONDS_MAX:g}")
     if out is not None and os.path.lexists(out):
         raise ConfigError(f"--out {out} exists; allowed: a new file")
-    config = options.config_of(arguments)
+    config = options.build_config(arguments)
     if not steps_in_process(config):
         raise ConfigError("bench measures the built-in trainer, not a script", code="conflict", key="script.command")
 

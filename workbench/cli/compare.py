@@ -73,11 +73,11 @@ def run_compare(arguments: argparse.Namespace) -> int:
         raise ConfigError(f"compare needs at least two runs; type workbench compare {typed(arguments.runs[0])} RUN")
 
     from workbench.analysis.compare.comparison import compare
-    from workbench.views.cards import names_of
+    from workbench.views.cards import name_compared_runs
     from workbench.views.measured_effect import report_with_effect
 
     comparison = compare(*arguments.runs, axis=arguments.axis, reach=reach)
-    finding = report_with_effect(comparison, names_of(comparison, comparison.labels, as_data=arguments.json))
+    finding = report_with_effect(comparison, name_compared_runs(comparison, comparison.labels, as_data=arguments.json))
     lines = chain(render_finding(finding), render_comparison(comparison))
     print_result(arguments.json, comparison.to_json() | {"finding": finding.to_json()}, lines)
     return 0

@@ -132,7 +132,7 @@ def perform_action(run: Run, arguments: argparse.Namespace) -> Mapping[str, Any]
         run.stop()
         return {"done": "stop", "run": str(run.path)}
     if action == "set":
-        return {"done": "set", "revision": run.set(settings_of(words), who=arguments.who)}
+        return {"done": "set", "revision": run.set(parse_live_settings(words), who=arguments.who)}
 
     if action in ("add", "remove", "release"):
         flags["who"] = arguments.who
@@ -192,7 +192,7 @@ def parse_target(words: list[str], action: str) -> int | str:
     raise ConfigError(f"{action} {text or '(nothing)'}: give one target, a learner (2 or L2) or syncer")
 
 
-def settings_of(words: list[str]) -> dict[str, Any]:
+def parse_live_settings(words: list[str]) -> dict[str, Any]:
     """Parse the ``KEY=VALUE`` words of the action ``set``; refuse a setting that is not live."""
     from workbench.config.aliases import each_setting, known_key
     from workbench.config.typed_settings import TYPED, parse_sets

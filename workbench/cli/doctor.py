@@ -27,7 +27,7 @@ from workbench.cli.options import Parser
 from workbench.cli.output import draw_pairs, print_result
 from workbench.cli.shell import choose_exit_code
 from workbench.cli.trial_step import NAME as TRAINING_STEP
-from workbench.cli.trial_step import training_step
+from workbench.cli.trial_step import try_training_step
 from workbench.config import RunConfig, load
 from workbench.config.capabilities import is_built_in_model
 from workbench.config.layouts import has_listed_layouts, refuse_listed_layouts
@@ -79,7 +79,7 @@ def check_python(folder: Path) -> Iterator[Diagnostic]:
     )
 
 
-def packages(folder: Path) -> Iterator[Diagnostic]:
+def check_packages(folder: Path) -> Iterator[Diagnostic]:
     """Yield the versions of the packages that a run's bits and its tape depend on, and of any with a problem."""
     problems = dependencies.find_unmet_dependencies()
     command = dependencies.build_repair_command()
@@ -105,7 +105,7 @@ def check_bytecode(folder: Path) -> Iterator[Diagnostic]:
     )
 
 
-def hardware(folder: Path) -> Iterator[Diagnostic]:
+def check_hardware(folder: Path) -> Iterator[Diagnostic]:
     """Yield the accelerators of this host and JAX's plugins, without loading them."""
     for device in visible():
         description = device.description
@@ -224,9 +224,9 @@ def list_fingerprint(folder: Path) -> Iterator[Diagnostic]:
 
 CHECKS: dict[str, Callable[[Path], Iterator[Diagnostic]]] = {
     "python": check_python,
-    "packages": packages,
+    "packages": check_packages,
     "bytecode": check_bytecode,
-    "hardware": hardware,
+    "hardware": check_hardware,
     "devices": check_devices,
     "cores": check_cores,
     "memory": check_memory,
@@ -284,7 +284,7 @@ def _diagnose_machine(arguments: argparse.Namespace, sets: list[str]) -> list[Di
         raise ConfigError("--set and --mesh need --preset or --target", code="conflict")
 
     # The step and the self-test come first: the checks take a TPU for this process.
-    (step,) = _run_check(TRAINING_STEP, lambda: [training_step()])
+    (step,) = _run_check(TRAINING_STEP, lambda: [try_training_step()])
     selftest_results = []
     if arguments.selftest and not step.broken:
         from workbench.cli.selftest import build_selftest_config, run_selftest
@@ -298,7 +298,7 @@ def _diagnose_machine(arguments: argparse.Namespace, sets: list[str]) -> list[Di
         diagnostics += _run_check(name, partial(check, arguments.out))
     diagnostics.append(step)
     if config is not None and not step.broken:
-        diagnostics += needs(config, arguments.out)
+        diagnostics += diagnose_needs(config, arguments.out)
 
     redactor = KeyRedactor()
     return [Diagnostic(**redactor.data(diagnostic._asdict())) for diagnostic in diagnostics + selftest_results]
@@ -316,7 +316,7 @@ def _run_check(name: str, check: Callable[[], Iterable[Diagnostic]]) -> list[Dia
         return [Diagnostic(name, "failed", note=note, type_this=remedy, broken=True)]
 
 
-def needs(config: RunConfig, folder: Path) -> Iterator[Diagnostic]:
+def diagnose_needs(config: RunConfig, folder: Path) -> Iterator[Diagnostic]:
     """Yield the devices of a run, the memory of its step, and the memory and disk that training and replay need."""
     from workbench.cli.doctor_host import diagnose_placement
     from workbench.config.footprint import Work
@@ -328,7 +328,7 @@ def needs(config: RunConfig, folder: Path) -> Iterator[Diagnostic]:
         yield placement
     # A step that is meant for a mesh may not compile for one device.
     if not has_listed_layouts(config) and size_of(config.inner.mesh) == 1 and is_built_in_model(config):
-        yield from _run_check("a learner needs", lambda: [need(config)])
+        yield from _run_check("a learner needs", lambda: [diagnose_step_memory(config)])
 
     for demand in (
         Demand(config, Work.REAL, folder=folder),
@@ -346,7 +346,7 @@ def needs(config: RunConfig, folder: Path) -> Iterator[Diagnostic]:
         yield Diagnostic(f"a {demand.work} needs", value, note=note)
 
 
-def need(config: RunConfig) -> Diagnostic:
+def diagnose_step_memory(config: RunConfig) -> Diagnostic:
     """Compile a learner's step, and return the memory that it takes on its device."""
     import numpy as np
 

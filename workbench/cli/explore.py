@@ -53,12 +53,12 @@ def run_fuzz(arguments: argparse.Namespace) -> int:
 
     if arguments.schedule is not None:
         try:
-            schedule = random_schedules.parse(arguments.schedule)
+            schedule = random_schedules.parse_schedule(arguments.schedule)
         except msgspec.MsgspecError as error:
             raise ConfigError(f"--schedule is not one that fuzz prints: {error}") from error
         return _print_trace(fuzzer.trace_schedule(schedule), arguments.json)
     if arguments.seed is not None:
-        return _print_trace(fuzzer.run_one(arguments.seed), arguments.json)
+        return _print_trace(fuzzer.trace_seed(arguments.seed), arguments.json)
 
     with reporting("schedules") as report:
         result = fuzzer.explore(

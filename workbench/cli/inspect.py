@@ -78,7 +78,7 @@ def _render_report(path: str, tape: Any, table: str | None, report: dict[str, An
     from workbench.analysis.metrics.faults import fault_effects
     from workbench.analysis.report_types import OverviewReport
     from workbench.analysis.tables import tables_of
-    from workbench.cli.overview import overview, render_header, render_import
+    from workbench.cli.overview import render_header, render_import, render_overview
     from workbench.cli.tables import RENDERERS, tabulate_recoveries
 
     width = console().width
@@ -94,7 +94,7 @@ def _render_report(path: str, tape: Any, table: str | None, report: dict[str, An
     elif is_imported:
         yield from render_import(report, width)
     else:
-        yield from overview(cast(OverviewReport, report), width)
+        yield from render_overview(cast(OverviewReport, report), width)
         yield f"\nmore: workbench inspect {typed(path)} TABLE"
         yield f"TABLE is {', '.join(TABLES[:-1])} or {TABLES[-1]}"
 

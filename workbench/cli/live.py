@@ -29,7 +29,7 @@ PLAIN_EVERY_S = 5.0
 """Time between two plain lines while nothing changes [s]."""
 
 
-def see_through(run: Run, first: Callable[[], None] = lambda: None) -> tuple[int, dict[str, Any]]:
+def watch_until_ended(run: Run, first: Callable[[], None] = lambda: None) -> tuple[int, dict[str, Any]]:
     """Watch a run to its end. Ctrl-C or SIGTERM stops it gracefully.
 
     Parameters
@@ -61,7 +61,7 @@ def see_through(run: Run, first: Callable[[], None] = lambda: None) -> tuple[int
         if isinstance(interrupt, Terminated):
             run.give_up()  # passes the signal on: the checkpoint must fit the notice, and a standby may take over
         print_to_stderr("stopping gracefully …")
-    _end(run)
+    _stop_run(run)
 
     code, line = run.outcome()
     if line:
@@ -79,7 +79,7 @@ def see_through(run: Run, first: Callable[[], None] = lambda: None) -> tuple[int
     return code, {"digest": read_newest_digest(folder), "wall_s": time.monotonic() - began_s}
 
 
-def _end(run: Run) -> None:
+def _stop_run(run: Run) -> None:
     """Stop a run and wait for its end; a further Ctrl-C cancels it before it listens."""
     while True:
         try:

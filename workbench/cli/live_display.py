@@ -14,7 +14,7 @@ from rich.text import Text
 
 from workbench.cli.output import dim
 from workbench.config.length.text import merges_and_progress_text, progress_text
-from workbench.faults.plan import skipped_line
+from workbench.faults.plan import describe_skipped_faults
 from workbench.health.text import describe_short_start, health_notes
 from workbench.protocol.syncer.fresh_opt_states import fresh_opt_state_line
 from workbench.supervisor.status import LearnerProcessStatus, RunStatus, read_progress
@@ -23,18 +23,18 @@ from workbench.utils.formatting import percent
 from workbench.views.checkpoint_text import checkpoint_ages
 from workbench.views.status import (
     STATES,
+    count_quorum,
+    count_remaining_learners,
+    describe_elapsed_time,
+    describe_last_merge,
+    describe_mirror_lag,
+    describe_silence,
     describe_start,
+    describe_syncer_silence,
     hang_line,
-    kept_out,
-    last_merge,
-    mirror_lag,
-    quorum_of,
-    remaining,
-    silence,
-    since,
-    state_of,
-    syncer_silence,
-    troubles,
+    label_troubles,
+    list_quarantined_learners,
+    name_state,
 )
 
 LABEL_WIDTH = 11
@@ -99,14 +99,14 @@ def build_heading(status: RunStatus) -> list[HeadingLine]:
     if progress.unit == "merges" and progress.total is not None:
         total = f"{progress.total:,}"
         merges = f"{merges:>{len(total)}} of {total}"
-    position = f"{since(status):>21}, merges {merges}, step {max(status.get('round', 0), 0):,}"
+    position = f"{describe_elapsed_time(status):>21}, merges {merges}, step {max(status.get('round', 0), 0):,}"
     lines = [HeadingLine(status["phase"].replace("_", " "), position, style="bold")]
     if progress.unit != "merges":
         lines.append(HeadingLine("budget", f"{progress_text(progress)}, {percent(progress.share)}"))
 
     lines += [
         HeadingLine("loss", _describe_loss(status)),
-        HeadingLine("last merge", last_merge(status)),
+        HeadingLine("last merge", describe_last_merge(status)),
         _describe_quorum(status),
         HeadingLine("grace", _describe_grace(status)),
     ]
@@ -116,7 +116,7 @@ def build_heading(status: RunStatus) -> list[HeadingLine]:
         lines.append(HeadingLine("checkpoint", ages, style=BAD if status["checkpoint"]["failed"] else ""))
     if command := suggest_release(status, LINE_MAX):
         lines.append(HeadingLine("to fix", command, style=BAD))
-    return lines + [HeadingLine(name, text, style=BAD) for name, text in troubles(status)]
+    return lines + [HeadingLine(name, text, style=BAD) for name, text in label_troubles(status)]
 
 
 def _describe_loss(status: RunStatus) -> str:
@@ -132,7 +132,7 @@ def _describe_quorum(status: RunStatus) -> HeadingLine:
         return HeadingLine("quorum", "the syncer is starting")
 
     needed = status["quorum"]
-    available, absences = quorum_of(status)
+    available, absences = count_quorum(status)
     if status.get("quorum_lost"):
         lost_at_s = status["quorum_lost_since_s"] or 0.0
         lost_for_s = status["elapsed_s"] - lost_at_s
@@ -141,7 +141,7 @@ def _describe_quorum(status: RunStatus) -> HeadingLine:
     if status.get("gathers"):
         return HeadingLine("quorum", f"not yet reached: {available} of {needed} available{absences}")
 
-    learner_count = remaining(status["learners"])
+    learner_count = count_remaining_learners(status["learners"])
     return HeadingLine("quorum", f"{needed} needed, {available} of {learner_count} available{absences}")
 
 
@@ -157,7 +157,7 @@ def suggest_release(status: RunStatus, most: int = 10**6) -> str:
 
     If it would have more than ``most`` characters, it says RUN in place of the run's folder.
     """
-    quarantined = kept_out(status)
+    quarantined = list_quarantined_learners(status)
     if not quarantined:
         return ""
     command = f"workbench control {typed(status.get('run', 'RUN'))} release L{quarantined[0]}"
@@ -181,7 +181,7 @@ def draw_learner_lines(status: RunStatus, width: int, most: int) -> list[Text]:
     learners = status["learners"]
     shown = learners
     if len(learners) > most:
-        troubled_first = sorted(learners, key=lambda learner: (state_of(learner) == "training", learner["learner"]))
+        troubled_first = sorted(learners, key=lambda learner: (name_state(learner) == "training", learner["learner"]))
         shown = sorted(troubled_first[: max(0, most - 1)], key=lambda learner: learner["learner"])
 
     label_width = max([len("learner"), *(len(learner["label"]) for learner in learners)])
@@ -194,7 +194,7 @@ def draw_learner_lines(status: RunStatus, width: int, most: int) -> list[Text]:
 
 
 def _draw_learner_line(learner: LearnerProcessStatus, label_width: int) -> Text:
-    state = state_of(learner)
+    state = name_state(learner)
     line = Text(f"{learner['label']:<{label_width}}  ")
     line.append(f"{STATES[state]} {state:<{STATE_WIDTH}}", style=COLOURS.get(state, BAD))
 
@@ -212,7 +212,7 @@ def _draw_learner_line(learner: LearnerProcessStatus, label_width: int) -> Text:
 
 
 def describe_learner(learner: LearnerProcessStatus, state: str) -> str:
-    """Return the note at the end of a learner's line, given the learner's state as `state_of` names it."""
+    """Return the note at the end of a learner's line, given the learner's state as `name_state` names it."""
     if state in ("down", "failed", "ended", "removed"):
         return learner.get("how", "")
     if learner["state"] == "never seen":
@@ -220,7 +220,7 @@ def describe_learner(learner: LearnerProcessStatus, state: str) -> str:
 
     notes = []
     if state == "silent":
-        notes.append(silence(learner))
+        notes.append(describe_silence(learner))
     if learner.get("flagged"):
         notes.append("flagged")
     starts = max(learner["number"], learner.get("starts", 0))
@@ -262,7 +262,7 @@ def new_notices(status: RunStatus) -> dict[tuple[str, int], str]:
         if fresh_at_s is not None:
             notices[f"opt_state {learner['label']}", int(fresh_at_s)] = fresh_opt_state_line(learner["learner"])
     if skipped := status.get("skipped"):
-        notices["skipped", len(skipped)] = skipped_line(skipped)
+        notices["skipped", len(skipped)] = describe_skipped_faults(skipped)
     return notices | {(topic, 0): line for topic, line in _list_run_notes(status) if line}
 
 
@@ -282,7 +282,7 @@ def _list_run_notes(status: RunStatus) -> Iterator[tuple[str, str | None]]:
 
 def describe_status(status: RunStatus) -> str:
     """Return the status as one line for a log."""
-    clauses = [f"{status['phase']}: {_describe_progress(status)}", since(status, 0)]
+    clauses = [f"{status['phase']}: {_describe_progress(status)}", describe_elapsed_time(status, 0)]
     loss = status.get("val_loss")
     if loss is not None:
         clauses.append(f"validation loss {loss:.3f}")
@@ -293,14 +293,14 @@ def describe_status(status: RunStatus) -> str:
         clauses.append(f"quorum {quorum.text}")
     if command := suggest_release(status):
         clauses.append(f"to fix: {command}")
-    if lag := mirror_lag(status):
+    if lag := describe_mirror_lag(status):
         clauses.append(f"mirror {lag}")
     if status.get("loading"):
         clauses.append(str(describe_start(status)))
 
-    not_training = [learner for learner in status["learners"] if state_of(learner) != "training"]
-    clauses.append(" ".join(f"{learner['label']} {state_of(learner)}" for learner in not_training))
-    if silent_for := syncer_silence(status):
+    not_training = [learner for learner in status["learners"] if name_state(learner) != "training"]
+    clauses.append(" ".join(f"{learner['label']} {name_state(learner)}" for learner in not_training))
+    if silent_for := describe_syncer_silence(status):
         clauses.append(f"syncer {silent_for}")
     if status.get("began") and checkpoint_ages(status):
         clauses.append(f"checkpoint {checkpoint_ages(status)}")
@@ -318,5 +318,11 @@ def _describe_progress(status: RunStatus) -> str:
 
 def list_watched_values(status: RunStatus) -> tuple[Any, ...]:
     """Return the values of which a log reports any change at once."""
-    states = tuple(map(state_of, status["learners"]))
-    return status["phase"], status.get("quorum_lost"), bool(mirror_lag(status)), bool(syncer_silence(status)), states
+    states = tuple(map(name_state, status["learners"]))
+    return (
+        status["phase"],
+        status.get("quorum_lost"),
+        bool(describe_mirror_lag(status)),
+        bool(describe_syncer_silence(status)),
+        states,
+    )

@@ -142,7 +142,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if isinstance(error, ImportError) and words[0] == "doctor":
             print_note(f"the libraries cannot be loaded: {error}; type: {_build_repair_command()}")
             return AGAINST
-        line, code = explain(error)
+        line, code = explain_error(error)
         print_note(line)
         return code
 
@@ -200,14 +200,14 @@ def _dispatch(words: list[str]) -> int:
     # The kernel drops a signal to process 1 that has no handler, such as the SIGTERM of `docker stop`.
     handles_sigterm = verb in TRAINING_VERBS or os.getpid() == 1
     with sigterm_as_interrupt() if handles_sigterm else nullcontext():
-        parser = parser_of(verb)
+        parser = build_parser(verb)
         parser.flag("--debug", "show the traceback of an error")
         keep_compiled()
         arguments = parser.parse_args(flags)
         return int(arguments.verb(arguments))
 
 
-def parser_of(name: str) -> Parser:
+def build_parser(name: str) -> Parser:
     """Return the parser of a verb. In the parsed arguments, ``verb`` is the function that runs it."""
     from workbench.cli.options import Parser
     from workbench.config.aliases import nearest
@@ -250,7 +250,7 @@ def overview() -> str:
     )
 
 
-def explain(error: Exception) -> tuple[str, int]:
+def explain_error(error: Exception) -> tuple[str, int]:
     """Return the line for the user and the exit code of an error."""
     from workbench.errors import STORAGE_FULL, ConfigError, ReplayDiffers
 

@@ -55,7 +55,7 @@ def run_syncer(arguments: argparse.Namespace) -> int:
         return _run_standby(arguments)
 
     mirror = options.read_mirror_flags(arguments)
-    config, codec_note = with_codec(options.config_of(arguments), arguments)
+    config, codec_note = with_codec(options.build_config(arguments), arguments)
     admit_command(config.script, arguments.trust)
     if arguments.out is not None:
         check_free(arguments.out)
@@ -71,7 +71,7 @@ def run_syncer(arguments: argparse.Namespace) -> int:
         print_to_stderr("\n".join(describe_keys(arguments.keys, new_keys)))
     print_to_stderr(codec_note)
 
-    listening = new_listening(arguments.listen, arguments.keys, flags_of(arguments))
+    listening = new_listening(arguments.listen, arguments.keys, list_learner_flags(arguments))
     with reserved_folder(arguments.out, stem_of(config)) as out:
         run = launch(config, out, detach=True, listening=listening, **mirror)
     return watch_to_end(run, out, arguments, listening, config.learners)
@@ -109,13 +109,13 @@ def watch_to_end(
     listening, learners
         For a run with standalone learners: the arguments of `print_join_commands`, which is called first.
     """
-    from workbench.cli.live import see_through
+    from workbench.cli.live import watch_until_ended
     from workbench.cli.run_results import print_summary
 
     if listening is None:
-        code, extra_results = see_through(run)
+        code, extra_results = watch_until_ended(run)
     else:
-        code, extra_results = see_through(run, first=lambda: print_join_commands(run, listening, learners))
+        code, extra_results = watch_until_ended(run, first=lambda: print_join_commands(run, listening, learners))
     return print_summary(path, code, extra_results, arguments.json, arguments.strict)
 
 
@@ -177,7 +177,7 @@ def print_join_commands(run: Run, listening: Any, learners: int) -> None:
         time.sleep(0.25 if mirror.get("standby") else 0.05)
 
 
-def flags_of(arguments: argparse.Namespace) -> list[str]:
+def list_learner_flags(arguments: argparse.Namespace) -> list[str]:
     """Return the flags of this run that its learners need too."""
     words = []
     for flag in ("preset", "method", "model", "config", "seed", "mesh", "data", "tokenizer", "keys"):
@@ -263,7 +263,7 @@ def _build_learner_config(arguments: argparse.Namespace) -> RunConfig:
 
 
 def _build_config_without_mesh(arguments: argparse.Namespace) -> RunConfig:
-    return options.config_of(argparse.Namespace(**vars(arguments) | {"mesh": None}))
+    return options.build_config(argparse.Namespace(**vars(arguments) | {"mesh": None}))
 
 
 def read_host_flags(arguments: argparse.Namespace, config: RunConfig) -> tuple[int, int, str]:

@@ -173,7 +173,7 @@ def add_config(parser: Parser) -> None:
     parser.set_defaults(command=[])
 
 
-def config_of(arguments: argparse.Namespace) -> RunConfig:
+def build_config(arguments: argparse.Namespace) -> RunConfig:
     """Return the config that the flags of `add_config` describe, with its epochs converted to tokens."""
     return convert_epochs(read_config_sources(arguments).build())
 
@@ -238,9 +238,9 @@ def add_faults(parser: Parser) -> None:
 def read_fault_flags(arguments: argparse.Namespace, config: RunConfig) -> FaultPlan:
     """Return the fault plan from the flags of `add_faults`. It is empty without them."""
     from workbench.cluster_sim.fault_files import read_fault_file
+    from workbench.faults.chaos import parse_chaos
     from workbench.faults.kinds import FaultPlan
-    from workbench.faults.plan import virtual_chaos
-    from workbench.faults.scenario import parse_chaos
+    from workbench.faults.plan import draw_virtual_chaos
     from workbench.training.batches.token_counts import estimate_seconds
 
     plan = FaultPlan()
@@ -252,7 +252,7 @@ def read_fault_flags(arguments: argparse.Namespace, config: RunConfig) -> FaultP
     if arguments.chaos is None:
         return plan
     if arguments.clock == "virtual":
-        return plan + virtual_chaos(arguments.chaos, config, estimate_seconds(config))
+        return plan + draw_virtual_chaos(arguments.chaos, config, estimate_seconds(config))
     return plan + parse_chaos(arguments.chaos, config, None)
 
 

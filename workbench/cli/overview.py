@@ -20,12 +20,12 @@ from workbench.utils.formatting import compact, count, median_p95_max, percent, 
 from workbench.views import tape_text
 from workbench.views.incident_text import (
     FAULTS_MAX,
-    effect,
-    heading,
-    injected,
-    injected_at,
+    count_faults_by_kind,
+    describe_fault,
+    describe_fault_outcome,
+    format_fault_time,
     label_failures,
-    sentences,
+    label_incidents,
     uninjected_text,
 )
 from workbench.views.summary_table import summary_rows
@@ -99,7 +99,7 @@ def render_failures(report: OverviewReport) -> Iterator[Text]:
         yield Text(printable(line), style="bold red")
 
 
-def overview(report: OverviewReport, width: int) -> Iterator[Any]:
+def render_overview(report: OverviewReport, width: int) -> Iterator[Any]:
     """Yield the overview of a trained or simulated run, for a terminal of ``width`` cells."""
     yield from render_failures(report)
     yield from map(dim, _describe_setup(report["run"]))
@@ -228,15 +228,15 @@ def render_incidents(report: OverviewReport) -> Iterator[Any]:
     """Yield the faults and incidents of a run; nothing if there were none."""
     if faults := report["faults"]:
         shown, hidden_note = limit_rows(faults, FAULTS_MAX)
-        rows = [(injected_at(fault), injected(fault), effect(fault)) for fault in shown]
+        rows = [(format_fault_time(fault), describe_fault(fault), describe_fault_outcome(fault)) for fault in shown]
         yield ""
-        yield draw_table(heading(faults), (">at", "fault", "effect"), rows)
+        yield draw_table(count_faults_by_kind(faults), (">at", "fault", "effect"), rows)
         if hidden_note:
             yield hidden_note
     if uninjected := report["faults_unstruck"]:
         yield ""
         yield draw_pairs("", [("never injected", uninjected_text(uninjected))])
-    if events := list(sentences(report["incidents"], REST)):
+    if events := list(label_incidents(report["incidents"], REST)):
         yield ""
         yield draw_pairs("other events", events)
 

@@ -92,7 +92,7 @@ def _resume_in_folder(arguments: argparse.Namespace, settings: dict[str, Any]) -
     """Resume a run of either clock. `workbench.resume` does the same, but shows no progress and no planned faults."""
     from workbench.cli.multihost import watch_to_end
     from workbench.engine.resume import ResumeRequest, refuse_mirror, resume_stored
-    from workbench.faults.plan import rest_line
+    from workbench.faults.plan import describe_remaining_plan
     from workbench.tape.checkpoints.resume_point import rest_for, resumable, with_corpus_at
 
     path = Path(arguments.run)
@@ -100,7 +100,7 @@ def _resume_in_folder(arguments: argparse.Namespace, settings: dict[str, Any]) -
     keeps_faults = not arguments.no_faults
     stored = with_corpus_at(resumable(path, checkpoint), arguments.data)
     if keeps_faults:
-        _print_unless_empty(rest_line(rest_for(stored, True)))
+        _print_unless_empty(describe_remaining_plan(rest_for(stored, True)))
 
     if stored.header.get("clock") == "real":
         request = ResumeRequest(checkpoint, keeps_faults)

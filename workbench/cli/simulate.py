@@ -71,7 +71,7 @@ def run_simulate(arguments: argparse.Namespace) -> int:
     from workbench.cluster_sim.hardware import cluster_of
 
     cluster = cluster_of(arguments.preset)
-    numbers = numbers_of(arguments)
+    numbers = read_cluster_numbers(arguments)
     log_summary = None
     if arguments.log is not None:
         from workbench.cluster_sim.failure_logs import read_failures
@@ -96,7 +96,7 @@ def run_simulate(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def numbers_of(arguments: argparse.Namespace) -> dict[str, Any]:
+def read_cluster_numbers(arguments: argparse.Namespace) -> dict[str, Any]:
     """Return the parameters of the cluster that the flags give."""
     texts = options.omit_none(chips=arguments.chips, learners=arguments.learners, mtbi_years=arguments.mtbi_years)
     for assignment in each_setting(arguments.sets, ()):

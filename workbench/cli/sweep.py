@@ -82,7 +82,7 @@ def run_sweep(arguments: argparse.Namespace) -> int:
         **_read_shared_settings(arguments),
     )
     metric = arguments.by
-    pairs = [_pair(text, plan.axes) for text in arguments.between]
+    pairs = [_parse_pair(text, plan.axes) for text in arguments.between]
     check_deciding_metric(plan, metric, has_pairs=bool(pairs))
 
     results = plan.run(arguments.out, on=arguments.on, needs_loss=metric == "val_loss")
@@ -133,7 +133,7 @@ def _parse_toml_or_word(text: str) -> Any:
         return text
 
 
-def _pair(text: str, axes: list[SweepAxis]) -> tuple[str, tuple[Any, Any]]:
+def _parse_pair(text: str, axes: list[SweepAxis]) -> tuple[str, tuple[Any, Any]]:
     """Parse ``A,B`` or ``KEY=A,B`` of --between into the key of a setting and the labels of two of its values."""
     name, _, values = text.partition("=")
     matches = {}

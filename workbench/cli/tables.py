@@ -27,9 +27,15 @@ from workbench.utils.formatting import (
     tenths,
 )
 from workbench.views import tape_text
-from workbench.views.incident_text import PHASES, format_recovery_times, injected_at, named
+from workbench.views.incident_text import PHASES, format_fault_time, format_recovery_times, name_fault
 from workbench.views.staleness_text import STALENESS_HEADS, STALENESS_NOTE, format_staleness_cells
-from workbench.views.summary_table import dropped_staleness_row, not_due, of_expected, participation_row, staleness_row
+from workbench.views.summary_table import (
+    describe_attendance,
+    dropped_staleness_row,
+    explain_longest_wait,
+    participation_row,
+    staleness_row,
+)
 from workbench.views.tape_text import REASONS, label, word
 
 Report = Mapping[str, Any]
@@ -131,7 +137,7 @@ def draw_fates(report: Report, width: int) -> Any:
 def render_participation(report: Report, width: int) -> Iterator[Any]:
     headline = participation_row(report)
     yield bold(f"{headline.label} {headline.value} {headline.unit}")
-    yield Text(of_expected(report))
+    yield Text(describe_attendance(report))
     yield dim(
         "possible: merges x learners; expected: in sync, connected, and under no fault or outage from the opening of "
         "the round to its close"
@@ -317,7 +323,7 @@ def tabulate_recoveries(faults: Sequence[Report]) -> Iterator[Any]:
 
     shown, hidden_note = formatting.some(effective_faults, FAULTS_SHOWN, rest=" (inspect RUN --json has all)")
     phase_heads = [">" + name.replace(" ", "\n") for name in PHASES.values()]
-    rows = [(injected_at(fault), named(fault), *format_recovery_times(fault)) for fault in shown]
+    rows = [(format_fault_time(fault), name_fault(fault), *format_recovery_times(fault)) for fault in shown]
     yield ""
     yield draw_table("recovery: time since the fault", (">at", "fault", *phase_heads), rows)
     if hidden_note:
@@ -379,7 +385,7 @@ def render_rounds(report: Report, width: int) -> Iterator[Any]:
 def render_waits(report: Report) -> Iterator[Any]:
     """Yield the waits between merges, and those during which a quorum was there."""
     yield Text(f"between two merges: {median_p95_max(report['between_merges_s'], seconds)}  (median / p95 / max)")
-    if reason := not_due(report):
+    if reason := explain_longest_wait(report):
         yield Text(f"the longest, {seconds(report['between_merges_s']['max'])}: {reason}")
     if report["self_stopped_s"]:
         yield Text(f"the syncer was paused for {seconds(report['self_stopped_s'])} in total (not counted as waiting)")

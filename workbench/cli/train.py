@@ -135,7 +135,7 @@ def _build_config(arguments: argparse.Namespace, cluster: SimulatedCluster | Non
         registry.trust(registry.stored(arguments.config.parent))  # a run's config.toml names its parts only by digest
     if cluster is None:
         arguments.clock = arguments.clock or "real"
-        return options.config_of(arguments)
+        return options.build_config(arguments)
     arguments.clock = arguments.clock or "virtual"
     return options.convert_epochs(build_under(cluster, options.read_config_sources(arguments), arguments.clock))
 
@@ -181,11 +181,11 @@ def _train(arguments: argparse.Namespace, config: RunConfig, faults: FaultPlan) 
         if is_virtual:
             code, extra_results = _train_in_virtual_time(config, out, faults)
         else:
-            from workbench.cli.live import see_through
+            from workbench.cli.live import watch_until_ended
             from workbench.engine.launch import launch
 
             run = launch(config, out, detach=True, faults=faults, on=arguments.on, elastic=arguments.elastic, **mirror)
-            code, extra_results = see_through(run)
+            code, extra_results = watch_until_ended(run)
     return print_summary(out, code, extra_results, arguments.json, arguments.strict)
 
 

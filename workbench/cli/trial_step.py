@@ -23,7 +23,7 @@ ERROR_LINE = re.compile(r"^(?:[\w.]+(?:Error|Exception)\b|F\d{4} ).*", re.MULTIL
 """Line that names a Python exception, or a fatal error of XLA."""
 
 
-def training_step() -> Diagnostic:
+def try_training_step() -> Diagnostic:
     """Return the losses before and after one step, or why it failed and the command that repairs it."""
     from workbench.engine.processes import child
 

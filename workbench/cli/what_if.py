@@ -101,7 +101,7 @@ def run_what_if(arguments: argparse.Namespace) -> int:
     moved = parse_moves(arguments.move)
 
     from workbench.cluster_sim.fault_files import read_fault_file
-    from workbench.faults.scenario import faults_from
+    from workbench.faults.scenario import build_faults
     from workbench.replay.environment import check_training
     from workbench.replay.what_if.api import what_if
     from workbench.tape import being_written
@@ -123,7 +123,7 @@ def run_what_if(arguments: argparse.Namespace) -> int:
     }
     if arguments.faults is not None:
         config = from_toml(tape.attrs["config"])
-        question["added"] = faults_from(read_fault_file(arguments.faults, config), config)
+        question["added"] = build_faults(read_fault_file(arguments.faults, config), config)
 
     if arguments.pairs is not None:
         from workbench.effects.api import effect
@@ -253,7 +253,7 @@ def _list_facts(answer: WhatIf) -> Iterator[Row]:
     elif answer.seeds_asked > 1:
         yield "seeds", f"1; this what-if draws no random numbers, so {answer.seeds_asked} seeds give the same result"
     if answer.drawn:
-        yield "sampled", f"durations of {drawn(answer)}, from similar ones on the tape"
+        yield "sampled", f"durations of {describe_sampled_durations(answer)}, from similar ones on the tape"
 
 
 def _describe_class(answer: WhatIf) -> str:
@@ -314,7 +314,7 @@ def _list_branch_facts(answer: WhatIf) -> Iterator[Row]:
         yield "shared", f"the first {plural(answer.shared_events, 'event')} of the parent; what follows is recomputed"
 
 
-def drawn(answer: WhatIf) -> str:
+def describe_sampled_durations(answer: WhatIf) -> str:
     """Return how many durations of each kind were sampled because the tape lacked them, as "3 of 40 steps"."""
     clauses = []
     for name, kinds in DURATIONS.items():

@@ -15,7 +15,8 @@ from workbench.cluster_sim.repairs import MeasuredRepair, RepairFit, fit_repair
 from workbench.config import RunConfig
 from workbench.errors import ConfigError
 from workbench.faults.kinds import FaultPlan
-from workbench.faults.scenario import faults_of_tables, scenario_of
+from workbench.faults.scenario import format_scenario
+from workbench.faults.tables import parse_faults
 from workbench.training.batches.token_counts import estimate_seconds
 from workbench.utils.limits import DRAWN_FAULTS_MAX, check_total
 
@@ -118,8 +119,8 @@ class FailureLog:
             f"{self.days:.3g} days; {_counted(len(names), 'learner')} of {config.learners} play a node each, which "
             f"makes {_counted(len(kills), 'kill')} in {length_s:.4g} s of the run (--faults-in TIME for another length)"
         )
-        faults = faults_of_tables(kills, self.name, config)
-        return FaultPlan(faults, scenario=played + scenario_of(kills), notes=(note,))
+        faults = parse_faults(kills, self.name, config)
+        return FaultPlan(faults, scenario=played + format_scenario(kills), notes=(note,))
 
     def cluster(self, base: Cluster | str | None = None, *, node_chips: int = 8, **numbers: Any) -> Cluster:
         """Return a cluster whose nodes fail as often as these, and whose repair times are drawn from theirs.

@@ -28,7 +28,7 @@ from workbench.config import RunConfig, VirtualConfig, to_toml
 from workbench.config.length import NO_LIMIT
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault, FaultPlan
-from workbench.faults.plan import facts_of, numbered
+from workbench.faults.plan import encode_plan, number_faults
 from workbench.protocol.actions import StartStep
 from workbench.tape.outages import SIMULATED
 from workbench.tape.run_folder import create_run_folder
@@ -242,7 +242,7 @@ def simulate_tape(
     writer = TapeWriter(folder, header)
 
     def build_world() -> World:
-        return World(config, numbers, numbered(plan), journal=writer.append)
+        return World(config, numbers, number_faults(plan), journal=writer.append)
 
     return run_world(build_world, numbers.digest, writer, progress, began).path
 
@@ -282,12 +282,12 @@ def _header(config: RunConfig, plan: FaultPlan, run: ClusterRun, steps: int, alo
     """Return the tape's header, as far as a cluster without a model has it."""
     numbers = {number.name: str(number.value) for number in run.cluster.numbers()}
     toml = to_toml(config)
-    facts = facts_of(plan, config, "virtual")
+    facts = encode_plan(plan, config, "virtual")
     about = {
         "cluster": numbers,
         "method": run.method,
         "steps": steps,
-        "one_learner": facts_of(alone, config, "virtual").get("faults", []),
+        "one_learner": encode_plan(alone, config, "virtual").get("faults", []),
     }
     return {
         "run_id": f"simulated-{digest(repr([toml, about]).encode()):016x}",

@@ -22,7 +22,7 @@ from workbench.errors import ReplayDiffers
 from workbench.protocol.events import StopRequested
 from workbench.protocol.records import SYNCER
 from workbench.protocol.settings import SECOND
-from workbench.replay.environment import device_differences, device_here, prepare_replay
+from workbench.replay.environment import device_differences, find_replay_device, prepare_replay
 from workbench.replay.stored_checkpoints import UnusableCheckpoint
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.plan import BRANCH, WhatIfPlan
@@ -207,7 +207,7 @@ class ArmTrainer:
             reason=fork.plan.reason,
             points=observer.points,
             part_failures=observer.part_failures,
-            device=device_here(fork.plan.parent.tape),
+            device=find_replay_device(fork.plan.parent.tape),
             device_differences=_list_device_differences(fork),
             start_digest=start_digest,
             unrestored=self._restore_failure or "",

@@ -27,7 +27,7 @@ from workbench.effects.store import ARMS, ArmCurve, Pair
 from workbench.effects.waiting import ONGOING_HORIZON, await_merges
 from workbench.effects.workers import Background, estimate_workload, train_here
 from workbench.errors import UNKNOWN_INCIDENT, ConfigError, ReplayDiffers
-from workbench.replay.environment import check_room_for, process_setup_of
+from workbench.replay.environment import build_setup_key, check_room_for
 from workbench.replay.what_if.api import build_question
 from workbench.replay.what_if.plan import WhatIfPlan, WhatIfQuestion
 from workbench.replay.what_if.planner import Planner
@@ -204,7 +204,7 @@ def _train_calibration(
 def _train_in_background(
     plan: WhatIfPlan, tasks: list[PairTask], on_pair: PairCallback, background: Background
 ) -> None:
-    train_here(estimate_workload(plan), process_setup_of(plan.parent.tape), tasks, on_pair, background)
+    train_here(estimate_workload(plan), build_setup_key(plan.parent.tape), tasks, on_pair, background)
 
 
 class _QuestionProgress:

@@ -164,7 +164,7 @@ def _read_recorded_merges(plan: WhatIfPlan) -> _RecordedMerges:
     parent = plan.parent
     fork_event = _find_fork_event(plan)
     rerun = SyncerRerun(parent.config, parent.records, parent.origin)
-    syncer = rerun.recovery_after(parent.records[:fork_event])
+    syncer = rerun.build_recovery(parent.records[:fork_event])
 
     fork_merge = syncer.state.rounds_done
     open_rounds = len(syncer.state.rounds)

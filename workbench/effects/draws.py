@@ -11,8 +11,8 @@ from workbench.datasets.sampling import FreshData
 from workbench.effects.design import Design
 from workbench.replay.what_if.routes import Fork
 from workbench.replay.what_if.timing.durations import RecordedDurations
+from workbench.virtual.durations import build_configured_durations
 from workbench.virtual.jax_backend import JaxBackend
-from workbench.virtual.network import modelled_times
 from workbench.virtual.world import World
 
 
@@ -44,12 +44,12 @@ class PairDraws:
     def _reseed_world(self, world: World) -> None:
         """Give the pair's seed to the faults, to the keys of the parts, and to the durations of steps and messages."""
         assert isinstance(world.arithmetic, JaxBackend)
-        assert isinstance(world.times, RecordedDurations)
+        assert isinstance(world.durations, RecordedDurations)
         assert self._fork.measured is not None
         world.reseed(self.seed)
         world.arithmetic.reseed(self.seed)
 
         model_of_time = None  # the durations of real processes were measured, and no model could draw them again
         if not self._fork.measured.is_real:
-            model_of_time = modelled_times(self._fork.plan.parent.config, self.seed)
-        world.times.reseed(self.seed, model_of_time)
+            model_of_time = build_configured_durations(self._fork.plan.parent.config, self.seed)
+        world.durations.reseed(self.seed, model_of_time)

@@ -10,7 +10,7 @@ from workbench.effects.job import EffectJob, PairTask
 from workbench.effects.on_ray import train_on_ray
 from workbench.effects.store import Pair
 from workbench.effects.workers import estimate_workload, train_here
-from workbench.replay.environment import check_room_for, process_setup_of
+from workbench.replay.environment import build_setup_key, check_room_for
 from workbench.training.devices.workload import Workload
 from workbench.utils.formatting import plural
 from workbench.utils.progress import ProgressCallback
@@ -75,7 +75,7 @@ class PairTrainer:
         for stage in _split_into_stages(incomplete):
             comparisons = [self._reuse_stored_arms(comparison) for comparison in stage]
             tasks = self._list_tasks(comparisons)
-            train_here(workload, process_setup_of(tape), tasks, self._store_pair)
+            train_here(workload, build_setup_key(tape), tasks, self._store_pair)
 
     def _reuse_stored_arms(self, comparison: PairedComparison) -> PairedComparison:
         """Return a copy of a comparison that skips unchanged arms which are already stored; new pairs now go to it.

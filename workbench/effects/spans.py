@@ -18,7 +18,7 @@ from workbench.faults.kinds import (
     TO_LEARNER,
     TO_SYNCER,
     Fault,
-    target_of,
+    get_target_process,
 )
 from workbench.protocol.records import FOREVER, Kind, Record
 from workbench.replay.what_if.incidents.faults import RecordedFault, find_end_record
@@ -143,7 +143,7 @@ def _get_hit_probability(fault: Fault) -> float:
 
 def _can_hit(fault: Fault, record: Record) -> bool:
     """Return whether a record is of a message, a contribution or a step on which a fault with a count can act."""
-    target = target_of(fault)
+    target = get_target_process(fault)
     lost_directions = FAULTS[fault.kind].loses
     if TO_LEARNER in lost_directions:
         return record.peer == target and record.kind in (Kind.PULL_SENT, Kind.UPDATE_SENT)

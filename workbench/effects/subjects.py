@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from workbench.effects.codes import ARTICLE, NO_CHANGE
 from workbench.effects.findings import identify_new_settings
-from workbench.replay.what_if.incidents.faults import describe_fault
+from workbench.replay.what_if.incidents.faults import describe_added_fault
 from workbench.replay.what_if.plan import WhatIfPlan
 
 NAMED_MAX = 3
@@ -58,7 +58,7 @@ def _describe_added_faults(plan: WhatIfPlan) -> str:
     faults = plan.incidents.added_faults
     if len(faults) > NAMED_MAX:
         return f"adding {len(faults)} faults"
-    return " and ".join(f"adding the {describe_fault(fault, plan.parent.began_ns)}" for fault in faults)
+    return " and ".join(f"adding the {describe_added_fault(fault, plan.parent.began_ns)}" for fault in faults)
 
 
 def _describe_new_settings(plan: WhatIfPlan) -> str:

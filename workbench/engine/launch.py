@@ -24,7 +24,7 @@ from workbench.engine.run import WARNINGS_LOG, Run
 from workbench.engine.run_files import PLAN_FILE, save
 from workbench.errors import ConfigError
 from workbench.faults.kinds import NO_FAULTS
-from workbench.faults.plan import REAL, numbered
+from workbench.faults.plan import REAL, number_faults
 from workbench.faults.scenario import FaultPlanLike
 from workbench.run_plan import RunPlan, build_run_config, plan_run, predict_folder, resolve_script_length
 from workbench.tape.checkpoints.warm_start import resolve_pretrained
@@ -152,7 +152,7 @@ def launch(
 
     # The supervisor reads all that it needs from the run's folder.
     folder = plan.create_folder(out)
-    save(folder.path / PLAN_FILE, numbered(plan.faults))
+    save(folder.path / PLAN_FILE, number_faults(plan.faults))
     if on:
         listening = _create_ray_endpoint(folder, syncer_host, plan.config.learners, elastic)
     if listening is not None:

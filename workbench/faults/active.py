@@ -34,7 +34,15 @@ from workbench.faults.kinds import (
 from workbench.protocol.details import Detail
 from workbench.protocol.events import FaultActed
 
-__all__ = ["TO_LEARNER", "TO_SYNCER", "ActiveFault", "ActiveFaults", "Corruptions", "batches_under", "seeded"]
+__all__ = [
+    "TO_LEARNER",
+    "TO_SYNCER",
+    "ActiveFault",
+    "ActiveFaults",
+    "Corruptions",
+    "derive_fault_seed",
+    "list_batch_sizes",
+]
 
 # Values of the column ``round`` for faults on a learner's own state, which belong to no round.
 WEIGHTS = -1
@@ -75,7 +83,7 @@ class ActiveFault(NamedTuple):
         return direction is None or direction in directions
 
 
-def seeded(fault: Fault, number: int, run_seed: int) -> int:
+def derive_fault_seed(fault: Fault, number: int, run_seed: int) -> int:
     """Return the seed of a fault's random draws.
 
     Parameters
@@ -240,7 +248,7 @@ class ActiveFaults:
         self.fresh_seed: int | None = None
 
     @property
-    def any(self) -> bool:
+    def has_faults(self) -> bool:
         """Whether some fault is in progress."""
         return bool(self._by_learner)
 
@@ -249,27 +257,27 @@ class ActiveFaults:
         """The learners that have a fault, in ascending order."""
         return sorted(self._by_learner)
 
-    def of(self, learner: int) -> list[ActiveFault]:
+    def list_faults(self, learner: int) -> list[ActiveFault]:
         """Return a learner's faults in a new list, so that the caller may end them while it iterates."""
         return list(self._by_learner.get(learner, ()))
 
     def begin(self, acting: ActiveFault) -> None:
         """Add a fault to those of its learner."""
-        self.set(acting.fault.learner, [*self.of(acting.fault.learner), acting])
+        self.replace_faults(acting.fault.learner, [*self.list_faults(acting.fault.learner), acting])
 
     def end(self, learner: int, number: int) -> ActiveFault | None:
         """Remove a learner's fault by its number, and return it; None if it is not in progress."""
-        faults = self.of(learner)
+        faults = self.list_faults(learner)
         for active in faults:
             if active.number == number:
-                self.set(learner, [other for other in faults if other.number != number])
+                self.replace_faults(learner, [other for other in faults if other.number != number])
                 return active
         return None
 
-    def set(self, learner: int, acting: list[ActiveFault]) -> None:
+    def replace_faults(self, learner: int, acting: list[ActiveFault]) -> None:
         """Replace the faults of a learner. A fault that stays keeps its count of the messages still to be lost."""
         numbers = {active.number for active in acting}
-        for former in self.of(learner):
+        for former in self.list_faults(learner):
             if former.number not in numbers:
                 self._losses_left.pop(former.number, None)
         if acting:
@@ -293,9 +301,9 @@ class ActiveFaults:
 
     def is_hung(self, learner: int) -> bool:
         """Return whether a fault blocks a learner's step."""
-        return any(active.fault.kind == HANG for active in self.of(learner))
+        return any(active.fault.kind == HANG for active in self.list_faults(learner))
 
-    def sequences(self, learner: int, batch: int, n: int) -> int:
+    def compute_batch_size(self, learner: int, batch: int, n: int) -> int:
         """Return the size of a learner's batch under its faults.
 
         Since sequences are whole, the size alternates between two values whose mean matches the share that is left.
@@ -324,7 +332,7 @@ class ActiveFaults:
         """Return whether all messages in a direction are lost; without a direction, in at least one of the two."""
         return any(active.loses_all_messages(direction) for active in self._by_learner.get(learner, ()))
 
-    def takes(self, learner: int, direction: int) -> bool:
+    def drop_next_message(self, learner: int, direction: int) -> bool:
         """Count a message in a direction, and return whether it is lost. Call this once for each message."""
         if learner not in self._by_learner:
             return False
@@ -332,7 +340,7 @@ class ActiveFaults:
         if self.is_cut(learner, direction):
             return True
 
-        losing = [active for active in self.of(learner) if active.loses_messages(direction)]
+        losing = [active for active in self.list_faults(learner) if active.loses_messages(direction)]
         for active in losing:
             if active.has(COUNT) and self._losses_left[active.number] > 0:
                 self._losses_left[active.number] -= 1
@@ -344,7 +352,7 @@ class ActiveFaults:
                 return True
         return False
 
-    def added_ns(self, learner: int, direction: int) -> int:
+    def draw_delay_ns(self, learner: int, direction: int) -> int:
         """Return the delay that faults add to the message that was counted last in a direction [ns]."""
         delay_ns = 0
         for fault in self.select(learner, DELAY):
@@ -362,7 +370,7 @@ class ActiveFaults:
         return rng.uniform(_mix_seed(fault, self.fresh_seed), stream, direction, message_count)
 
 
-def batches_under(faults: Iterable[Fault], learner: int, batch: int) -> set[int]:
+def list_batch_sizes(faults: Iterable[Fault], learner: int, batch: int) -> set[int]:
     """Return the sizes to which planned faults can shrink a learner's batch, for one fault at a time.
 
     Parameters
@@ -374,7 +382,7 @@ def batches_under(faults: Iterable[Fault], learner: int, batch: int) -> set[int]
 
     Examples
     --------
-    >>> sorted(batches_under([Fault("shrink", 0, 2, share=0.9)], 2, 8))
+    >>> sorted(list_batch_sizes([Fault("shrink", 0, 2, share=0.9)], 2, 8))
     [7, 8]
     """
     sizes: set[int] = set()

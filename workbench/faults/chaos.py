@@ -18,7 +18,7 @@ from workbench.config.aliases import word_of
 from workbench.config.typed_numbers import seconds_of
 from workbench.errors import ConfigError
 from workbench.faults.kinds import ENDING_KINDS, FACTOR, FAULTS, FOR, Fault, FaultPlan, sort_by_time
-from workbench.faults.tables import check_for_script, fault_of, keys_of
+from workbench.faults.tables import check_for_script, list_parameter_keys, parse_fault
 from workbench.protocol.settings import SECOND
 from workbench.utils.limits import DRAWN_FAULTS_MAX
 
@@ -192,7 +192,7 @@ def _find_duration_key(kind: str) -> str | None:
         return "down"
     if kind == "stall":
         return "stall"
-    if FOR.key in keys_of(kind):
+    if FOR.key in list_parameter_keys(kind):
         return "cut"
     return None
 
@@ -203,9 +203,9 @@ def _build_fault(kind: str, learner: int, numbers: dict[str, float]) -> Fault:
     duration_key = _find_duration_key(kind)
     if duration_key:
         table[FOR.key] = numbers[duration_key]
-    if FACTOR.key in keys_of(kind):
+    if FACTOR.key in list_parameter_keys(kind):
         table[FACTOR.key] = numbers["factor"]
-    return fault_of(table, where="chaos", learners=learner + 1, now=True)
+    return parse_fault(table, where="chaos", learners=learner + 1, now=True)
 
 
 # The storm of the live page

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
-from workbench.faults.active import ActiveFault, ActiveFaults, seeded
+from workbench.faults.active import ActiveFault, ActiveFaults, derive_fault_seed
 from workbench.faults.kinds import (
     DOWN,
     ENDING_KINDS,
@@ -23,9 +23,9 @@ from workbench.faults.kinds import (
     ROSTER_KINDS,
     Fault,
     build_ended_columns,
-    injected,
+    build_injected_columns,
 )
-from workbench.faults.plan import RemainingPlan, has_passed, has_reached_tie, planned_words
+from workbench.faults.plan import RemainingPlan, describe_planned_fault, has_passed, has_reached_tie
 from workbench.protocol.records import Kind
 from workbench.supervisor import events as ev
 from workbench.supervisor.events import NEVER, ManagedProcess
@@ -63,11 +63,11 @@ class FaultInjector:
 
     def __init__(self, core: Supervisor) -> None:
         self._core = core
-        self.acting = ActiveFaults()
+        self.active_faults = ActiveFaults()
         self.waiting: list[Fault] = []
         self.late: dict[int, Fault] = {}
         self.injections = 0
-        self.effect = False
+        self.had_effect = False
         self.skipped: list[str] = []
         self._late_starts_ns: dict[int, int] = {}  # by learner, if its fault ``late`` was injected before a resume
         self._unscheduled: list[Fault] = []  # faults with a time, until the plan begins
@@ -78,7 +78,7 @@ class FaultInjector:
 
     # The plan
 
-    def plan(self, faults: Iterable[Fault]) -> None:
+    def add_to_plan(self, faults: Iterable[Fault]) -> None:
         """Add faults to the plan, each to wait for its trigger."""
         for fault in faults:
             if fault.kind == "late":
@@ -90,7 +90,7 @@ class FaultInjector:
             else:
                 self._unscheduled.append(fault)
 
-    def begin(self, zero_ns: int | None) -> None:
+    def begin_plan(self, zero_ns: int | None) -> None:
         """Schedule the planned faults that have a time, and skip those whose time has passed.
 
         Their times count from ``zero_ns``, or from now if that is None. A resumed run keeps the zero that it had.
@@ -113,7 +113,7 @@ class FaultInjector:
         assert self._zero_ns is not None
         self._core.wake_at(self._zero_ns + fault.at_ns, ev.FaultDue(fault))
 
-    def go_on(self, rest: RemainingPlan, merges: int, round_: int) -> None:
+    def resume_plan(self, rest: RemainingPlan, merges: int, round_: int) -> None:
         """Continue the plan of a resumed run. Faults that came due while nothing ran are skipped.
 
         Parameters
@@ -133,7 +133,7 @@ class FaultInjector:
                 self._skip(fault)
             else:
                 to_come.append(fault)
-        self.plan(to_come)
+        self.add_to_plan(to_come)
 
         for number, fault, began_ns in rest.acting:
             if fault.kind == "late":
@@ -142,7 +142,7 @@ class FaultInjector:
                 self._begin_lasting_fault(ActiveFault(number, fault), began_ns)
                 self.end_hangs(fault.learner)  # a resumed run has new processes
 
-    def progress(self, merges: int, round_: int, states: frozenset[int]) -> None:
+    def on_syncer_progressed(self, merges: int, round_: int, states: frozenset[int]) -> None:
         """Inject the first waiting fault that the syncer's progress triggers.
 
         The same event is then queued again for the next fault, so that it comes after the actions of this one.
@@ -164,7 +164,7 @@ class FaultInjector:
                 self._core.wake_at(None, ev.SyncerProgressed(merges, round_, states))
                 return
 
-    def first_start(self, managed: ManagedProcess) -> None:
+    def start_with_run(self, managed: ManagedProcess) -> None:
         """Start a learner with the run, or later if it has the fault ``late``."""
         core = self._core
         start_ns = self._late_starts_ns.get(managed.learner)
@@ -179,7 +179,7 @@ class FaultInjector:
 
     # Injection
 
-    def due(self, fault: Fault) -> None:
+    def on_fault_due(self, fault: Fault) -> None:
         """Inject a fault whose time has come, or let it wait for its state of a round if it has one."""
         if fault.round_state < 0:
             self.inject(fault)
@@ -190,20 +190,20 @@ class FaultInjector:
         """Inject and record a fault now. Return whether it has an effect, which it lacks if its target is gone."""
         core = self._core
         self.injections += 1
-        seed = seeded(fault, self.injections, core.seed)
+        seed = derive_fault_seed(fault, self.injections, core.seed)
         active = ActiveFault(self.injections, replace(fault, seed=seed))
-        self.effect = not core.ending.finished and self._start_effect(active, core.now)
+        self.had_effect = not core.ending.finished and self._start_effect(active, core.now)
         # Misses are recorded too: a resume counts the records to find what is left of the plan.
-        core.record(Kind.FAULT_INJECTED, **injected(fault, active.number, core.now, self.effect))
+        core.record(Kind.FAULT_INJECTED, **build_injected_columns(fault, active.number, core.now, self.had_effect))
         self._schedule_repetition(fault)
-        return self.effect
+        return self.had_effect
 
     def _skip(self, fault: Fault) -> None:
         """Record a fault that came due while nothing ran, without injecting it."""
         self.injections += 1
-        columns = injected(fault, self.injections, self._core.now, effect=False, skipped=True)
+        columns = build_injected_columns(fault, self.injections, self._core.now, effect=False, skipped=True)
         self._core.record(Kind.FAULT_INJECTED, **columns)
-        self.skipped.append(planned_words(fault))
+        self.skipped.append(describe_planned_fault(fault))
         self._schedule_repetition(fault)
 
     def _schedule_repetition(self, fault: Fault) -> None:
@@ -214,7 +214,7 @@ class FaultInjector:
             repetition = replace(fault, at_round=-1, at_merge=-1, times=times_left)
             core.wake_at(core.now + fault.every_ns, ev.FaultDue(repetition))
 
-    def take_up(self, fault: Fault, began_ns: int, effect: bool, used: int) -> None:
+    def restore_fault(self, fault: Fault, began_ns: int, effect: bool, used: int) -> None:
         """Restore a fault that was injected and recorded before this supervisor started, with what is left of it.
 
         Parameters
@@ -287,7 +287,7 @@ class FaultInjector:
         core = self._core
         fault = active.fault
         self._open[active.number] = _OpenFault(fault, began_ns)
-        self.acting.begin(active)
+        self.active_faults.begin(active)
         self._publish_faults(fault.learner)
         if fault.for_ns:
             core.wake_at(max(core.now, began_ns + fault.for_ns), ev.FaultEnded(active.number))
@@ -313,11 +313,11 @@ class FaultInjector:
 
     def _publish_faults(self, learner: int) -> None:
         """Have the driver pass on the present faults of a learner's link and steps."""
-        self._core.do(ev.SetLinkFaults(learner, self.acting.of(learner)))
+        self._core.do(ev.SetLinkFaults(learner, self.active_faults.list_faults(learner)))
 
     # Ends
 
-    def over(self, number: int, why: str) -> None:
+    def end_fault(self, number: int, why: str) -> None:
         """End a fault, unless it has ended already, and record ``why``.
 
         A process that it has suspended continues, unless another fault suspends it too.
@@ -335,7 +335,7 @@ class FaultInjector:
                 return
             suspended.stops -= 1
 
-        if self.acting.end(fault.learner, number) is not None:
+        if self.active_faults.end(fault.learner, number) is not None:
             self._publish_faults(fault.learner)
         if number > 0:  # a repeated outage has no records
             core.record(Kind.FAULT_ENDED, **build_ended_columns(fault, number, began_ns, core.now, why))
@@ -344,11 +344,11 @@ class FaultInjector:
 
     def heal(self, learner: int) -> None:
         """End all faults on a learner's link and steps."""
-        for active in self.acting.of(learner):
-            self.over(active.number, "healed")
+        for active in self.active_faults.list_faults(learner):
+            self.end_fault(active.number, "healed")
 
     def end_hangs(self, learner: int) -> None:
         """End the hangs of a learner whose process is gone."""
-        for active in self.acting.of(learner):
+        for active in self.active_faults.list_faults(learner):
             if active.fault.kind == HANG:
-                self.over(active.number, PROCESS_ENDED)
+                self.end_fault(active.number, PROCESS_ENDED)

@@ -420,12 +420,12 @@ def sort_by_time(faults: Iterable[Fault]) -> tuple[Fault, ...]:
     return tuple(sorted(faults, key=lambda fault: fault.at_ns))
 
 
-def kind_and_target(fault: Fault) -> str:
+def name_kind_and_target(fault: Fault) -> str:
     """Return a fault's kind and its target in a few words.
 
     Examples
     --------
-    >>> [kind_and_target(fault) for fault in (Fault("kill", 0, 2), Fault("kill_syncer", 0), Fault("add", 0))]
+    >>> [name_kind_and_target(fault) for fault in (Fault("kill", 0, 2), Fault("kill_syncer", 0), Fault("add", 0))]
     ['kill of L2', 'kill of the syncer', 'add of a learner']
     """
     return f"{fault.kind.removesuffix('_syncer')} of {describe_target(fault)}"
@@ -440,7 +440,7 @@ def describe_target(fault: Fault) -> str:
     return "the syncer"
 
 
-def target_of(fault: Fault) -> int:
+def get_target_process(fault: Fault) -> int:
     """Return the process number of a fault's target, for the column ``peer`` of its records."""
     if fault.learner < 0:
         return SYNCER
@@ -479,7 +479,7 @@ def lasts_until_used_up(kind: str, detail: Detail) -> bool:
     return kind in NUMBER_KINDS and detail.get("count", 1) > 1
 
 
-def injected(fault: Fault, number: int, now: int, effect: bool, skipped: bool = False) -> RecordColumns:
+def build_injected_columns(fault: Fault, number: int, now: int, effect: bool, skipped: bool = False) -> RecordColumns:
     """Return the columns of a fault's FAULT_INJECTED record.
 
     Parameters
@@ -512,10 +512,10 @@ def injected(fault: Fault, number: int, now: int, effect: bool, skipped: bool = 
         detail["planned"] = fault.planned
     if skipped:
         detail["skipped"] = 1
-    return {"peer": target_of(fault), "reason": fault.kind, "value": fault.for_ns / 1e9, "detail": detail}
+    return {"peer": get_target_process(fault), "reason": fault.kind, "value": fault.for_ns / 1e9, "detail": detail}
 
 
-def injected_fault(record: Record) -> Fault:
+def read_injected_fault(record: Record) -> Fault:
     """Return the fault of a FAULT_INJECTED record, without its seed, which is not recorded."""
     names = ("factor", "count", "part", *LINK_VALUES)
     parameters: dict[str, Any] = {name: value for name, value in record.detail.items() if name in names}
@@ -542,4 +542,4 @@ def build_ended_columns(fault: Fault, number: int, began: int, now: int, why: st
         ``over``, ``healed``, ``used_up`` or `PROCESS_ENDED`.
     """
     detail: Detail = {"fault": number, "why": why, "began_ns": began}
-    return {"peer": target_of(fault), "reason": fault.kind, "value": (now - began) / 1e9, "detail": detail}
+    return {"peer": get_target_process(fault), "reason": fault.kind, "value": (now - began) / 1e9, "detail": detail}

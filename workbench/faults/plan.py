@@ -21,11 +21,11 @@ from workbench.config.capabilities import plans_tokens
 from workbench.config.length import NO_LIMIT
 from workbench.config.length.conversions import estimate_steps, nominal_seconds
 from workbench.errors import ConfigError
-from workbench.faults.active import seeded
+from workbench.faults.active import derive_fault_seed
 from workbench.faults.chaos import parse_chaos
 from workbench.faults.counts import check_fault_counts
-from workbench.faults.kinds import LASTING_KINDS, Fault, FaultPlan, injected_fault, kind_and_target
-from workbench.faults.tables import faults_of_tables
+from workbench.faults.kinds import LASTING_KINDS, Fault, FaultPlan, name_kind_and_target, read_injected_fault
+from workbench.faults.tables import parse_faults
 from workbench.protocol.records import Kind, Record
 from workbench.utils.files import parse_toml
 
@@ -41,7 +41,7 @@ _DEFAULTS = {field.name: field.default for field in fields(Fault)}
 # The time that a plan covers
 
 
-def horizon_s(config: RunConfig, step_tokens: float | None = None) -> float:
+def estimate_run_s(config: RunConfig, step_tokens: float | None = None) -> float:
     """Return the expected length of a run in which nothing waits [s of virtual time].
 
     Parameters
@@ -77,7 +77,7 @@ def _compute_nominal_s(config: RunConfig) -> float:
     return nominal_seconds(config)
 
 
-def virtual_chaos(spec: str, config: RunConfig, expected_s: float) -> FaultPlan:
+def draw_virtual_chaos(spec: str, config: RunConfig, expected_s: float) -> FaultPlan:
     """Draw the random faults of a run in virtual time.
 
     They are drawn beyond the expected end. Otherwise a method that waits for slow and dead learners would be spared in
@@ -108,13 +108,13 @@ def virtual_chaos(spec: str, config: RunConfig, expected_s: float) -> FaultPlan:
 # The plan in a tape's header
 
 
-def numbered(plan: FaultPlan) -> FaultPlan:
+def number_faults(plan: FaultPlan) -> FaultPlan:
     """Return a plan whose faults carry their numbers in it, from 1. By these a resume recognises their records."""
     faults = tuple(replace(fault, planned=number) for number, fault in enumerate(plan.faults, 1))
     return replace(plan, faults=faults)
 
 
-def facts_of(plan: FaultPlan, config: RunConfig, clock: str) -> dict[str, Any]:
+def encode_plan(plan: FaultPlan, config: RunConfig, clock: str) -> dict[str, Any]:
     """Return a plan in the form in which a tape's header stores it.
 
     Parameters
@@ -151,7 +151,7 @@ def _encode_fault(fault: Fault) -> dict[str, Any]:
     return {name: value for name, value in vars(fault).items() if value != _DEFAULTS[name]}
 
 
-def plan_clock(facts: Mapping[str, Any], clock: str) -> str:
+def read_plan_clock(facts: Mapping[str, Any], clock: str) -> str:
     """Return `REAL` if the times of a stored plan count from the start of training, and else the run's ``clock``.
 
     In virtual time only scenarios and a run's outages count so; other plans, and all on older tapes, count from launch.
@@ -161,7 +161,7 @@ def plan_clock(facts: Mapping[str, Any], clock: str) -> str:
     return clock
 
 
-def plan_of(facts: Mapping[str, Any], config: RunConfig, clock: str) -> FaultPlan:
+def decode_plan(facts: Mapping[str, Any], config: RunConfig, clock: str) -> FaultPlan:
     """Return the plan that a tape's header stores, with its faults numbered.
 
     Parameters
@@ -178,13 +178,13 @@ def plan_of(facts: Mapping[str, Any], config: RunConfig, clock: str) -> FaultPla
     """
     try:
         if "faults" not in facts:
-            return numbered(_parse_texts(facts, config, clock))
+            return number_faults(_parse_texts(facts, config, clock))
         faults = tuple(msgspec.convert(facts["faults"], list[Fault]))
     except (msgspec.ValidationError, ConfigError) as error:
         raise ConfigError(
             f"the plan of faults in the header cannot be read: {error}; --no-faults resumes without it"
         ) from error
-    return numbered(FaultPlan(faults, chaos=str(facts.get("chaos", "")), scenario=str(facts.get("scenario", ""))))
+    return number_faults(FaultPlan(faults, chaos=str(facts.get("chaos", "")), scenario=str(facts.get("scenario", ""))))
 
 
 def _parse_texts(stored: Mapping[str, Any], config: RunConfig, clock: str) -> FaultPlan:
@@ -196,7 +196,7 @@ def _parse_texts(stored: Mapping[str, Any], config: RunConfig, clock: str) -> Fa
         tables = parse_toml(scenario, "scenario").get("fault", [])
         if not isinstance(tables, list):
             raise ConfigError("scenario: fault is not a list of tables")
-        plan += FaultPlan(faults_of_tables(tables, "scenario", config), scenario=scenario)
+        plan += FaultPlan(parse_faults(tables, "scenario", config), scenario=scenario)
     if chaos:
         # Stored headers rely on this length. One whose faults were drawn for longer lists them.
         length_s = None if clock == REAL else _compute_nominal_s(config)
@@ -289,7 +289,7 @@ class RemainingPlan(NamedTuple):
     began_ns: int
 
 
-def rest_of(plan: FaultPlan, history: FaultHistory, config: RunConfig, clock: str) -> RemainingPlan:
+def find_remaining_plan(plan: FaultPlan, history: FaultHistory, config: RunConfig, clock: str) -> RemainingPlan:
     """Return what is left of a plan after the faults in a journal.
 
     Parameters
@@ -323,14 +323,14 @@ def _rebuild_fault(injection: Record, plan: FaultPlan, run_seed: int) -> Interru
     """Return the fault of a FAULT_INJECTED record. The plan's is preferred, since the record lacks a given seed."""
     number = injection.detail["fault"]
     number_in_plan = injection.detail.get("planned", 0)
-    fault = injected_fault(injection)
+    fault = read_injected_fault(injection)
     if 0 < number_in_plan <= len(plan.faults):
         fault = plan.faults[number_in_plan - 1]
-    seed = seeded(fault, number, run_seed)
+    seed = derive_fault_seed(fault, number, run_seed)
     return InterruptedFault(number=number, fault=replace(fault, seed=seed), began_ns=injection.time_ns)
 
 
-def without(rest: RemainingPlan) -> RemainingPlan:
+def drop_remaining_faults(rest: RemainingPlan) -> RemainingPlan:
     """Return a remaining plan for ``--no-faults``: no fault is to come, and those in progress end at once."""
     # A duration of 0 would mean no end.
     ending = [interrupted._replace(fault=replace(interrupted.fault, for_ns=1)) for interrupted in rest.acting]
@@ -367,7 +367,7 @@ def has_reached_tie(fault: Fault, merges: int, round_: int) -> bool:
     return merges >= fault.at_merge
 
 
-def planned_words(fault: Fault) -> str:
+def describe_planned_fault(fault: Fault) -> str:
     """Return a planned fault with its trigger in a few words, such as ``kill of L2 at round 40``."""
     if fault.at_round >= 0:
         trigger = f"round {fault.at_round}"
@@ -375,10 +375,10 @@ def planned_words(fault: Fault) -> str:
         trigger = f"merge {fault.at_merge}"
     else:
         trigger = f"{fault.at_ns / 1e9:.3g} s"
-    return f"{kind_and_target(fault)} at {trigger}"
+    return f"{name_kind_and_target(fault)} at {trigger}"
 
 
-def rest_line(rest: RemainingPlan) -> str:
+def describe_remaining_plan(rest: RemainingPlan) -> str:
     """Return a line about the faults that are left after a resume; "" if there are none."""
     if not rest.to_come and not rest.acting:
         return ""
@@ -388,7 +388,7 @@ def rest_line(rest: RemainingPlan) -> str:
     return f"{line} (--no-faults drops them)"
 
 
-def skipped_line(skipped: list[str]) -> str:
+def describe_skipped_faults(skipped: list[str]) -> str:
     """Return a line about the faults that came due while nothing ran, from their descriptions; "" without any."""
     if not skipped:
         return ""

@@ -16,41 +16,17 @@ from typing import Any, NamedTuple
 from workbench.config import RunConfig
 from workbench.config.keys import quote_value
 from workbench.errors import ConfigError
-from workbench.faults.chaos import RATE_MAX, STORM_KINDS, Storm, StormFault, parse_chaos, parse_chaos_spec
 from workbench.faults.counts import check_concurrent_faults, check_fault_counts
 from workbench.faults.default_durations import describe_default_durations
 from workbench.faults.kinds import Fault, FaultPlan
 from workbench.faults.tables import (
-    check_for_script,
-    check_injectable,
     check_learner,
-    fault_of,
-    faults_of_tables,
-    keys_of,
+    parse_fault,
+    parse_faults,
 )
 from workbench.utils.files import HEAD_BYTES, READ_ERRORS, encoding_of, open_bytes, parse_toml, read_text, value_text
 from workbench.utils.limits import LISTED_FAULTS_MAX, PLANNED_FAULTS_MAX, SCENARIO_VALUES_MAX, check_total, take_values
 from workbench.utils.logs import log_notes
-
-__all__ = [
-    "RATE_MAX",
-    "STORM_KINDS",
-    "FaultPlanLike",
-    "Storm",
-    "StormFault",
-    "check_for_script",
-    "check_injectable",
-    "fault_of",
-    "faults_from",
-    "faults_of_tables",
-    "is_scenario",
-    "keys_of",
-    "load_faults",
-    "parse_chaos",
-    "parse_chaos_spec",
-    "plan_of",
-    "scenario_of",
-]
 
 logger = logging.getLogger(__name__)
 
@@ -62,12 +38,12 @@ _TOML_START = re.compile(r"\[\[?[\w. ]+\]\]?\s*(#|$)|[\w.\"']+\s*=|```")
 """Start of a line of TOML, or of a code fence around it."""
 
 
-def plan_of(asked: FaultPlanLike, config: RunConfig) -> FaultPlan:
+def build_fault_plan(asked: FaultPlanLike, config: RunConfig) -> FaultPlan:
     """Return the plan for the faults that a caller gives; raise `ConfigError` for an unreadable file or invalid fault.
 
     Examples
     --------
-    >>> plan_of([{"kind": "kill", "learner": 1, "at_s": 4, "down_s": 2}], RunConfig()).faults[0].at_ns
+    >>> build_fault_plan([{"kind": "kill", "learner": 1, "at_s": 4, "down_s": 2}], RunConfig()).faults[0].at_ns
     4000000000
     """
     if isinstance(asked, FaultPlan):
@@ -75,18 +51,18 @@ def plan_of(asked: FaultPlanLike, config: RunConfig) -> FaultPlan:
     if isinstance(asked, str | Path):
         return load_faults(asked, config)
     tables = _list_entries(asked, LISTED_FAULTS_MAX)
-    faults = faults_of_tables(tables, "faults", config)
+    faults = parse_faults(tables, "faults", config)
     check_fault_counts(faults, config)
-    return FaultPlan(faults, scenario=scenario_of(tables), warnings=describe_default_durations(tables))
+    return FaultPlan(faults, scenario=format_scenario(tables), warnings=describe_default_durations(tables))
 
 
-def faults_from(asked: FaultPlanLike | Sequence[Fault], config: RunConfig) -> tuple[Fault, ...]:
+def build_faults(asked: FaultPlanLike | Sequence[Fault], config: RunConfig) -> tuple[Fault, ...]:
     """Return the faults that a caller gives, and log the warnings about them.
 
     A list may hold `Fault` objects beside tables. These come first in the result, and are not checked.
     """
     if isinstance(asked, FaultPlan | str | Path):
-        plan = plan_of(asked, config)
+        plan = build_fault_plan(asked, config)
         log_notes(logger, plan.warnings, logging.WARNING)
         return plan.faults
 
@@ -94,7 +70,7 @@ def faults_from(asked: FaultPlanLike | Sequence[Fault], config: RunConfig) -> tu
     given_faults = tuple(entry for entry in entries if isinstance(entry, Fault))
     tables = [entry for entry in entries if not isinstance(entry, Fault)]
     check_total("faults", len(tables), LISTED_FAULTS_MAX, key="faults")
-    table_faults = faults_of_tables(tables, "faults", config)
+    table_faults = parse_faults(tables, "faults", config)
     log_notes(logger, describe_default_durations(tables), logging.WARNING)
     return given_faults + table_faults
 
@@ -108,7 +84,7 @@ def _list_entries(asked: Iterable[Any] | None, limit: int) -> list[Any]:
     return take_values("faults", asked, limit)
 
 
-def scenario_of(tables: Sequence[Mapping[str, Any]]) -> str:
+def format_scenario(tables: Sequence[Mapping[str, Any]]) -> str:
     """Return the text of a scenario file with these ``[[fault]]`` tables."""
     sections = []
     for table in tables:
@@ -164,7 +140,7 @@ def load_faults(path: str | Path, config: RunConfig) -> FaultPlan:
     check_total(f"tables in {path}", len(fault_tables) + len(link_tables), LISTED_FAULTS_MAX, key="faults")
 
     faults = _build_link_faults(link_tables, str(path), config.learners)
-    faults += faults_of_tables(fault_tables, str(path), config)
+    faults += parse_faults(fault_tables, str(path), config)
     check_fault_counts(faults, config)
     return FaultPlan(faults, scenario=text, warnings=describe_default_durations(fault_tables))
 
@@ -223,7 +199,7 @@ def _build_link_faults(tables: list[Any], where: str, learners: int) -> tuple[Fa
         check_concurrent_faults(learner, count, advice="name it less often in [[link]] tables")
 
     return tuple(
-        fault_of(table | {"learner": learner}, link.where, learners, now=True)
+        parse_fault(table | {"learner": learner}, link.where, learners, now=True)
         for link in links
         for learner in link.learners
         for table in link.fault_tables

@@ -9,7 +9,7 @@ from workbench.config import RunConfig, preset
 from workbench.config.keys import quote_value
 from workbench.config.keywords import RunKeywords
 from workbench.errors import ConfigError
-from workbench.faults.scenario import scenario_of
+from workbench.faults.scenario import format_scenario
 
 PRESET = "lab-4"
 CONSTANT_RATE = {"inner.schedule": "constant"}
@@ -167,6 +167,6 @@ def find_advice(config: RunConfig, scenario: str) -> str | None:
         if config.learners < recipe.learners_min:
             continue
         has_settings = all(getattr(config, key) == value for key, value in recipe.settings.items())
-        if has_settings and scenario == scenario_of(recipe.list_faults(config.learners)):
+        if has_settings and scenario == format_scenario(recipe.list_faults(config.learners)):
             return recipe.advice
     return None

@@ -28,12 +28,12 @@ TIMES = FaultParameter(key="times", field="times", usual=0, low=1)
 """The number of injections of a repeated fault. Without it, the fault repeats until the run ends."""
 
 
-def keys_of(kind: str) -> tuple[str, ...]:
+def list_parameter_keys(kind: str) -> tuple[str, ...]:
     """Return the keys of a kind's parameters, without those for the target and the time, which all kinds have."""
     return tuple(parameter.key for parameter in FAULTS[kind].parameters)
 
 
-def faults_of_tables(tables: list[Any], where: str, config: RunConfig) -> tuple[Fault, ...]:
+def parse_faults(tables: list[Any], where: str, config: RunConfig) -> tuple[Fault, ...]:
     """Return the faults of a scenario's tables, in the order of time; raise `ConfigError` for an invalid table.
 
     Parameters
@@ -49,10 +49,12 @@ def faults_of_tables(tables: list[Any], where: str, config: RunConfig) -> tuple[
             times = table.get("times", 1)
             if isinstance(times, int):
                 learners += times
-    return sort_by_time(fault_of(table, f"{where}, fault {number}", learners) for number, table in enumerate(tables, 1))
+    return sort_by_time(
+        parse_fault(table, f"{where}, fault {number}", learners) for number, table in enumerate(tables, 1)
+    )
 
 
-def fault_of(table: Any, where: str, learners: int, *, now: bool = False) -> Fault:
+def parse_fault(table: Any, where: str, learners: int, *, now: bool = False) -> Fault:
     """Return the fault that a table describes; raise `ConfigError` for an invalid key or value.
 
     Parameters

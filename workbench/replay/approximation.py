@@ -33,7 +33,7 @@ class ApproximationCheck:
             return []  # an edited script is another experiment, and no matter of rounding
         return environment_differences(self._tape)
 
-    def mark(self, findings: DifferenceLog) -> str:
+    def describe(self, findings: DifferenceLog) -> str:
         """Return the text that marks results as approximate. It is stored with them, and empty if they are not."""
         if findings.match != "diverged" or not math.isfinite(findings.largest) or not self.differences:
             return ""
@@ -42,9 +42,9 @@ class ApproximationCheck:
             f"differ from the tape's by up to {findings.largest:.2g} (relative)"
         )
 
-    def require(self, findings: DifferenceLog) -> str:
-        """Return what `mark` does, but raise `ReplayDiffers` if the values diverge and are no approximation."""
-        approximation = self.mark(findings)
+    def check_and_describe(self, findings: DifferenceLog) -> str:
+        """Return what `describe` does, but raise `ReplayDiffers` if the values diverge and are no approximation."""
+        approximation = self.describe(findings)
         if findings.match == "diverged" and not approximation:
             first_difference = findings.first.text() if findings.first else "unknown"
             raise ReplayDiffers(f"the replay has other weights than the run: {first_difference}")

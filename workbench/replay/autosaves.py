@@ -26,12 +26,12 @@ class ReplayedAutosaves:
         self._wanted = {(record.process, record.version) for record in records if adopts_autosave(record)}
         self._saved: dict[tuple[int, int], SavedOptState] = {}
 
-    def after_step(self, step_ended: Record, executor: LearnerArithmetic) -> None:
+    def keep_if_wanted(self, step_ended: Record, executor: LearnerArithmetic) -> None:
         """Keep the opt_state of an executor that has just made an inner step, if it will be adopted."""
         key = (step_ended.process, step_ended.step)
         if key in self._wanted:
             self._saved[key] = SavedOptState(step_ended.step, move_to_disk(executor.state.read_opt_state()))
 
-    def taken(self, adoption: Record) -> SavedOptState | None:
+    def find_adopted(self, adoption: Record) -> SavedOptState | None:
         """Return the opt_state that a record adopts; None if its step has not been computed."""
         return self._saved.get((adoption.process, adoption.version))

@@ -115,7 +115,7 @@ class CheckpointStart(NamedTuple):
         return self.syncers[self.number]
 
 
-def programs_from(
+def read_programs_from_checkpoint(
     tape: xr.DataTree,
     config: RunConfig,
     stored: StoredCheckpoints,
@@ -226,7 +226,7 @@ def _find_origin(config: RunConfig, state: StateArrays, fragment: int) -> np.nda
 
 
 class _StartBuilder:
-    """Fills a `CheckpointStart` for `programs_from`, and checks that it has all that the programs need."""
+    """Fills a `CheckpointStart` for `read_programs_from_checkpoint`, and checks that it has all that the programs need."""
 
     def __init__(
         self, tape: xr.DataTree, config: RunConfig, stored: StoredCheckpoints, checkpoint: RecordedCheckpoint
@@ -287,14 +287,14 @@ class _StartBuilder:
 
     def _load_syncer(self, number: int) -> None:
         self.start.syncers[number] = StoredSyncer(
-            part=self.stored.syncer(number), versions=self.stored.recorded[number].parts[SYNCER].versions
+            part=self.stored.read_syncer(number), versions=self.stored.recorded[number].parts[SYNCER].versions
         )
 
     def _load_learner(self, number: int, process: int) -> tuple[StateArrays, dict[int, list[CapturedCopy]]]:
         """Add a learner's part of a checkpoint to the start. Return its arrays, and its captures by fragment."""
-        arrays, data = self.stored.learner(number, process)
+        arrays, data = self.stored.read_learner(number, process)
         part = self.stored.recorded[number].parts[process]
-        counters = self.stored.facts(number, process)
+        counters = self.stored.read_facts(number, process)
         copies = msgspec.convert(counters["captures"], dict[int, list[CapturedCopy]], str_keys=True)
         waiting = {fragment: list(map(_to_replayed_capture, held)) for fragment, held in copies.items()}
         self.start.states[process, "snapshot", number] = CopiedState(
@@ -359,7 +359,7 @@ class _StartBuilder:
     def _check_part_suffices(self, process: int, later_steps: list[ProgramStep]) -> None:
         """Raise if the incarnation that took a part goes on to use values that the part does not hold."""
         part = self.checkpoint.parts[process]
-        due_copies = due_copies_in(self.stored.facts(self.checkpoint.number, process))
+        due_copies = due_copies_in(self.stored.read_facts(self.checkpoint.number, process))
         held_copies = {(fragment, copy.step) for fragment, copy in due_copies.items()}
         for step in later_steps:
             record = step.record

@@ -203,12 +203,12 @@ def recorded_workload(tape: xr.DataTree, work: Work) -> Workload:
     return Workload(config, work, recorded_sizes(tape.attrs), was_on_cpu, script_device_counts)
 
 
-def process_setup_of(tape: xr.DataTree) -> Hashable:
+def build_setup_key(tape: xr.DataTree) -> Hashable:
     """Return a key that is equal for two runs if `prepare_replay` sets a process up alike for them."""
     return frozenset(frozenset(recorded.items()) for recorded in _read_fingerprints(tape).learners)
 
 
-def device_here(tape: xr.DataTree) -> str:
+def find_replay_device(tape: xr.DataTree) -> str:
     """Return the kind of device on which a run is recomputed here, by this process or by copies of its script."""
     if not tape.attrs.get("script"):
         return fingerprint()["device_kind"]
@@ -268,7 +268,7 @@ def _find_differences(tape: xr.DataTree) -> dict[str, bool]:
     if any(_is_on_gpu(recorded) and not is_deterministic(recorded.get("xla_flags", "")) for recorded in learners):
         is_coarse["the run's GPU kernels were not deterministic"] = True
     if tape.attrs.get("script"):
-        is_coarse |= dict.fromkeys(_script_device_lines(tape.attrs["script"], config), True)
+        is_coarse |= dict.fromkeys(_compare_script_device(tape.attrs["script"], config), True)
     return is_coarse
 
 
@@ -301,7 +301,7 @@ def _compare_attention_kernels(config: RunConfig, learners: list[Mapping[str, st
             yield f"attention kernel {there} there, {here} here"
 
 
-def _script_device_lines(script: Mapping[str, Any], config: RunConfig) -> Iterator[str]:
+def _compare_script_device(script: Mapping[str, Any], config: RunConfig) -> Iterator[str]:
     """Yield each reason why a script's device may give other bits. No fingerprint covers that device."""
     device = script.get("device") or "cpu"
     if not script.get("deterministic", True):

@@ -15,7 +15,7 @@ import xarray as xr
 from workbench.config import RunConfig
 from workbench.config.capabilities import checkpoints_all_state
 from workbench.protocol.records import Kind
-from workbench.replay.checkpoint_start import lacks, programs_from
+from workbench.replay.checkpoint_start import lacks, read_programs_from_checkpoint
 from workbench.replay.differences import Difference, build_difference
 from workbench.replay.program import Programs, ProgramStep, read_programs
 from workbench.replay.starting_point import PassedOver
@@ -77,7 +77,7 @@ class Extents:
         self._stored = StoredCheckpoints(tape)
         self._merge_events = tape["merges"].dataset["event"]
         self._unusable: dict[int, PassedOver] = {}  # checkpoints that `choose_for_weights` does not try again
-        self.checkpoints = self._stored.on_disk() if checkpoints_all_state(config) else []
+        self.checkpoints = self._stored.list_on_disk() if checkpoints_all_state(config) else []
 
     def count_merges(self) -> int:
         """Return the number of merges from the start of the tape up to ``upto``."""
@@ -140,8 +140,9 @@ class Extents:
             ]
 
         stop = self._find_next_checkpoint_event(event)
-        programs, passed_over = self._stored.first_usable(
-            candidates, lambda checkpoint: programs_from(self._tape, self._config, self._stored, checkpoint, stop)
+        programs, passed_over = self._stored.try_in_turn(
+            candidates,
+            lambda checkpoint: read_programs_from_checkpoint(self._tape, self._config, self._stored, checkpoint, stop),
         )
         self._unusable |= {unusable.checkpoint: unusable for unusable in passed_over}
         if programs is None:
@@ -174,7 +175,7 @@ class Extents:
             return checkpoint.event <= latest_start and bool(self._build_mask(since, checkpoint)[part_events].all())
 
         def start_from(checkpoint: RecordedCheckpoint) -> Extent:
-            programs = programs_from(self._tape, self._config, self._stored, checkpoint, stop)
+            programs = read_programs_from_checkpoint(self._tape, self._config, self._stored, checkpoint, stop)
             before = self._build_mask(since, checkpoint)
             assert programs.start is not None
             if not before[programs.start.skipped].all():
@@ -182,7 +183,7 @@ class Extents:
             inside = None if self._upto is None else self._build_mask(self._upto, checkpoint)
             return self._build_extent(programs, before, inside)
 
-        extent, passed_over = self._stored.first_usable(filter(is_before_range, self.checkpoints), start_from)
+        extent, passed_over = self._stored.try_in_turn(filter(is_before_range, self.checkpoints), start_from)
         if extent is None:
             extent = self._start_from_initial_weights()
         return extent._replace(passed_over=passed_over)
@@ -192,17 +193,17 @@ class Extents:
         programs = read_programs(self._tape.wb.records(), RecordedMeshes.read(self._tape))
         before = inside = None
         if self._since is not None:
-            before = cut_of(self._tape, programs, self._since).mask()
+            before = resolve_cut(self._tape, programs, self._since).mask()
         if self._upto is not None:
-            inside = cut_of(self._tape, programs, self._upto).mask()
+            inside = resolve_cut(self._tape, programs, self._upto).mask()
         return self._build_extent(programs, before, inside)
 
     def _build_extent(self, programs: Programs, before: np.ndarray | None, inside: np.ndarray | None) -> Extent:
         """Return an extent whose programs end with the events that the mask ``inside`` has, if one is given."""
         # A replay reads the events, but analyses read /merges. A damaged table must not pass as verified.
-        contradictions = merge_table_differences(self._tape, programs.merges, programs.first_merge)
+        contradictions = compare_merge_table(self._tape, programs.merges, programs.first_merge)
         if inside is not None:
-            programs = restricted(programs, inside)
+            programs = restrict_to_cut(programs, inside)
         return Extent(programs=programs, before=before, contradictions=contradictions, passed_over=())
 
     def _build_mask(self, end: Upto, start: RecordedCheckpoint) -> np.ndarray:
@@ -272,7 +273,7 @@ def merge_number(programs: Programs, merge: int) -> int:
     return resolve_merge(merge, len(programs.merges))
 
 
-def cut_of(tape: xr.DataTree, programs: Programs, upto: Upto) -> Cut:
+def resolve_cut(tape: xr.DataTree, programs: Programs, upto: Upto) -> Cut:
     """Return an end of a range as a cut.
 
     Parameters
@@ -290,7 +291,7 @@ def cut_of(tape: xr.DataTree, programs: Programs, upto: Upto) -> Cut:
     return cut
 
 
-def limits(programs: Programs, cut: Cut | np.ndarray) -> dict[int, int]:
+def count_steps_in_cut(programs: Programs, cut: Cut | np.ndarray) -> dict[int, int]:
     """Return how many steps each process must execute to cover a cut, or a mask (events,), by process number.
 
     That can include captures from beyond the cut, because a program has them earlier than the journal does.
@@ -304,10 +305,12 @@ def limits(programs: Programs, cut: Cut | np.ndarray) -> dict[int, int]:
     return step_counts
 
 
-def restricted(programs: Programs, cut: Cut | np.ndarray) -> Programs:
-    """Return the programs up to their `limits` for a cut, or for a mask (events,)."""
+def restrict_to_cut(programs: Programs, cut: Cut | np.ndarray) -> Programs:
+    """Return the programs up to their `count_steps_in_cut` for a cut, or for a mask (events,)."""
     inside = _to_mask(cut)
-    steps = {process: programs.steps[process][:limit] for process, limit in limits(programs, inside).items()}
+    steps = {
+        process: programs.steps[process][:limit] for process, limit in count_steps_in_cut(programs, inside).items()
+    }
     broken = programs.broken
     if broken is not None and not inside[broken.event]:
         broken = None
@@ -320,7 +323,7 @@ def _to_mask(cut: Cut | np.ndarray) -> np.ndarray:
     return cut
 
 
-def merge_table_differences(tape: xr.DataTree, merges: Sequence[ProgramStep], first: int = 0) -> list[Difference]:
+def compare_merge_table(tape: xr.DataTree, merges: Sequence[ProgramStep], first: int = 0) -> list[Difference]:
     """Compare the table /merges with the events from which it was made.
 
     Parameters

@@ -32,7 +32,7 @@ from workbench.protocol.records import (
     learner_of,
 )
 from workbench.replay.differences import INVALID_VALUE_ERRORS, DifferenceLog
-from workbench.replay.program import METHODS, ProgramStep, starts_process
+from workbench.replay.program import METHOD_BY_KIND, ProgramStep, starts_process
 from workbench.replay.state_store import CopiedState, StateStore
 from workbench.training.learner_arithmetic import LearnerArithmetic, StepResult
 from workbench.training.script.errors import WRITES, ScriptError
@@ -89,7 +89,7 @@ class ReplayedCaptures(defaultdict[int, list[ReplayedCapture]]):
             for fragment, captures in self.items()
         }
 
-    def decide(self, acknowledgement: Record) -> ReplayedCapture | None:
+    def acknowledge(self, acknowledgement: Record) -> ReplayedCapture | None:
         """Mark the capture that a record acknowledges, and return it; None if no such capture is waiting."""
         for capture in self[acknowledgement.fragment]:
             if not capture.decided and capture.round == acknowledgement.round and capture.n == acknowledgement.step:
@@ -110,7 +110,7 @@ class ReplayedCaptures(defaultdict[int, list[ReplayedCapture]]):
                 forget(fragment, capture.n, capture.taken)
 
 
-def state_bytes(executor: LearnerArithmetic, step: ProgramStep, copies: ReplayedCaptures) -> np.ndarray:
+def serialize_state(executor: LearnerArithmetic, step: ProgramStep, copies: ReplayedCaptures) -> np.ndarray:
     """Serialise a learner's state as the run did for a peer or a checkpoint.
 
     Parameters
@@ -136,7 +136,7 @@ def state_bytes(executor: LearnerArithmetic, step: ProgramStep, copies: Replayed
     return arrays.to_bytes()
 
 
-def recorded_order(step_ended: Record, rate_scale: float) -> StartStep:
+def build_start_step(step_ended: Record, rate_scale: float) -> StartStep:
     """Return the action that repeats a recorded inner step. ``rate_scale`` is the factor on the learning rate."""
     detail = step_ended.detail
     metrics = detail.get("measures", {})
@@ -154,7 +154,7 @@ def recorded_order(step_ended: Record, rate_scale: float) -> StartStep:
     )
 
 
-def adopt_copied(executor: LearnerArithmetic, r: Record, copied: CopiedState) -> list[int]:
+def adopt_copied_state(executor: LearnerArithmetic, r: Record, copied: CopiedState) -> list[int]:
     """Load the opt_state of a copied state, and a peer's params for the fragments that the syncer has not sent yet.
 
     Parameters
@@ -281,7 +281,7 @@ class ReplayedLearner:
         if self._executor is None and not starts_process(record):
             raise self.findings.add_unreplayable(step, PLACE, "no state was adopted before")
         try:
-            getattr(self, METHODS[record.kind])(step, record)
+            getattr(self, METHOD_BY_KIND[record.kind])(step, record)
         except INVALID_VALUE_ERRORS as error:
             if isinstance(error, ScriptError) and error.code == WRITES:
                 raise  # the script was refused a write, which says nothing about the tape
@@ -312,22 +312,22 @@ class ReplayedLearner:
     def _adopt_kept_state(self, step: ProgramStep, record: Record) -> None:
         """Adopt a state that the replay has kept, from an autosave, a peer or a checkpoint."""
         if adopts_autosave(record):
-            saved = self.syncer.states.autosaves.taken(record)
+            saved = self.syncer.states.autosaves.find_adopted(record)
             if saved is not None:
                 self._compare_state(step, "adopted", saved.digest)
                 self.executor.state.load_opt_state(saved.leaves)
                 return
 
-        copied = self.syncer.states.taken(record)
+        copied = self.syncer.states.find_adopted(record)
         if copied is None:
             reason = f"nothing was copied for this state from a {record.reason}"
             raise self.findings.add_unreplayable(step, PLACE, reason)
         self._compare_state(step, "adopted", copied.digest)
-        adopt_copied(self.executor, record, copied)
+        adopt_copied_state(self.executor, record, copied)
 
     def on_restored(self, step: ProgramStep, record: Record) -> None:
         """Start from the learner's part of a checkpoint."""
-        copied = self.syncer.states.taken(record)
+        copied = self.syncer.states.find_adopted(record)
         if copied is None:
             raise self.findings.add_unreplayable(step, PLACE, f"nothing was recorded for checkpoint {record.value:g}")
         self._start_incarnation(step, copied.n)
@@ -339,7 +339,7 @@ class ReplayedLearner:
         """Copy the learner's state if some process will adopt it."""
         if self.syncer.states.wants(record):
             copied = CopiedState(
-                data=state_bytes(self.executor, step, self._captures),
+                data=serialize_state(self.executor, step, self._captures),
                 n=self.local_step,
                 base_versions=list(self.executor.bases.versions),
                 waiting=self._captures.copy_before(step.event),
@@ -383,7 +383,7 @@ class ReplayedLearner:
         self.findings.compare_values(step, "tape", "local step n", record.step, self.local_step + 1)
         self.local_step = record.step
         result = self.make_step(step)
-        self.syncer.states.autosaves.after_step(record, self.executor)
+        self.syncer.states.autosaves.keep_if_wanted(record, self.executor)
         if self.findings.is_compared(step.event):
             self.steps_compared += 1
 
@@ -401,7 +401,7 @@ class ReplayedLearner:
 
     def make_step(self, step: ProgramStep) -> StepResult:
         """Have the executor make an inner step. An audit extends this."""
-        return self.executor.make_step(recorded_order(step.record, self._lr_scale))
+        return self.executor.make_step(build_start_step(step.record, self._lr_scale))
 
     def on_setting_applied(self, step: ProgramStep, record: Record) -> None:
         """Follow a live change of the learning rate. Other settings show in the records of the steps themselves."""
@@ -473,7 +473,7 @@ class ReplayedLearner:
 
     def on_contribution_acknowledged(self, step: ProgramStep, record: Record) -> None:
         """Note whether a capture was merged, and check that against the syncer's merges."""
-        capture = self._captures.decide(record)
+        capture = self._captures.acknowledge(record)
         if capture is None:
             what = f"acknowledges a copy for round {record.round} after local step {record.step}, but none waits"
             self.findings.add_contradiction(step, "tape", what)

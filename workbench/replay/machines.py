@@ -179,7 +179,7 @@ class SyncerRerun:
             aborted: list[tuple[int, int]] = []
             if record.reason != "new":
                 # The machine's state is rebuilt from the journal, as in the run, so that recovery is tested too.
-                cut, recovered = self.restored(event, cut)
+                cut, recovered = self.recover_syncer(event, cut)
                 self.machine = syncer.SyncerMachine(recovered.state, self._layouts)
                 uncommitted = recovered.uncommitted
                 aborted = recovered.aborted
@@ -188,16 +188,18 @@ class SyncerRerun:
             self.number = 0
             staleness_ceiling = record.detail.get("staleness_ceiling")
             actions = self.machine.start(record.time_ns, record.reason, uncommitted, cut, aborted, staleness_ceiling)
-            self.started(record.time_ns, actions)
+            self.on_started(record.time_ns, actions)
 
-    def restored(self, event: int, cut: CheckpointCut | None) -> tuple[CheckpointCut | None, restart.RecoveredSyncer]:
+    def recover_syncer(
+        self, event: int, cut: CheckpointCut | None
+    ) -> tuple[CheckpointCut | None, restart.RecoveredSyncer]:
         """Recover the syncer that starts at an event, and return it after the cut that it rolls back to, if any.
 
         ``cut`` is the recorded one. A subclass whose journal differs from the tape may return another.
         """
-        return cut, restart.finish(self.recovery_after(self.recorded[:event]), cut)
+        return cut, restart.finish(self.build_recovery(self.recorded[:event]), cut)
 
-    def recovery_after(self, records: Sequence[Record]) -> restart.RecoveryState:
+    def build_recovery(self, records: Sequence[Record]) -> restart.RecoveryState:
         """Return what a new syncer learns from a journal. Up to any ``origin``, the journal must equal ``recorded``."""
         if self.origin is None:
             recovery = restart.begin(self.fixed, settings_book_of(self.config))
@@ -207,11 +209,11 @@ class SyncerRerun:
         restart.advance(recovery, records)
         return recovery
 
-    def started(self, now: int, actions: list[Action]) -> None:
+    def on_started(self, now: int, actions: list[Action]) -> None:
         """Handle the first actions of a machine that has started at the time ``now`` [ns]."""
         raise NotImplementedError
 
-    def count(self, message: Any) -> None:
+    def number_message(self, message: Any) -> None:
         """Give the syncer's next message the serial number by which a learner's recorded input refers to it."""
         self.number += 1
         message.serial = first_number(self.machine.state.incarnation) + self.number
@@ -288,7 +290,7 @@ class Rerun(SyncerRerun):
 
     # The syncer
 
-    def started(self, now: int, actions: list[Action]) -> None:
+    def on_started(self, now: int, actions: list[Action]) -> None:
         self._lost_record = None
         self._handle_actions(actions)
 
@@ -345,7 +347,7 @@ class Rerun(SyncerRerun):
     def _keep_message(self, action: Send) -> None:
         """Keep a message until its learner receives it. Some are never received, so the oldest are dropped."""
         message: Any = action.message
-        self.count(message)
+        self.number_message(message)
         self._unreceived[message.serial] = action
         if len(self._unreceived) > MAIL_KEPT:
             del self._unreceived[next(iter(self._unreceived))]

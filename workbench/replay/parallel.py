@@ -176,7 +176,7 @@ class ParallelReplay(Execution):
         if record.kind == Kind.CONTRIBUTION_ACKNOWLEDGED:
             return self.syncer.find_merged_version(step)
         if is_adoption(record, "peer"):
-            return self.syncer.states.taken(record)
+            return self.syncer.states.find_adopted(record)
         return None
 
     def _receive_message(self, worker: _WorkerHandle) -> None:

@@ -96,7 +96,7 @@ _CONTRIBUTION_LISTS: Final = (
 )
 """The lists in a merge's ``detail`` that give the fields of `RecordedContribution`, in the order of those fields."""
 
-METHODS: dict[int, str] = {kind: f"on_{kind.name.lower()}" for kind in COLUMNS_READ}
+METHOD_BY_KIND: dict[int, str] = {kind: f"on_{kind.name.lower()}" for kind in COLUMNS_READ}
 """The name of the learner's method that executes a step, by the kind of the step's record."""
 
 

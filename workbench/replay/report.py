@@ -14,13 +14,13 @@ from workbench.algorithms.flat_tensors import add_frozen_tensors, tensors_by_nam
 from workbench.algorithms.fragments import Fragmentation
 from workbench.config.registry import list_custom_names
 from workbench.errors import ReplayDiffers
-from workbench.replay.differences import Difference, DifferenceLog
+from workbench.replay.differences import Difference
 from workbench.replay.starting_point import FROM_THE_START, StartingPoint
 
 if TYPE_CHECKING:
     from workbench.replay.execution import Execution
 
-__all__ = ["DifferenceLog", "ReplayDiffers", "ReplayReport", "build_report"]
+__all__ = ["ReplayDiffers", "ReplayReport", "build_report"]
 
 _MATCH_TEXTS = {
     "bit": "every value is the same",

@@ -23,7 +23,7 @@ from workbench.replay.differences import DifferenceLog
 from workbench.replay.environment import environment_differences, prepare_replay
 from workbench.replay.evaluations import read_logged_evaluations
 from workbench.replay.execution import Execution, Progress
-from workbench.replay.extent import Extent, Extents, find_causal_past, limits, resolve_merge
+from workbench.replay.extent import Extent, Extents, count_steps_in_cut, find_causal_past, resolve_merge
 from workbench.replay.machines import rerun_machines
 from workbench.replay.program import ProgramStep
 from workbench.replay.report import ReplayReport, build_report
@@ -298,7 +298,7 @@ class Replayed:
             _compare_machine_values(execution.local_findings, self._tape)
 
         report = build_report(execution, environment_differences(self._tape))
-        self._final_approximation = self._approximation_check.mark(execution.findings)
+        self._final_approximation = self._approximation_check.describe(execution.findings)
         self.close()
         return report
 
@@ -327,7 +327,7 @@ class Replayed:
 
         execution = replay_pass.execution
         # This raises for a difference from the tape that the environment does not explain.
-        approximation = self._approximation_check.require(execution.findings)
+        approximation = self._approximation_check.check_and_describe(execution.findings)
         self._set_approximation(approximation)
         self.weights_start = execution.start
         return versions, execution
@@ -350,7 +350,7 @@ class Replayed:
 
         merge_step = execution.merges[merge - replay_pass.first_merge]
         causal_past = find_causal_past(self._tape, merge_step.event, execution.programs.first_event)
-        step_limits = limits(execution.programs, causal_past)
+        step_limits = count_steps_in_cut(execution.programs, causal_past)
         execution.run(self._order, on_merge, step_limits)
         return replay_pass
 

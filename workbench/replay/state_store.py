@@ -100,6 +100,6 @@ class StateStore:
         (data,) = move_to_disk([copied.data])  # a worker's state has come through a socket, and so is in memory
         self._states[name_copied_state(record)] = copied._replace(data=data)
 
-    def taken(self, record: Record) -> CopiedState | None:
+    def find_adopted(self, record: Record) -> CopiedState | None:
         """Return the state that a record adopts; None if it has not been copied."""
         return self._states.get(name_adopted_state(record))

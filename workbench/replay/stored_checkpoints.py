@@ -127,11 +127,11 @@ class StoredCheckpoints:
             number: RecordedCheckpoint(number, parts[number]) for number in sorted(parts) if SYNCER in parts[number]
         }
 
-    def on_disk(self) -> list[RecordedCheckpoint]:
+    def list_on_disk(self) -> list[RecordedCheckpoint]:
         """Return the recorded checkpoints whose files were kept, newest first."""
         return [checkpoint for checkpoint in reversed(self.recorded.values()) if self._is_on_disk(checkpoint.number)]
 
-    def first_usable(
+    def try_in_turn(
         self, candidates: Iterable[RecordedCheckpoint], begin: Callable[[RecordedCheckpoint], Result]
     ) -> tuple[Result | None, tuple[PassedOver, ...]]:
         """Try checkpoints in turn until one can be used, and log a warning for each that cannot.
@@ -169,7 +169,7 @@ class StoredCheckpoints:
         with _report_as_damage(ValueError):
             return read_manifest(self._folder.checkpoints, number)
 
-    def syncer(self, number: int) -> SyncerArrays:
+    def read_syncer(self, number: int) -> SyncerArrays:
         """Read the global params and the outer state in a checkpoint."""
         outer_rules = self.manifest(number).get("outer", [])
         with _report_as_damage(ValueError, LookupError, TypeError):
@@ -177,7 +177,7 @@ class StoredCheckpoints:
         self._check_digest(number, SYNCER, arrays.digest)
         return arrays
 
-    def learner(self, number: int, process: int) -> tuple[StateArrays, np.ndarray]:
+    def read_learner(self, number: int, process: int) -> tuple[StateArrays, np.ndarray]:
         """Read a learner's part of a checkpoint. Return its arrays, and the same serialised (nbytes,)."""
         self.manifest(number)  # for its checks
         learner = learner_of(process)
@@ -189,7 +189,7 @@ class StoredCheckpoints:
         self._check_digest(number, process, state_digest(data))
         return from_bytes(data), data
 
-    def facts(self, number: int, process: int) -> dict[str, Any]:
+    def read_facts(self, number: int, process: int) -> dict[str, Any]:
         """Return the counters in a learner's part of a checkpoint.
 
         They come from the message that the syncer received, because no digest covers the copy in the manifest.

@@ -35,14 +35,12 @@ from workbench.protocol.events import MergeDone
 from workbench.protocol.records import Kind, Record, label_of, learner_of, process_of
 from workbench.replay.differences import INVALID_VALUE_ERRORS, DifferenceLog
 from workbench.replay.program import Programs, ProgramStep, RecordedContribution, find_capture_round, is_adoption
-from workbench.replay.state_store import CopiedState, StateStore
+from workbench.replay.state_store import StateStore
 from workbench.training.checkpoints.states import SyncerArrays
 from workbench.training.inner_step.gradients import inner_step_of
 
 if TYPE_CHECKING:
     from workbench.replay.checkpoint_start import CheckpointStart
-
-__all__ = ["CopiedState", "ReplayedSyncer", "StateStore", "compare_merge"]
 
 ContributionKey = tuple[int, int, int, int, int]
 """The key of a contribution: (epoch, learner, fragment, round for which it was captured, local step)."""
@@ -213,7 +211,7 @@ class ReplayedSyncer:
                 return False
             return 0 <= record.version <= self._versions_by_epoch[epoch][record.fragment]
         if is_adoption(record, "peer"):
-            return self.states.taken(record) is not None
+            return self.states.find_adopted(record) is not None
         return True
 
     def explain_not_ready(self, step: ProgramStep) -> str:

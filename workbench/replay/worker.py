@@ -152,9 +152,9 @@ class _WorkerStateStore(StateStore):
         else:
             super().put(record, copied)
 
-    def taken(self, record: Record) -> CopiedState | None:
+    def find_adopted(self, record: Record) -> CopiedState | None:
         if record.reason != "peer":
-            return super().taken(record)
+            return super().find_adopted(record)
         copied: CopiedState | None = self._peers.step_input
         return copied
 

@@ -299,7 +299,11 @@ class ShutdownSequence:
         """Handle the syncer's end of the run: learners leave, the last evaluation runs, then the journal closes."""
         self.finished = reason
         for learner in self._core.learners:
-            if learner.state == "starting" or learner.stops or self._core.injector.acting.is_cut(learner.learner):
+            if (
+                learner.state == "starting"
+                or learner.stops
+                or self._core.injector.active_faults.is_cut(learner.learner)
+            ):
                 self._core.do(ev.SignalProcess(learner, "SIGKILL"))  # it has not joined, or cannot hear that it is over
         self._limit(LEARNERS_LIMIT_S, "learners")
         self._limit(self._limit_s(), "run")
@@ -443,16 +447,16 @@ class Supervisor:
         self.ending = ending = ShutdownSequence(self)
         self.evaluation = evaluation = EvaluationWatch(self)
         self._handlers: dict[type, Callable[..., Any]] = {
-            ev.FaultsPlanned: injector.plan,
-            ev.PlanBegan: injector.begin,
-            ev.RunResumed: injector.go_on,
-            ev.FaultDue: injector.due,
-            ev.FaultRestored: injector.take_up,
+            ev.FaultsPlanned: injector.add_to_plan,
+            ev.PlanBegan: injector.begin_plan,
+            ev.RunResumed: injector.resume_plan,
+            ev.FaultDue: injector.on_fault_due,
+            ev.FaultRestored: injector.restore_fault,
             ev.OutageRepeated: injector.repeat_outage,
-            ev.SyncerProgressed: injector.progress,
-            ev.FaultEnded: injector.over,
+            ev.SyncerProgressed: injector.on_syncer_progressed,
+            ev.FaultEnded: injector.end_fault,
             ev.HealRequested: injector.heal,
-            ev.FirstStartDue: injector.first_start,
+            ev.FirstStartDue: injector.start_with_run,
             ev.StartDue: starts.due,
             ev.ProcessStarted: starts.started,
             ev.ProcessHealthy: ManagedProcess.got_somewhere,

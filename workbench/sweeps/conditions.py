@@ -20,7 +20,8 @@ from workbench.config.stored_keys import INNER_DECAY_STEPS, INNER_WARMUP_STEPS
 from workbench.errors import ConfigError
 from workbench.faults.counts import check_fault_counts
 from workbench.faults.kinds import NO_FAULTS, FaultPlan
-from workbench.faults.scenario import check_for_script, plan_of
+from workbench.faults.scenario import build_fault_plan
+from workbench.faults.tables import check_for_script
 from workbench.protocol.settings import budget_settings_of
 from workbench.sweeps.cluster_outages import cluster_outages
 from workbench.sweeps.scavenging import scavenging
@@ -238,7 +239,7 @@ def under_conditions(config: RunConfig, conditions: Conditions) -> tuple[RunConf
     elif conditions.scavenged:
         faults, steps = scavenging(config, steps, conditions.scavenged)
     if conditions.faults:
-        faults += plan_of(conditions.fault_tables, config)
+        faults += build_fault_plan(conditions.fault_tables, config)
     check_fault_counts(faults.faults, config)
     check_for_script(faults.faults, config)
     if steps == conditions.total_steps or _counts_joint_steps(config):

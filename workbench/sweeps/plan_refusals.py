@@ -17,8 +17,10 @@ from workbench.config.custom_limits import CUSTOM_MODEL, DATA_FUNCTION, EXAMPLES
 from workbench.config.keys import SETTINGS, value_of
 from workbench.config.stored_keys import DATA_CUSTOM, INNER_BATCH_SIZE, MODEL_CUSTOM
 from workbench.errors import ConfigError
+from workbench.faults.chaos import parse_chaos_spec
 from workbench.faults.kinds import Fault
-from workbench.faults.scenario import check_injectable, parse_chaos_spec, plan_of
+from workbench.faults.scenario import build_fault_plan
+from workbench.faults.tables import check_injectable
 from workbench.sweeps.arms import SweepArm
 from workbench.sweeps.training import SweepAxis, SweepCell
 
@@ -96,7 +98,7 @@ def _differs_within_part(key: str, configs: Sequence[RunConfig], part_key: str) 
 
 def _check_faults(cell: SweepCell) -> None:
     if cell.conditions.faults:
-        check_injectable(plan_of(cell.conditions.fault_tables, cell.config).faults, cell.config)
+        check_injectable(build_fault_plan(cell.conditions.fault_tables, cell.config).faults, cell.config)
     if cell.chaos:
         _numbers, kinds = parse_chaos_spec(cell.chaos)
         check_injectable([Fault(kind, 0) for kind in kinds], cell.config)

@@ -57,9 +57,9 @@ from workbench.config.stored_keys import CHECKPOINT_EVERY
 from workbench.config.toml_text import settings_toml
 from workbench.config.typed_settings import TYPED, read_settings
 from workbench.errors import ConfigError
+from workbench.faults.chaos import parse_chaos
 from workbench.faults.kinds import NO_FAULTS, FaultPlan
-from workbench.faults.plan import virtual_chaos
-from workbench.faults.scenario import parse_chaos
+from workbench.faults.plan import draw_virtual_chaos
 from workbench.host.compile_cache import keep_compiled
 from workbench.sweeps.arms import SweepArm, arm_changes, options_of_arms_parts
 from workbench.sweeps.conditions import NO_CONDITIONS, Conditions, conditions_of, under_conditions, with_length
@@ -487,7 +487,7 @@ def check_run(
     `ConfigError` if the run would be refused at its start, or lacks a needed loss.
     """
     from workbench.training.script.placeholder_trials import check_placeholders
-    from workbench.virtual.network import read_trace
+    from workbench.virtual.step_traces import read_trace
     from workbench.virtual.train import prepare_program
 
     try:
@@ -612,7 +612,7 @@ def result_from(record: RunRecord) -> SweepRunResult:
 def faults_of(config: RunConfig, chaos: str) -> FaultPlan:
     if chaos and awaits_length(config):  # only checked here; its run gets the script's length first
         config = ending_after(config, 0)
-    return virtual_chaos(chaos, config, estimate_seconds(config)) if chaos else NO_FAULTS
+    return draw_virtual_chaos(chaos, config, estimate_seconds(config)) if chaos else NO_FAULTS
 
 
 def check_chaos(config: RunConfig, chaos: str) -> None:

@@ -15,7 +15,7 @@ from workbench.config.length import RunLength
 from workbench.config.sources import ConfigSources
 from workbench.errors import ConfigError
 from workbench.faults.kinds import ENDING_KINDS, HANG, Fault, FaultPlan
-from workbench.faults.plan import REAL, plan_of
+from workbench.faults.plan import REAL, decode_plan
 from workbench.protocol.settings import SECOND
 from workbench.tape.newer_release import read_recorded_config
 from workbench.tape.simulated_cluster import SimulatedCluster
@@ -52,7 +52,7 @@ def read_simulated(run: str | Path) -> SimulatedCluster:
         raise ConfigError(f"{run} is not a simulated cluster; make one: workbench simulate --learners 8 --out FOLDER")
     config = read_recorded_config(attrs, run)
     faults, alone = (
-        plan_of({"faults": listed}, config, "virtual").faults
+        decode_plan({"faults": listed}, config, "virtual").faults
         for listed in (attrs["faults"].get("faults", []), about["one_learner"])
     )
     return SimulatedCluster(str(run), str(attrs["run_id"]), config, int(about["steps"]), faults, alone)

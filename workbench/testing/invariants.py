@@ -9,7 +9,7 @@ import msgspec
 from workbench.config import RunConfig
 from workbench.protocol import actions as act
 from workbench.protocol.records import Record
-from workbench.virtual.backend import SymbolicBackend, merged_digest
+from workbench.virtual.backend import SymbolicBackend, digest_merge
 from workbench.virtual.fuzz.invariants import InvariantChecker
 from workbench.virtual.fuzz.journal_checks import JournalChecks
 from workbench.virtual.world import World
@@ -19,11 +19,11 @@ class _TrainingJournalChecks(JournalChecks):
     """The checks of the journal, without those that expect the fuzzer's stand-ins for digests and losses."""
 
     def on_merged(self, world: World, record: Record) -> None:
-        stand_in = merged_digest(record.fragment, record.version, record.detail["learners"])
+        stand_in = digest_merge(record.fragment, record.version, record.detail["learners"])
         super().on_merged(world, msgspec.structs.replace(record, digest=stand_in))
 
     def on_step_ended(self, world: World, record: Record) -> None:
-        self.injected.add(record.process)  # a real loss can become NaN without any fault
+        self.corrupted_processes.add(record.process)  # a real loss can become NaN without any fault
         super().on_step_ended(world, record)
 
 
@@ -40,11 +40,11 @@ class TrainingInvariantChecker(InvariantChecker):
         for action in (act.TakeCheckpoint, act.KeepCheckpointPart, act.Capture, act.CopyState, act.Fold, act.Adopt):
             del self._checks[action]
 
-    def _contribution(self, world: World, order: act.Merge, learner: int, handle: int, weight: float) -> None:
+    def _check_contribution(self, world: World, order: act.Merge, learner: int, handle: int, weight: float) -> None:
         pass
 
-    def _learner_sends(self, world: World, process: int, message: Any) -> None:
+    def _check_learner_message(self, world: World, process: int, message: Any) -> None:
         pass
 
-    def _has_received_weights(self, world: World, learner: int, order: act.StartStep) -> None:
+    def _check_received_weights(self, world: World, learner: int, order: act.StartStep) -> None:
         pass

@@ -14,7 +14,7 @@ from workbench.algorithms.merging import MergeJob, RuleCall, call_merge_rule
 from workbench.config.combinations import has_rows
 from workbench.errors import ReplayDiffers, TapeError
 from workbench.replay.exact import Replay, open_with_programs, replay
-from workbench.replay.extent import cut_of, limits, merge_number
+from workbench.replay.extent import count_steps_in_cut, merge_number, resolve_cut
 from workbench.tape.run_files import folder_of
 from workbench.testing.failures import CheckFailed
 from workbench.training.programs import open_program
@@ -98,7 +98,7 @@ def recorded_merge(
 
     execution.syncer.arithmetic.before_job = keep_call
     with closing(execution):
-        execution.run(upto=limits(programs, cut_of(tape, programs, merge)))
+        execution.run(upto=count_steps_in_cut(programs, resolve_cut(tape, programs, merge)))
 
     inputs = f"the run in {folder_of(tape)}, up to merge {merge}"
     difference = execution.findings.first

@@ -22,7 +22,7 @@ from workbench.config.completion import offer_keywords_of
 from workbench.config.keywords import RunKeywords, collect_run_settings
 from workbench.errors import ConfigError
 from workbench.faults.kinds import NO_FAULTS
-from workbench.faults.scenario import FaultPlanLike, plan_of
+from workbench.faults.scenario import FaultPlanLike, build_fault_plan
 from workbench.health.failure_text import describe_nonfinite_losses, describe_skipped_merges
 from workbench.run_plan import build_run_config
 from workbench.testing.failures import CheckFailed
@@ -138,7 +138,7 @@ def _last(part_errors: Sequence[BaseException]) -> BaseException | None:
 
 
 def _describe_run(config: RunConfig, faults: FaultPlanLike) -> str:
-    kinds = [fault.kind for fault in plan_of(faults, config).faults]
+    kinds = [fault.kind for fault in build_fault_plan(faults, config).faults]
     fault_text = f"the faults {', '.join(dict.fromkeys(kinds))}" if kinds else "no fault"
     return f"a run of {plural(config.learners, 'learner')} with a quorum of {config.quorum}, and {fault_text}"
 

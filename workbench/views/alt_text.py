@@ -18,9 +18,9 @@ from workbench import views
 from workbench.errors import ConfigError
 from workbench.exporters.api import AtomicOutput
 from workbench.utils.paths import local_path
-from workbench.views.lines import evenly
+from workbench.views.lines import downsample_evenly
 from workbench.views.markup import data_table, details, html, join
-from workbench.views.palette import theme_of
+from workbench.views.palette import get_theme
 from workbench.views.sources import FigureSource
 from workbench.views.tape_text import word
 
@@ -97,7 +97,7 @@ def _tabulate_columns(data: dict[str, Any], label: str) -> str:
     if not count:
         return ""
 
-    kept = evenly(count, ROWS_MAX)
+    kept = downsample_evenly(count, ROWS_MAX)
     rows = [[_format_cell(column[row]) for column in columns.values()] for row in kept]
     if count > len(kept):
         label += f", subsampled ({count - len(kept):,} not shown)"
@@ -140,7 +140,7 @@ def described(name: str, source: FigureSource, **options: Any) -> pn.Column:
 
     from workbench.views import figure_style  # it loads the backend
 
-    figure = figure_style.rendered(getattr(views, name)(source, **options))
+    figure = figure_style.render_bokeh(getattr(views, name)(source, **options))
     return pn.Column(
         pn.pane.Bokeh(figure, sizing_mode="stretch_width"),
         pn.pane.HTML(words_html(caption(name), figure), sizing_mode="stretch_width"),
@@ -213,11 +213,11 @@ def to_html(
     """
     from workbench.views import figure_style  # it loads the backend
 
-    colours = theme_of(theme)
+    colours = get_theme(theme)
     if not isinstance(figures, Mapping):
         figures = {"": figures}
     sentences = sentences or {}
-    models = [figure_style.rendered(figure) for figure in figures.values()]
+    models = [figure_style.render_bokeh(figure) for figure in figures.values()]
     script, placeholders = components(models) if models else ("", ())
 
     body = [Markup(before)]

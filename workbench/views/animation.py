@@ -20,9 +20,9 @@ from workbench.utils.scalars import takes_table_values
 from workbench.views import static
 from workbench.views.lanes import swimlanes
 from workbench.views.learner_grid import GridFrame, grid_images, grid_svg
-from workbench.views.palette import theme_of
+from workbench.views.palette import get_theme
 from workbench.views.sources import FigureSource, load_source, measure_run_s
-from workbench.views.status import STATES, cell, then_cells
+from workbench.views.status import STATES, make_cell, make_recorded_cells
 
 WIDTH = 640
 """Default width of the grid [pixels]."""
@@ -72,7 +72,7 @@ class GridAnimation:
         width: int = WIDTH,
     ) -> None:
         self._tape = _load_tape(source)
-        self._theme = theme_of(theme)
+        self._theme = get_theme(theme)
         self._width = width
         self._name = _name_run(self._tape)
         self.start_s, self.end_s = _choose_span(self._tape, start_s, end_s)
@@ -115,7 +115,7 @@ class GridAnimation:
         if time_s is None:
             time_s = self._reached_s[event]
         title = f"{self._name} · {time_s:.1f} s · {moment.merges:,} merges"
-        return GridFrame(title=title, cells=then_cells(moment), progress=progress)
+        return GridFrame(title=title, cells=make_recorded_cells(moment), progress=progress)
 
     def svg_text(self, frame: GridFrame) -> str:
         return grid_svg(frame, self._theme, self._width)
@@ -123,7 +123,7 @@ class GridAnimation:
     def write(self, path: Path) -> None:
         """Write all frames as a GIF."""
         # A frame with a learner in every state has all colours that the palette needs.
-        cells = [cell(f"L{number}", state, number, 0.0, 1.0, []) for number, state in enumerate(STATES)]
+        cells = [make_cell(f"L{number}", state, number, 0.0, 1.0, []) for number, state in enumerate(STATES)]
         [sample] = grid_images([GridFrame(title=self._name, cells=cells, progress=0.5)], self._theme, self._width)
         images = grid_images(list(self.frames()), self._theme, self._width)
         write_gif(images, sample, self.every_s, path)

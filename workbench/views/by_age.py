@@ -27,7 +27,7 @@ from workbench.views.figure_style import (
     public_figure,
 )
 from workbench.views.palette import Theme, line_colour
-from workbench.views.sources import FigureSource, LoadedSource, dataset, find_absences, load_source
+from workbench.views.sources import FigureSource, LoadedSource, find_absences, load_source, read_dataset
 
 GROUP_WIDTH = 0.8
 """Width of all learners' bars at one staleness [versions]."""
@@ -77,7 +77,7 @@ def _read_staleness(source: LoadedSource) -> tuple[Array, Array, Array]:
     if isinstance(source, xr.Dataset) and "age" in source:  # of `tape.wb.usefulness`
         data = source.dropna("contribution", subset=["age"])
         return data["age"].values, data["learner"].values, np.ones(data["age"].size, bool)
-    data = dataset(source, "staleness", "staleness_all")
+    data = read_dataset(source, "staleness", "staleness_all")
     data = data.isel(contribution=np.isfinite(data["staleness_all"].values) & (data["fate"].values != OPEN))
     return data["staleness_all"].values, data["learner"].values, data["merged"].values
 
@@ -133,7 +133,7 @@ def usefulness(
         cosines = data["cosine_to_update"].values
         label = "cosine to the outer step"
     else:
-        data = dataset(load_source(source), "usefulness", "age", "cosine")
+        data = read_dataset(load_source(source), "usefulness", "age", "cosine")
         cosines = data["cosine"].values
         label = "cosine to the others"
     style = FigureStyle.of(width, height, theme)
@@ -223,7 +223,7 @@ def _read_gains(source: LoadedSource) -> xr.Dataset:
         return source
     if "loss_gain" not in source:
         raise ConfigError("the Dataset has no loss_gain; expected one of tape.wb.usefulness(loss=True)")
-    return gains_within_merges(dataset(source, "usefulness", "staleness", "merge"))
+    return gains_within_merges(read_dataset(source, "usefulness", "staleness", "merge"))
 
 
 def _build_staleness_axis(staleness: Array) -> tuple[AxisSpec, dict[str, Any]]:

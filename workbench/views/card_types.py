@@ -31,7 +31,7 @@ CARDS: dict[str, Callable[[Any], str]] = {
 """Cards by class name. `functools.singledispatch` would need the classes, and so load JAX to show a tape."""
 
 
-def card_of(obj: object) -> str:
+def render_card(obj: object) -> str:
     """Return the HTML card of an object whose class, or one of its base classes, is in `CARDS`."""
     for cls in type(obj).__mro__:
         if cls.__name__ in CARDS:

@@ -118,7 +118,7 @@ def _list_tape_facts(tape: xr.DataTree, run: RunFacts) -> list[LabelledLine]:
     tables = tables_of(tape)
     evaluations = validation.report(tape)
     changed = [setting_text(key, value) for key, (_, value) in run["changed"].items() if key != "preset"]
-    faults = [f"{incident_text.named(fault)} at {fault['time_s']:.1f} s" for fault in fault_effects(tables)]
+    faults = [f"{incident_text.name_fault(fault)} at {fault['time_s']:.1f} s" for fault in fault_effects(tables)]
 
     event_count = tape["events"].dataset.sizes["event"]
     events = f"{event_count:,}"
@@ -342,11 +342,11 @@ def _list_divergences(comparison: Comparison, letters: str) -> Iterator[Labelled
 
 def named_finding(comparison: Comparison) -> Finding:
     """Return the finding of a comparison, whose runs are named by the settings that differ."""
-    return report_with_effect(comparison, names_of(comparison, comparison.labels))
+    return report_with_effect(comparison, name_compared_runs(comparison, comparison.labels))
 
 
-def verdict(comparison: Comparison, names: Sequence[str]) -> str:
-    """Return the finding of a comparison as one paragraph without its caveats, given the result of `names_of`."""
+def state_finding(comparison: Comparison, names: Sequence[str]) -> str:
+    """Return the finding of a comparison as one paragraph without its caveats, given the result of `name_compared_runs`."""
     return " ".join(report_with_effect(comparison, names).sentences)
 
 
@@ -375,7 +375,7 @@ def value_text(value: Any) -> str:
     return text or "none"
 
 
-def names_of(comparison: Comparison, names: Sequence[str], *, as_data: bool = False) -> list[str]:
+def name_compared_runs(comparison: Comparison, names: Sequence[str], *, as_data: bool = False) -> list[str]:
     """Name the runs of a comparison by the settings in which they differ.
 
     Parameters

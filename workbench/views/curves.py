@@ -32,24 +32,24 @@ from workbench.views.figure_style import (
     public_figure,
     time_axis,
 )
-from workbench.views.lines import FAINT, check_smooth, min_max, smoothed
+from workbench.views.lines import FAINT, check_smooth, compute_moving_average, downsample_extremes
 from workbench.views.palette import VERMILLION, Theme, line_colour, line_dash
-from workbench.views.run_sets import loss_of_runs
+from workbench.views.run_sets import draw_mean_losses
 from workbench.views.sources import (
     EventBand,
     FigureSource,
     LoadedSource,
-    dataset,
+    find_span_s,
     is_run_set,
+    load_named_sources,
     load_source,
-    marks,
     measure_run_s,
     move_bands,
     open_if_study,
+    read_dataset,
+    read_event_bands,
     read_merge_times_s,
-    several,
-    span_s,
-    tables,
+    read_tables,
 )
 
 X_LABELS = {
@@ -138,8 +138,8 @@ def loss(
     if is_run_set(source) and not _is_one_folder(source["run"]):
         if smooth:
             raise ConfigError("smooth is for single runs; the mean over seeds is drawn as it is")
-        return loss_of_runs(source, x, X_LABELS[x], style)
-    return _draw_losses(several(source), x, smooth, style)
+        return draw_mean_losses(source, x, X_LABELS[x], style)
+    return _draw_losses(load_named_sources(source), x, smooth, style)
 
 
 def _draw_losses(runs: dict[str, LoadedSource], x: str, smooth: float, style: FigureStyle) -> hv.Overlay:
@@ -148,7 +148,7 @@ def _draw_losses(runs: dict[str, LoadedSource], x: str, smooth: float, style: Fi
     positions = [curve.x for curve in curves.values()]
     has_losses = any(map(len, positions))
     if x == "time_s":  # the axis covers each whole run, which lasts beyond its last evaluation
-        positions += [np.array(span_s(run) or ()) for run in runs.values()]
+        positions += [np.array(find_span_s(run) or ()) for run in runs.values()]
     losses = np.concatenate([curve.y for curve in curves.values()])
     unit = " or ".join(dict.fromkeys(map(_get_loss_unit, runs.values())))
     axes = axis(x, X_LABELS[x], np.concatenate(positions), room=0.02), axis("loss", f"validation loss [{unit}]", losses)
@@ -179,7 +179,7 @@ def _get_loss_unit(source: LoadedSource) -> str:
 
 
 def _read_loss_curve(source: LoadedSource, x: str) -> MetricCurve:
-    efficiency = dataset(source, "efficiency", "loss", x)
+    efficiency = read_dataset(source, "efficiency", "loss", x)
     order = np.argsort(efficiency[x].values, kind="stable")
     return MetricCurve(x=efficiency[x].values[order].astype(float), y=efficiency["loss"].values[order].astype(float))
 
@@ -187,8 +187,8 @@ def _read_loss_curve(source: LoadedSource, x: str) -> MetricCurve:
 def _read_bands(source: LoadedSource, x: str) -> list[EventBand]:
     """Return the faults and the changes of settings at their positions on the axis ``x``."""
     if x == "time_s":
-        return marks(source)
-    return move_bands(marks(source), lambda time_s: interpolate_cost(tables(source, "loss"), x, time_s))
+        return read_event_bands(source)
+    return move_bands(read_event_bands(source), lambda time_s: interpolate_cost(read_tables(source, "loss"), x, time_s))
 
 
 def _fade(smooth: float, opacity: float = 1.0) -> float:
@@ -212,7 +212,7 @@ def _draw_with_average(
     draw = partial(line, axes=axes, colour=line_colour(theme, number), line_dash=line_dash(theme, number), width=width)
     layers = [draw(curve.x, curve.y, label=label, alpha=_fade(smooth), interpolation=interpolation)]
     if smooth:
-        layers.append(draw(curve.x, smoothed(curve.y, smooth), label=f"{label}, smoothed"))
+        layers.append(draw(curve.x, compute_moving_average(curve.y, smooth), label=f"{label}, smoothed"))
     return layers
 
 
@@ -245,7 +245,7 @@ def norms(
     """
     check_smooth(smooth)
     style = FigureStyle.of(width, height, theme)
-    run = tables(source, "norms")
+    run = read_tables(source, "norms")
     values = run["merges"]["norm"].astype(float)
     fits_log_axis = np.isfinite(values) & (values > 0)
     values = values[fits_log_axis]
@@ -255,7 +255,7 @@ def norms(
 
     layers = []
     if len(values):
-        kept = min_max(values)
+        kept = downsample_extremes(values)
         dots = draw_dots(
             (time_s[kept], values[kept], fragments[kept]),
             axes,
@@ -268,9 +268,9 @@ def norms(
         )
         layers.append(dots)
         if smooth:
-            average = smoothed(values, smooth)
+            average = compute_moving_average(values, smooth)
             layers.append(line(time_s[kept], average[kept], axes, "moving average", line_colour(style.theme, 0)))
-    return chart(layers, style, "Outer gradient norms", axes, marks(run), empty="no norms were recorded")
+    return chart(layers, style, "Outer gradient norms", axes, read_event_bands(run), empty="no norms were recorded")
 
 
 @public_figure
@@ -295,7 +295,7 @@ def participation(
     """
     style = FigureStyle.of(width, height, theme)
     source = load_source(source)
-    counts = dataset(source, "participation", *COUNTS)
+    counts = read_dataset(source, "participation", *COUNTS)
     if isinstance(source, xr.Dataset):
         positions = counts["round"].values.astype(float)
         x_axis = axis("rounds", "round (global step)", positions, room=0.01)
@@ -309,7 +309,7 @@ def participation(
         # The lines often coincide, so each is thinner than the one behind it.
         for name, line_width, colour_number in (("alive", 5, 6), ("reachable", 2.5, 5), ("contributed", 1.5, 0)):
             values = counts[name].values
-            kept = min_max(values)
+            kept = downsample_extremes(values)
             colour = line_colour(style.theme, colour_number)
             layers.append(
                 line(
@@ -327,7 +327,7 @@ def participation(
     share = float(counts.get("of_possible", np.nan))
     if not np.isnan(share):
         title += f" (participation {percent(share)})"
-    return chart(layers, style, title, axes, marks(source), empty="nothing was merged")
+    return chart(layers, style, title, axes, read_event_bands(source), empty="nothing was merged")
 
 
 @public_figure
@@ -362,7 +362,7 @@ def step_times(
     """
     check_smooth(smooth)
     style = FigureStyle.of(width, height, theme)
-    run = tables(source, "step_times")
+    run = read_tables(source, "step_times")
     steps = run["steps"]
     end_s = run.since_began(steps["end_ns"])
     duration_ms = (steps["end_ns"] - steps["start_ns"]) * NS * 1e3
@@ -381,7 +381,7 @@ def step_times(
     longest_ms = np.concatenate([[], *(spread.high for spread in lines.values())])
     axes = time_axis(0.0, run_s), axis("step_ms", "step time [ms]", longest_ms, zero=True)
     layers = _draw_spreads(lines, axes, style.theme, "steps-pre", smooth)
-    return chart(layers, style, "Step time", axes, marks(run), empty="no steps were taken")
+    return chart(layers, style, "Step time", axes, read_event_bands(run), empty="no steps were taken")
 
 
 @public_figure
@@ -406,10 +406,10 @@ def behind(
     """
     style = FigureStyle.of(width, height, theme)
     source = load_source(source)
-    data = dataset(source, "behind", "behind")
+    data = read_dataset(source, "behind", "behind")
     time_s = data["time_s"].values
     versions = data["behind"].values  # (time, learner)
-    span = span_s(source) or (float(time_s.min(initial=0.0)), float(time_s.max(initial=1.0)))
+    span = find_span_s(source) or (float(time_s.min(initial=0.0)), float(time_s.max(initial=1.0)))
     axes = time_axis(*span), axis("behind", "versions behind", versions, zero=True)
 
     time_count, learner_count = versions.shape
@@ -419,13 +419,13 @@ def behind(
         lines[f"{learner_count} learners"] = spread
     elif time_count:
         for learner, values in enumerate(versions.T):
-            kept = min_max(values, POINTS_MAX)
+            kept = downsample_extremes(values, POINTS_MAX)
             values = values[kept]
             lines[f"L{learner}"] = _Spread(time_s[kept], middle=values, low=values, high=values)
 
     layers = _draw_spreads(lines, axes, style.theme, "steps-post")
     title = "Versions behind the syncer (mean over fragments)"
-    return chart(layers, style, title, axes, marks(source), empty="nothing was merged")
+    return chart(layers, style, title, axes, read_event_bands(source), empty="nothing was merged")
 
 
 def _summarize_bins(time_s: Array, values: Array, edges_s: Array) -> _Spread:
@@ -487,7 +487,7 @@ def waits(
         The figure. A notebook shows it, and `save` writes it to a file.
     """
     style = FigureStyle.of(width, height, theme)
-    run = tables(source, "waits")
+    run = read_tables(source, "waits")
     start_s, wait_s = _measure_waits(run)
 
     run_s = measure_run_s(run)
@@ -501,7 +501,7 @@ def waits(
 
     layers = []
     if len(wait_s):
-        kept = min_max(wait_s)
+        kept = downsample_extremes(wait_s)
         start_s = start_s[kept]
         wait_s = wait_s[kept]
         is_long = wait_s > np.interp(start_s, sample_s, np.where(has_bound, bound_s, np.inf))
@@ -525,7 +525,7 @@ def waits(
             )
         )
     title = "Time between merges, and the liveness bound B"
-    return chart(layers, style, title, axes, marks(run), empty="fewer than two merges")
+    return chart(layers, style, title, axes, read_event_bands(run), empty="fewer than two merges")
 
 
 def _measure_waits(run: Tables) -> tuple[Array, Array]:

@@ -8,8 +8,8 @@ from typing import Any
 
 from workbench.analysis.compare.injected_faults import ADDED, WITHOUT
 from workbench.errors import ConfigError
+from workbench.faults.chaos import parse_chaos_spec
 from workbench.faults.incident_name import IncidentName
-from workbench.faults.scenario import parse_chaos_spec
 from workbench.utils.files import parse_toml
 from workbench.utils.formatting import listed
 

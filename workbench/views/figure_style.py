@@ -21,7 +21,7 @@ from bokeh.models.glyph import Glyph
 from workbench.analysis.tables import Array
 from workbench.protocol.records import label_of
 from workbench.views.jupyter import ensure_scripts
-from workbench.views.palette import VERMILLION, Theme, apply_theme, line_colour, line_dash, theme_of
+from workbench.views.palette import VERMILLION, Theme, apply_theme, get_theme, line_colour, line_dash
 from workbench.views.sources import SETTING, EventBand
 from workbench.views.title_wrapping import wrap_title_in_browser
 
@@ -111,7 +111,7 @@ class FigureStyle(NamedTuple):
         """
         if height is None:
             height = usual
-        return cls(width=width, height=height, theme=theme_of(theme))
+        return cls(width=width, height=height, theme=get_theme(theme))
 
 
 # Axes
@@ -346,7 +346,7 @@ def margin_notes(notes: Sequence[tuple[float, str]], axes: AxisPair, theme: Them
     return labels.opts(text_color=theme.text, text_font_size="9pt", text_align="right", backend="bokeh")
 
 
-def grid(values: Array, x: AxisSpec, low: float, high: float) -> hv.Image:
+def draw_heat_map(values: Array, x: AxisSpec, low: float, high: float) -> hv.Image:
     """Draw a heat map on a `rows_axis`.
 
     Parameters
@@ -476,7 +476,7 @@ def chart(
     return hv.Overlay([*background, *layers]).opts(hv.opts.Overlay(**options))
 
 
-def rendered(figure: Any) -> Any:
+def render_bokeh(figure: Any) -> Any:
     """Return the Bokeh figure, detached from the document that HoloViews shares among all figures."""
     plot = hv.renderer("bokeh").get_plot(figure)
     plot.document = Document()

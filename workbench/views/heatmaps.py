@@ -21,24 +21,24 @@ from workbench.views.figure_style import (
     Layers,
     chart,
     choose_height,
+    draw_heat_map,
     fill,
-    grid,
     margin_notes,
     public_figure,
     rows_axis,
     shade_image,
 )
-from workbench.views.lines import stretches
+from workbench.views.lines import find_stretches
 from workbench.views.palette import ORANGE, Theme
 from workbench.views.sources import (
     SETTING,
     FigureSource,
-    dataset,
     find_absences,
     find_rounds,
     load_source,
-    marks,
     move_bands,
+    read_dataset,
+    read_event_bands,
     read_merge_times_s,
 )
 
@@ -74,7 +74,7 @@ def contributions(
         The figure. A notebook shows it, and `save` writes it to a file.
     """
     source = load_source(source)
-    data = dataset(source, "participation", "included", "expected")
+    data = read_dataset(source, "participation", "included", "expected")
     is_included = data["included"].values
     is_expected = data["expected"].values
     states = np.where(is_included, np.where(is_expected, IN, IN_ANYHOW), np.where(is_expected, LEFT_OUT, ABSENT))
@@ -87,7 +87,7 @@ def contributions(
     if merge_count and box_count > BOXES_MAX:
         merges_per_cell = math.ceil(merge_count / COLUMNS_MAX)
         shares = _average_in_cells(is_included, merges_per_cell)
-        image = grid(shares.T, x_axis, low=0.0, high=merges_per_cell * len(shares))
+        image = draw_heat_map(shares.T, x_axis, low=0.0, high=merges_per_cell * len(shares))
         layers: Layers = [shade_image(image, style.theme, high=1.0)]
         title = f"Participation by learner ({merges_per_cell} merges per cell)"
     else:
@@ -96,7 +96,7 @@ def contributions(
 
     bands = []
     if merge_count and not isinstance(source, xr.Dataset):
-        bands = move_bands(marks(source), read_merge_times_s(source).searchsorted)
+        bands = move_bands(read_event_bands(source), read_merge_times_s(source).searchsorted)
     return chart(layers, style, title, (x_axis, rows_axis(rows)), bands, empty="nothing was merged", rows=rows)
 
 
@@ -121,7 +121,7 @@ def _find_boxes(is_set: Array, half_height: float) -> list[tuple[int, float, int
     boxes = []
     for row, cells in enumerate(is_set):
         y = len(is_set) - 1 - row
-        for start, stop, value in zip(*stretches(cells), strict=True):
+        for start, stop, value in zip(*find_stretches(cells), strict=True):
             if value:
                 boxes.append((start, y - half_height, stop, y + half_height))
     return boxes
@@ -173,7 +173,7 @@ def staleness(
         raise ConfigError(f"measure = {measure!r}; allowed: {', '.join(DEFINITIONS)}")
     name, definition, unit = DEFINITIONS[measure]
     source = load_source(source)
-    work, variable = _select_drawn_work(dataset(source, "staleness", measure), measure)
+    work, variable = _select_drawn_work(read_dataset(source, "staleness", measure), measure)
     learners = work["learner"].values
     rounds = work["round"].values
     is_dropped = work["merge"].values < 0
@@ -191,7 +191,7 @@ def staleness(
         cell_indices = learners, columns.locate(rounds)
         maxima = np.full((len(rows), columns.column_count), np.nan)
         np.fmax.at(maxima, cell_indices, values)
-        image = grid(maxima, columns.x_axis, columns.left, columns.x_axis.high)
+        image = draw_heat_map(maxima, columns.x_axis, columns.left, columns.x_axis.high)
         layers.append(shade_image(image, style.theme, float(np.nanmax(values)), is_count=not unit_text))
         if is_dropped.any():
             balance = np.zeros(maxima.shape)  # a cell of several contributions shows what became of most
@@ -203,7 +203,7 @@ def staleness(
 
     bands = []
     if len(values) and not isinstance(source, xr.Dataset):
-        bands = move_bands(marks(source), partial(find_rounds, source))
+        bands = move_bands(read_event_bands(source), partial(find_rounds, source))
     empty = "nothing was merged"
     if len(values):
         empty = f"the {name} of what was merged is unknown"

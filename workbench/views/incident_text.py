@@ -19,7 +19,7 @@ from workbench.protocol.syncer.checkpoint_notices import checkpoint_name
 from workbench.utils.formatting import at, byte_size, moment, percent, plural, seconds, some
 from workbench.views import markup, outage_text
 from workbench.views.palette import VERMILLION
-from workbench.views.tape_text import LabelledLine, change, explain_cause, join_first, label, word
+from workbench.views.tape_text import LabelledLine, describe_change, explain_cause, join_first, label, word
 
 if TYPE_CHECKING:
     from workbench.analysis.epochs import UnreadData
@@ -69,7 +69,7 @@ def _limit_lines(lines: list[LabelledLine], rest: str = "") -> Iterator[Labelled
 # Injected faults
 
 
-def heading(rows: list[FaultOutcome]) -> str:
+def count_faults_by_kind(rows: list[FaultOutcome]) -> str:
     """Return the number of injected faults by kind, as in "faults injected: 2 kill, 1 stall"."""
     counts = Counter(row["kind"].removesuffix("_syncer") for row in rows if row["effect"])
     kinds = ", ".join(f"{count} {kind}" for kind, count in counts.most_common())
@@ -83,34 +83,34 @@ def heading(rows: list[FaultOutcome]) -> str:
 def uninjected_text(rows: list[UninjectedFault]) -> str:
     """Return the faults that were planned for after the end of the run."""
     triggers = {"at_s": "at {:g} s", "at_round": "at round {:,}", "at_merge": "at merge {:,}"}
-    text = ", ".join(f"{named(row)} {triggers[row['trigger']].format(row['at'])}" for row in rows[:FAULTS_MAX])
+    text = ", ".join(f"{name_fault(row)} {triggers[row['trigger']].format(row['at'])}" for row in rows[:FAULTS_MAX])
     if len(rows) > FAULTS_MAX:
         text += f" and {len(rows) - FAULTS_MAX:,} more"
     return f"{text}: the run ended first"
 
 
-def named(row: Mapping[str, Any]) -> str:
+def name_fault(row: Mapping[str, Any]) -> str:
     """Return the kind of a fault with its target, as in "kill L1"."""
     return f"{row['kind'].removesuffix('_syncer')} {label(row['learner'])}"
 
 
-def injected(row: Mapping[str, Any]) -> str:
+def describe_fault(row: Mapping[str, Any]) -> str:
     """Return a fault with its target and its length, as in "kill L1 for 12 s"."""
     if row["for_s"] is None:
-        return f"{named(row)} permanently"
+        return f"{name_fault(row)} permanently"
     if row["kind"] in COUNTED_KINDS or row["for_s"] == 0:
-        return named(row)
-    return f"{named(row)} for {seconds(row['for_s'])}"
+        return name_fault(row)
+    return f"{name_fault(row)} for {seconds(row['for_s'])}"
 
 
-def injected_at(row: Mapping[str, Any]) -> str:
+def format_fault_time(row: Mapping[str, Any]) -> str:
     """Return the time of a fault. A late start of a learner counts from the start of the run."""
     if row["kind"] == "late":
         return "start"
     return moment(row["time_s"])
 
 
-def effect(row: Mapping[str, Any]) -> str:
+def describe_fault_outcome(row: Mapping[str, Any]) -> str:
     """Return in a few words what a fault did, such as "merged again after 11.9 s, 26 merges missed".
 
     ``row`` is one of `workbench.analysis.metrics.faults.fault_effects`. ``workbench inspect RUN goodput`` shows the
@@ -190,7 +190,7 @@ def state_failures(failures: RunFailures) -> str | None:
 # Selections of incidents
 
 
-def sentences(incidents: RunIncidents, rest: str = "") -> Iterator[LabelledLine]:
+def label_incidents(incidents: RunIncidents, rest: str = "") -> Iterator[LabelledLine]:
     """Yield all incidents of a run, kind by kind."""
     yield from _limit_lines(outage_text.label_lines(incidents.get("outages", ())), rest)
     yield from _label_lost_work(incidents, rest)
@@ -203,7 +203,7 @@ def sentences(incidents: RunIncidents, rest: str = "") -> Iterator[LabelledLine]
     yield from _limit_lines([("settings", _describe_change(row)) for row in incidents["settings_changed"]], rest)
 
 
-def beside_interventions(report: OverviewReport, rest: str = "") -> Iterator[LabelledLine]:
+def label_incidents_beside_timeline(report: OverviewReport, rest: str = "") -> Iterator[LabelledLine]:
     """Yield the incidents of an overview that a timeline's list of interventions lacks."""
     yield from label_failures(report["failures"], rest)
     if not report["ledger"]["balanced"]:
@@ -211,10 +211,10 @@ def beside_interventions(report: OverviewReport, rest: str = "") -> Iterator[Lab
 
     # The timeline lists each change that gave a setting a new value.
     other_changes = [row for row in report["incidents"]["settings_changed"] if not row["values"]]
-    yield from sentences({**report["incidents"], "settings_changed": other_changes}, rest)
+    yield from label_incidents({**report["incidents"], "settings_changed": other_changes}, rest)
 
     without_effect = [
-        ("no effect", f"{named(row)}, {injected_at(row)} ({effect(row)})")
+        ("no effect", f"{name_fault(row)}, {format_fault_time(row)} ({describe_fault_outcome(row)})")
         for row in report["faults"]
         if not row["effect"]
     ]
@@ -223,7 +223,7 @@ def beside_interventions(report: OverviewReport, rest: str = "") -> Iterator[Lab
         yield "never injected", uninjected_text(report["faults_unstruck"])
 
 
-def surprises(report: SurprisesReport | OverviewReport) -> Iterator[LabelledLine]:
+def label_surprises(report: SurprisesReport | OverviewReport) -> Iterator[LabelledLine]:
     """Yield the incidents of an overview that are not routine, and that the run did not report as they happened."""
     if report["faults_unstruck"]:
         yield "never injected", uninjected_text(report["faults_unstruck"])
@@ -237,7 +237,7 @@ def surprises(report: SurprisesReport | OverviewReport) -> Iterator[LabelledLine
 # Lost work and missing learners
 
 
-def lost_work_of(incidents: UnexpectedIncidents) -> list[tuple[str, HealthNote]]:
+def list_lost_work_notes(incidents: UnexpectedIncidents) -> list[tuple[str, HealthNote]]:
     """Return labelled notes on lost work and long rounds, and on further learners that missed many rounds in a row."""
     notes = health_notes(incidents)
     explained = {learner for _, note in notes for learner in note.learners}
@@ -250,7 +250,7 @@ def lost_work_of(incidents: UnexpectedIncidents) -> list[tuple[str, HealthNote]]
 
 
 def _label_lost_work(incidents: UnexpectedIncidents, rest: str = "") -> Iterator[LabelledLine]:
-    return _limit_lines([(kind, note.line) for kind, note in lost_work_of(incidents)], rest)
+    return _limit_lines([(kind, note.line) for kind, note in list_lost_work_notes(incidents)], rest)
 
 
 def describe_unread_data(shares: UnreadData | None) -> Iterator[LabelledLine]:
@@ -348,7 +348,7 @@ def _label_ended_services(incidents: RunIncidents, rest: str) -> Iterator[Labell
 
 def label_recoveries(incidents: RunIncidents, rest: str = "") -> Iterator[LabelledLine]:
     """Yield lines on the states with which learners came back, on checkpoints, and on resumes of the run."""
-    yield from _limit_lines([("recovered", recovered(row)) for row in incidents.get("recoveries", ())], rest)
+    yield from _limit_lines([("recovered", describe_recovery(row)) for row in incidents.get("recoveries", ())], rest)
     yield from _label_checkpoints(incidents.get("snapshots", {}), rest)
     for row in incidents.get("resumes", ()):
         if row["snapshot"] is None:
@@ -374,7 +374,7 @@ def _label_checkpoints(checkpoints: Mapping[str, Any], rest: str) -> Iterator[La
         yield from _limit_lines(lines, rest)
 
 
-def recovered(row: RecoveredState) -> str:
+def describe_recovery(row: RecoveredState) -> str:
     """Return where a learner that came back got its state: from a checkpoint, a reset, or another learner."""
     subject = f"{label(row['learner'])} {at(row['time_s'])}"
     if row["source"] == "own":
@@ -438,7 +438,7 @@ def _describe_change(row: ChangedSettings) -> str:
     origin = f"revision {row['revision']}"
     if row["who"]:
         origin += f", by {row['who']}"
-    text = f"{change(row)}, changed {at(row['time_s'])} ({origin})"
+    text = f"{describe_change(row)}, changed {at(row['time_s'])} ({origin})"
     if row.get("rolled_back"):
         return f"{text}; undone by a rollback to a checkpoint"
 

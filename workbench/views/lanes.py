@@ -30,22 +30,22 @@ from workbench.views.figure_style import (
     Layers,
     chart,
     choose_height,
+    draw_heat_map,
     fill,
-    grid,
     public_figure,
     rows_axis,
     time_axis,
 )
-from workbench.views.lines import covered, evenly
+from workbench.views.lines import downsample_evenly, measure_covered_shares
 from workbench.views.palette import GREEN, VERMILLION, YELLOW, Theme, line_colour
 from workbench.views.sources import (
     EventBand,
     FigureSource,
-    bands,
     measure_run_s,
     move_bands,
+    read_fault_bands,
     read_merge_times_s,
-    tables,
+    read_tables,
 )
 from workbench.views.status import fault_word
 from workbench.views.timeline.model import HEAT_MAP_FROM
@@ -118,7 +118,7 @@ def swimlanes(
     ConfigError
         ``learners`` names one that the run does not have, or one twice.
     """
-    run = tables(source, "swimlanes")
+    run = read_tables(source, "swimlanes")
     if start_s is None:
         start_s = 0.0
     if end_s is None:
@@ -128,7 +128,7 @@ def swimlanes(
     rows = ["syncer", *(f"L{learner}" for learner in learners)]
     style = FigureStyle.of(width, height, theme, usual=max(choose_height(len(rows)), LEGEND_HEIGHT))
     window = LaneWindow(low=start_s, high=end_s, learners=learners, theme=style.theme)
-    faults = [band for band in bands(run) if window.shows_fault(band)]
+    faults = [band for band in read_fault_bands(run) if window.shows_fault(band)]
 
     gaps = NONE
     if collapse_s is not None:
@@ -279,11 +279,13 @@ def _draw_busy_shares(run: Tables, window: LaneWindow) -> Layers:
     for row, learner in enumerate(window.learners, 1):
         own = np.flatnonzero(steps["learner"] == learner)
         own = own[np.argsort(steps["start_ns"][own], kind="stable")]
-        shares[row] = covered(run.since_began(steps["start_ns"][own]), run.since_began(steps["end_ns"][own]), edges_s)
+        shares[row] = measure_covered_shares(
+            run.since_began(steps["start_ns"][own]), run.since_began(steps["end_ns"][own]), edges_s
+        )
     shares[shares == 0] = np.nan
 
     if len(window.learners) >= HEAT_MAP_FROM:
-        image = grid(shares, time_axis(window.low, window.high), window.low, window.high)
+        image = draw_heat_map(shares, time_axis(window.low, window.high), window.low, window.high)
         return [image.opts(cmap=list(window.theme.ramp), clim=(0.0, 1.0), backend="bokeh")]
 
     layers = []
@@ -311,7 +313,7 @@ def round_layers(run_tables: Tables, window: LaneWindow) -> Layers:
     merged_s = window.select_times(read_merge_times_s(run_tables))
     if len(merged_s):
         lane = window.lane(SYNCER)
-        lines = _make_verticals(merged_s[evenly(len(merged_s))], lane - HALF, lane + HALF, "merge")
+        lines = _make_verticals(merged_s[downsample_evenly(len(merged_s))], lane - HALF, lane + HALF, "merge")
         layers.append(lines.opts(color=window.theme.text, line_width=1, backend="bokeh"))
     return layers
 

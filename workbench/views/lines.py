@@ -13,14 +13,14 @@ POINTS_MAX = 2000
 """Most points of one line: two for each pixel of a wide screen."""
 
 
-def min_max(y: Array, most: int = POINTS_MAX) -> Array:
+def downsample_extremes(y: Array, most: int = POINTS_MAX) -> Array:
     """Return the indices of at most ``most`` points that keep a line's spikes, in order.
 
     The line is cut into equal stretches. The minimum and the maximum of each are kept, and both ends of the line. NaN
     is kept only where a stretch holds nothing else.
 
     >>> spike = np.r_[np.zeros(500), 9.0, np.zeros(500)]
-    >>> kept = min_max(spike, 10)
+    >>> kept = downsample_extremes(spike, 10)
     >>> len(kept) <= 10, float(spike[kept].max())
     (True, 9.0)
     """
@@ -39,12 +39,12 @@ def min_max(y: Array, most: int = POINTS_MAX) -> Array:
     return np.unique(np.r_[0, minima, maxima, count - 1])
 
 
-def evenly(count: int, most: int = POINTS_MAX) -> Array:
+def downsample_evenly(count: int, most: int = POINTS_MAX) -> Array:
     """Return at most ``most`` evenly spread indices below ``count``, both ends included, for data without spikes."""
     return np.unique(np.linspace(0, count - 1, min(count, most)).astype(np.int64))
 
 
-def stretches(values: Array) -> tuple[Array, Array, Array]:
+def find_stretches(values: Array) -> tuple[Array, Array, Array]:
     """Find the stretches of equal consecutive values.
 
     Returns
@@ -55,7 +55,7 @@ def stretches(values: Array) -> tuple[Array, Array, Array]:
 
     Examples
     --------
-    >>> [part.tolist() for part in stretches(np.array([1, 1, 0, 0, 0]))]
+    >>> [part.tolist() for part in find_stretches(np.array([1, 1, 0, 0, 0]))]
     [[0, 2], [2, 5], [1, 0]]
     """
     if not len(values):
@@ -64,7 +64,7 @@ def stretches(values: Array) -> tuple[Array, Array, Array]:
     return start, np.r_[start[1:], len(values)], values[start]
 
 
-def covered(low: Array, high: Array, edges: Array) -> Array:
+def measure_covered_shares(low: Array, high: Array, edges: Array) -> Array:
     """Return the share of each bin that some spans cover, (bin,), from 0 to 1.
 
     Parameters
@@ -92,7 +92,7 @@ FAINT = 0.35
 """Opacity of a line behind its own average."""
 
 
-def smoothed(values: Array, smooth: float) -> Array:
+def compute_moving_average(values: Array, smooth: float) -> Array:
     """Return the exponential moving average, in which every value has its full weight from the start.
 
     ``m_n = sum_i smooth^(n - i) v_i / sum_i smooth^(n - i)`` over the finite values up to n. So a series of equal
@@ -107,7 +107,7 @@ def smoothed(values: Array, smooth: float) -> Array:
 
     Examples
     --------
-    >>> smoothed(np.array([2.0, 2.0, 2.0]), 0.9).tolist(), smoothed(np.array([0.0, 3.0]), 0.5).tolist()
+    >>> compute_moving_average(np.array([2.0, 2.0, 2.0]), 0.9).tolist(), compute_moving_average(np.array([0.0, 3.0]), 0.5).tolist()
     ([2.0, 2.0, 2.0], [0.0, 2.0])
     """
     check_smooth(smooth)
@@ -125,6 +125,6 @@ def smoothed(values: Array, smooth: float) -> Array:
 
 
 def check_smooth(smooth: float) -> None:
-    """Raise `ConfigError` unless ``smooth`` is a valid decay of `smoothed`."""
+    """Raise `ConfigError` unless ``smooth`` is a valid decay of `compute_moving_average`."""
     if not 0 <= smooth < 1:
         raise ConfigError(f"smooth = {smooth!r}; allowed: 0 (as it is) to below 1, as in smooth=0.9")

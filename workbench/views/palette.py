@@ -87,7 +87,7 @@ FATES = {
 """Colours of token fates."""
 
 
-def theme_of(name: str) -> Theme:
+def get_theme(name: str) -> Theme:
     """Return the theme of this name, or raise `ConfigError`."""
     if name not in THEMES:
         raise ConfigError(f"theme = {name!r}; allowed: {', '.join(THEMES)}")

@@ -17,16 +17,16 @@ from workbench.supervisor.status import LearnerProcessStatus, RunStatus, read_pr
 from workbench.views import markup
 from workbench.views.incident_text import failures_html
 from workbench.views.palette import GREEN, VERMILLION
-from workbench.views.status.learner_states import COLOURS, STATES, state_of
+from workbench.views.status.learner_states import COLOURS, STATES, name_state
 from workbench.views.status.lines import (
+    count_quorum,
+    count_remaining_learners,
+    describe_elapsed_time,
+    describe_last_merge,
     describe_restarts,
-    kept_out,
-    last_merge,
-    quorum_of,
-    remaining,
-    silence,
-    since,
-    troubles,
+    describe_silence,
+    label_troubles,
+    list_quarantined_learners,
 )
 
 if TYPE_CHECKING:
@@ -71,11 +71,11 @@ def status_parts(status: RunStatus) -> list[str]:
     if loss is not None:
         loss_text = f"{loss:.3f} {status.get('loss_unit', 'nats')}"
     lines = [
-        ("phase", f"{status['phase'].replace('_', ' ')}, {since(status)}"),
+        ("phase", f"{status['phase'].replace('_', ' ')}, {describe_elapsed_time(status)}"),
         ("validation loss", loss_text),
-        ("last merge", last_merge(status)),
+        ("last merge", describe_last_merge(status)),
         ("quorum", _describe_quorum(status)),
-        *troubles(status),
+        *label_troubles(status),
     ]
     heads = ("learner", "state", "step", "loss", "behind", "tokens/s", "")
     rows = map(_make_learner_row, status["learners"])
@@ -91,14 +91,16 @@ def _describe_quorum(status: RunStatus) -> str | None:
     """Return how many learners a merge needs and how many are available; None until the syncer has reported."""
     if "quorum" not in status:
         return None
-    available, absences = quorum_of(status)
+    available, absences = count_quorum(status)
     if status.get("gathers"):
         return f"waiting for learners: {available} of {status['quorum']} available{absences}"
-    text = f"{status['quorum']} needed, {available} of {remaining(status['learners'])} available{absences}"
+    text = (
+        f"{status['quorum']} needed, {available} of {count_remaining_learners(status['learners'])} available{absences}"
+    )
     if not status.get("quorum_lost"):
         return text
 
-    quarantined = kept_out(status)
+    quarantined = list_quarantined_learners(status)
     if quarantined:
         learner = quarantined[0]
         text += f"; run.release({learner}) readmits L{learner}"
@@ -106,7 +108,7 @@ def _describe_quorum(status: RunStatus) -> str | None:
 
 
 def _make_learner_row(learner: LearnerProcessStatus) -> markup.TableRow:
-    state = state_of(learner)
+    state = name_state(learner)
     if state in STEPPING:
         metrics = [
             _format_number(learner.get("loss"), ".3f"),
@@ -118,7 +120,7 @@ def _make_learner_row(learner: LearnerProcessStatus) -> markup.TableRow:
 
     note = None
     if state == "silent":
-        note = silence(learner)
+        note = describe_silence(learner)
     elif state in ("down", "failed", "ended"):
         note = learner.get("how")  # the end of its last process, such as SIGKILL
     return (

@@ -51,7 +51,7 @@ def describe_processed(tokens: float, left_out_share: float | None) -> str:
     return caption
 
 
-def heading_of(report: OverviewReport) -> RunHeading:
+def build_heading(report: OverviewReport) -> RunHeading:
     """Return the heading of a run, given the result of `workbench.analysis.reports.overview`."""
     run = report["run"]
     figures = _collect_key_figures(report)
@@ -156,7 +156,7 @@ def _describe_faults(faults: Sequence[FaultOutcome]) -> str:
     if not longest.get("merges_missed"):
         return f", with {plural(len(effective), 'fault')}"
 
-    absence = f"{incident_text.named(longest)}, {plural(longest['merges_missed'], 'merge')} missed"
+    absence = f"{incident_text.name_fault(longest)}, {plural(longest['merges_missed'], 'merge')} missed"
     if len(effective) == 1:
         return f". One fault: {absence}"
     return f", with {len(effective):,} faults. Longest absence: {absence}"

@@ -109,7 +109,7 @@ def _list_settings(column: xr.DataArray) -> list[str]:
 # Loss curves
 
 
-def loss_of_runs(
+def draw_mean_losses(
     runs: xr.Dataset,
     x: str,
     x_label: str,
@@ -293,7 +293,7 @@ def paired_differences(runs: xr.Dataset, variable: str, over: str, reference: An
     return xr.Dataset({variable: differences.assign_attrs(column.attrs, long_name="difference")}), reference
 
 
-def differences_of_runs(
+def draw_paired_differences(
     runs: xr.Dataset, variable: str, over: str, style: FigureStyle, reference: Any = None
 ) -> hv.Overlay:
     """Draw paired differences with the intervals of the findings, so a bar that crosses zero is inconclusive.

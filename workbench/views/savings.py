@@ -48,17 +48,17 @@ def tokens_saved(
     """
     style = FigureStyle.of(width, height, theme)
     if isinstance(source, Finding | Effect):
-        return savings_figure(source.tokens_saved, style)
+        return draw_savings(source.tokens_saved, style)
     finding = getattr(source, "finding", None)
     if finding is None:  # runs that are not judged yet
         source = verdict(source, key=over)
         finding = source.finding
     if isinstance(source, Verdict) and source.trends:
         raise ConfigError("tokens are saved at one point of a trend; choose one with sel", key="along")
-    return savings_figure(finding.tokens_saved, style)
+    return draw_savings(finding.tokens_saved, style)
 
 
-def savings_figure(curves: Sequence[SavingCurve], style: FigureStyle) -> hv.Overlay:
+def draw_savings(curves: Sequence[SavingCurve], style: FigureStyle) -> hv.Overlay:
     """Draw each curve in the band of its interval, around a zero line."""
     losses: list[float] = []
     savings = [0.0]

@@ -24,10 +24,10 @@ from workbench.views.sources import (
     LoadedSource,
     is_list,
     is_run_set,
+    load_named_sources,
     load_source,
     open_if_study,
     plain_name,
-    several,
 )
 
 # Most settings and most characters in a label. Beyond either, a group takes the name of its first run.
@@ -53,11 +53,11 @@ def seed_groups(source: FigureSource, group: bool = True) -> RunGroups:
             return seed_groups(folders, group)
         groups = _group_by_cell(source["run"])
     elif isinstance(source, dict) and any(map(is_list, source.values())):
-        groups = {plain_name(label): list(several(runs).values()) for label, runs in source.items()}
+        groups = {plain_name(label): list(load_named_sources(runs).values()) for label, runs in source.items()}
     elif group:
-        return _group_by_settings(several(source))
+        return _group_by_settings(load_named_sources(source))
     else:
-        return {name: [run] for name, run in several(source).items()}
+        return {name: [run] for name, run in load_named_sources(source).items()}
 
     if group:
         return groups

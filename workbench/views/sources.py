@@ -110,7 +110,7 @@ def is_list(source: FigureSource) -> bool:
     return isinstance(source, Sequence) and not isinstance(source, str) and not hasattr(type(source), "tape")
 
 
-def several(source: FigureSource) -> dict[str, LoadedSource]:
+def load_named_sources(source: FigureSource) -> dict[str, LoadedSource]:
     """Load a mapping of sources, a sequence of them or a single one, and return them by their names in a legend."""
     if isinstance(source, Mapping) and not isinstance(source, LoadedSource):  # trees and tables are mappings too
         return {plain_name(name): load_source(run) for name, run in source.items()}
@@ -151,7 +151,7 @@ def plain_name(name: Any) -> str:
 # Reading
 
 
-def dataset(source: LoadedSource, analysis: str, *needed: str, **options: Any) -> xr.Dataset:
+def read_dataset(source: LoadedSource, analysis: str, *needed: str, **options: Any) -> xr.Dataset:
     """Return the Dataset that a figure draws: the source itself if it is one, or else an analysis of it.
 
     Parameters
@@ -178,7 +178,7 @@ def dataset(source: LoadedSource, analysis: str, *needed: str, **options: Any) -
     return source
 
 
-def tables(source: FigureSource, figure: str) -> Tables:
+def read_tables(source: FigureSource, figure: str) -> Tables:
     """Return the tables of a source. For a Dataset, which has none, raise a `ConfigError` that names the ``figure``."""
     source = load_source(source)
     if isinstance(source, xr.Dataset):
@@ -192,7 +192,7 @@ def measure_run_s(source: xr.DataTree | Tables) -> float:
     return (closed_ns - began_ns) * NS
 
 
-def span_s(source: LoadedSource) -> tuple[float, float] | None:
+def find_span_s(source: LoadedSource) -> tuple[float, float] | None:
     """Return the start of training, which is 0, and the end of the run [s]; None for a Dataset."""
     if isinstance(source, xr.Dataset):
         return None
@@ -220,7 +220,7 @@ def find_absences(source: LoadedSource) -> dict[int, str]:
     return {row["learner"]: format_staleness(row) for row in rows if row["absent_since_s"] is not None}
 
 
-def bands(source: LoadedSource) -> list[EventBand]:
+def read_fault_bands(source: LoadedSource) -> list[EventBand]:
     """Return the faults that acted, in order of time; none for a Dataset."""
     if isinstance(source, xr.Dataset):
         return []
@@ -238,15 +238,21 @@ def bands(source: LoadedSource) -> list[EventBand]:
     ]
 
 
-def marks(source: LoadedSource) -> list[EventBand]:
+def read_event_bands(source: LoadedSource) -> list[EventBand]:
     """Return the faults that acted and the changes of settings, in order of time; none for a Dataset."""
     if isinstance(source, xr.Dataset):
         return []
     changes = [
-        EventBand(process=SYNCER, kind=SETTING, name=tape_text.change(row), start_s=row["time_s"], end_s=row["time_s"])
+        EventBand(
+            process=SYNCER,
+            kind=SETTING,
+            name=tape_text.describe_change(row),
+            start_s=row["time_s"],
+            end_s=row["time_s"],
+        )
         for row in settings_changed(tables_of(source))
     ]
-    return sorted(bands(source) + changes, key=lambda band: band.start_s)
+    return sorted(read_fault_bands(source) + changes, key=lambda band: band.start_s)
 
 
 def move_bands(injected: Sequence[EventBand], place: Callable[[Array], Array]) -> list[EventBand]:

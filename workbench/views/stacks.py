@@ -22,9 +22,17 @@ from workbench.views.figure_style import (
     public_figure,
     time_axis,
 )
-from workbench.views.lines import evenly
+from workbench.views.lines import downsample_evenly
 from workbench.views.palette import CAUSES, FATES, GREEN, ORANGE
-from workbench.views.sources import FigureSource, dataset, load_source, marks, measure_run_s, span_s, tables
+from workbench.views.sources import (
+    FigureSource,
+    find_span_s,
+    load_source,
+    measure_run_s,
+    read_dataset,
+    read_event_bands,
+    read_tables,
+)
 from workbench.views.tape_text import word
 
 BINS = 60
@@ -64,7 +72,7 @@ def goodput(
     """
     style = FigureStyle.of(width, height, theme)
     source = load_source(source)
-    shares = dataset(source, "goodput_over_time", "goodput", "badput", bins=bins)
+    shares = read_dataset(source, "goodput_over_time", "goodput", "badput", bins=bins)
     edges_s = np.r_[shares["start_s"].values, shares["end_s"].values[-1:]]
     x_axis = time_axis(0.0, 1.0)
     if len(edges_s):
@@ -75,7 +83,7 @@ def goodput(
     for cause in shares["cause"].values.tolist():
         parts.append(_StackPart(cause, CAUSES[cause], shares["badput"].sel(cause=cause).values))
     layers = _draw_stairs(parts, edges_s, axes)
-    return chart(layers, style, "Goodput and badput", axes, marks(source), empty="no learner has joined")
+    return chart(layers, style, "Goodput and badput", axes, read_event_bands(source), empty="no learner has joined")
 
 
 @public_figure
@@ -107,8 +115,8 @@ def tokens(
     """
     style = FigureStyle.of(width, height, theme)
     source = load_source(source)
-    fates = dataset(source, "token_fates", "tokens", "share")
-    fates = fates.isel(merge=evenly(fates.sizes["merge"], POINTS))
+    fates = read_dataset(source, "token_fates", "tokens", "share")
+    fates = fates.isel(merge=downsample_evenly(fates.sizes["merge"], POINTS))
     time_s = fates["time_s"].values
     if share:
         heights = np.nan_to_num(fates["share"].values)  # (merge, fate)
@@ -116,13 +124,13 @@ def tokens(
     else:
         heights = np.nan_to_num(fates["tokens"].values)
         y_axis = axis("tokens", "tokens processed", heights.sum(1), zero=True, room=0.03)
-    span = span_s(source) or (0.0, float(time_s.max(initial=1.0)))
+    span = find_span_s(source) or (0.0, float(time_s.max(initial=1.0)))
     axes = time_axis(*span), y_axis
 
     names = fates["fate"].values.tolist()
     parts = [_StackPart(word(fate), FATES[fate], column) for fate, column in zip(names, heights.T, strict=True)]
     layers = _draw_stack(parts, time_s, axes)
-    return chart(layers, style, "Where the tokens went", axes, marks(source), empty="nothing was merged")
+    return chart(layers, style, "Where the tokens went", axes, read_event_bands(source), empty="nothing was merged")
 
 
 @public_figure
@@ -150,7 +158,7 @@ def traffic(
         The figure. A notebook shows it, and `save` writes it to a file.
     """
     style = FigureStyle.of(width, height, theme)
-    run = tables(source, "traffic")
+    run = read_tables(source, "traffic")
     if has_syncer(run):
         contributions = run["contributions"]
         time_ns = contributions["arrival_ns"]
@@ -183,7 +191,9 @@ def traffic(
     total_bytes = float(size_bytes[is_counted].sum())
     total_scale, total_unit = speed_unit(total_bytes)
     title += f": {total_bytes / total_scale:,.3g} {total_unit.removesuffix('/s')} in total"
-    return chart(_draw_stairs(parts, edges_s, axes), style, title, axes, marks(run), empty="no contribution arrived")
+    return chart(
+        _draw_stairs(parts, edges_s, axes), style, title, axes, read_event_bands(run), empty="no contribution arrived"
+    )
 
 
 def _draw_stack(parts: list[_StackPart], time_s: Array, axes: AxisPair) -> Layers:

@@ -26,7 +26,7 @@ from matplotlib.ticker import EngFormatter, LogFormatter, MaxNLocator
 from workbench.errors import ConfigError
 from workbench.views.figure_style import HEIGHT, LINE_HEIGHT, PLAIN_HIGH, HatchHook, ThemeHook
 from workbench.views.markup import html
-from workbench.views.palette import Theme, line_colour, theme_of
+from workbench.views.palette import Theme, get_theme, line_colour
 from workbench.views.static_layout import fit_panel, wrap_titles
 
 METADATA: dict[str, dict[str, None]] = {
@@ -74,7 +74,7 @@ def render(figure: Any, format: str, *, theme: str = "light", dpi: int = 200) ->
     rows = math.ceil(len(panels) / columns)
     all_options = [_get_bokeh_options(panel) for panel in panels]
     theme_hook = _find_hook(all_options[0], ThemeHook)
-    colours = theme_hook.theme if theme_hook else theme_of(theme)
+    colours = theme_hook.theme if theme_hook else get_theme(theme)
     default_width = WIDTH if columns == 1 else PANEL_WIDTH
     width = max(options.get("width") or default_width for options in all_options)
     height = max(options.get("height") or HEIGHT for options in all_options)

@@ -150,7 +150,7 @@ HEADLINE_KEYS = (
 """Keys of ``tape.wb.summary()`` by which cards and pages compare runs."""
 BADPUT_MIN = 0.001
 """Smallest share of badput that a summary names; the table of goodput has all."""
-UNLIKE = 1.5
+EXPLAINED_WAIT_RATIO = 1.5
 """A wait is explained if it is at least this many times the longest stretch in which a merge was due."""
 
 
@@ -227,7 +227,7 @@ def summary_rows(report: OverviewReport) -> dict[str, SummaryRow]:
         _summarize_merged_share(report),
         _summarize_goodput(report["goodput"]),
         SummaryRow("uptime", uptime, unit="of the time, at least one learner made progress"),
-        _merge_availability(report),
+        summarize_merge_availability(report),
         participation_row(report["participation"], skipped_merges),
         _summarize_sync_latency(report["rounds"]),
         *_summarize_staleness(report["staleness"]),
@@ -316,7 +316,7 @@ def _summarize_goodput(goodput: GoodputSummary) -> SummaryRow:
 # Rounds
 
 
-def _merge_availability(report: OverviewReport) -> SummaryRow:
+def summarize_merge_availability(report: OverviewReport) -> SummaryRow:
     """Return the merge availability. A run that failed or never merged gets an explanation in place of a share."""
     run = report["run"]
     if run["state_reason"] in FAILED:
@@ -324,31 +324,31 @@ def _merge_availability(report: OverviewReport) -> SummaryRow:
     elif not run["merges"]:
         value = "nothing was merged"
     else:
-        value = availability(report["rounds"])
+        value = describe_availability(report["rounds"])
     return SummaryRow("merge_availability", value)
 
 
-def availability(rounds: Report) -> str:
+def describe_availability(rounds: Report) -> str:
     """Return the merge availability with the longest wait for a merge, given the report of rounds."""
     text = percent(rounds["merge_availability"])
     waits_s = rounds["between_merges_s"]
     if waits_s["count"]:
         text += f", longest wait for a merge {seconds(waits_s['max'])}"
-    if reason := not_due(rounds):
+    if reason := explain_longest_wait(rounds):
         text += f" ({reason})"
     if rounds["late_s"]:
         text += f"; {seconds(rounds['late_s'])} beyond the liveness bound"
     return text
 
 
-def not_due(report: Report) -> str:
+def explain_longest_wait(report: Report) -> str:
     """Return why the longest wait for a merge does not count against availability, given the report of rounds.
 
     Only time in which a merge was due counts. The result is "" unless the wait was much longer than any such stretch.
     """
     waits_s = report["between_merges_s"]
     longest_due_s = max([report["gaps_from_s"], *(row["gap_s"] for row in report["gaps"])])
-    if not waits_s["count"] or waits_s["max"] <= UNLIKE * longest_due_s:
+    if not waits_s["count"] or waits_s["max"] <= EXPLAINED_WAIT_RATIO * longest_due_s:
         return ""
     bound = seconds(longest_due_s)
     if report["skipped"].keys() - ROUTINE_SKIPS:
@@ -374,7 +374,7 @@ def participation_row(participation: Report, skipped_merges: int = 0) -> Summary
     )
 
 
-def of_expected(report: Report) -> str:
+def describe_attendance(report: Report) -> str:
     """Return the attendance, given the report of participation."""
     counts = f"{report['included']:,} of {report['expected']:,}"
     return f"attendance {percent(report['participation'])} of the expected contributions ({counts})"

@@ -82,10 +82,10 @@ REASONS = {
 # Reasons
 
 
-def because(reason: str) -> str:
+def explain_reason(reason: str) -> str:
     """Return a stored reason as a clause, followed by its code.
 
-    >>> because("pull_limit"), because("SIGKILL")
+    >>> explain_reason("pull_limit"), explain_reason("SIGKILL")
     ('its contribution did not arrive in time (pull_limit)', 'SIGKILL')
     """
     if reason not in REASONS:
@@ -164,16 +164,16 @@ def first_settings(run: Mapping[str, Any]) -> str:
     return describe_settings({key: value for key, value in run["config"].items() if value != run["config_last"][key]})
 
 
-def change(detail: Mapping[str, Any]) -> str:
+def describe_change(detail: Mapping[str, Any]) -> str:
     """Return in words what a record of a change has changed, given its detail.
 
     That is the learning rate schedule, the work of some learners, their shares of a global batch, or settings.
 
-    >>> change({"values": {}, "shares": [[0, 2], [1, 1]]})
+    >>> describe_change({"values": {}, "shares": [[0, 2], [1, 1]]})
     'micro-batches L0 2, L1 1'
-    >>> change({"values": {}, "shares": [[0, 2], [1, 1]], "in_turn": True})
+    >>> describe_change({"values": {}, "shares": [[0, 2], [1, 1]], "in_turn": True})
     '3 micro-batches, assigned round-robin to L0, L1'
-    >>> change({"values": {}, "assignments": [[0, 16, 0, 0.0, 1.0, -1], [2, 16, 0, 0.0, 1.0, -1]]})
+    >>> describe_change({"values": {}, "assignments": [[0, 16, 0, 0.0, 1.0, -1], [2, 16, 0, 0.0, 1.0, -1]]})
     'the work of L0, L2'
     """
     if "schedule_offset" in detail:

@@ -17,7 +17,7 @@ from markupsafe import Markup
 from workbench.analysis.tables import tables_of
 from workbench.errors import ConfigError
 from workbench.views import markup
-from workbench.views.sharing.run_file import amid_worst_fault, build_redactor, thinning_of
+from workbench.views.sharing.run_file import build_redactor, describe_thinning, find_worst_fault_time_s
 from workbench.views.timeline import TimelineData, timeline_data, timeline_html
 from workbench.views.timeline.embedding import FOLDER, timeline_css, timeline_script
 from workbench.views.timeline.explanation import explain_merge
@@ -168,7 +168,7 @@ def _is_small_enough(data: TimelineData) -> bool:
 def _choose_cursor_s(data: TimelineData) -> float:
     """Return the time of a merge during the longest absence, or else of the window's middle merge [s]."""
     start_s, end_s = data["window"]
-    amid_s = amid_worst_fault(data)
+    amid_s = find_worst_fault_time_s(data)
     if amid_s is not None and start_s <= amid_s <= end_s:
         return amid_s
     merged_s = [time_s for time_s in data["merges"]["t"] if start_s <= time_s <= end_s]
@@ -179,7 +179,7 @@ def _choose_cursor_s(data: TimelineData) -> float:
 
 def _describe_omissions(data: TimelineData, asked_window: Window) -> str:
     """Say how the data were thinned, and whether they cover less than was asked for; "" if they are complete."""
-    thinning = thinning_of(data)
+    thinning = describe_thinning(data)
     start_s, end_s = data["window"]
     asked_start_s, asked_end_s = asked_window
     if end_s - start_s >= 0.9 * (asked_end_s - asked_start_s):

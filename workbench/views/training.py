@@ -13,9 +13,9 @@ from workbench.analysis.training_metrics import X_AXES, MetricCurve, curve_of, o
 from workbench.errors import ConfigError
 from workbench.views.curves import X_LABELS
 from workbench.views.figure_style import AxisSpec, FigureStyle, Series, axis, chart, public_figure, series_layers
-from workbench.views.lines import check_smooth, smoothed
+from workbench.views.lines import check_smooth, compute_moving_average
 from workbench.views.seed_groups import seed_groups
-from workbench.views.sources import EventBand, FigureSource, marks, tables
+from workbench.views.sources import EventBand, FigureSource, read_event_bands, read_tables
 
 METRICS = {
     "train_loss": ("Training loss", "loss"),
@@ -98,7 +98,7 @@ def training_curves(
     groups = {}
     runs = []
     for label, members in seed_groups(source, group).items():
-        groups[label] = [tables(run, "training_curves") for run in members]
+        groups[label] = [read_tables(run, "training_curves") for run in members]
         runs += groups[label]
     if not runs:
         raise ConfigError("there is no run to draw; give a tape, a run folder or several")
@@ -154,7 +154,7 @@ def _average_groups(groups: dict[str, list[Tables]], metric: str, x: str, smooth
         for run in runs:
             positions, values = curve_of(run, metric, x)
             if smooth and metric in NOISY:
-                values = np.where(np.isnan(values), np.nan, smoothed(values, smooth))  # gaps stay gaps
+                values = np.where(np.isnan(values), np.nan, compute_moving_average(values, smooth))  # gaps stay gaps
             if len(positions):
                 curves.append(MetricCurve(x=positions, y=values))
         if len(runs) > 1:
@@ -166,7 +166,7 @@ def _average_groups(groups: dict[str, list[Tables]], metric: str, x: str, smooth
 def _choose_bands(runs: list[Tables], x: str) -> list[EventBand]:
     """Return the faults and changes to draw over time, if only one run has any: several could not be told apart."""
     if x == "time_s":
-        bands_by_run = [bands for bands in map(marks, runs) if bands]
+        bands_by_run = [bands for bands in map(read_event_bands, runs) if bands]
         if len(bands_by_run) == 1:
             return bands_by_run[0]
     return []

@@ -21,11 +21,11 @@ from workbench.virtual.backend import CaptureOutput
 from workbench.virtual.background import cancel_state
 from workbench.virtual.direct_states import cancel_fetches
 from workbench.virtual.exchanges import time_all_reduce, time_step
-from workbench.virtual.messaging import CONTROL_BYTES as CONTROL_BYTES
-from workbench.virtual.messaging import arrive_down as arrive_down
-from workbench.virtual.messaging import arrive_up as arrive_up
-from workbench.virtual.messaging import connect, send_to_learner, send_to_syncer
-from workbench.virtual.messaging import control_bytes as control_bytes
+from workbench.virtual.messaging import (
+    connect,
+    send_to_learner,
+    send_to_syncer,
+)
 from workbench.virtual.processes import VirtualLearner, VirtualSyncer
 
 if TYPE_CHECKING:
@@ -44,11 +44,11 @@ def do_for_syncer(world: World, process: VirtualSyncer, action: Any) -> None:
         world.journal_inputs()  # no message may leave before the input that caused it is in the journal
         send_to_learner(world, process, action)
     elif kind is act.Merge:
-        merge_ns = world.times.merge_ns(action.fragment, action.round)
-        world.call_later(merge_ns, merged, world, process, action)
+        merge_ns = world.durations.merge_ns(action.fragment, action.round)
+        world.call_later(merge_ns, finish_merge, world, process, action)
     elif kind is act.Commit:
-        commit_ns = world.times.commit_ns(action.fragment, action.round)
-        world.call_later(commit_ns, committed, world, process, action)
+        commit_ns = world.durations.commit_ns(action.fragment, action.round)
+        world.call_later(commit_ns, finish_commit, world, process, action)
     elif kind is act.Release:
         world.arithmetic.release(action.handle)
     elif kind is act.CancelState:
@@ -59,8 +59,8 @@ def do_for_syncer(world: World, process: VirtualSyncer, action: Any) -> None:
     elif kind is act.KeepCheckpointPart:
         world.arithmetic.keep_part(action.checkpoint, action.learner, action.handle)
     elif kind is act.WriteCheckpoint:
-        write_ns = world.times.write_ns(action.checkpoint)
-        world.call_later(write_ns, written, world, process, action)
+        write_ns = world.durations.write_ns(action.checkpoint)
+        world.call_later(write_ns, finish_checkpoint_write, world, process, action)
     elif kind is act.DropCheckpoint:
         world.arithmetic.drop_checkpoint(action.checkpoint)
     elif kind is act.Finish:
@@ -69,21 +69,21 @@ def do_for_syncer(world: World, process: VirtualSyncer, action: Any) -> None:
         world.failed = action.reason
 
 
-def merged(world: World, process: VirtualSyncer, order: act.Merge) -> None:
+def finish_merge(world: World, process: VirtualSyncer, order: act.Merge) -> None:
     """Compute a merge at its end, so that a syncer that was killed meanwhile has not made it."""
     if process.alive:
         world.give(process, world.arithmetic.merge(order))
 
 
-def committed(world: World, process: VirtualSyncer, order: act.Commit) -> None:
+def finish_commit(world: World, process: VirtualSyncer, order: act.Commit) -> None:
     """Make a merged version current at the end of its commit, and evaluate the weights if that is due."""
     if process.alive:
         world.arithmetic.commit(order.fragment, order.version)
         world.give(process, ev.CommitDone(order.round, order.fragment, order.version))
-        world.evaluations.when_due()
+        world.evaluations.evaluate_if_due()
 
 
-def written(world: World, process: VirtualSyncer, order: act.WriteCheckpoint) -> None:
+def finish_checkpoint_write(world: World, process: VirtualSyncer, order: act.WriteCheckpoint) -> None:
     """Store a checkpoint at the end of its write, so that a syncer that was killed meanwhile leaves none."""
     if process.alive:
         digest, error = world.arithmetic.write_checkpoint(order)
@@ -117,8 +117,8 @@ def do_for_learner(world: World, process: VirtualLearner, action: Any) -> None:
         _begin_adoption(world, process, action)
     elif kind is act.CopyState:
         state_copy = world.arithmetic.copy_state(learner, action)  # of this moment; only its encoding takes time
-        copy_ns = world.times.copy_ns(learner, abs(action.number), action.is_checkpoint)
-        world.call_later(copy_ns, copied, world, process, action, state_copy)
+        copy_ns = world.durations.copy_ns(learner, abs(action.number), action.is_checkpoint)
+        world.call_later(copy_ns, finish_state_copy, world, process, action, state_copy)
     elif kind is act.CancelState:
         cancel_state(world, action, TO_SYNCER)
     elif kind is act.Connect:
@@ -146,14 +146,14 @@ def _capture_fragment(world: World, process: VirtualLearner, order: act.Capture)
 
 
 def _begin_adoption(world: World, process: VirtualLearner, order: act.Adopt) -> None:
-    adopt_ns = world.times.adopt_ns(process.learner, process.number, order.source)
+    adopt_ns = world.durations.adopt_ns(process.learner, process.number, order.source)
     if adopt_ns:
-        world.call_later(adopt_ns, adopted, world, process, order)
+        world.call_later(adopt_ns, finish_adoption, world, process, order)
     else:
-        adopted(world, process, order)
+        finish_adoption(world, process, order)
 
 
-def adopted(world: World, process: VirtualLearner, order: act.Adopt) -> None:
+def finish_adoption(world: World, process: VirtualLearner, order: act.Adopt) -> None:
     """End an adoption: give a learner the state that its machine ordered, if its process is still alive."""
     if not process.alive:
         return
@@ -170,13 +170,15 @@ def adopted(world: World, process: VirtualLearner, order: act.Adopt) -> None:
     world.give(process, answer)
 
 
-def copied(world: World, process: VirtualLearner, order: act.CopyState, state_copy: CaptureOutput) -> None:
+def finish_state_copy(world: World, process: VirtualLearner, order: act.CopyState, state_copy: CaptureOutput) -> None:
     """Hand the encoded copy of a learner's state to its machine, or free it if the process has ended."""
     if not process.alive:
         world.arithmetic.release(state_copy.handle)
         return
 
-    is_direct = order.allows_direct and world.times.listens(process.learner, by_config=bool(world.config.peer_listen))
+    is_direct = order.allows_direct and world.durations.listens(
+        process.learner, by_config=bool(world.config.peer_listen)
+    )
     event = ev.StateCopied(
         number=order.number,
         digest=state_copy.digest,
@@ -200,8 +202,8 @@ def _begin_step(world: World, process: VirtualLearner, order: act.StartStep) -> 
     world.end_used_up_faults(process.corruptions)
 
     # A deadline cuts the step off, and sooner if a fault slows it down.
-    whole_ns = whole_step_ns(world, learner, order)
-    slow_factor = max(world.network.acting.slow_factor(learner), 1.0)
+    whole_ns = time_whole_step(world, learner, order)
+    slow_factor = max(world.network.active_faults.slow_factor(learner), 1.0)
     process.progress = order.progress(whole_ns * slow_factor)
     process.time_factor = process.progress * order.slowdown
     process.compute_ns = int(whole_ns * process.progress)
@@ -211,17 +213,17 @@ def _begin_step(world: World, process: VirtualLearner, order: act.StartStep) -> 
     world.arithmetic.begin_step(learner, process.step)
 
     begin_ns = world.now + time_all_reduce(world)  # before the step, so that it counts as waiting and not as work
-    process.step_start = begin_ns + min(world.times.pause_ns(learner, order.step), process.compute_ns)
-    process.step_end = begin_ns + process.compute_ns + process.injected_ns
-    process.token += 1
+    process.step_start_ns = begin_ns + min(world.durations.pause_ns(learner, order.step), process.compute_ns)
+    process.step_end_ns = begin_ns + process.compute_ns + process.injected_ns
+    process.step_token += 1
     if process.is_hung:  # its end is scheduled when it is freed
-        process.step_left = process.step_end - world.now
-        world.hangs.follow(process)
+        process.step_left_ns = process.step_end_ns - world.now
+        world.hangs.update_clock(process)
     else:
-        world.at(process.step_end, step_ended, (world, process, process.token))
+        world.at(process.step_end_ns, finish_step, (world, process, process.step_token))
 
 
-def whole_step_ns(world: World, learner: int, order: act.StartStep) -> int:
+def time_whole_step(world: World, learner: int, order: act.StartStep) -> int:
     """Return the time of a step without faults and deadline [ns], which is in proportion to its sequences."""
     config = world.config
     configured_batch_size = get_batch_size(config, learner)
@@ -234,26 +236,26 @@ def whole_step_ns(world: World, learner: int, order: act.StartStep) -> int:
         step_ns = time_step(world, learner, order.step, work)
     else:
         step_ns = int(time_step(world, learner, order.step) * work * order.slowdown)
-    return step_ns + world.times.compile_ns(learner, order.step)
+    return step_ns + world.durations.compile_ns(learner, order.step)
 
 
 def _shrink_batch(world: World, learner: int, order: act.StartStep) -> act.StartStep:
     """Return the order of a step with fewer sequences, if a fault has taken some of the learner's slices."""
     if world.config.data.custom:  # a user's batch function always returns all
         return order
-    batch_size = world.network.acting.sequences(learner, order.batch, order.step)
+    batch_size = world.network.active_faults.compute_batch_size(learner, order.batch, order.step)
     if batch_size == order.batch:
         return order
     return msgspec.structs.replace(order, batch=batch_size)
 
 
-def step_ended(world: World, process: VirtualLearner, token: int) -> None:
+def finish_step(world: World, process: VirtualLearner, token: int) -> None:
     """Compute an inner step at its end, and tell the learner's machine.
 
     ``token`` is that of the process when this call was scheduled. It has changed if the process was killed, suspended
     or blocked meanwhile, and then the step does not end now.
     """
-    if token != process.token or not process.alive or process.step is None:
+    if token != process.step_token or not process.alive or process.step is None:
         return
 
     output = world.arithmetic.step(process.learner, process.step)
@@ -271,7 +273,7 @@ def step_ended(world: World, process: VirtualLearner, token: int) -> None:
         tokens=output.tokens,
         batch=output.batch,
         accumulation=output.accumulation,
-        start_ns=process.step_start,
+        start_ns=process.step_start_ns,
         injected_ns=process.injected_ns,
         measures=output.measures,
         progress=process.progress,

@@ -482,7 +482,7 @@ class SymbolicBackend(PayloadStore):
             round=order.round,
             fragment=order.fragment,
             finite=True,
-            digest=merged_digest(order.fragment, order.version, order.learners),
+            digest=digest_merge(order.fragment, order.version, order.learners),
             outer_digest=1,
             norm=1.0,
             norms=[contribution.norm for contribution in contributions],
@@ -563,7 +563,7 @@ def _is_nonfinite(corruption: Corruption) -> bool:
     return corruption.kind in NOT_FINITE or (corruption.kind == "bits" and corruption.seed % 2 == 1)
 
 
-def merged_digest(fragment: int, version: int, learners: Sequence[int]) -> int:
+def digest_merge(fragment: int, version: int, learners: Sequence[int]) -> int:
     """Return a stand-in for the digest of a fragment's version that merges the work of these learners."""
     return _digest_values(fragment, version, *learners)
 

@@ -74,7 +74,7 @@ def send_in_background(world: World, number: int, message: StateCopy | PeerState
         return False
 
     # A header without bytes decides whether the state is lost, and gives its delay.
-    header_arrival_ns = network.delivery_at(world.now, number, direction, BULK, nbytes=0, message=message)
+    header_arrival_ns = network.queue_message(world.now, number, direction, BULK, nbytes=0, message=message)
     if header_arrival_ns < 0:
         world.release_payload(message)
         return True
@@ -139,7 +139,7 @@ class _StateInFlight:
             return
 
         lane_start_ns = connection.find_lane_start_ns(self.direction, world.now)
-        is_cut = world.network.acting.is_cut(connection.learner, self.direction)
+        is_cut = world.network.active_faults.is_cut(connection.learner, self.direction)
         is_closed_early = not connection.open and world.now < transfer.ends_at
         if is_cut or is_closed_early or not world.syncer.alive:
             lane.remove(transfer, lane_start_ns)
@@ -185,7 +185,7 @@ def _report_while_busy(world: World, connection: VirtualConnection, direction: i
     report_bytes(world, connection, direction, lane.is_sending_state)
 
 
-def report_until(world: World, number: int, direction: int, arrives_at: int, is_state: bool) -> None:
+def schedule_flow_reports(world: World, number: int, direction: int, arrives_at: int, is_state: bool) -> None:
     """Schedule all reports of a payload whose arrival is known, as that of one in flight at the fork of a what-if.
 
     Parameters

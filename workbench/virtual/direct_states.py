@@ -156,7 +156,7 @@ class DirectFetch:
             return
 
         joiner = self._connection.learner
-        fails_after_ns = world.times.failed_fetch_ns(joiner, self._donor)
+        fails_after_ns = world.durations.failed_fetch_ns(joiner, self._donor)
         if fails_after_ns is not None:
             world.at(max(sent_ns + fails_after_ns, world.now), self._fail)
             return
@@ -210,7 +210,11 @@ class DirectFetch:
             self.cancel()
         elif not donor.alive or donor_connection is None or not donor_connection.open:
             self._fail()
-        elif donor.stops or network.acting.is_cut(self._donor) or network.acting.is_cut(self._connection.learner):
+        elif (
+            donor.stops
+            or network.active_faults.is_cut(self._donor)
+            or network.active_faults.is_cut(self._connection.learner)
+        ):
             self._pause()
         else:
             self._move_bytes()

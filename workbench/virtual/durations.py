@@ -228,7 +228,7 @@ class JointDurations(ConfiguredDurations):
         return all_reduce_hops(learners) * int(hop_s * SECOND) + sending_ns(sent_bytes, links.bandwidth)
 
 
-def modelled_times(config: RunConfig, run_seed: int | None = None) -> ConfiguredDurations:
+def build_configured_durations(config: RunConfig, run_seed: int | None = None) -> ConfiguredDurations:
     """Return the durations that a run's settings give, drawn with ``run_seed`` or else with the run's own seed."""
     if run_seed is None:
         run_seed = config.seed

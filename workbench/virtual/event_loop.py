@@ -191,7 +191,7 @@ def _process_events(
     _report_progress(world, progress)
     if world.failed:
         raise RunLost(world.failed)
-    world.evaluations.when_due(last=True)  # evaluates the final weights
+    world.evaluations.evaluate_if_due(last=True)  # evaluates the final weights
     return stop_cause
 
 

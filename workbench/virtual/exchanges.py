@@ -42,17 +42,17 @@ def time_step(world: World, learner: int, step: int, work: float = 1.0) -> int:
     Data parallel waits for the slowest of the learners that its one process stands for.
     """
     if world.ring_learners and _follows_cost_model(world):
-        return world.times.slowest_step_ns(world.ring_learners, step, work)
-    return world.times.step_ns(learner, step, work)
+        return world.durations.slowest_step_ns(world.ring_learners, step, work)
+    return world.durations.step_ns(learner, step, work)
 
 
 def time_all_reduce(world: World) -> int:
     """Return the time of the all-reduce in each step of data parallel [ns]; 0 for any other method."""
     if world.ring_learners and _follows_cost_model(world):
-        return world.times.all_reduce_ns(world.ring_learners, world.model_bytes)
+        return world.durations.all_reduce_ns(world.ring_learners, world.model_bytes)
     return 0
 
 
 def _follows_cost_model(world: World) -> bool:
     """Return whether an exchange takes the time that peers would need, and not that of the syncer's relay."""
-    return not world.times.is_relayed and world.syncer_state.flags.pays_logical_exchange
+    return not world.durations.is_relayed and world.syncer_state.flags.pays_logical_exchange

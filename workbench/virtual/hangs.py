@@ -42,7 +42,7 @@ class HangWatch:
         process.blocked_ns = 0
         process.has_stepped = True
 
-    def follow(self, process: VirtualLearner) -> None:
+    def update_clock(self, process: VirtualLearner) -> None:
         """Start or stop a process's clock, after it has begun a step or has been blocked, freed, stopped or resumed."""
         now_ns = self._world.now
         if process.blocked_since_ns is not None:
@@ -67,7 +67,7 @@ class HangWatch:
 
     def _is_injected(self, process: VirtualLearner) -> bool:
         """Return whether an injected hang blocks a step. One that repeats an outage ends as it was recorded."""
-        active_faults = self._world.network.acting.of(process.learner)
+        active_faults = self._world.network.active_faults.list_faults(process.learner)
         return any(active.fault.kind == HANG and active.number > 0 for active in active_faults)
 
     def _compute_limit_s(self, process: VirtualLearner) -> float:
@@ -101,6 +101,6 @@ class HangWatch:
 def _measure_silence_ns(process: VirtualLearner, now_ns: int) -> int:
     """Return for how long the blocked step of a running process has computed and been blocked [ns]."""
     assert process.blocked_since_ns is not None
-    done_ns = process.compute_ns + process.injected_ns - process.step_left
+    done_ns = process.compute_ns + process.injected_ns - process.step_left_ns
     computed_ns = min(max(done_ns, 0), process.compute_ns)  # the time that a slow-down adds does not count
     return computed_ns + process.blocked_ns + now_ns - process.blocked_since_ns

@@ -207,7 +207,7 @@ class JaxBackend(PayloadStore):
             self.checkpoints.clear()
         finisher = next(filter(_can_finish, self.learners.values()), self._last_to_leave)
         trainer = None if finisher is None else finisher.trainer
-        self.program.finish(self.judged(), trainer)
+        self.program.finish(self.get_eval_params(), trainer)
 
     def suspend_scripts(self) -> None:
         """End the learners' copies of a script, and keep their states. Only a deep copy can compute then."""
@@ -362,7 +362,7 @@ class JaxBackend(PayloadStore):
                 raise RuntimeError(f"no slot holds version {version} of fragment {fragment}, which the journal names")
             self.current[fragment] = self.syncer.theta(fragment).copy()
 
-    def judged(self) -> list[np.ndarray]:
+    def get_eval_params(self) -> list[np.ndarray]:
         """Return the params (size,) of each fragment at which the run is evaluated, and with which it ends.
 
         They are the committed ones, unless the outer optimiser keeps evaluation params.
@@ -377,7 +377,7 @@ class JaxBackend(PayloadStore):
     def evaluate(self) -> ValidationScores | None:
         if not self.program.evaluates:
             return None
-        return self.program.scores(self.judged())
+        return self.program.scores(self.get_eval_params())
 
     def digest(self) -> int:
         """Return the xxh3-64 of the committed weights in the order of the fragments."""
@@ -412,7 +412,7 @@ class JaxBackend(PayloadStore):
         if order.source == "peer":
             return self._adopt_peer_state(learner, order)
 
-        stored = self._stored(order.checkpoint, learner)
+        stored = self._read_learner_state(order.checkpoint, learner)
         if stored is None:
             return _NOT_ADOPTED
         if order.source == "own":  # its whole state
@@ -442,7 +442,7 @@ class JaxBackend(PayloadStore):
         state.adopt_peer(peer_state, order.fragments)
         return order.digest, True
 
-    def _stored(self, checkpoint: int, learner: int) -> StateArrays | None:
+    def _read_learner_state(self, checkpoint: int, learner: int) -> StateArrays | None:
         """Return a learner's state in a checkpoint; None if it is missing or damaged."""
         if self.checkpoints is None:
             return None

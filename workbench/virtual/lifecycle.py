@@ -32,7 +32,7 @@ from workbench.supervisor.events import (
 )
 from workbench.tape.checkpoints.resume_point import with_passed_over
 from workbench.training.devices.environment import MESH_ENTRY
-from workbench.virtual.actions import step_ended
+from workbench.virtual.actions import finish_step
 from workbench.virtual.processes import VirtualLearner, VirtualProcess, VirtualSyncer
 
 if TYPE_CHECKING:
@@ -69,7 +69,7 @@ def start_learner(world: World, learner: int, number: int, checkpoint: int | Non
     world.supervisor.expect(learner)
     identity = place_learner(world, learner)
     world.dispatch(ProcessStarted(world.supervisor.learners[learner], number, identity))
-    world.call_later(world.times.start_ns(learner, number), wake_up_learner, world, process)
+    world.call_later(world.durations.start_ns(learner, number), start_learner_machine, world, process)
 
 
 def place_learner(world: World, learner: int, mesh: str | None = None) -> Detail:
@@ -89,7 +89,7 @@ def place_learner(world: World, learner: int, mesh: str | None = None) -> Detail
     return identity
 
 
-def wake_up_learner(world: World, process: VirtualLearner) -> None:
+def start_learner_machine(world: World, process: VirtualLearner) -> None:
     """Start the machine of a process that has finished loading, unless it was killed meanwhile."""
     if process.alive:
         process.started = True
@@ -104,20 +104,20 @@ def kill_learner(world: World, learner: int, how: str = "SIGKILL") -> None:
     """
     process = world.learners[learner]
     process.alive = False
-    process.token += 1
+    process.step_token += 1
     process.queue.clear()
     world.arithmetic.drop(learner)
 
     connection = process.machine.state.connection
     world.network.close(connection)
-    socket_delay_ns = world.times.gone_ns(learner, process.number, world.network.count)
+    socket_delay_ns = world.durations.gone_ns(learner, process.number, world.network.message_count)
     world.call_later(socket_delay_ns, _disconnect_syncer, world, connection)
 
-    supervisor_delay_ns = world.times.ended_ns(learner, process.number)
+    supervisor_delay_ns = world.durations.ended_ns(learner, process.number)
     if supervisor_delay_ns:
-        world.call_later(supervisor_delay_ns, note_end, world, learner, process.number, how)
+        world.call_later(supervisor_delay_ns, report_learner_end, world, learner, process.number, how)
     else:
-        note_end(world, learner, process.number, how)
+        report_learner_end(world, learner, process.number, how)
 
 
 def _disconnect_syncer(world: World, connection: int) -> None:
@@ -125,7 +125,7 @@ def _disconnect_syncer(world: World, connection: int) -> None:
     world.give(world.syncer, Disconnected(connection))
 
 
-def note_end(world: World, learner: int, number: int, how: str) -> None:
+def report_learner_end(world: World, learner: int, number: int, how: str) -> None:
     """Tell the supervisor that a learner's process ``number`` has ended, with the signal or exit code ``how``."""
     world.dispatch(ProcessEnded(world.supervisor.learners[learner], number, how))
 
@@ -185,14 +185,14 @@ def start_syncer(
     world.do_actions(process, machine.start(world.now, reason, uncommitted, cut, aborted, ceiling))
     world.schedule_wake(process)
 
-    world.report(world.supervisor_records)
-    world.report(world.evaluations.process)
-    world.evaluations.when_due()
+    world.send_unsent_records(world.supervisor_records)
+    world.send_unsent_records(world.evaluations.process)
+    world.evaluations.evaluate_if_due()
 
 
 def restart_syncer(world: World) -> None:
     """Start a new process of the syncer, from the journal and the committed fragments."""
-    recovered = restart.finish(world.recovery())
+    recovered = restart.finish(world.read_recovery_state())
     world.arithmetic.recover(recovered.state.versions)
     replace_syncer(world, recovered.state)
     start_syncer(world, "restart", tuple(recovered.uncommitted))
@@ -243,16 +243,16 @@ def release_syncer_payloads(world: World, process: VirtualSyncer) -> None:
 # Suspensions and hangs. Either pauses a learner's step, which continues when neither is left.
 
 
-def stop(world: World, process: VirtualProcess) -> None:
+def suspend_process(world: World, process: VirtualProcess) -> None:
     """Suspend a process, as SIGSTOP does. Its inputs wait, and a learner's step pauses."""
     process.stops += 1
     if process.stops == 1 and isinstance(process, VirtualLearner):
         if not process.is_hung:
             _pause_step(world, process)
-        world.hangs.follow(process)
+        world.hangs.update_clock(process)
 
 
-def resume(world: World, process: VirtualProcess) -> None:
+def continue_process(world: World, process: VirtualProcess) -> None:
     """End one suspension of a process. After the last, its step continues and it handles its inputs in order."""
     process.stops -= 1
     if process.stops or not process.alive:
@@ -260,7 +260,7 @@ def resume(world: World, process: VirtualProcess) -> None:
     if isinstance(process, VirtualLearner):
         if not process.is_hung:
             _continue_step(world, process)
-        world.hangs.follow(process)
+        world.hangs.update_clock(process)
 
     queue = process.queue
     if not queue and process.started:  # it may have missed a wake-up
@@ -272,30 +272,30 @@ def resume(world: World, process: VirtualProcess) -> None:
 def apply_hang_faults(world: World, learner: int) -> None:
     """Block or free a learner's step, as the faults that act on it demand. Its machine goes on taking inputs."""
     process = world.learners.get(learner)
-    is_hung = world.network.acting.is_hung(learner)
+    is_hung = world.network.active_faults.is_hung(learner)
     if process is None or not process.alive or process.is_hung == is_hung:
         return
 
     process.is_hung = is_hung
-    if process.stops:  # the step is paused already, and `resume` decides whether it goes on
+    if process.stops:  # the step is paused already, and `continue_process` decides whether it goes on
         return
     if is_hung:
         _pause_step(world, process)
     else:
         _continue_step(world, process)
-    world.hangs.follow(process)
+    world.hangs.update_clock(process)
 
 
 def _pause_step(world: World, process: VirtualLearner) -> None:
     if process.step is not None:
-        process.step_left = process.step_end - world.now
-        process.token += 1  # cancels the scheduled end
+        process.step_left_ns = process.step_end_ns - world.now
+        process.step_token += 1  # cancels the scheduled end
 
 
 def _continue_step(world: World, process: VirtualLearner) -> None:
     if process.step is not None:
-        process.step_end = world.now + process.step_left
-        world.at(process.step_end, step_ended, (world, process, process.token))
+        process.step_end_ns = world.now + process.step_left_ns
+        world.at(process.step_end_ns, finish_step, (world, process, process.step_token))
 
 
 # The whole run
@@ -307,7 +307,7 @@ def lose_everything(world: World) -> None:
     for learner, process in world.learners.items():
         if process.alive:
             process.alive = False
-            process.token += 1
+            process.step_token += 1
             world.arithmetic.drop(learner)
     if world.syncer.alive:
         release_syncer_payloads(world, world.syncer)
@@ -359,7 +359,7 @@ def resume_run(
     LookupError
         There is no such checkpoint.
     """
-    recovery = world.recovery()
+    recovery = world.read_recovery_state()
     if checkpoint is None:
         cut = None
         recovered = restart.finish(recovery)

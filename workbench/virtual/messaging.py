@@ -38,7 +38,7 @@ def connect(world: World, process: VirtualLearner) -> None:
     """Close a learner's connection, and open another if the syncer is there and the link is not cut."""
     network = world.network
     network.close(process.machine.state.connection)
-    if world.syncer.alive and world.syncer.started and not network.acting.is_cut(process.learner):
+    if world.syncer.alive and world.syncer.started and not network.active_faults.is_cut(process.learner):
         connection = network.open(process.learner, process.number)
         world.call_later(2 * network.time_socket_event(), _confirm_connection, world, process, connection.number)
 
@@ -54,7 +54,7 @@ def _confirm_connection(world: World, process: VirtualLearner, number: int) -> N
 
 def send_to_syncer(world: World, action: Send) -> None:
     """Send a learner's message."""
-    _transmit(world, action, TO_SYNCER, _count_learner_bytes(world, action.message), arrive_up)
+    _transmit(world, action, TO_SYNCER, _count_learner_bytes(world, action.message), deliver_to_syncer)
 
 
 def _count_learner_bytes(world: World, message: Any) -> int:
@@ -69,10 +69,10 @@ def _count_learner_bytes(world: World, message: Any) -> int:
         return message.nbytes
     if world.fixed.trigger == ALWAYS:  # then no record holds a summary
         return CONTROL_BYTES
-    return control_bytes(message.records)
+    return count_control_bytes(message.records)
 
 
-def control_bytes(records: Iterable[Record]) -> int:
+def count_control_bytes(records: Iterable[Record]) -> int:
     """Return the size of a message without a payload, whose records may hold summaries for a trigger."""
     summaries = (record.detail.get("measures", {}).get(SUMMARY, ()) for record in records)
     return CONTROL_BYTES + NUMBER_BYTES * sum(map(len, summaries))
@@ -87,11 +87,11 @@ def send_to_learner(world: World, process: VirtualSyncer, action: Send) -> None:
     elif type(message) is PeerState:
         message.handle = world.arithmetic.share(message.handle)  # the syncer releases its own handle
         if message.is_direct:
-            DirectFetch(world, action.connection, message, arrive_down).start()
+            DirectFetch(world, action.connection, message, deliver_to_learner).start()
         else:
-            _transmit(world, action, TO_LEARNER, message.nbytes, arrive_down)
+            _transmit(world, action, TO_LEARNER, message.nbytes, deliver_to_learner)
     else:
-        _transmit(world, action, TO_LEARNER, CONTROL_BYTES, arrive_down)
+        _transmit(world, action, TO_LEARNER, CONTROL_BYTES, deliver_to_learner)
 
 
 def _send_update(world: World, process: VirtualSyncer, action: Send, update: Update) -> None:
@@ -106,7 +106,7 @@ def _send_update(world: World, process: VirtualSyncer, action: Send, update: Upd
 
     # With an emulated topology it stands for a whole exchange, of which the learner waits only for a part.
     blocking_bytes, background_bytes = update.link_bytes or (nbytes, 0)
-    _transmit(world, action, TO_LEARNER, blocking_bytes, arrive_down)
+    _transmit(world, action, TO_LEARNER, blocking_bytes, deliver_to_learner)
     if world.syncer_links and action.channel == BULK:
         return  # the shared link makes its own reports
     report_flow(world, action.connection, TO_LEARNER)
@@ -115,7 +115,7 @@ def _send_update(world: World, process: VirtualSyncer, action: Send, update: Upd
     if connection is not None:
         last_byte_ns = max(world.now, connection.free_at[TO_LEARNER][action.channel])
         # This can be negative, since a real transport may have buffered the UPDATE before its last byte left.
-        lag_ns = world.times.handed_ns(connection.learner, update.fragment, update.version)
+        lag_ns = world.durations.handed_ns(connection.learner, update.fragment, update.version)
         handed_off_ns = max(world.now, last_byte_ns + lag_ns)
         if background_bytes:
             world.network.occupy(world.now, connection, TO_LEARNER, action.channel, background_bytes)
@@ -134,7 +134,7 @@ def _transmit(world: World, action: Send, direction: int, nbytes: int, arrive: A
         return
 
     hops = count_hops(world, message)
-    arrival_ns = world.network.delivery_at(world.now, number, direction, action.channel, nbytes, message, hops)
+    arrival_ns = world.network.queue_message(world.now, number, direction, action.channel, nbytes, message, hops)
     if arrival_ns < 0:  # it is lost
         world.release_payload(message)
         return
@@ -146,7 +146,7 @@ def _transmit(world: World, action: Send, direction: int, nbytes: int, arrive: A
 # Delivery
 
 
-def arrive_up(world: World, connection: int, message: Any) -> None:
+def deliver_to_syncer(world: World, connection: int, message: Any) -> None:
     """Deliver a learner's message to the syncer, if that is alive. A contribution's payload is checked first."""
     if not world.syncer.alive:
         world.release_payload(message)
@@ -157,7 +157,7 @@ def arrive_up(world: World, connection: int, message: Any) -> None:
         world.give(world.syncer, Received(connection, message))
 
 
-def arrive_down(world: World, connection: int, message: Any) -> None:
+def deliver_to_learner(world: World, connection: int, message: Any) -> None:
     """Deliver a message of the syncer, if the process that opened the connection is alive and can decode it."""
     link = world.network.connections[connection]
     process = world.learners[link.learner]

@@ -14,15 +14,10 @@ from workbench.algorithms import rng
 from workbench.faults.active import TO_SYNCER, ActiveFaults
 from workbench.faults.background_lane import BackgroundLane
 from workbench.protocol.messages import BULK
-from workbench.protocol.settings import SECOND as SECOND
-from workbench.virtual.durations import COMMIT_NS as COMMIT_NS
-from workbench.virtual.durations import COPY_NS as COPY_NS
-from workbench.virtual.durations import WRITE_NS as WRITE_NS
-from workbench.virtual.durations import ConfiguredDurations as ConfiguredDurations
-from workbench.virtual.durations import Durations as Durations
-from workbench.virtual.durations import modelled_times as modelled_times
-from workbench.virtual.durations import sending_ns as sending_ns
-from workbench.virtual.step_traces import read_trace as read_trace
+from workbench.virtual.durations import (
+    Durations,
+    sending_ns,
+)
 
 _LOSS_STREAM = 3
 """Key of the random draws that decide on losses. Steps and delays have 1 and 2."""
@@ -55,14 +50,14 @@ class VirtualConnection:
     process_number: int
     open: bool = True
     free_at: list[list[int]] = field(default_factory=lambda: [[0, 0], [0, 0]])
-    last_at: list[list[int]] = field(default_factory=lambda: [[0, 0], [0, 0]])
+    last_arrival_ns: list[list[int]] = field(default_factory=lambda: [[0, 0], [0, 0]])
     lanes: list[BackgroundLane] = field(default_factory=lambda: [BackgroundLane(), BackgroundLane()])
     is_reporting: list[bool] = field(default_factory=lambda: [False, False])
 
     def reserve_arrival(self, direction: int, channel: int, earliest_ns: int) -> int:
         """Note and return when a channel's next message arrives [ns]: at ``earliest_ns``, or with the previous one."""
-        arrival_ns = max(earliest_ns, self.last_at[direction][channel])
-        self.last_at[direction][channel] = arrival_ns
+        arrival_ns = max(earliest_ns, self.last_arrival_ns[direction][channel])
+        self.last_arrival_ns[direction][channel] = arrival_ns
         return arrival_ns
 
     def find_lane_start_ns(self, direction: int, now_ns: int) -> int:
@@ -97,14 +92,14 @@ class Network:
     """
 
     def __init__(self, times: Durations, loss: float, bandwidth: float, seed: int) -> None:
-        self.times = times
+        self.durations = times
         self.loss = loss
         self.bandwidth = bandwidth
         self.seed = seed
         self.connections: dict[int, VirtualConnection] = {}
         self.opened = 0
-        self.count = 0
-        self.acting = ActiveFaults()
+        self.message_count = 0
+        self.active_faults = ActiveFaults()
 
     def open(self, learner: int, process_number: int) -> VirtualConnection:
         """Return a new connection of a learner's process."""
@@ -121,13 +116,13 @@ class Network:
 
     def is_broken(self, connection: VirtualConnection, direction: int) -> bool:
         """Return whether a connection is closed, or a fault cuts it in this direction."""
-        return not connection.open or self.acting.is_cut(connection.learner, direction)
+        return not connection.open or self.active_faults.is_cut(connection.learner, direction)
 
     def time_socket_event(self) -> int:
         """Return the time until one end learns that the other has opened or closed a socket [ns]."""
-        return self.times.delay_ns(self.count)
+        return self.durations.delay_ns(self.message_count)
 
-    def delivery_at(
+    def queue_message(
         self, now: int, number: int, direction: int, channel: int, nbytes: int, message: Any = None, hops: int = 1
     ) -> int:
         """Queue a message on its channel, and return when it arrives.
@@ -166,16 +161,16 @@ class Network:
     def draw_delay_ns(self, number: int, direction: int, message: Any, hops: int = 1) -> int | None:
         """Return the time from a message's last byte to its arrival [ns]; None if it is lost.
 
-        Call it once for each message, since it counts them. The arguments are those of `delivery_at`.
+        Call it once for each message, since it counts them. The arguments are those of `queue_message`.
         """
         connection = self.connections.get(number)
         if connection is None or self.is_broken(connection, direction):
             return None
 
-        self.count += 1
-        if self.acting.takes(connection.learner, direction):  # a fault drops it
+        self.message_count += 1
+        if self.active_faults.drop_next_message(connection.learner, direction):  # a fault drops it
             return None
-        if self.loss > 0.0 and rng.uniform(self.seed, _LOSS_STREAM, self.count) < self.loss:
+        if self.loss > 0.0 and rng.uniform(self.seed, _LOSS_STREAM, self.message_count) < self.loss:
             return None
         if not hops:
             return 0
@@ -183,7 +178,9 @@ class Network:
 
     def time_hop(self, learner: int, direction: int, message: Any = None) -> int:
         """Return the one-way delay of a learner's link, with what faults add to it [ns]."""
-        return self.times.message_ns(learner, direction, message, self.count) + self.acting.added_ns(learner, direction)
+        return self.durations.message_ns(
+            learner, direction, message, self.message_count
+        ) + self.active_faults.draw_delay_ns(learner, direction)
 
     def occupy(self, now: int, connection: VirtualConnection, direction: int, channel: int, nbytes: int) -> int:
         """Queue bytes on a channel at the time ``now``, and return when the last of them leaves [ns]."""
@@ -201,7 +198,7 @@ class Network:
 
     def bytes_per_s(self, connection: VirtualConnection, channel: int, direction: int = TO_SYNCER) -> float:
         """Return the bandwidth of a channel, 0 if it has no limit. A fault narrows only the bulk channel."""
-        limits = [self.bandwidth, self.times.bytes_per_s(connection.learner, direction)]
+        limits = [self.bandwidth, self.durations.bytes_per_s(connection.learner, direction)]
         if channel == BULK:
-            limits.append(self.acting.bytes_per_s(connection.learner))
+            limits.append(self.active_faults.bytes_per_s(connection.learner))
         return min((limit for limit in limits if limit > 0.0), default=0.0)

@@ -107,14 +107,14 @@ class VirtualLearner(VirtualProcess):
     """
 
     step: StartStep | None = None
-    step_start = 0
-    step_end = 0
-    step_left = 0
+    step_start_ns = 0
+    step_end_ns = 0
+    step_left_ns = 0
     compute_ns = 0
     injected_ns = 0
     progress = 1.0
     time_factor = 1.0
-    token = 0
+    step_token = 0
     has_stepped = False
     is_hung = False
     blocked_since_ns: int | None = None
@@ -177,7 +177,7 @@ class EvaluationHistory:
 
     def __init__(self, world: World, sizes: Sequence[int]) -> None:
         self.process = AuxiliaryProcess(EVALUATOR)
-        self.evaluated_at = NOT_YET
+        self.evaluated_merges = NOT_YET
         self.last_loss: float | None = None
         self._world = world
         self._sizes = sizes
@@ -186,7 +186,7 @@ class EvaluationHistory:
 
     def begin_again(self, fragments: Sequence[MergedFragment]) -> None:
         """Continue from the tokens that the journal has for each fragment, after a resume or a rollback."""
-        self.evaluated_at = NOT_YET
+        self.evaluated_merges = NOT_YET
         self._evaluated_round = NOT_YET
         self._merged_tokens = [fragment.tokens for fragment in fragments]
 
@@ -194,11 +194,11 @@ class EvaluationHistory:
         """Add the tokens of a journalled merge to those of its fragment."""
         self._merged_tokens[record.fragment] += record.tokens
 
-    def when_due(self, last: bool = False) -> None:
+    def evaluate_if_due(self, last: bool = False) -> None:
         """Evaluate the committed weights at the start, at intervals of `spacing`, and at the end (``last``)."""
         world = self._world
         state = world.syncer_state
-        if not world.config.eval_every or state.merges == self.evaluated_at:
+        if not world.config.eval_every or state.merges == self.evaluated_merges:
             return
         if not last and not self._is_due(state):
             return
@@ -206,7 +206,7 @@ class EvaluationHistory:
         if scores is None:
             return
 
-        self.evaluated_at = state.merges
+        self.evaluated_merges = state.merges
         self._evaluated_round = state.rounds_done
         self.last_loss = scores.loss
 
@@ -221,7 +221,7 @@ class EvaluationHistory:
             tokens=weighted_tokens // sum(self._sizes),
             detail=detail,
         )
-        world.report(self.process)
+        world.send_unsent_records(self.process)
 
     def _is_due(self, state: SyncerState) -> bool:
         config = self._world.config

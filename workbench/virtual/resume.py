@@ -17,7 +17,7 @@ from workbench.config.layouts import change_meshes
 from workbench.config.sizes import recorded_sizes
 from workbench.datasets import corpus_of
 from workbench.errors import ConfigError
-from workbench.faults.plan import RemainingPlan, skipped_line
+from workbench.faults.plan import RemainingPlan, describe_skipped_faults
 from workbench.protocol.details import CheckpointCut
 from workbench.protocol.events import AutosaveOffered, SettingsRequested
 from workbench.tape.checkpoints.resume_point import (
@@ -255,7 +255,7 @@ def _restore_world(
 
     skipped_faults = world.supervisor.injector.skipped
     if skipped_faults:
-        say(skipped_line(skipped_faults))
+        say(describe_skipped_faults(skipped_faults))
     return world
 
 

@@ -65,9 +65,13 @@ class StallDetector:
         world = self._world
         config = world.config
         virtual = config.virtual
-        faults = [active.fault for learner in world.learners for active in world.supervisor.injector.acting.of(learner)]
+        faults = [
+            active.fault
+            for learner in world.learners
+            for active in world.supervisor.injector.active_faults.list_faults(learner)
+        ]
 
-        step_ns = max((process.step_end - process.step_start for process in world.learners.values()), default=0)
+        step_ns = max((process.step_end_ns - process.step_start_ns for process in world.learners.values()), default=0)
         steps_s = (config.sync_interval + config.grace_cap_steps) * step_ns / SECOND
 
         syncer_share = virtual.syncer_bandwidth / max(len(world.learners), 1)

@@ -23,13 +23,13 @@ from workbench.supervisor.events import (
 )
 from workbench.virtual.lifecycle import (
     apply_hang_faults,
+    continue_process,
     kill_learner,
     kill_syncer,
     preempt_learner,
     restart_syncer,
-    resume,
     start_learner,
-    stop,
+    suspend_process,
 )
 
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ def do_for_supervisor(world: World, action: Any) -> None:
         case InjectFault():
             _inject_fault(world, action)
         case SetLinkFaults(learner=learner, acting=acting):
-            world.network.acting.set(learner, acting)
+            world.network.active_faults.replace_faults(learner, acting)
             apply_hang_faults(world, learner)
         case EndHungProcess(managed=managed):
             kill_learner(world, managed.learner)
@@ -99,9 +99,9 @@ def _send_signal(world: World, action: SignalProcess) -> None:
         return
 
     if action.name == "SIGSTOP":
-        stop(world, process)
+        suspend_process(world, process)
     elif action.name == "SIGCONT":
-        resume(world, process)
+        continue_process(world, process)
     elif action.name == "SIGTERM":
         preempt_learner(world, learner, signalled_ns=world.now)
     elif is_syncer:

@@ -32,8 +32,8 @@ from workbench.datasets import corpus_of
 from workbench.datasets.prepare import data_warnings, resolve
 from workbench.faults.counts import check_fault_counts
 from workbench.faults.kinds import NO_FAULTS, FaultPlan
-from workbench.faults.plan import REAL, facts_of, numbered, plan_clock
-from workbench.faults.scenario import FaultPlanLike, plan_of
+from workbench.faults.plan import REAL, encode_plan, number_faults, read_plan_clock
+from workbench.faults.scenario import FaultPlanLike, build_fault_plan
 from workbench.health.failure_warnings import FailureWarner
 from workbench.health.forecast import narrow_link_notes
 from workbench.host.claims import Tenant
@@ -245,7 +245,7 @@ def train_config(
     started_s = time.monotonic()
 
     # Invalid faults are refused before the model is built, which takes time.
-    fault_plan = plan_of(faults, config)
+    fault_plan = build_fault_plan(faults, config)
     check_fault_counts(fault_plan.faults, config)
 
     program = prepare_program(config, fits_fragments=True)
@@ -373,7 +373,7 @@ def train_program(
     room_warning = check_room(demand)
     log_notes(logger, [room_warning], logging.WARNING)
 
-    recorded_faults = facts_of(plan.faults, config, clock="virtual")
+    recorded_faults = encode_plan(plan.faults, config, clock="virtual")
     header = run_header(config, program.corpus, program, clock="virtual", faults=recorded_faults)
     folder = plan.create_folder(out)
     save_frozen(folder.path, program.frozen)
@@ -383,7 +383,7 @@ def train_program(
     backend = JaxBackend(config, program, folder.checkpoints, folder.slots)
     writer = TapeWriter(folder, header)
     build_world = partial(
-        build_training_world, backend, writer, header, faults=numbered(plan.faults), observer=observer
+        build_training_world, backend, writer, header, faults=number_faults(plan.faults), observer=observer
     )
     with closing(program), hold_memory_claim(demand, folder):
         return run_world(build_world, backend.digest, writer, progress, started_s=began, autosaves=autosaves)
@@ -454,7 +454,7 @@ def build_training_world(
 
     # The times of faults count from the launch, or from the start of training as they do in a real run.
     recorded_faults = header.get("faults") or {}
-    counts_from_training_start = plan_clock(recorded_faults, clock="virtual") == REAL
+    counts_from_training_start = read_plan_clock(recorded_faults, clock="virtual") == REAL
     return World(
         config,
         backend,

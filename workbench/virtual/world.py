@@ -47,10 +47,10 @@ from workbench.tape.checkpoints.history import RunHistory
 from workbench.virtual.actions import do_for_learner, do_for_syncer
 from workbench.virtual.backend import Backend
 from workbench.virtual.direct_states import DirectFetch
-from workbench.virtual.durations import Durations, modelled_times
+from workbench.virtual.durations import Durations, build_configured_durations
 from workbench.virtual.hangs import HangWatch
 from workbench.virtual.lifecycle import start_syncer
-from workbench.virtual.messaging import arrive_down, arrive_up
+from workbench.virtual.messaging import deliver_to_learner, deliver_to_syncer
 from workbench.virtual.network import Network
 from workbench.virtual.opt_state_saver import OptStateSaver
 from workbench.virtual.processes import EvaluationHistory, VirtualLearner, VirtualProcess, VirtualSyncer
@@ -171,10 +171,10 @@ class World:
         self._fresh_seed: int | None = None  # see `reseed`
 
         # Durations and network
-        modelled = modelled_times(config)
-        self.times = durations or modelled
+        modelled = build_configured_durations(config)
+        self.durations = durations or modelled
         self.network = Network(
-            self.times,
+            self.durations,
             loss=modelled.config.packet_loss,
             bandwidth=modelled.config.bandwidth,
             seed=sub_seed(config.seed, "virtual", "network"),
@@ -243,16 +243,16 @@ class World:
         if not bytes_per_s:
             return {}
         return {
-            TO_SYNCER: SyncerLink(self, TO_SYNCER, bytes_per_s, arrive_up),
-            TO_LEARNER: SyncerLink(self, TO_LEARNER, bytes_per_s, arrive_down),
+            TO_SYNCER: SyncerLink(self, TO_SYNCER, bytes_per_s, deliver_to_syncer),
+            TO_LEARNER: SyncerLink(self, TO_LEARNER, bytes_per_s, deliver_to_learner),
         }
 
     def _schedule_first_starts(self) -> None:
-        self.at(self.times.begin_ns(SYNCER), start_syncer, (self, "new", ()))
+        self.at(self.durations.begin_ns(SYNCER), start_syncer, (self, "new", ()))
         for managed in self.supervisor.learners:
             start_ns = 0  # if the fault plan makes the learner late, the supervisor delays it
             if managed.learner not in self.supervisor.injector.late:
-                start_ns = self.times.begin_ns(managed.process)
+                start_ns = self.durations.begin_ns(managed.process)
             self.at(start_ns, self.dispatch, (FirstStartDue(managed),))
 
     def reseed(self, seed: int) -> None:
@@ -263,7 +263,7 @@ class World:
         assert self.journal is None
         self._fresh_seed = seed
         self.network.seed = sub_seed(seed, "virtual", "network")
-        self.network.acting.fresh_seed = seed
+        self.network.active_faults.fresh_seed = seed
         for process in (self.syncer, *self.learners.values()):
             self.pass_on_seed(process)
 
@@ -324,7 +324,7 @@ class World:
             state = self.syncer_state
             round_states = frozenset(round_.state for round_ in state.rounds.values())
             self.dispatch(SyncerProgressed(state.merges, state.opened_t, round_states))
-        self.end_used_up_faults(self.network.acting)
+        self.end_used_up_faults(self.network.active_faults)
         if self.opt_states.held:
             self.opt_states.save_journalled()
         if self.observer is not None:
@@ -395,7 +395,7 @@ class World:
         process.scheduled_wake_ns = wake_ns
         late_ns = 0
         if process is self.syncer:
-            late_ns = self.times.late_ns(_list_rounds_with_grace_until(process.machine.state, wake_ns))
+            late_ns = self.durations.late_ns(_list_rounds_with_grace_until(process.machine.state, wake_ns))
         self.at(wake_ns + late_ns, self._wake, (process, wake_ns))
 
     def _wake(self, process: VirtualProcess, wake_ns: int) -> None:
@@ -417,7 +417,7 @@ class World:
 
     # The journal
 
-    def recovery(self) -> restart.RecoveryState:
+    def read_recovery_state(self) -> restart.RecoveryState:
         """Return the result of reading the journal so far, as a new syncer does."""
         if self.earlier_recovery is None:
             recovery = restart.begin(self.fixed, settings_book_of(self.config))
@@ -468,9 +468,9 @@ class World:
     def record_supervisor_event(self, kind: Kind, **columns: Unpack[RecordColumns]) -> None:
         """Make a record of the supervisor, and send it to the syncer."""
         self.supervisor_records.record(self.now, kind, **columns)
-        self.call_later(REPORT_NS, self.report, self.supervisor_records)
+        self.call_later(REPORT_NS, self.send_unsent_records, self.supervisor_records)
 
-    def report(self, auxiliary: AuxiliaryProcess) -> None:
+    def send_unsent_records(self, auxiliary: AuxiliaryProcess) -> None:
         """Send the syncer all records of the supervisor or the evaluator that it does not know.
 
         Some may have been sent before, to a syncer that died before it had journalled them.

@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 
 from docs.make.reference.markdown import MADE, inline, listed, table
-from workbench.cli.main import FIRST_COMMANDS, VERBS, parser_of
+from workbench.cli.main import FIRST_COMMANDS, VERBS, build_parser
 
 SHARED_BY_MIN = 3
 """Commands that must have a flag, with the same help, for it to be printed only once."""
@@ -23,7 +23,7 @@ def commands() -> Iterator[str]:
     yield "\n## All commands\n\n| command | |\n|---|---|"
     yield from (f"| [`{verb}`](#workbench-{verb}) | {line} |" for verb, line in VERBS.items())
     yield "\n[Troubleshooting](../start/questions.md#exit-codes) explains the exit codes."
-    parsers = {verb: parser_of(verb) for verb in VERBS if verb not in ALIASES}
+    parsers = {verb: build_parser(verb) for verb in VERBS if verb not in ALIASES}
     verbs_with = defaultdict(list)
     for verb, parser in parsers.items():
         for flag in _flags(parser):

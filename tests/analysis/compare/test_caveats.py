@@ -39,7 +39,7 @@ def test_a_comparison_sets_the_best_against_the_runner_up_as_a_verdict_does(path
     assert comparison.contest.difference[:3] == pytest.approx((answer.difference, answer.low, answer.high))
     assert [caveat.code for caveat in answer.caveats] == ["too_short", "within_seed_noise", "coarse_curves", "untuned"]
     assert comparison.caveats == answer.caveats
-    finding = report_comparison(comparison, cards.names_of(comparison, list(map(str, paths))))
+    finding = report_comparison(comparison, cards.name_compared_runs(comparison, list(map(str, paths))))
     assert (finding.claim, finding.details) == (answer.headline, answer.finding.details)
     assert (finding.leading, finding.behind) == (("mean", "rda"), ("rda_all",))
 

@@ -20,7 +20,7 @@ from workbench.protocol.records import Kind, learner_of
 from workbench.replay.machines import rerun_machines
 from workbench.tape.ledger.vectorized import totals_at
 from workbench.tape.mirror.copies import open_mirror
-from workbench.views.status import troubles
+from workbench.views.status import label_troubles
 
 pytestmark = pytest.mark.usefixtures("real_processes")
 
@@ -173,10 +173,10 @@ def test_a_store_that_is_down_for_a_minute_stops_no_training_and_causes_no_failo
         during = run.primary.status()
         journal_bytes = (run.primary.folder / "journal").stat().st_size
         store.start()
-        until(lambda: not troubles(run.primary.status()), "the mirror has caught up")
+        until(lambda: not label_troubles(run.primary.status()), "the mirror has caught up")
         until(lambda: run.primary.mirror()["checkpoint"] > before["mirror"]["checkpoint"] + 3, "checkpoints follow")
-        print(f"{during['merges'] - before['merges']} merges in the outage; {troubles(during)}")
-        assert during["merges"] > before["merges"] + 20 and "mirror" in dict(troubles(during))
+        print(f"{during['merges'] - before['merges']} merges in the outage; {label_troubles(during)}")
+        assert during["merges"] > before["merges"] + 20 and "mirror" in dict(label_troubles(during))
         assert "behind" in run.primary.command.output
         newest = open_mirror(url).entry
         assert newest.term == 1 and newest.contents.journal_bytes >= journal_bytes

@@ -26,7 +26,6 @@ from tests.engine.real_runs import GUARD_S, NOTICES_SILENCE, of_kind, records_of
 from tests.messages import assert_mentions
 from workbench.algorithms.rng import sub_seed
 from workbench.analysis.run_summary import summary
-from workbench.cli.train import is_balanced
 from workbench.config import ConfigError, from_toml, load
 from workbench.engine.control import address_of
 from workbench.engine.remote.auth import client_keys, read_listening, secure_client
@@ -40,6 +39,7 @@ from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
 from workbench.tape import open_tape
 from workbench.tape.journal.file import read_header
+from workbench.tape.ledger.book import is_balanced
 from workbench.training.tensors.initial_weights import fragmentation_of
 
 pytestmark = pytest.mark.usefixtures("real_processes")

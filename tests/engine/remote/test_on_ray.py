@@ -14,12 +14,12 @@ from tests.engine.test_unequal_learners import is_back, list_meshes
 from tests.ray_cluster import NODE, cluster_of_two
 from tests.scripts.runs import DILOCO, assert_ended_once_on_final_weights, command
 from workbench.analysis.run_summary import summary
-from workbench.cli.train import is_balanced
 from workbench.engine.launch import launch
 from workbench.engine.resume import resume
 from workbench.protocol.records import Kind, learner_of, process_of
 from workbench.replay.exact import replay
 from workbench.tape import open_tape
+from workbench.tape.ledger.book import is_balanced
 
 pytestmark = [pytest.mark.usefixtures("real_processes"), pytest.mark.slow]
 

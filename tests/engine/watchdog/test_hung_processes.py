@@ -27,7 +27,7 @@ from workbench.protocol.records import EVALUATOR, SYNCER, Kind, process_of
 from workbench.replay.exact import replay
 from workbench.supervisor.machine import AGAINST, DONE, LOST
 from workbench.tape import open_tape
-from workbench.views.status import quorum_of
+from workbench.views.status import count_quorum
 
 pytestmark = [pytest.mark.usefixtures("real_processes"), pytest.mark.timeout(1800)]
 
@@ -85,7 +85,7 @@ def test_the_default_limit_heals_a_step_the_syncer_and_the_writer(tmp_path: Path
         run.wait(rounds=3, timeout_s=LONG_S)
         obstacles.put("step-L1", "block")
         until(lambda: ("L1", "overdue") in list_states(run), "the status names it", LONG_S)
-        assert quorum_of(run.status())[0] == 1
+        assert count_quorum(run.status())[0] == 1
         await_hangs(run, 1)
         await_return(run, 1)
 

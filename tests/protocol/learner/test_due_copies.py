@@ -9,7 +9,7 @@ from workbench.config import ScriptConfig
 from workbench.protocol import actions as act
 from workbench.protocol import events as ev
 from workbench.virtual.fuzz import fuzzer
-from workbench.virtual.fuzz.random_schedules import draw
+from workbench.virtual.fuzz.random_schedules import draw_schedule
 
 SHAPE = {"period": 4, "fragments": 1, "overlap": 2, "capture_at": "due"}
 
@@ -58,6 +58,6 @@ def test_a_script_answers_from_it_during_a_step():
 @pytest.mark.parametrize("count", [6, pytest.param(2000, marks=[pytest.mark.slow, pytest.mark.timeout(3600)])])
 def test_no_invariant_breaks_under_random_faults(count):
     for seed in range(count):
-        schedule = draw(seed)
-        outcome = fuzzer.run(msgspec.structs.replace(schedule, config=schedule.config | {"capture_at": "due"}))
+        schedule = draw_schedule(seed)
+        outcome = fuzzer.run_schedule(msgspec.structs.replace(schedule, config=schedule.config | {"capture_at": "due"}))
         assert not outcome.failure, seed

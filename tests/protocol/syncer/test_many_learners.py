@@ -15,15 +15,15 @@ from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer.roster import Roster
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.fuzz import fuzzer
-from workbench.virtual.fuzz.random_schedules import draw
+from workbench.virtual.fuzz.random_schedules import draw_schedule
 from workbench.virtual.world import World
 
 
 def journal_of(seed):
-    schedule = draw(seed)
+    schedule = draw_schedule(seed)
     journal = []
-    world, _ = fuzzer.build(schedule, journal=lambda *written: journal.append(msgspec.msgpack.encode(written)))
-    assert fuzzer.play(world, schedule) == ""
+    world, _ = fuzzer.build_world(schedule, journal=lambda *written: journal.append(msgspec.msgpack.encode(written)))
+    assert fuzzer.run_world(world, schedule) == ""
     return journal
 
 

@@ -9,7 +9,7 @@ from workbench.algorithms.part_errors import keep_last_error
 from workbench.config import ConfigError, RunConfig, flatten, from_toml, load, to_toml
 from workbench.config.learning_rates import needed_tuning
 from workbench.faults.kinds import FaultPlan
-from workbench.faults.scenario import fault_of
+from workbench.faults.tables import parse_fault
 from workbench.protocol.events import SettingsRequested
 from workbench.protocol.records import Kind, failure_of
 from workbench.protocol.rules import STATEFUL_PARTS
@@ -23,7 +23,7 @@ CONFIG = RunConfig(learners=3, rounds=30, period=4, fragments=4, eval_every=0)
 
 
 def run(faults=(), request=None, **settings):
-    plan = FaultPlan(tuple(fault_of(fault, "test", CONFIG.learners) for fault in faults))
+    plan = FaultPlan(tuple(parse_fault(fault, "test", CONFIG.learners) for fault in faults))
     world = World(CONFIG.set(settings), SymbolicBackend(CONFIG.fragments), plan)
     if request:
         world.at(2 * SECOND, world.ask, (SettingsRequested(request, "python"),))

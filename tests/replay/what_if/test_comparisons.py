@@ -18,7 +18,7 @@ from workbench.protocol.records import Kind
 from workbench.tape.run_files import folder_of
 from workbench.utils.formatting import two_digits
 from workbench.views import cards
-from workbench.views.cards import names_of
+from workbench.views.cards import name_compared_runs
 from workbench.views.measured_effect import report_with_effect
 
 KILL = {"kind": "kill", "learner": 1, "at_s": 1, "down_s": 0.5}
@@ -98,11 +98,11 @@ def test_no_difference_is_told_up_to_the_fork(runs, axis):
 
 def test_the_verdict_of_a_what_if_is_of_the_ends(runs):
     comparison = wb.compare(runs["killed"], runs["spared"])
-    names = cards.names_of(comparison, ["a", "b"])
+    names = cards.name_compared_runs(comparison, ["a", "b"])
     assert names == ["with the kill of L1", "without the kill of L1"]
     assert all(name in wb.verdict([runs["killed"], runs["spared"]]).headline for name in names)
     assert comparison.differences["tokens_processed"][1] > 0.02 * comparison.figures[1]["tokens_processed"]
-    assert f" {two_digits(abs(comparison.differences['val_loss_last'][1]))} " in cards.verdict(comparison, names)
+    assert f" {two_digits(abs(comparison.differences['val_loss_last'][1]))} " in cards.state_finding(comparison, names)
 
 
 @pytest.mark.slow
@@ -142,7 +142,8 @@ def test_all_surfaces_agree_on_the_edge_of_a_grid(runs, tmp_path, from_round):
     change = answer.children[0]["val_loss_last"] - answer.parent["val_loss_last"]
     assert f"{two_digits(abs(change))} nats per byte {'higher' if change > 0 else 'lower'}" in answer.finding.claim
     assert (
-        answer.finding.claim in cards.verdict(results[1], ["a", "b"]) and answer.finding.claim in answer._repr_html_()
+        answer.finding.claim in cards.state_finding(results[1], ["a", "b"])
+        and answer.finding.claim in answer._repr_html_()
     )
 
 
@@ -189,7 +190,7 @@ def test_a_fault_that_is_added_again_is_the_planned_one_only_if_it_lasts_as_long
 def test_a_run_whose_fault_was_replaced_keeps_its_own_name(replaced_kills):
     names = ["replaced", "planned"]
     comparison = wb.compare(*(replaced_kills[name] for name in names))
-    assert names_of(comparison, names) == names
+    assert name_compared_runs(comparison, names) == names
 
 
 @pytest.fixture(scope="module")

@@ -10,7 +10,8 @@ from workbench.protocol.records import SYNCER, Kind, Record, process_of
 from workbench.replay.what_if.timing.fault_spans import FaultSpans
 from workbench.replay.what_if.timing.links import TimedMessage, estimate_link
 from workbench.replay.what_if.timing.messages import estimate_clock_offsets
-from workbench.virtual.network import Durations, Network
+from workbench.virtual.durations import Durations
+from workbench.virtual.network import Network
 
 MS = 1_000_000
 LATENCIES_NS = (2 * MS, 300 * MS, 40 * MS, 1500 * MS)
@@ -36,7 +37,7 @@ def traffic(learner, direction, jitter_ns=0):
     messages = []
     for sent_ns in range(0, 40_000 * MS, 200 * MS):
         for channel, nbytes in ((CONTROL, 256), (BULK, 20_000)):
-            arrived_ns = network.delivery_at(sent_ns, number, direction, channel, nbytes)
+            arrived_ns = network.queue_message(sent_ns, number, direction, channel, nbytes)
             messages.append(TimedMessage(learner, direction, channel, sent_ns, arrived_ns, nbytes=nbytes))
     return messages
 

@@ -8,7 +8,7 @@ import pytest
 import workbench as wb
 from tests.replay.runs import config_of
 from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
-from workbench.cli.main import explain
+from workbench.cli.main import explain_error
 from workbench.errors import ReplayDiffers
 from workbench.replay import environment
 from workbench.replay.what_if.plan import WhatIfQuestion
@@ -55,7 +55,7 @@ def test_every_route_stops_at_the_first_step_that_differs(killed, tmp_path, shif
     shift_loss(step)
     with pytest.raises(ReplayDiffers, match=f"local step {step} ") as refusal:
         wb.what_if(killed.path, out=tmp_path / "answer", **question)
-    assert explain(refusal.value)[1] == 1 and not (tmp_path / "answer").exists()
+    assert explain_error(refusal.value)[1] == 1 and not (tmp_path / "answer").exists()
 
 
 @pytest.mark.slow

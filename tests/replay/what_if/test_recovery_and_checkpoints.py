@@ -11,7 +11,7 @@ import workbench as wb
 from tests.messages import assert_mentions
 from tests.replay.runs import SECOND, config_of, live, tape_of
 from tests.replay.what_if.conftest import ParentRun, check
-from workbench.cli.what_if import DURATIONS, drawn
+from workbench.cli.what_if import DURATIONS, describe_sampled_durations
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import SYNCER, Kind, process_of
 from workbench.replay.machines import rerun_machines
@@ -175,7 +175,7 @@ def test_durations_of_states_that_the_tape_does_not_have_are_drawn_and_reported(
     assert {"copy", "state", "passed", "taken"} <= result.drawn.keys()
     count = sum(result.drawn.get(kind, 0) for kind in ("adopt", "copy", "state", "passed", "taken"))
     (label,) = [label for label, kinds in DURATIONS.items() if "copy" in kinds]
-    assert_mentions(drawn(result), f"{count} of ", label)
+    assert_mentions(describe_sampled_durations(result), f"{count} of ", label)
 
 
 @pytest.fixture(scope="module")

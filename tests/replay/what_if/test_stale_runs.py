@@ -14,7 +14,7 @@ from workbench.analysis.reports import overview
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
 from workbench.replay.machines import rerun_machines
-from workbench.views.figure_style import rendered
+from workbench.views.figure_style import render_bokeh
 
 FAR = Fault("delay", SECOND, learner=2, for_ns=100 * SECOND, delay_ns=SECOND // 4)
 
@@ -90,7 +90,7 @@ def test_ages_weights_and_cosines_agree_with_a_recomputation(far: ParentRun) -> 
     np.testing.assert_allclose(recomputed["cosine_to_update"], recomputed["cosine_to_mean"], atol=1e-3)
     bars = wb.views.ages(recorded)
     assert sum(layer.dimension_values("top").sum() for layer in bars if layer.label) == recorded.sizes["contribution"]
-    assert rendered(bars) and rendered(wb.views.usefulness(far.tape))
+    assert render_bokeh(bars) and render_bokeh(wb.views.usefulness(far.tape))
 
 
 @pytest.mark.slow

@@ -18,7 +18,7 @@ from workbench.tape import JournalWriter, Recorder, TapeError, open_tape
 from workbench.tape.causality.index import HEARD, MESSAGE, PROGRAM_ORDER, CausalIndex, EventSet
 from workbench.tape.slices.events import SlicedEvents
 from workbench.virtual.fuzz import fuzzer
-from workbench.virtual.fuzz.random_schedules import draw
+from workbench.virtual.fuzz.random_schedules import draw_schedule
 
 RECORDS = 600
 """Records of a random run that are looked at."""
@@ -37,7 +37,9 @@ class Run(NamedTuple):
 
 def run_of(seed: int) -> Run:
     with listening() as heard:
-        world, _ = fuzzer.build(draw(seed, without=("more", "recovery", "stale")))  # the oracle follows no states
+        world, _ = fuzzer.build_world(
+            draw_schedule(seed, without=("more", "recovery", "stale"))
+        )  # the oracle follows no states
         world.run(until_ns=60 * 10**9, until=lambda world: len(world.records) > RECORDS)
     records = list(world.records)
     return Run(records, pasts(records, heard), index_of(records))

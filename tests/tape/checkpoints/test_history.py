@@ -25,15 +25,15 @@ from workbench.tape.mirror.bucket import Bucket
 from workbench.tape.mirror.uploads import Uploader
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoints.checkpoint_files import HISTORY, MANIFEST, keep_newest, list_checkpoints
-from workbench.virtual.fuzz.fuzzer import build, play
-from workbench.virtual.fuzz.random_schedules import draw
+from workbench.virtual.fuzz.fuzzer import build_world, run_world
+from workbench.virtual.fuzz.random_schedules import draw_schedule
 
 COVERED = {"returns", "restart", "resume", "SYNCER_STARTED_BACK", "PROCESS_ENDED", "FRAGMENT_BUFFERED"}
 
 
 def run_schedule(seed, path, at_restart=lambda folder, records: None, kept=0):
     """Play a random schedule into a journal, with the histories of its checkpoints; return folder and records."""
-    schedule = draw(seed)
+    schedule = draw_schedule(seed)
     folder = RunFolder(path)
     folder.checkpoints.mkdir(parents=True)
 
@@ -53,10 +53,10 @@ def run_schedule(seed, path, at_restart=lambda folder, records: None, kept=0):
         return write_arrays(order)
 
     with JournalWriter(folder.journal, {"run_id": str(seed), "config": to_toml(schedule.run_config())}) as journal:
-        world, _ = build(schedule, append)
+        world, _ = build_world(schedule, append)
         write_arrays = world.arithmetic.write_checkpoint
         world.arithmetic.write_checkpoint = write_checkpoint
-        assert not play(world, schedule)
+        assert not run_world(world, schedule)
     return folder, world.records
 
 
@@ -81,7 +81,7 @@ def fragments_of(records: list[Record], versions: list[int]) -> list[tuple[int, 
 
 def assert_equals_whole_journal(seed, folder, records, checkpoint=None):
     """Compare with a reading that knows no stored history; return the checkpoint at which the reading began."""
-    config = draw(seed).run_config()
+    config = draw_schedule(seed).run_config()
     history, start, notes = read_history(folder, checkpoint)
     cut = None if checkpoint is None else restart.cut_of(records, checkpoint)
     assert cut is None or history.syncer.cuts[checkpoint] == msgspec.msgpack.decode(msgspec.msgpack.encode(cut))
@@ -125,7 +125,9 @@ def check_schedule(seed: int, path: Path) -> Counter[str]:
 def test_checkpoint_and_tail_restore_what_the_whole_journal_does(schedules: int, tmp_path: Path) -> None:
     """It plays so many schedules with checkpoints and a loss of the run, and more until all of `COVERED` occurred."""
     covered = Counter[str]()
-    seeds = (seed for seed in range(20_000) if (schedule := draw(seed)).config["snapshot_every"] and schedule.losses)
+    seeds = (
+        seed for seed in range(20_000) if (schedule := draw_schedule(seed)).config["snapshot_every"] and schedule.losses
+    )
     for played, seed in enumerate(islice(seeds, schedules + 50), 1):
         covered += check_schedule(seed, tmp_path / str(seed))
         shutil.rmtree(tmp_path / str(seed))
@@ -138,7 +140,7 @@ def test_checkpoint_and_tail_restore_what_the_whole_journal_does(schedules: int,
 def finished(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A run with several checkpoints and no return to one."""
     for seed in range(100):
-        if draw(seed).config["snapshot_every"] and not draw(seed).losses:
+        if draw_schedule(seed).config["snapshot_every"] and not draw_schedule(seed).losses:
             folder, _ = run_schedule(seed, tmp_path_factory.mktemp("history") / "run")
             if len(list_checkpoints(folder.checkpoints)) >= 3:
                 return folder.path

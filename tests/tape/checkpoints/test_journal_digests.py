@@ -83,7 +83,7 @@ def test_no_reader_takes_a_damaged_checkpoint_of_a_release(released):
             with pytest.raises(TapeError):
                 stored_weights(released.path, 2)
             with pytest.raises(UnusableCheckpoint) as refused:
-                StoredCheckpoints(tape).syncer(2)
+                StoredCheckpoints(tape).read_syncer(2)
             assert refused.value.code == DAMAGED
     with damaged(released, "L0", "moments/1"):
         with pytest.raises(CheckpointDamaged):

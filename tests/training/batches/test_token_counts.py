@@ -13,7 +13,7 @@ from tests.virtual.worlds import SECOND, of_kind, world_of
 from workbench.config import ConfigError, load
 from workbench.config.length.conversions import step_tokens
 from workbench.config.length.smallest_budget import check_token_budget
-from workbench.faults.plan import facts_of, numbered, plan_of
+from workbench.faults.plan import decode_plan, encode_plan, number_faults
 from workbench.protocol.records import Kind
 from workbench.run_plan import plan_run
 from workbench.sweeps.planning import plan_sweep
@@ -189,7 +189,7 @@ def test_random_faults_span_the_counted_steps_and_are_stored_as_drawn():
     assert estimate_seconds(config) == pytest.approx(500 * config.virtual.step_s)
     plan = faults_of(config, "mtbi=5s,kinds=stall")
     assert plan.faults[-1].at_ns > 450 * SECOND
-    assert plan_of(facts_of(plan, config, "virtual"), config, "virtual").faults == numbered(plan).faults
+    assert decode_plan(encode_plan(plan, config, "virtual"), config, "virtual").faults == number_faults(plan).faults
 
 
 def advice_of(refused_call, *arguments, **settings):

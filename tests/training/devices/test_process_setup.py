@@ -248,7 +248,7 @@ def test_the_users_numbers_of_unequal_gpus_get_a_warning(host, monkeypatch, tmp_
     for name, value in own.items():
         monkeypatch.setenv(name, value)
     assert ("CUDA_DEVICE_ORDER" in placement_line(tiny(1))) == warns
-    assert any(finding.note for finding in doctor.hardware(tmp_path)) == warns
+    assert any(finding.note for finding in doctor.check_hardware(tmp_path)) == warns
 
 
 def test_the_users_flags_win_and_determinism_can_be_switched_off(host, monkeypatch):
@@ -306,7 +306,7 @@ def test_the_plugin_of_another_jax_is_named_with_its_extra(host, tmp_path, kind,
     assert_mentions(placement_line(tiny(2)), version, f"jax[{jax_extra}]=={package_version('jax')}")
     assert placement_line(tiny(2).set({"machine.accelerator": "cpu"})) == ""
     assert accelerators.missing_extra() == own_extra
-    (problem,) = (diagnostic for diagnostic in doctor.packages(tmp_path) if diagnostic.note)
+    (problem,) = (diagnostic for diagnostic in doctor.check_packages(tmp_path) if diagnostic.note)
     assert (problem.name, problem.value) == (plugin.replace("_", "-"), version)
     assert f"jax[{jax_extra}]" in problem.type_this
 
@@ -339,7 +339,7 @@ def test_the_remedy_leaves_one_cuda_plugin(host, tmp_path, plugins, gpus, driver
     answer = f"[ $1 = --query-gpu=compute_cap ] && exec echo {capability}"
     tool.write_text(tool.read_text().replace("\n", f"\n{answer}\n", 1))
 
-    (problem,) = (diagnostic for diagnostic in doctor.packages(tmp_path) if diagnostic.note)
+    (problem,) = (diagnostic for diagnostic in doctor.check_packages(tmp_path) if diagnostic.note)
     uninstall, *repairs, install = map(shlex.split, problem.type_this.split(" && "))
     assert uninstall[-4:] == ["uninstall", "--yes", f"jax-cuda{removed}-plugin", f"jax-cuda{removed}-pjrt"]
     assert [words[-1] for words in repairs] == ([f"nvidia-nccl-cu{kept}==2.{kept}"] if kept in plugins else [])
@@ -395,7 +395,7 @@ def test_gpus_that_nvidia_smi_does_not_list_are_counted_by_their_nodes(host, mon
     given = process_variables(tiny(2), "learner", 1)
     assert (given["CUDA_VISIBLE_DEVICES"], given["XLA_FLAGS"]) == ("1", DETERMINISTIC)
     assert_mentions(placement_line(tiny(2)), "L1 on GPU 1", cause)
-    assert [cause in finding.note for finding in doctor.hardware(tmp_path) if finding.note] == [True]
+    assert [cause in finding.note for finding in doctor.check_hardware(tmp_path) if finding.note] == [True]
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "GPU-7def")
     assert [device.id for device in accelerators.usable()] == ["GPU-7def"]
 
@@ -407,7 +407,7 @@ def test_an_accelerator_that_cannot_be_listed_is_named_and_left_alone(host, monk
     fake_accelerators.write(tmp_path / "dev" / "nvidiactl", "")
     assert_mentions(placement_line(tiny(2)), "CPU", cause)
     assert "0x0042" not in placement_line(tiny(2))
-    assert [cause in finding.note for finding in doctor.hardware(tmp_path) if finding.note] == [True]
+    assert [cause in finding.note for finding in doctor.check_hardware(tmp_path) if finding.note] == [True]
     roles = ("learner", "virtual", "syncer")
     assert [process_variables(tiny(2), role)["JAX_PLATFORMS"] for role in roles] == ["cpu"] * 3
     with pytest.raises(ConfigError, match=cause):

@@ -190,9 +190,9 @@ def test_work_on_a_recorded_run_is_refused_before_it_writes(machine, tmp_path):
 
 
 def test_doctor_notes_the_work_that_does_not_fit(machine, monkeypatch, tmp_path):
-    monkeypatch.setattr(doctor, "need", lambda config: None)
+    monkeypatch.setattr(doctor, "diagnose_step_memory", lambda config: None)
     machine(memory=estimate_footprint(LARGE, Work.VIRTUAL).host_bytes)
-    _, real, virtual, _ = doctor.needs(LARGE, tmp_path)
+    _, real, virtual, _ = doctor.diagnose_needs(LARGE, tmp_path)
     assert real.note and not real.broken and not virtual.note
 
 

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 import workbench as wb
-from workbench.cli.main import main, parser_of
+from workbench.cli.main import build_parser, main
 from workbench.cli.multihost import run_learner
 from workbench.config import from_toml, load, to_toml
 from workbench.config.checkpoint_schedule import has_preset_checkpoints
@@ -168,7 +168,7 @@ def test_a_standalone_learner_joins_with_the_fragments_of_its_syncer(tmp_path, m
     monkeypatch.setattr(standalone_learner, "exec_learner", joined.append)
     (tmp_path / "run.toml").write_text(to_toml(config_of()))
     words = [f"--config={tmp_path}/run.toml", "--connect=tcp://127.0.0.1:7000", "--learner=0"]
-    run_learner(parser_of("learner").parse_args(words, Namespace(debug=False)))
+    run_learner(build_parser("learner").parse_args(words, Namespace(debug=False)))
     assert from_toml(joined[0].config) == fit_fragments(config_of())
 
 

@@ -9,7 +9,7 @@ from workbench.algorithms.trigger import SUMMARY, SUMMARY_OF
 from workbench.config.methods import METHODS, resolved
 from workbench.protocol.records import DECLINED, Kind
 from workbench.virtual.fuzz import fuzzer
-from workbench.virtual.fuzz.random_schedules import draw
+from workbench.virtual.fuzz.random_schedules import draw_schedule
 
 pytestmark = pytest.mark.slow
 
@@ -18,7 +18,7 @@ COORDINATED = ["factored_gossip", "noloco", "fda", "adloco", "salf", "adel_fl", 
 
 def played(seed):
     """Return the world of a schedule after its end, with one of the methods, or a trigger beside the drawn rules."""
-    schedule = draw(seed)
+    schedule = draw_schedule(seed)
     place = seed % (len(COORDINATED) + 1)
     if place < len(COORDINATED):
         row = resolved(METHODS[COORDINATED[place]].values, schedule.config)
@@ -29,7 +29,7 @@ def played(seed):
     else:
         config = schedule.config | {"trigger": METHODS["fda"].values["trigger"], "pace": "steps"}
         schedule = msgspec.structs.replace(schedule, config=config)
-    world, watch = fuzzer.build(schedule)
+    world, watch = fuzzer.build_world(schedule)
     watch.liveness.has_bound = False  # the bound on the time between merges knows no trigger
     step = world.arithmetic.step
 
@@ -40,13 +40,13 @@ def played(seed):
         return step(learner, order)._replace(measures=metrics)
 
     world.arithmetic.step = step_with_summary
-    return world, fuzzer.play(world, schedule)
+    return world, fuzzer.run_world(world, schedule)
 
 
 def test_a_run_whose_pipelines_lengthen_its_steps_does_not_count_as_stuck():
     world, failure = played(528)
     assert not failure
-    assert world.now > fuzzer.last_ns(draw(528)) + fuzzer.LIMIT_S * 1e9
+    assert world.now > fuzzer.find_last_event_ns(draw_schedule(528)) + fuzzer.LIMIT_S * 1e9
 
 
 @pytest.mark.parametrize("count", [27, pytest.param(2000, marks=pytest.mark.timeout(3600))])
@@ -73,7 +73,7 @@ def restless(ctx, state=0):
 @pytest.mark.parametrize("count", [4, 80])
 def test_no_invariant_breaks_under_a_policy_that_changes_settings_at_every_call(count):
     for seed in range(count):
-        schedule = draw(seed)
+        schedule = draw_schedule(seed)
         schedule = msgspec.structs.replace(schedule, config=schedule.config | {"work": restless})
-        world, _ = fuzzer.build(schedule)
-        assert not fuzzer.play(world, schedule), seed
+        world, _ = fuzzer.build_world(schedule)
+        assert not fuzzer.run_world(world, schedule), seed

@@ -9,7 +9,7 @@ import pytest
 from workbench.faults.kinds import FAULT_KINDS
 from workbench.protocol.syncer.state import RoundState
 from workbench.virtual.fuzz import fuzzer, random_schedules
-from workbench.virtual.fuzz.random_schedules import ROUNDS, draw, draw_in_regime
+from workbench.virtual.fuzz.random_schedules import ROUNDS, draw_in_regime, draw_schedule
 
 pytestmark = pytest.mark.timeout(1800)
 """A hang guard."""
@@ -99,20 +99,20 @@ def test_every_kind_of_fault_meets_every_state_of_a_round(report: fuzzer.Explore
 
 @pytest.mark.parametrize("seed", REGRESSIONS)
 def test_a_seed_that_failed_once(seed: int) -> None:
-    assert fuzzer.run(draw(seed)).failure == ""
-    then = draw(seed, without=LATER)
-    assert fuzzer.run(then).failure == "", "the schedule that it was then"
+    assert fuzzer.run_schedule(draw_schedule(seed)).failure == ""
+    then = draw_schedule(seed, without=LATER)
+    assert fuzzer.run_schedule(then).failure == "", "the schedule that it was then"
 
 
 def test_a_schedule_is_its_line() -> None:
     for seed in range(50):
         schedule = draw_in_regime(seed)
-        assert random_schedules.parse(schedule.text()) == schedule
+        assert random_schedules.parse_schedule(schedule.text()) == schedule
 
 
 def test_the_same_seed_gives_the_same_records() -> None:
-    first = fuzzer.build(draw(3))[0]
-    second = fuzzer.build(draw(3))[0]
+    first = fuzzer.build_world(draw_schedule(3))[0]
+    second = fuzzer.build_world(draw_schedule(3))[0]
     first.run()
     second.run()
     assert first.records == second.records

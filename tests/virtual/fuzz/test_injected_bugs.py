@@ -24,7 +24,7 @@ from workbench.protocol.syncer import (
 from workbench.protocol.syncer import machine as syncer
 from workbench.protocol.syncer import machine as syncer_machine
 from workbench.virtual.fuzz import fuzzer
-from workbench.virtual.fuzz.random_schedules import draw
+from workbench.virtual.fuzz.random_schedules import draw_schedule
 
 SEEDS = 2000
 """Number of seeds that the default tests of the explorer try."""
@@ -175,7 +175,7 @@ BUGS: dict[str, tuple[ModuleType, str, str]] = {
 
 def run_seed(seed: int) -> fuzzer.ScheduleOutcome:
     """Run a schedule without late merges, whose guards `test_late_merges` removes."""
-    return fuzzer.run(draw(seed, without=("stale",)))
+    return fuzzer.run_schedule(draw_schedule(seed, without=("stale",)))
 
 
 def first_seed_that_fails(name: str) -> tuple[int, str]:

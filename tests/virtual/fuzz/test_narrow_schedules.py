@@ -15,7 +15,7 @@ from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer import machine as syncer
 from workbench.protocol.syncer import state_transfers
 from workbench.virtual.fuzz import fuzzer
-from workbench.virtual.fuzz.random_schedules import draw
+from workbench.virtual.fuzz.random_schedules import draw_schedule
 
 SEEDS = 25
 SEARCHED_SEEDS = 1000
@@ -67,7 +67,7 @@ BUGS = {
 
 def narrow_schedule(seed):
     """Return a random schedule in which, for some time, a fragment takes 2 to 8 s on every link."""
-    schedule = draw(seed)
+    schedule = draw_schedule(seed)
     rng = random.Random(f"narrow {seed}")
     learners = schedule.config["learners"]
     from_ns = SECOND
@@ -84,7 +84,7 @@ def narrow_schedule(seed):
 
 def failures(seeds):
     for seed in seeds:
-        if failure := fuzzer.run(narrow_schedule(seed)).failure:
+        if failure := fuzzer.run_schedule(narrow_schedule(seed)).failure:
             yield seed, failure
 
 

@@ -25,7 +25,7 @@ def test_a_failure_shrinks_to_what_it_needs(capsys: pytest.CaptureFixture[str]) 
         seed = next(seed for seed in range(QUICK, 60) if BROKEN_INVARIANT in fuzzer.run_seed(seed).failure)
         (failure,) = fuzzer.explore(1, seed).failures
         words = shlex.split(failure.command)
-        small = random_schedules.parse(words[-1])
+        small = random_schedules.parse_schedule(words[-1])
         kinds = [fault.kind for fault in small.faults] + ["crash"] * len(small.crashes)
         assert len(kinds) <= 3, "a syncer restart, and a learner that starts anew once or twice"
         assert "kill_syncer" in kinds and {"kill", "exit", "crash"} & set(kinds)

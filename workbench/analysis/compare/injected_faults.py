@@ -16,7 +16,7 @@ import xarray as xr
 from workbench.analysis.compare.setting_history import Settings
 from workbench.analysis.tables import NS, Tables, tables_of
 from workbench.faults.incident_name import CHANGE, IncidentName
-from workbench.faults.kinds import ENDING_KINDS, FAULTS, Fault, injected_fault
+from workbench.faults.kinds import ENDING_KINDS, FAULTS, Fault, read_injected_fault
 from workbench.protocol.records import SYNCER, Kind, Record
 from workbench.tape.outage_table.injections import acted
 from workbench.utils.files import parse_toml
@@ -103,7 +103,7 @@ def read_injected_faults(tables: Tables, scenario: str = "") -> list[InjectedFau
             reason=kind,
             detail=detail,
         )
-        fault = injected_fault(record)
+        fault = read_injected_fault(record)
         is_planned = "planned" in detail
         injection = InjectedFault(
             fault=fault,

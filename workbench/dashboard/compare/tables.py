@@ -22,7 +22,7 @@ from workbench.dashboard.session import Session
 from workbench.dashboard.urls import REPLAY
 from workbench.reporting.finding import Finding
 from workbench.tape.causality.queries import MEANINGS
-from workbench.views.cards import DIGEST, names_of, setting_texts
+from workbench.views.cards import DIGEST, name_compared_runs, setting_texts
 from workbench.views.markup import html, join, table_cell
 from workbench.views.measured_effect import report_with_effect
 from workbench.views.staleness_text import STALENESS_NOTE, format_staleness_cells
@@ -51,7 +51,7 @@ class LinkedRuns:
         self.names = list(names)
         self.recordings = list(recordings)
         self.comparison: Comparison = compare(*(recording.tape for recording in recordings))
-        self.titles = names_of(self.comparison, self.names)
+        self.titles = name_compared_runs(self.comparison, self.names)
         self.labels = _distinct(self.titles, self.comparison.settings.get("seed"), self.names)
         self.staleness = [summarize_learners(tables_of(recording.tape)) for recording in recordings]
 

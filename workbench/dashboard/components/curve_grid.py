@@ -38,9 +38,9 @@ LEGEND_ENTRY: LiteralString = (
 
 def _figures(runs: Any, options: dict[str, Any]) -> list[Any]:
     """Return a Bokeh figure for each metric, so that the page can wrap them."""
-    from workbench.views.figure_style import rendered  # HoloViews takes a second to load
+    from workbench.views.figure_style import render_bokeh  # HoloViews takes a second to load
 
-    return [rendered(panel) for panel in views.training_curves(runs, metrics=list(METRICS), **options)]
+    return [render_bokeh(panel) for panel in views.training_curves(runs, metrics=list(METRICS), **options)]
 
 
 def _take_legend(figures: list[Any]) -> str:

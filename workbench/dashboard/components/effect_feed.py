@@ -13,7 +13,7 @@ from workbench.dashboard.components.timeline import Timeline
 from workbench.dashboard.effect_queue import INCIDENT, EffectQuestion
 from workbench.dashboard.session import Session
 from workbench.effects.findings import HORIZON, PAIRS, ProposedChange
-from workbench.views.timeline.effects import effect_track
+from workbench.views.timeline.effects import build_effect_track
 from workbench.views.timeline.model import EffectTrack
 
 POLL_MS = 250
@@ -99,14 +99,14 @@ class EffectFeed:
         known = self._answers.get(question.incident)
         finding = question.finding
         if finding is not None and finding.pairs >= min(known["pairs"] if known else 1, PAIRS):
-            self._answers[question.incident] = effect_track(finding)
+            self._answers[question.incident] = build_effect_track(finding)
 
     def _track(self, question: EffectQuestion) -> EffectTrack:
         is_open = question in self._awaited
         finding = question.finding
         track = self._answers.get(question.incident, {"incident": question.incident})
         if finding is not None and is_open:
-            track = effect_track(msgspec.structs.replace(finding, band=question.band or finding.band))
+            track = build_effect_track(msgspec.structs.replace(finding, band=question.band or finding.band))
         elif isinstance(question.subject, ProposedChange):
             track = {"name": f"what if: {question.subject.name}", "t": question.subject.time_s, **track}
         return {**track, "status": question.status, "is_open": is_open}

@@ -17,7 +17,7 @@ from workbench.supervisor.hangs import name_hung_part
 from workbench.tape.outage_table.injections import acted
 from workbench.views import tape_text
 from workbench.views.status import OVER, fault_name
-from workbench.views.tape_text import because
+from workbench.views.tape_text import explain_reason
 
 
 def asked_for(detail: Detail) -> str:
@@ -34,7 +34,7 @@ def asked_for(detail: Detail) -> str:
     for key, known in ROSTER_WORDS.items():
         if key in values:
             return known[bool(values[key])]
-    return tape_text.change(detail)
+    return tape_text.describe_change(detail)
 
 
 ROSTER_WORDS = {
@@ -104,12 +104,12 @@ SENTENCES: dict[int, Callable[[Record], str]] = {
     Kind.FRAGMENT_CAPTURED: lambda e: f"captured fragment {e.fragment} after step {e.step:,} for round {e.round:,}",
     Kind.FRAGMENT_ARRIVED: lambda e: f"fragment {e.fragment} of {label_of(e.peer)} arrived for round {e.round:,}",
     Kind.UPDATE_FOLDED: lambda e: f"applied version {e.version} of fragment {e.fragment}",
-    Kind.SYNCER_STARTED: lambda e: f"started: {because(e.reason)}",
+    Kind.SYNCER_STARTED: lambda e: f"started: {explain_reason(e.reason)}",
     Kind.ROUNDS_BEGAN: lambda e: f"training began with {e.value:.0f} learners",
-    Kind.LEARNER_JOINED: lambda e: f"joined: {because(e.reason)}",
+    Kind.LEARNER_JOINED: lambda e: f"joined: {explain_reason(e.reason)}",
     Kind.LEARNER_HEALED: lambda e: "in sync: has all weights and has taken a step",
-    Kind.LEARNER_LOST: lambda e: f"{'has left' if e.reason in OVER else 'lost'}: {because(e.reason)}",
-    Kind.LEARNER_STARVED: lambda e: f"missed {e.steps:,} rounds in a row; main cause: {because(e.reason)}",
+    Kind.LEARNER_LOST: lambda e: f"{'has left' if e.reason in OVER else 'lost'}: {explain_reason(e.reason)}",
+    Kind.LEARNER_STARVED: lambda e: f"missed {e.steps:,} rounds in a row; main cause: {explain_reason(e.reason)}",
     Kind.LEARNER_STALLED: lambda e: f"stalled: no step for {e.value:.2f} s",
     Kind.LEARNER_ADDED: lambda e: f"{label_of(e.peer)} was added to the run",
     Kind.QUORUM_LOST: lambda e: (
@@ -118,14 +118,14 @@ SENTENCES: dict[int, Callable[[Record], str]] = {
     Kind.QUORUM_REGAINED: lambda e: f"quorum regained: {e.value:.0f} available, {e.steps} needed",
     Kind.SELF_STOPPED: lambda e: f"paused for {e.value:.1f} s (process suspended or machine overloaded)",
     Kind.RUN_ENDED: lambda e: f"run ended: {e.reason}, {e.value:,.0f} merges",
-    Kind.FRAGMENT_DROPPED: lambda e: f"outer gradient for round {e.round:,} not merged: {because(e.reason)}",
+    Kind.FRAGMENT_DROPPED: lambda e: f"outer gradient for round {e.round:,} not merged: {explain_reason(e.reason)}",
     Kind.MERGED: lambda e: (
         f"merged fragment {e.fragment} of {tape_text.labels(merged_learners(e.detail)) or 'learners'}: "
         f"version {e.version} (round {e.round:,})"
     ),
     Kind.ROUND_OPENED: lambda e: f"opened round {e.round:,} for fragment {e.fragment}",
-    Kind.ROUND_SKIPPED: lambda e: f"skipped round {e.round:,}: {e.detail.get('line') or because(e.reason)}",
-    Kind.ROUND_ABORTED: lambda e: f"aborted round {e.round:,}: {because(e.reason)}",
+    Kind.ROUND_SKIPPED: lambda e: f"skipped round {e.round:,}: {e.detail.get('line') or explain_reason(e.reason)}",
+    Kind.ROUND_ABORTED: lambda e: f"aborted round {e.round:,}: {explain_reason(e.reason)}",
     Kind.SETTING_CHANGED: lambda e: (
         _quarantine(e)
         if e.peer >= 0

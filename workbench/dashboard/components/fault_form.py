@@ -16,9 +16,9 @@ from workbench.dashboard.live.commands import ControlCommand
 from workbench.dashboard.live.watcher import RunWatcher
 from workbench.dashboard.session import Session
 from workbench.errors import ConfigError
+from workbench.faults.chaos import RATE_MAX
+from workbench.faults.chaos import STORM_KINDS as STORMY
 from workbench.faults.kinds import FAULT_KINDS, FAULTS, PARTS, SEED, SYNCER_KINDS
-from workbench.faults.scenario import RATE_MAX
-from workbench.faults.scenario import STORM_KINDS as STORMY
 from workbench.views.markup import html
 
 

@@ -23,7 +23,7 @@ from workbench.dashboard.live.stages import (
 )
 from workbench.engine.control_messages import ControlAnswer, ControlRequest
 from workbench.faults.kinds import CONTRIBUTION, ENDING_KINDS, HANG, LASTING_KINDS, SYNCER_KINDS, Fault
-from workbench.faults.scenario import fault_of, keys_of
+from workbench.faults.tables import list_parameter_keys, parse_fault
 from workbench.protocol.records import Kind, Record
 from workbench.supervisor.status import RunStatus
 
@@ -260,7 +260,7 @@ def fault(kind: str, learner: int, **values: Any) -> ControlCommand:
     values: its other keys, as in a scenario
     """
     table = {"kind": kind, "learner": learner, **values}
-    checked_fault = fault_of(table, kind, learner + 1, now=True)
+    checked_fault = parse_fault(table, kind, learner + 1, now=True)
 
     what = f"{kind} L{learner}" if learner >= 0 else kind.replace("_", " ")
     if parameters := _list_parameters(checked_fault):
@@ -303,7 +303,7 @@ def _list_parameters(injected: Fault) -> list[str]:
         "part": injected.part == CONTRIBUTION,
         "seed": injected.seed < 0,
     }
-    keys = keys_of(injected.kind)
+    keys = list_parameter_keys(injected.kind)
     return [text for key, text in texts.items() if key in keys and not is_off.get(key)]
 
 

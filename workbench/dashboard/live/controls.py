@@ -32,7 +32,7 @@ from workbench.dashboard.session import Session
 from workbench.faults.situations import find_advice
 from workbench.supervisor.status import LearnerProcessStatus
 from workbench.views.markup import data_table, html, join
-from workbench.views.status import state_of
+from workbench.views.status import name_state
 
 VIEW_ONLY = html("View only. To control the run, open the other link that <code>workbench serve</code> printed.")
 
@@ -167,7 +167,7 @@ class Controls:
             self._actions_pane.object = ""
         else:
             self._actions_pane.object = actions_html(status, may_control=self.may_control)
-            if state_of(status) not in ("removed", "left"):
+            if name_state(status) not in ("removed", "left"):
                 buttons.append(action_button("remove", self.learner))
         self._membership_pane.object = html('<h2 class="next">Learners</h2><div class="dos">{}</div>', join(buttons))
 
@@ -177,7 +177,7 @@ class Controls:
         if status is None:
             return None
 
-        state = state_of(status)
+        state = name_state(status)
         if state == "removed":
             return f"L{self.learner} was removed; choose another learner"
         if state == "left":

@@ -26,9 +26,9 @@ from workbench.dashboard.session import Session
 from workbench.effects.findings import read_findings, stamp_findings
 from workbench.errors import ConfigError
 from workbench.tape import TapeError, open_tape
-from workbench.views.status import state_of
+from workbench.views.status import name_state
 from workbench.views.timeline import TimelineData, timeline_data
-from workbench.views.timeline.effects import effect_track
+from workbench.views.timeline.effects import build_effect_track
 from workbench.views.timeline.model import FaultSpan, SettingChange, Window
 from workbench.views.timeline.tracks import run_span
 
@@ -187,7 +187,7 @@ class LiveTimelineFeed:
         if stamp != self._findings_stamp and merges and watcher.journal.has_caught_up:
             self._findings_stamp = stamp
             findings = read_findings(watcher.run.path, merges[-1].epoch)
-            self._effects.add_stored(map(effect_track, findings))
+            self._effects.add_stored(map(build_effect_track, findings))
 
         self._effects.update()
         if self._effects.is_busy and time.monotonic() < self._subject_expires_s:
@@ -213,7 +213,7 @@ class LiveTimelineFeed:
         if not watcher.is_running:
             return notes
         for status in watcher.learner_statuses:
-            state = state_of(status)
+            state = name_state(status)
             if status["learner"] in notes and state != "training":
                 notes[status["learner"]] = state
         return notes

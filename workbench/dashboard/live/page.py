@@ -30,8 +30,8 @@ from workbench.errors import ConfigError
 from workbench.tape.notes import read_note
 from workbench.views.markup import html
 from workbench.views.page_parts import KeyFigure, StateTone, heading_html
-from workbench.views.run_heading import heading_of
-from workbench.views.status import Alert, LearnerCell, ended_cell, live_cell, state_of
+from workbench.views.run_heading import build_heading
+from workbench.views.status import Alert, LearnerCell, ended_cell, live_cell, name_state
 
 MOVES = (
     ("previous merge", "←", "previous"),
@@ -269,7 +269,7 @@ class LiveView:
     def _on_timer(self) -> None:
         """Tick if that is due, and plan the next tick by the CPU time of this one. The final results end the timer."""
         start_s = time.monotonic()
-        states = [state_of(status) for status in self.watcher.learner_statuses]
+        states = [name_state(status) for status in self.watcher.learner_statuses]
         if not self._is_tick_due(start_s, states):
             return
 
@@ -392,7 +392,7 @@ class LiveView:
             if 0 < watcher.journal.read_share < 1:
                 sentences.append(f"Reading the run so far: {watcher.journal.read_share:.0%}.")
         elif watcher.final_results is not None and watcher.final_results.report:
-            figures = heading_of(watcher.final_results.report).figures
+            figures = build_heading(watcher.final_results.report).figures
 
         tone: StateTone = ""
         if state.bad:

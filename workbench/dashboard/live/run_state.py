@@ -21,7 +21,7 @@ from workbench.tape.run_folder import RunFolder, read_outcome
 from workbench.utils.formatting import plural
 from workbench.views.incident_text import state_failures
 from workbench.views.markup import html
-from workbench.views.status import Alert, describe_hangs, syncer_silence
+from workbench.views.status import Alert, describe_hangs, describe_syncer_silence
 from workbench.views.tape_text import describe_end, describe_progress, labels, word
 
 if TYPE_CHECKING:
@@ -124,7 +124,7 @@ def _describe_other_phase(status: RunStatus) -> RunBanner:
 
 def _describe_running(status: RunStatus, alerts: Sequence[Alert]) -> RunBanner:
     """Return the state of a run that trains, with its gravest trouble."""
-    if silence := syncer_silence(status):
+    if silence := describe_syncer_silence(status):
         return RunBanner(
             phase="◌ syncer silent",
             bad=True,

@@ -10,7 +10,7 @@ from workbench.engine.control_messages import ControlAnswer
 from workbench.faults.kinds import ENDING_KINDS, NUMBER_KINDS, SYNCER_KINDS
 from workbench.protocol.merged_work import merged_learners
 from workbench.protocol.records import SYNCER, Kind, Record, label_of, process_of
-from workbench.views.tape_text import because, word
+from workbench.views.tape_text import explain_reason, word
 
 EffectMatcher = Callable[[Record, ControlAnswer], str | None]
 """Function of a record and the run's answer to a click. Returns a stage's text if the record shows it, else None."""
@@ -191,10 +191,10 @@ class _CorruptionMatcher:
             return None
         if record.kind == Kind.FRAGMENT_DROPPED and record.peer == self._process:
             if guard := record.detail.get("guard"):
-                return f"refused: {because(record.reason)}, guard_{guard}"
-            return f"refused: {because(record.reason)}"
+                return f"refused: {explain_reason(record.reason)}, guard_{guard}"
+            return f"refused: {explain_reason(record.reason)}"
         if record.kind == Kind.ROUND_SKIPPED:
-            return f"round skipped: {because(record.reason)}"
+            return f"round skipped: {explain_reason(record.reason)}"
         if record.kind != Kind.MERGED:
             return None
         if _is_about(record, self._learner):

@@ -19,7 +19,7 @@ from workbench.supervisor.status import LearnerProcessStatus
 from workbench.utils import formatting
 from workbench.views.markup import html, join
 from workbench.views.page_parts import ButtonRank
-from workbench.views.status import state_of
+from workbench.views.status import name_state
 
 
 class LearnerAction(NamedTuple):
@@ -86,7 +86,7 @@ def actions_for(learner: LearnerProcessStatus) -> list[str]:
     >>> actions_for({"state": "running", "connected": True, "healed": True, "acting": ["slow"]})
     ['kill', 'delay', 'hang', 'heal']
     """
-    state = state_of(learner)
+    state = name_state(learner)
     acting = learner.get("acting", ())
     if state in ("removed", "left", "lost"):
         return []
@@ -134,7 +134,7 @@ def actions_html(learner: LearnerProcessStatus, *, may_control: bool) -> str:
         '<div class="chosen"><h2>L{} <span class="quiet">{}</span></h2>'
         '<span class="quiet small">or click another name</span></div><div class="dos acts">{}</div>',
         number,
-        state_of(learner),
+        name_state(learner),
         join(buttons),
     )
 

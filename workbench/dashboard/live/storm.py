@@ -6,7 +6,7 @@ import threading
 import time
 from collections.abc import Callable
 
-from workbench.faults.scenario import RATE_MAX, STORM_KINDS, Storm, StormFault
+from workbench.faults.chaos import RATE_MAX, STORM_KINDS, Storm, StormFault
 
 TICK_S = 0.05
 """Interval at which the faults that have come due are injected [s]."""

@@ -15,7 +15,7 @@ from workbench.dashboard.live.history import RunHistory
 from workbench.dashboard.live.loss_curve import binned_means
 from workbench.dashboard.live.merge_log import LiveMerge
 from workbench.dashboard.live.spans import LiveFaultSpan
-from workbench.views.lines import covered
+from workbench.views.lines import measure_covered_shares
 from workbench.views.timeline.builder import (
     ContributionTimes,
     LearnerSteps,
@@ -229,7 +229,7 @@ def _build_lanes(
 
 def _measure_busy_shares(window: Window, steps: LearnerSteps, bins: int) -> Array:
     """Return the share of time in steps, in equal bins of a window, (bin,). The steps must not overlap."""
-    return covered(steps.start_s, steps.end_s, _divide_window(*window, bins))
+    return measure_covered_shares(steps.start_s, steps.end_s, _divide_window(*window, bins))
 
 
 @lru_cache(maxsize=1)  # all lanes have the same bins

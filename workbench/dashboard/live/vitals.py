@@ -22,7 +22,15 @@ from workbench.views.markup import html, join, table_cell, table_row
 from workbench.views.page_parts import KeyFigure
 from workbench.views.run_heading import describe_processed
 from workbench.views.staleness_text import staleness_html
-from workbench.views.status import LearnerCell, kept_out, losses, mirror_lag, quorum_of, state_of, troubled
+from workbench.views.status import (
+    LearnerCell,
+    count_quorum,
+    describe_mirror_lag,
+    describe_troubled_learners,
+    list_quarantined_learners,
+    list_training_losses,
+    name_state,
+)
 from workbench.views.summary_table import quantity
 
 LAST = f"last {WINDOW_S:.0f} s"
@@ -117,13 +125,13 @@ def _describe_learners(status: RunStatus) -> str | None:
     problems = []
     if killed:
         problems.append(f"{_name_with_verb(killed)} down until revived")
-    other_problems = troubled(learners)
+    other_problems = describe_troubled_learners(learners)
     if other_problems:
         problems.append(other_problems)
     if problems:
         return ", ".join(problems) + "."
 
-    slow = [learner["learner"] for learner in learners if state_of(learner) == "slow"]
+    slow = [learner["learner"] for learner in learners if name_state(learner) == "slow"]
     if slow:
         return f"{_name_with_verb(slow)} slowed down."
 
@@ -131,7 +139,7 @@ def _describe_learners(status: RunStatus) -> str | None:
     if delayed:
         return f"Messages are delayed for {tape_text.labels(delayed)}."
 
-    training_count = sum(state_of(learner) == "training" for learner in learners)
+    training_count = sum(name_state(learner) == "training" for learner in learners)
     if training_count > 1:
         return f"All {training_count} learners are training."
     return None
@@ -143,9 +151,9 @@ def _name_with_verb(learners: Sequence[int]) -> str:
 
 
 def _describe_lost_quorum(status: RunStatus) -> str:
-    _, absence_clauses = quorum_of(status)
+    _, absence_clauses = count_quorum(status)
     shortage = f"{formatting.plural(status['quorum'], 'learner')} needed{absence_clauses}"
-    if quarantined := kept_out(status):
+    if quarantined := list_quarantined_learners(status):
         return f"{shortage}; release {tape_text.labels(quarantined)} to continue"
     return shortage
 
@@ -181,7 +189,7 @@ def key_figures(status: RunStatus, now: RecentMetrics) -> list[KeyFigure]:
 
 def _make_loss_figure(status: RunStatus) -> KeyFigure:
     """Return the validation loss once trained weights have one, and until then the training loss."""
-    training_text = _format_mean_loss(losses(status["learners"]))
+    training_text = _format_mean_loss(list_training_losses(status["learners"]))
     validation_loss = status.get("val_loss")
     if validation_loss is None or not status.get("val_merges"):
         return _make_figure("training loss", training_text, detail="no validation yet")
@@ -226,7 +234,7 @@ def _describe_lost_time(status: RunStatus, shares: WindowGoodput) -> str:
     learner_status = status["learners"][learner]
     if awaits_revival(learner_status):
         return f"{LAST}; L{learner} is down"
-    state = state_of(learner_status)
+    state = name_state(learner_status)
     if state == "training":
         return LAST
     return f"{LAST}; L{learner} is {state}"
@@ -322,7 +330,7 @@ def _make_mirror_card(mirror: MirrorStatus, status: RunStatus) -> str:
         is_bad = bool(mirror["error"])
     else:
         lag = f"{mirror['lag_s']:,.0f} s behind"
-        is_bad = bool(mirror_lag(status))
+        is_bad = bool(describe_mirror_lag(status))
     help_text = f"{mirror['url']}. {HELP['mirror']}"
     return _make_card("mirror", lag, _describe_mirrored_checkpoint(mirror), help_text=help_text, bad=is_bad)
 

@@ -23,12 +23,12 @@ from workbench.dashboard.live.storm import StormThread
 from workbench.engine import control
 from workbench.engine.run import Run
 from workbench.errors import ConfigError
-from workbench.faults.scenario import Storm, StormFault
+from workbench.faults.chaos import Storm, StormFault
 from workbench.protocol.records import Kind, Record
 from workbench.protocol.settings import settings_book_of
 from workbench.supervisor.status import LearnerProcessStatus, RunStatus
 from workbench.tape.newer_release import read_config_file
-from workbench.views.status import OVER, UNANSWERED_S, Alert, AlertTracker, state_of
+from workbench.views.status import OVER, UNANSWERED_S, Alert, AlertTracker, name_state
 
 POLL_EVERY_S = 0.2
 """Interval between polls of the run just after a click [s]."""
@@ -101,7 +101,7 @@ class RunWatcher:
         """Learners that commands may act on: all but those that have left for good."""
         if self.status is None:
             return tuple(range(self.config.learners))
-        return tuple(status["learner"] for status in self.learner_statuses if state_of(status) not in OVER)
+        return tuple(status["learner"] for status in self.learner_statuses if name_state(status) not in OVER)
 
     @property
     def warnings(self) -> list[str]:

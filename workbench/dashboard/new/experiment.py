@@ -40,7 +40,7 @@ from workbench.dashboard.components.fields import FieldTexts, assignments, field
 from workbench.dashboard.jobs import page_words
 from workbench.errors import ConfigError
 from workbench.faults.kinds import FaultPlan
-from workbench.faults.scenario import plan_of, scenario_of
+from workbench.faults.scenario import build_fault_plan, format_scenario
 from workbench.sweeps.planning import plan_sweep
 from workbench.sweeps.training import CHAOS, axis_of, check_chaos
 from workbench.utils.files import value_text
@@ -146,8 +146,8 @@ class Experiment(NamedTuple):
     def plan(self) -> FaultPlan:
         """Return the faults. Raises ConfigError: one of them is impossible in one of the runs."""
         for config in self.configs() if self.faults else ():
-            plan_of(self.faults, config)
-        return plan_of(self.faults, self.config)
+            build_fault_plan(self.faults, config)
+        return build_fault_plan(self.faults, self.config)
 
     @property
     def changed(self) -> dict[str, Any]:
@@ -206,7 +206,7 @@ class Experiment(NamedTuple):
             if self.config.script.command
             else shlex.join(words)
         )
-        return f"cat > faults.toml <<'END'\n{scenario_of(self.faults)}END\n{line}" if self.faults else line
+        return f"cat > faults.toml <<'END'\n{format_scenario(self.faults)}END\n{line}" if self.faults else line
 
     def python(self) -> str:
         given = self._given

@@ -12,7 +12,7 @@ from workbench.dashboard.replay.recording import Recording
 from workbench.dashboard.urls import PageAddress
 from workbench.protocol.records import SUPERVISOR
 from workbench.views.timeline import TimelineData, timeline_data
-from workbench.views.timeline.explanation import cone_of, explain_merge
+from workbench.views.timeline.explanation import build_cone, explain_merge
 from workbench.views.timeline.tracks import merge_facts, run_span
 
 View = tuple[float, float]
@@ -99,7 +99,7 @@ class TimelineFeed:
         focus: dict[str, Any] = {"cursor_s": cursor_s, "event": at.event, "held": at.held >= 0}
         # The supervisor receives no message of the protocol, so every earlier step would be concurrent with its events.
         is_external = self._recording.record(held).process == SUPERVISOR
-        focus["cone"] = {"reach": []} if is_external else cone_of(tape, held, at.deep)
+        focus["cone"] = {"reach": []} if is_external else build_cone(tape, held, at.deep)
         merge = self._recording.merge_of(at.event)
         if merge >= 0:
             focus["merge"] = merge_facts(tape, merge)

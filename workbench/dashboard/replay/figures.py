@@ -14,7 +14,7 @@ from workbench import views
 from workbench.dashboard.replay.figure_updates import OVER_TIME, RUN_FIGURE_HEIGHT, SMOOTHED
 from workbench.dashboard.replay.recording import Recording
 from workbench.views import figure_style
-from workbench.views.palette import YELLOW, theme_of
+from workbench.views.palette import YELLOW, get_theme
 
 RangeCallback = Callable[[float, float], None]
 """Callback for the part of the run that was dragged over [s]."""
@@ -66,7 +66,7 @@ class RunFigure:
         self.name = name
         options = {"smooth": smooth / 100} if smooth > 0 and name in SMOOTHED else {}
         figure = getattr(views, name)(recording.tape, height=RUN_FIGURE_HEIGHT, theme=theme, **options)
-        self.figure = figure_style.rendered(figure)
+        self.figure = figure_style.render_bokeh(figure)
         if not self.figure.right:
             self.figure.min_border_right = 16
         self._over_time = TimeFigure(self.figure, theme, chosen) if name in OVER_TIME else None
@@ -78,6 +78,6 @@ class RunFigure:
 
 
 def cursor(figure: Any, theme: str) -> Span:
-    span = Span(location=0.0, dimension="height", line_color=theme_of(theme).text, line_width=1.5, line_dash="solid")
+    span = Span(location=0.0, dimension="height", line_color=get_theme(theme).text, line_width=1.5, line_dash="solid")
     figure.add_layout(span)
     return span

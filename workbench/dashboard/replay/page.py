@@ -33,7 +33,7 @@ from workbench.effects.findings import ProposedChange
 from workbench.errors import ConfigError
 from workbench.tape import TapeError, being_written
 from workbench.views.markup import html
-from workbench.views.status import behind_then
+from workbench.views.status import count_recorded_lags
 
 CURVES, EVENTS, WHAT_IF, SETTINGS, EXPORT = TABS
 DEPTHS = {"past and future hidden": 0, "direct": -1, "2 deep": 2, "3 deep": 3, "4 deep": 4, "6 deep": 6}
@@ -365,7 +365,7 @@ class ReplayView:
         self.go(self.recording.picked(figure, x))
 
     def _arrange_lanes(self, message: dict[str, Any]) -> None:
-        behind = behind_then(self.recording.tape.wb.at(self.at.event))
+        behind = count_recorded_lags(self.recording.tape.wb.at(self.at.event))
         self._late = lateness(message, self._late, behind, f"at event {self.at.event:,}")
         self.move(lanes=choice_in(self.at.lanes).on_message(message, self.recording.tape.wb.learners, behind).text)
 

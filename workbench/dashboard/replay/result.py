@@ -26,7 +26,7 @@ from workbench.utils import formatting
 from workbench.views import incident_text, tape_text
 from workbench.views.markup import data_table, html, join, table_cell
 from workbench.views.page_parts import KeyFigure, heading_html
-from workbench.views.run_heading import RunHeading, heading_of, imported_heading
+from workbench.views.run_heading import RunHeading, build_heading, imported_heading
 from workbench.views.staleness_text import staleness_html
 from workbench.views.summary_table import summary_rows
 
@@ -123,7 +123,7 @@ class ResultPanel:
         shares = [or_none(share) for share in make_lazy_table(tape)["merged_share"].values]
         left_out = [row["left_out_share"] for row in report["learners"]]
         remedies = remedies_html(report, asks=asks)
-        return _Contents(heading_of(report), incidents_html(report), sums_html(report), remedies, shares, left_out)
+        return _Contents(build_heading(report), incidents_html(report), sums_html(report), remedies, shares, left_out)
 
 
 def sums_html(report: OverviewReport) -> str:
@@ -138,7 +138,7 @@ def sums_html(report: OverviewReport) -> str:
 
 
 def incidents_html(report: OverviewReport) -> str:
-    lines = incident_text.beside_interventions(report, " (workbench inspect lists all)")
+    lines = incident_text.label_incidents_beside_timeline(report, " (workbench inspect lists all)")
     rows = [(html("<th>{}</th>", name), table_cell(text, "long")) for name, text in lines]
     return html("<h2>Incidents</h2>{}", data_table((), rows) if rows else html('<p class="quiet">None.</p>'))
 
@@ -158,7 +158,7 @@ def _remedies(report: OverviewReport) -> Iterator[tuple[str, str, Report]]:
         yield "The run diverged", "a lower inner.learning_rate or outer_learning_rate", {}
         return
     seen = {""}
-    for _, note in incident_text.lost_work_of(report["incidents"]):
+    for _, note in incident_text.list_lost_work_notes(report["incidents"]):
         if (remedy := changes_text(note.settings)) not in seen:
             seen.add(remedy)
             yield note.problem, remedy, note.settings

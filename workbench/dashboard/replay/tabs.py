@@ -32,8 +32,8 @@ from workbench.utils.files import write_toml
 from workbench.utils.formatting import moment
 from workbench.views.markup import data_table, html, table_cell
 from workbench.views.palette import THEMES
-from workbench.views.status import then_cells
-from workbench.views.tape_text import change
+from workbench.views.status import make_recorded_cells
+from workbench.views.tape_text import describe_change
 
 VALUE_MAX = 200
 """Longest value that the table of settings shows [characters]; the TOML has it whole."""
@@ -116,7 +116,7 @@ class EventsTab:
         recording = self._recording
         self._details = details
         self._show_cards()
-        self._grid.param.update(cells=then_cells(details.moment), chosen=at.learner)
+        self._grid.param.update(cells=make_recorded_cells(details.moment), chosen=at.learner)
         self._list.rows = [
             row_of(event, recording.seconds(event), recording.record(event), relation, at=event == at.event)
             for event, relation in details.rows
@@ -177,7 +177,7 @@ def settings_html(recording: Recording) -> str:
         for key, (usual, value) in diff(base, config).items()
     ]
     changed = data_table(("setting", "this run", base_name), rows) if rows else html("<p>Same as {}.</p>", base_name)
-    live = [(moment(row["time_s"]), table_cell(change(row), "long")) for row in settings_changed(tables)]
+    live = [(moment(row["time_s"]), table_cell(describe_change(row), "long")) for row in settings_changed(tables)]
     changed += html('<h2 class="next">Changed during the run</h2>{}', data_table((), live)) if live else ""
     return html(
         '<h2>Settings at the start</h2>{}<h2 class="next">Origin</h2>{}<details><summary>All settings</summary>'

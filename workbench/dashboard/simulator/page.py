@@ -41,7 +41,7 @@ from workbench.dashboard.site import UNDER_S
 from workbench.errors import ConfigError
 from workbench.utils import formatting
 from workbench.views.markup import html
-from workbench.views.palette import apply_theme, theme_of
+from workbench.views.palette import apply_theme, get_theme
 
 WIDE = 1.75
 """Width over height."""
@@ -89,7 +89,7 @@ class GoodputFigure:
         self.set_theme(theme)
 
     def set_theme(self, name: str) -> None:
-        theme = theme_of(name)
+        theme = get_theme(name)
         apply_theme(self.figure, theme)
         first = theme.lines[0]
         second = theme.lines[4]

@@ -9,7 +9,7 @@ from workbench.dashboard.components import style
 from workbench.dashboard.components.select import select
 from workbench.dashboard.components.widgets import Browser
 from workbench.dashboard.session import Session
-from workbench.faults.scenario import plan_of
+from workbench.faults.scenario import build_fault_plan
 from workbench.faults.situations import ADVICE, CALM, build_situation
 from workbench.views.markup import html
 
@@ -51,4 +51,4 @@ class LiveStart:
         site = self._session.site
         situation = build_situation(self._name, site.tiny)
         stem = "" if situation.name == CALM else situation.name.replace("_", "-")
-        return site.launch(situation.config, stem, plan_of(situation.faults, situation.config))
+        return site.launch(situation.config, stem, build_fault_plan(situation.faults, situation.config))

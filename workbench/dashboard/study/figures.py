@@ -16,9 +16,9 @@ from workbench.dashboard.study.reading import WHAT_IF
 from workbench.dashboard.study.results import SETTING_NAMES, format_label, name_in_legend
 from workbench.reporting.finding import Finding
 from workbench.views.curves import X_LABELS
-from workbench.views.figure_style import FigureStyle, rendered
-from workbench.views.run_sets import differences_of_runs, loss_of_runs
-from workbench.views.savings import savings_figure
+from workbench.views.figure_style import FigureStyle, render_bokeh
+from workbench.views.run_sets import draw_mean_losses, draw_paired_differences
+from workbench.views.savings import draw_savings
 from workbench.views.training import training_curves
 
 HEIGHT = 330
@@ -51,14 +51,14 @@ def study_figures(runs: xr.Dataset, choice: FigureChoice, answer: Finding | None
     runs = runs.assign_coords({dim: [format_label(str(label)) for label in runs[dim].values] for dim in texts})
     style = FigureStyle.of(None, HEIGHT, choice.theme)
     logged = choice.variable if choice.variable + SUFFIXES[choice.x] in runs else ""
-    figures = {"curves": loss_of_runs(runs, choice.x, X_LABELS[choice.x], style, choice.over, logged, value_names)}
+    figures = {"curves": draw_mean_losses(runs, choice.x, X_LABELS[choice.x], style, choice.over, logged, value_names)}
     if choice.over and np.isfinite(runs[choice.variable]).any():
         reference = runs[choice.over].values.tolist()[0] if choice.is_map or choice.over == WHAT_IF else None
-        figures["differences"] = differences_of_runs(runs, choice.variable, choice.over, style, reference)
+        figures["differences"] = draw_paired_differences(runs, choice.variable, choice.over, style, reference)
     if answer is not None and answer.tokens_saved:
         savings = [curve._replace(name=format_label(curve.name)) for curve in answer.tokens_saved]
-        figures["savings"] = savings_figure(savings, style)
-    drawn = {name: _compact(rendered(figure), choice.over) for name, figure in figures.items()}
+        figures["savings"] = draw_savings(savings, style)
+    drawn = {name: _compact(render_bokeh(figure), choice.over) for name, figure in figures.items()}
     drawn["curves"].title.text = "Logged value by setting" if logged else "Loss by setting"
     curves = runs[(logged or "loss") + SUFFIXES[choice.x]].transpose(..., choice.x)
     _zoom_to_the_end(drawn["curves"], curves[choice.x].values, curves.values)
@@ -80,10 +80,10 @@ def comparison_figures(judge: Judge, finding: Finding, choice: FigureChoice) -> 
     savings = [curve._replace(position=list(tapes).index(curve.name)) for curve in finding.tokens_saved]
     figures = {"curves": curves}
     if savings:
-        figures["savings"] = savings_figure(savings, style)
+        figures["savings"] = draw_savings(savings, style)
     for line in [layer for layer in curves if type(layer) is hv.Curve][:1]:
         line.opts(line_width=3.5, backend="bokeh")  # the first stays visible where another lies on it
-    drawn = {name: _compact(rendered(figure), "") for name, figure in figures.items()}
+    drawn = {name: _compact(render_bokeh(figure), "") for name, figure in figures.items()}
     evaluations = [run.record.curve for side in sides for run in side.runs]
     at, losses = (np.concatenate([curve[key] for curve in evaluations]) for key in (choice.x, "loss"))
     shortest = min(max(curve[choice.x], default=np.inf) for curve in evaluations)

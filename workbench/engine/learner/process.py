@@ -37,7 +37,7 @@ from workbench.engine.transport.learner_end import LearnerWire
 from workbench.engine.transport.link_faults import acting_of
 from workbench.engine.watchdog.scripts import leave_to_script_limits
 from workbench.errors import ConfigError
-from workbench.faults.active import batches_under
+from workbench.faults.active import list_batch_sizes
 from workbench.faults.kinds import Fault
 from workbench.host.compile_cache import compiled
 from workbench.host.priority import BATCH_NICE
@@ -121,7 +121,7 @@ def compiled_arithmetic(
     """
     program = program_of(config, corpus_of(config) if corpus is None else corpus)
     batch = get_batch_size(config, learner)
-    others = set() if config.data.custom else batches_under(faults, learner, batch) - {batch}
+    others = set() if config.data.custom else list_batch_sizes(faults, learner, batch) - {batch}
     if isinstance(program, TrainingProgram):
         program.local_learners = [learner]
         check_kernel(config.model)

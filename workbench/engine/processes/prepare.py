@@ -28,7 +28,7 @@ from workbench.engine.syncer.mergers import mapped_arithmetic
 from workbench.engine.syncer.slot_placement import place_slots, recover_slots
 from workbench.engine.transport.control_link import ProcessLink
 from workbench.errors import ConfigError
-from workbench.faults.plan import REAL, facts_of
+from workbench.faults.plan import REAL, encode_plan
 from workbench.health.forecast import narrow_link_notes
 from workbench.host.compile_cache import compiled
 from workbench.protocol.details import CheckpointCut
@@ -156,7 +156,7 @@ def prepare(folder: RunFolder) -> PreparedMessage:
         save_initial(folder.path, weights)
         save_frozen(folder.path, program.frozen)
     plan = read_plan(folder.path)
-    header = run_header(config, corpus, program, REAL, facts_of(plan, config, REAL))
+    header = run_header(config, corpus, program, REAL, encode_plan(plan, config, REAL))
     JournalWriter(folder.journal, header).close()
     skipped = corpus.skipped_files(config.data.path) if config.data.source == "path" else ""
     note = "; ".join(script_warnings(program))

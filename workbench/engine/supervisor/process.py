@@ -33,7 +33,7 @@ from workbench.engine.supervisor.driver import SupervisorDriver
 from workbench.engine.transport.control_link import ProcessLink
 from workbench.errors import NO_SYNCER, STORAGE_FULL, ConfigError
 from workbench.faults.kinds import LASTING_KINDS, ROSTER_KINDS, Fault
-from workbench.faults.scenario import check_injectable, fault_of
+from workbench.faults.tables import check_injectable, parse_fault
 from workbench.protocol.records import label_of, process_of
 from workbench.protocol.syncer_status import TrainingStatus
 from workbench.supervisor import events as ev
@@ -301,7 +301,7 @@ class RequestHandler:
 
     def _fault(self, request: ControlRequest) -> ControlAnswer:
         try:
-            fault = fault_of(request.get("fault"), "fault", len(self.driver.machine.learners), now=True)
+            fault = parse_fault(request.get("fault"), "fault", len(self.driver.machine.learners), now=True)
             check_injectable([fault], self.driver.setup.config)
         except ConfigError as error:
             raise RequestRefused(str(error)) from error
@@ -315,10 +315,13 @@ class RequestHandler:
         if fault.learner >= 0:
             self._refuse_standalone(target)  # before it is recorded as a fault whose target was gone
         injector = self.driver.machine.injector
-        if fault.kind in LASTING_KINDS and len(injector.acting.of(fault.learner)) >= CONCURRENT_FAULTS_MAX:
+        if (
+            fault.kind in LASTING_KINDS
+            and len(injector.active_faults.list_faults(fault.learner)) >= CONCURRENT_FAULTS_MAX
+        ):
             raise RequestRefused(f"{target.label} is under {CONCURRENT_FAULTS_MAX:,} faults, the limit; heal it first")
         self.driver.dispatch(ev.FaultDue(fault))
-        if not injector.effect:
+        if not injector.had_effect:
             raise RequestRefused(f"{target.label} is {target.state}: there is no process for a {fault.kind}")
         return {"done": fault.kind, "target": target.label, "fault": injector.injections}
 
@@ -326,7 +329,7 @@ class RequestHandler:
         target = self._target(request)
         if target.learner < 0:
             raise RequestRefused("target = 'syncer'; allowed: a learner, whose link and whose steps are healed")
-        healed = len(self.driver.machine.injector.acting.of(target.learner))
+        healed = len(self.driver.machine.injector.active_faults.list_faults(target.learner))
         self.driver.dispatch(ev.HealRequested(target.learner))
         return {"done": "heal", "target": target.label, "healed": healed}
 
@@ -350,10 +353,10 @@ class RequestHandler:
         """Return whether a learner's process is under a hang, or is stalled or silent without any injected cause."""
         if target.learner < 0 or not target.alive:
             return False
-        faults = self.driver.machine.injector.acting
+        faults = self.driver.machine.injector.active_faults
         if faults.is_hung(target.learner):
             return True
-        if target.stops or faults.of(target.learner) or not target.steady:
+        if target.stops or faults.list_faults(target.learner) or not target.steady:
             return False
         member = self.driver.syncer_reports.status.get("learners", {}).get(str(target.learner), {})
         if member.get("connected"):
@@ -448,7 +451,7 @@ def status_of(driver: SupervisorDriver) -> RunStatus:
     for managed in driver.machine.learners:
         facts = seen.get(str(managed.learner), {})
         halted = managed.alive and (managed.stops or child.is_stopped(managed.pid))
-        acting = [active.fault.kind for active in driver.machine.injector.acting.of(managed.learner)]
+        acting = [active.fault.kind for active in driver.machine.injector.active_faults.list_faults(managed.learner)]
         learners.append(
             {
                 **facts,

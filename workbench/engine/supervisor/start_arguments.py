@@ -92,11 +92,11 @@ class ArgumentBuilder:
 
     def _list_acting_faults(self, managed: ManagedProcess) -> list[FaultTable]:
         """Return the faults that act on a learner; the syncer gets those of all learners, other processes none."""
-        acting = self._machine.injector.acting
+        acting = self._machine.injector.active_faults
         learners = [managed.learner]
         if managed is self._machine.syncer:
             learners = list(acting.learners)
-        return [fault_table(learner, acting.of(learner)) for learner in learners if learner >= 0]
+        return [fault_table(learner, acting.list_faults(learner)) for learner in learners if learner >= 0]
 
     def _should_hurry(self, managed: ManagedProcess) -> bool:
         """Return whether a learner replaces one of this machine, so that the run lacks it until it has loaded."""

@@ -100,7 +100,7 @@ class LinkFilter:
 
     def take(self, table: FaultTable) -> None:
         """Set the faults that act on a learner from now on."""
-        self.faults.set(table["learner"], acting_of(table))
+        self.faults.replace_faults(table["learner"], acting_of(table))
 
     def slow_factor(self) -> float:
         """Return the factor by which this learner's steps are slowed down now."""
@@ -112,7 +112,7 @@ class LinkFilter:
 
     def sequences(self, batch: int, n: int) -> int:
         """Return how many of a batch's sequences this learner's own step ``n`` has."""
-        return self.faults.sequences(self.learner, batch, n)
+        return self.faults.compute_batch_size(self.learner, batch, n)
 
     def is_cut(self) -> bool:
         """Return whether this learner cannot connect now."""
@@ -124,7 +124,7 @@ class LinkFilter:
 
     def passing(self, now: int, messages: list[tuple[int, Any]]) -> list[tuple[int, Any]]:
         """Return the messages that arrive at ``now`` [ns], neither lost nor still delayed."""
-        if not (self._held or self._background or self.faults.any):
+        if not (self._held or self._background or self.faults.has_faults):
             return messages
         for connection, message in messages:
             self._filter_message(now, connection, message)
@@ -189,13 +189,13 @@ class LinkFilter:
 
     def _filter_message(self, now: int, connection: int, message: Any) -> None:
         learner = self.learner if self.learner >= 0 else message.learner
-        lost = self.faults.takes(learner, self.direction)
+        lost = self.faults.drop_next_message(learner, self.direction)
         if lost:
             self._release(message)
             return
         bulk = isinstance(message, Fragment | Refused | Update | StateCopy | PeerState)
         channel = BULK if bulk or (isinstance(message, Mark | Marker) and message.channel == BULK) else CONTROL
-        at = now + self.faults.added_ns(learner, self.direction)
+        at = now + self.faults.draw_delay_ns(learner, self.direction)
         bytes_per_s = self.faults.bytes_per_s(learner) if channel == BULK else 0.0
         if isinstance(message, PeerState | Begin):  # the syncer has given up any earlier state
             self.cancel_state(now, connection)

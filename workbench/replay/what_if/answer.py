@@ -23,7 +23,7 @@ from workbench.replay.what_if.comparison import (
     measure_calibration,
     read_figures,
 )
-from workbench.replay.what_if.incidents.faults import describe_fault
+from workbench.replay.what_if.incidents.faults import describe_added_fault
 from workbench.replay.what_if.plan import NO_INPUTS, RECOMPUTE, SIMULATE, WhatIfPlan, choose_route
 from workbench.replay.what_if.recompute.schedule import MergeCallback
 from workbench.replay.what_if.result import WhatIf
@@ -205,7 +205,7 @@ class _Children:
             asked=plan.kind,
             changes=dict(plan.changes.values),
             without=tuple(plan.incidents.removed_names),
-            added=tuple(describe_fault(fault, parent.began_ns) for fault in plan.incidents.added_faults),
+            added=tuple(describe_added_fault(fault, parent.began_ns) for fault in plan.incidents.added_faults),
             branch_event=fork_event,
             branch=branch_text,
             shared_events=shared_events,

@@ -20,7 +20,7 @@ from workbench.config.typed_settings import read_settings
 from workbench.errors import ConfigError
 from workbench.faults.counts import check_fault_counts
 from workbench.faults.kinds import Fault
-from workbench.faults.scenario import FaultPlanLike, faults_from
+from workbench.faults.scenario import FaultPlanLike, build_faults
 from workbench.health.failure_warnings import FailureWarner
 from workbench.replay.environment import admit_parts, check_room_for
 from workbench.replay.stored_checkpoints import UnusableCheckpoint
@@ -224,6 +224,6 @@ def build_question(
     without = tuple(take_values("without", without, PLANNED_FAULTS_MAX))
 
     config = from_toml(tape.attrs["config"])
-    added = tuple(faults_from(added, config))
+    added = tuple(build_faults(added, config))
     check_fault_counts(added, config)
     return WhatIfQuestion(read_settings(values), from_round, without, moved, added)

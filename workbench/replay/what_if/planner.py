@@ -20,7 +20,7 @@ from workbench.config.keys import slot_of, value_of
 from workbench.config.length.conversions import horizon_of
 from workbench.config.script_limits import check_abilities
 from workbench.errors import ConfigError
-from workbench.faults.scenario import check_injectable
+from workbench.faults.tables import check_injectable
 from workbench.protocol.records import SYNCER, Kind, Record
 from workbench.protocol.settings import check_live_rate, fixed_settings_of, refuse_inherited_state
 from workbench.replay.machines import Rerun
@@ -77,7 +77,7 @@ class Planner:
     @cached_property
     def outline(self) -> ParentRun:
         """The shortest useful reading of the tape. It has all milestones, and so all faults and live changes."""
-        on_disk = self._checkpoints.on_disk()
+        on_disk = self._checkpoints.list_on_disk()
         for checkpoint in on_disk:
             if checkpoint.number == self._expected_checkpoint:
                 return self._read_parent(checkpoint)
@@ -120,7 +120,7 @@ class Planner:
 
         passed_over: tuple[PassedOver, ...] = ()
         try:
-            result, passed_over = self._checkpoints.first_usable(
+            result, passed_over = self._checkpoints.try_in_turn(
                 offer_checkpoints(), lambda checkpoint: attempt(pending.pop(checkpoint.number))
             )
             if result is None:
@@ -139,7 +139,7 @@ class Planner:
 
         # Stored machines have the parent's settings, so settings that differ from the start need the whole tape.
         needs_whole_tape = bool(question.values) and question.from_round is None
-        checkpoints = self._checkpoints.on_disk()
+        checkpoints = self._checkpoints.list_on_disk()
         if checkpoints and not needs_whole_tape:
             early_numbers = _find_checkpoints_before_change(self.outline, question)
             checkpoints = [checkpoint for checkpoint in checkpoints if checkpoint.number in early_numbers]

@@ -32,7 +32,13 @@ from workbench.config.typed_settings import read_settings
 from workbench.datasets.corpus import differences
 from workbench.errors import ConfigError
 from workbench.faults.kinds import NO_FAULTS
-from workbench.faults.plan import RemainingPlan, plan_clock, plan_of, rest_of, without
+from workbench.faults.plan import (
+    RemainingPlan,
+    decode_plan,
+    drop_remaining_faults,
+    find_remaining_plan,
+    read_plan_clock,
+)
 from workbench.protocol.details import CheckpointCut, PassedOverCheckpoint
 from workbench.protocol.settings import check_live_rate, live_value, refuse_inherited_state
 from workbench.protocol.syncer.guards import expected_learners
@@ -435,9 +441,11 @@ def _cannot_go_back(run: ResumableRun, checkpoint: int) -> ConfigError:
 def rest_for(run: ResumableRun, faults: bool = True) -> RemainingPlan:
     """Return the remaining plan of faults; without ``faults`` lasting ones are over, and none will come."""
     clock = str(run.header.get("clock"))
-    plan = plan_of(run.header.get("faults") or {}, run.config, clock) if faults else NO_FAULTS
-    rest = rest_of(plan, run.history.faults, run.config, plan_clock(run.header.get("faults") or {}, clock))
-    return rest if faults else without(rest)
+    plan = decode_plan(run.header.get("faults") or {}, run.config, clock) if faults else NO_FAULTS
+    rest = find_remaining_plan(
+        plan, run.history.faults, run.config, read_plan_clock(run.header.get("faults") or {}, clock)
+    )
+    return rest if faults else drop_remaining_faults(rest)
 
 
 def choose_checkpoint(run: ResumableRun, checkpoint: int | None) -> CheckpointCut | None:

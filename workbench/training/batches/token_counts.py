@@ -22,7 +22,7 @@ from workbench.config.length.conversions import joint_sequences
 from workbench.datasets.corpus import open_text
 from workbench.datasets.prepare import epoch_tokens, resolve
 from workbench.errors import ConfigError
-from workbench.faults.plan import horizon_s
+from workbench.faults.plan import estimate_run_s
 from workbench.host.worker_pool import WorkerDied, WorkerPool
 from workbench.training.preflight.cpu_worker import compute_on_cpu, new_cpu_workers
 
@@ -158,4 +158,4 @@ def estimate_seconds(config: RunConfig) -> float:
     with counting_tokens() as counter:
         config = counter.resolve_epochs(config)
         step_tokens = counter.count_step(config) if config.until.tokens else None
-    return horizon_s(config, step_tokens)
+    return estimate_run_s(config, step_tokens)

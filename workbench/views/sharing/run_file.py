@@ -32,7 +32,7 @@ from workbench.views import incident_text
 from workbench.views.alt_text import caption
 from workbench.views.markup import html, join
 from workbench.views.page_parts import heading_html
-from workbench.views.run_heading import heading_of, imported_heading
+from workbench.views.run_heading import build_heading, imported_heading
 from workbench.views.sharing import document
 from workbench.views.sharing.redaction import Redactor, error_type
 from workbench.views.staleness_text import staleness_html
@@ -103,9 +103,9 @@ def run_file(
     redactor = build_redactor(tape, secrets)
     start_s, end_s = _find_time_window(tape, merges)
     timeline = timeline_data(tape, start_s, end_s, explained=EXPLAINED_MAX)
-    thinned = thinning_of(timeline)
+    thinned = describe_thinning(timeline)
     if cursor_s is None:
-        cursor_s = amid_worst_fault(timeline)
+        cursor_s = find_worst_fault_time_s(timeline)
     if note is None:
         note = read_note(folder) if folder else ""
 
@@ -116,7 +116,7 @@ def run_file(
     else:
         is_live = folder is not None and being_written(folder)
         report = _strip_messages(overview(tape, written=is_live))
-        heading = heading_of(report)
+        heading = build_heading(report)
         cards = [*_render_report(report), _render_curves(tape), _render_settings(report["run"])]
 
     top = heading_html(name, heading.state, heading.sentence, heading.figures, tone=heading.tone)
@@ -199,7 +199,7 @@ def _find_time_window(tape: xr.DataTree, merges: MergeRange | None) -> tuple[flo
     return start_s, end_s
 
 
-def amid_worst_fault(timeline: TimelineData) -> float | None:
+def find_worst_fault_time_s(timeline: TimelineData) -> float | None:
     """Return a time [s] within the fault that made its learner miss most merges; None if no fault cost a merge.
 
     It is the time of the middle one of those merges.
@@ -217,7 +217,7 @@ def amid_worst_fault(timeline: TimelineData) -> float | None:
     return most_missed_s[len(most_missed_s) // 2]
 
 
-def thinning_of(timeline: TimelineData) -> str:
+def describe_thinning(timeline: TimelineData) -> str:
     """Return a note on what a timeline leaves out of its window; "" if it leaves out nothing."""
     merges = timeline["merges"]
     explanations = [why for why, missing in zip(merges["why"], merges["missing"], strict=True) if missing]
@@ -248,7 +248,7 @@ def _render_coverage(timeline: TimelineData, merges: MergeRange | None, thinned:
 def _render_report(report: OverviewReport) -> Iterator[Markup]:
     """Yield the cards of the result and of any incidents, side by side, and then the card of staleness."""
     result = document.definitions((row.label, row.line) for row in summary_rows(report).values())
-    incidents = document.definitions(incident_text.beside_interventions(report))
+    incidents = document.definitions(incident_text.label_incidents_beside_timeline(report))
     yield document.columns(document.card("Result", result), document.card("Incidents", incidents))
     yield document.card("Staleness by learner", staleness_html(report["staleness"]["learners"]))
 

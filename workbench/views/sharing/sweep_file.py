@@ -36,7 +36,7 @@ from workbench.views.page_parts import KeyFigure, heading_html
 from workbench.views.result import result_html
 from workbench.views.sharing import document
 from workbench.views.sharing.redaction import Redactor
-from workbench.views.sharing.run_file import SharedFile, build_redactor, thinning_of
+from workbench.views.sharing.run_file import SharedFile, build_redactor, describe_thinning
 from workbench.views.sources import is_list
 from workbench.views.study_text import list_remarks, name_setting
 from workbench.views.timeline import timeline_data
@@ -106,7 +106,7 @@ def sweep_file(source: Any, note: str | None = None) -> SharedFile:
     tabs = list(_make_timeline_tabs(runs))
     thinning_notes = []
     for tab in tabs:
-        if thinned := thinning_of(tab.state["data"]):
+        if thinned := describe_thinning(tab.state["data"]):
             thinning_notes.append(f"{tab.name}: {thinned}")
 
     summary = [_render_heading(name, runs), document.note_html(note or "")]
@@ -200,12 +200,12 @@ def _render_answer(runs: xr.Dataset) -> Iterator[Markup]:
 def _render_differences(runs: xr.Dataset, answers: list[Finding]) -> Iterator[Markup]:
     """Yield two figures for each varied setting, given its finding: the differences in loss, and the tokens saved."""
     from workbench.views.figure_style import FigureStyle  # these load HoloViews
-    from workbench.views.run_sets import differences_of_runs
+    from workbench.views.run_sets import draw_paired_differences
 
     style = FigureStyle.of(FIGURE_SIZE["width"], FIGURE_SIZE["height"], "light")
     for key, answer in zip(list_varied(runs), answers, strict=True):
         yield document.figure_html(
-            differences_of_runs(runs, "val_loss", key, style),
+            draw_paired_differences(runs, "val_loss", key, style),
             "Difference in final validation loss from the best value, paired by seed, with the verdict's intervals.",
         )
         yield document.figure_html(
@@ -239,7 +239,7 @@ def _make_timeline_tabs(runs: xr.Dataset) -> Iterator[document.TimelineTab]:
         with suppress(TapeError):
             tape = open_tape(run.item())
             timeline = build_redactor(tape).data(timeline_data(tape, **TIMELINE_LIMITS))
-            thinned = thinning_of(timeline)
+            thinned = describe_thinning(timeline)
             caption = f"{thinned}." if thinned else ""
             yield document.TimelineTab(name=name or "run", text=document.remark(caption), state={"data": timeline})
 

@@ -11,8 +11,8 @@ from workbench.protocol.syncer.fresh_opt_states import fresh_opt_state_line
 from workbench.protocol.syncer_status import StarvedStatus
 from workbench.supervisor.status import LearnerProcessStatus, RunStatus
 from workbench.utils.formatting import byte_size, seconds
-from workbench.views.status.learner_states import state_of
-from workbench.views.status.lines import MIRROR_LAG_S, add_remedy, find_starved_learners, mirror_lag
+from workbench.views.status.learner_states import name_state
+from workbench.views.status.lines import MIRROR_LAG_S, add_remedy, describe_mirror_lag, find_starved_learners
 from workbench.views.tape_text import explain_cause, word
 
 WHOLE_RUN = -1
@@ -132,7 +132,7 @@ class AlertTracker:
         starved_learners = find_starved_learners(status)
         for learner in status["learners"]:
             learner_id = learner["learner"]
-            state = state_of(learner)
+            state = name_state(learner)
             if state in DEAD:
                 dead_since_s = self._dead_since_s.setdefault(learner_id, now_s)
                 if now_s - dead_since_s >= DEAD_S:
@@ -178,7 +178,7 @@ def _check_storage(status: RunStatus, free_bytes: int) -> Iterator[Alert]:
         yield _make_run_alert("disk", f"{byte_size(free_bytes, 'GB')} are left on the disk of the run")
 
     mirror = status.get("mirror")
-    lag = mirror_lag(status)
+    lag = describe_mirror_lag(status)
     if mirror and lag and mirror["lag_s"] > MIRROR_LAG_S:  # one failed request is no alert
         yield _make_run_alert("mirror", f"the mirror is {lag}")
 

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 from workbench.protocol.syncer_status import LinkStatus
 from workbench.supervisor.status import LearnerProcessStatus
 from workbench.utils.formatting import speed_unit
-from workbench.views.status.learner_states import COLOURS, GONE, STATES, name_recorded_state, state_of
-from workbench.views.status.lines import describe_restarts, silence
+from workbench.views.status.learner_states import COLOURS, GONE, STATES, name_recorded_state, name_state
+from workbench.views.status.lines import describe_restarts, describe_silence
 
 if TYPE_CHECKING:
     from workbench.tape.causality.run_state import LearnerAtMoment, Moment
@@ -20,7 +20,7 @@ LINK_FAULTS = {"delay", "bandwidth", "loss"}
 """Kinds of fault during which a cell shows the learner's link."""
 
 
-def cell(label: str, state: str, step: Any, behind: Any, loss: Any, notes: list[str]) -> LearnerCell:
+def make_cell(label: str, state: str, step: Any, behind: Any, loss: Any, notes: list[str]) -> LearnerCell:
     """Return the cell of a learner.
 
     Parameters
@@ -64,10 +64,10 @@ def cell(label: str, state: str, step: Any, behind: Any, loss: Any, notes: list[
 
 def live_cell(learner: LearnerProcessStatus) -> LearnerCell:
     """Return the cell of a learner of a live run."""
-    state = state_of(learner)
+    state = name_state(learner)
     notes = []
     if state == "silent":
-        notes.append(silence(learner))
+        notes.append(describe_silence(learner))
     elif state in GONE:
         notes.append(learner.get("how", ""))  # the end of its last process, such as SIGKILL
     if restarts := describe_restarts(learner):
@@ -80,7 +80,7 @@ def live_cell(learner: LearnerProcessStatus) -> LearnerCell:
     if link and ("rtt_s" in link or LINK_FAULTS.intersection(faults)):
         notes.append(describe_link(link))
 
-    return cell(
+    return make_cell(
         label=learner["label"],
         state=state,
         step=learner.get("step"),
@@ -117,18 +117,18 @@ def describe_link(link: LinkStatus) -> str:
 # From a moment of a tape
 
 
-def then_cells(moment: Moment) -> list[LearnerCell]:
+def make_recorded_cells(moment: Moment) -> list[LearnerCell]:
     """Return the cells of the learners at a moment, without those that are added later."""
-    return [then_cell(learner, moment) for learner in moment.learners if learner.expected]
+    return [make_recorded_cell(learner, moment) for learner in moment.learners if learner.expected]
 
 
-def then_cell(then: LearnerAtMoment, moment: Moment) -> LearnerCell:
+def make_recorded_cell(then: LearnerAtMoment, moment: Moment) -> LearnerCell:
     """Return the cell of the learner ``then`` at a moment."""
     notes = []
     if then.faults:
         notes.append(f"fault: {', '.join(then.faults)}")
     notes.append(f"merged {then.merged:,}")
-    return cell(
+    return make_cell(
         label=f"L{then.learner}",
         state=name_recorded_state(then, moment),
         step=then.n,
@@ -138,7 +138,7 @@ def then_cell(then: LearnerAtMoment, moment: Moment) -> LearnerCell:
     )
 
 
-def behind_then(moment: Moment) -> dict[int, float]:
+def count_recorded_lags(moment: Moment) -> dict[int, float]:
     """Return how many versions each learner was behind the syncer at a moment, as the mean over fragments."""
     return {learner.learner: _count_versions_behind(learner, moment) for learner in moment.learners}
 

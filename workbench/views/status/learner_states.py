@@ -44,7 +44,7 @@ GONE = ("down", "failed", "ended", "removed", "lost", "left")
 """States of a learner whose process has ended or was lost."""
 
 
-def state_of(learner: LearnerCondition) -> str:
+def name_state(learner: LearnerCondition) -> str:
     """Return the word for a learner's state, which is a key of `STATE_STYLES`.
 
     The supervisor's view of the process decides first. For a running process, the syncer's view of the learner decides.
@@ -74,12 +74,12 @@ def state_of(learner: LearnerCondition) -> str:
 
 
 def name_recorded_state(then: LearnerAtMoment, moment: Moment) -> str:
-    """Return the word that `state_of` would have given for the learner ``then`` at a moment of a tape."""
+    """Return the word that `name_state` would have given for the learner ``then`` at a moment of a tape."""
     if then.removed:
         return "removed"
     if moment.ended:
         return "ended"
-    return state_of(
+    return name_state(
         {
             "state": _infer_process_state(then),
             "number": then.n >= 0 or then.incarnation,  # true if it was started before

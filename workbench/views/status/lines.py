@@ -13,7 +13,7 @@ from workbench.protocol.syncer_status import StarvedStatus
 from workbench.supervisor.hangs import name_hung_part
 from workbench.supervisor.status import HangStatus, LearnerProcessStatus, RunStatus
 from workbench.utils.formatting import plural
-from workbench.views.status.learner_states import FOR_GOOD, OVER, state_of
+from workbench.views.status.learner_states import FOR_GOOD, OVER, name_state
 from workbench.views.tape_text import LabelledLine, labels, word
 
 MIRROR_LAG_S = 15.0
@@ -23,16 +23,16 @@ SILENT_S = 2.0
 LAG_VERSIONS_MIN = 1.0
 """Versions behind the median learner from which a learner is named as lagging."""
 NAMED_MAX = 2
-"""Most learners that `troubled` names."""
+"""Most learners that `describe_troubled_learners` names."""
 
 
 # Progress
 
 
-def since(status: RunStatus, digits: int = 1) -> str:
+def describe_elapsed_time(status: RunStatus, digits: int = 1) -> str:
     """Return how long a run has trained, with ``digits`` decimals. Before training begins, count from the run's start.
 
-    >>> since({"elapsed_s": 12.5, "began_s": 2.5}), since({"elapsed_s": 1.0})
+    >>> describe_elapsed_time({"elapsed_s": 12.5, "began_s": 2.5}), describe_elapsed_time({"elapsed_s": 1.0})
     ('10.0 s of training', '1.0 s since the start')
     """
     began_s = status.get("began_s")
@@ -41,7 +41,7 @@ def since(status: RunStatus, digits: int = 1) -> str:
     return f"{max(0.0, status['elapsed_s'] - began_s):.{digits}f} s of training"
 
 
-def last_merge(status: RunStatus) -> str:
+def describe_last_merge(status: RunStatus) -> str:
     """Return the age, global step, fragment and contributors of the newest merge."""
     merge = status.get("last_merge")
     if not merge:
@@ -51,7 +51,7 @@ def last_merge(status: RunStatus) -> str:
     return f"{age_s:4.1f} s ago, step {merge['round']:,}, fragment {merge['fragment']}, from {contributors}"
 
 
-def losses(learners: Sequence[LearnerProcessStatus]) -> list[float]:
+def list_training_losses(learners: Sequence[LearnerProcessStatus]) -> list[float]:
     """Return the last finite training losses, except of learners that are disconnected, syncing or quarantined."""
     finite_losses = []
     for learner in learners:
@@ -66,10 +66,10 @@ def losses(learners: Sequence[LearnerProcessStatus]) -> list[float]:
 # The quorum
 
 
-def quorum_of(status: RunStatus) -> tuple[int, str]:
+def count_quorum(status: RunStatus) -> tuple[int, str]:
     """Return how many learners count for the quorum, and clauses on the others. Each clause begins with a comma.
 
-    >>> quorum_of({"learners": [{"learner": 0, "state": "ended"}, {"learner": 1, "state": "starting"}]})
+    >>> count_quorum({"learners": [{"learner": 0, "state": "ended"}, {"learner": 1, "state": "starting"}]})
     (0, ', L0 ended, waiting for L1')
     """
     available = sum(bool(learner.get("counts")) for learner in status["learners"])
@@ -104,7 +104,7 @@ def split_absent_learners(learners: Sequence[LearnerProcessStatus]) -> tuple[lis
     for learner in learners:
         if learner.get("counts"):
             continue
-        state = state_of(learner)
+        state = name_state(learner)
         if state in FOR_GOOD:
             gone.setdefault(state, []).append(learner["learner"])
         else:
@@ -112,19 +112,19 @@ def split_absent_learners(learners: Sequence[LearnerProcessStatus]) -> tuple[lis
     return expected, gone
 
 
-def remaining(learners: Sequence[LearnerProcessStatus]) -> int:
+def count_remaining_learners(learners: Sequence[LearnerProcessStatus]) -> int:
     """Return the number of learners in the run, without removed ones.
 
-    >>> remaining([{"learner": 0, "state": "removed"}, {"learner": 1, "state": "failed"}])
+    >>> count_remaining_learners([{"learner": 0, "state": "removed"}, {"learner": 1, "state": "failed"}])
     1
     """
-    return sum(state_of(learner) != "removed" for learner in learners)
+    return sum(name_state(learner) != "removed" for learner in learners)
 
 
-def kept_out(status: RunStatus) -> list[int]:
+def list_quarantined_learners(status: RunStatus) -> list[int]:
     """Return the quarantined learners while the quorum is lost. Releasing them may restore it.
 
-    >>> kept_out({"quorum_lost": True, "learners": [{"learner": 0}, {"learner": 1, "quarantined": True}]})
+    >>> list_quarantined_learners({"quorum_lost": True, "learners": [{"learner": 0}, {"learner": 1, "quarantined": True}]})
     [1]
     """
     if not status.get("quorum_lost"):
@@ -135,7 +135,7 @@ def kept_out(status: RunStatus) -> list[int]:
 # Problems of the run
 
 
-def troubles(status: RunStatus) -> list[LabelledLine]:
+def label_troubles(status: RunStatus) -> list[LabelledLine]:
     """Return a labelled line for each problem that holds a run up."""
     lines: list[tuple[str, str | None]] = []
     if skipped_merges := status.get("skipped_merges"):
@@ -144,11 +144,11 @@ def troubles(status: RunStatus) -> list[LabelledLine]:
     lines += [
         ("custom part", "; ".join(part_errors)),
         ("in no merge", describe_starved_learners(status)),
-        ("syncer", syncer_silence(status)),
+        ("syncer", describe_syncer_silence(status)),
         ("hung", describe_hangs(status)),
         ("start", describe_start(status)),
         ("storage", status.get("storage_full")),
-        ("mirror", mirror_lag(status)),
+        ("mirror", describe_mirror_lag(status)),
         ("evaluation", status.get("evaluation_failed")),
     ]
     lines += [(label, note.line) for label, note in health_notes(status)]
@@ -185,10 +185,10 @@ def hang_line(hang: HangStatus) -> str:
     return f"{subject} hung for {hang['silent_s']:.0f} s, and was ended; its stack is in {hang['log']}"
 
 
-def mirror_lag(status: RunStatus) -> str:
+def describe_mirror_lag(status: RunStatus) -> str:
     """Return how far the mirror is behind, and why; "" if it keeps up.
 
-    >>> mirror_lag({"mirror": {"lag_s": 42.2, "error": "the mirror s3://b/run cannot be used: it cannot be reached"}})
+    >>> describe_mirror_lag({"mirror": {"lag_s": 42.2, "error": "the mirror s3://b/run cannot be used: it cannot be reached"}})
     '42 s behind: it cannot be reached'
     """
     mirror = status.get("mirror")
@@ -205,12 +205,12 @@ def mirror_lag(status: RunStatus) -> str:
     return text
 
 
-def syncer_silence(status: RunStatus) -> str:
+def describe_syncer_silence(status: RunStatus) -> str:
     """Return a note about a syncer that has not reported for a while; "" if it has.
 
-    >>> syncer_silence({"syncer": {"state": "stopped", "silent_s": 7.4}})
+    >>> describe_syncer_silence({"syncer": {"state": "stopped", "silent_s": 7.4}})
     'stopped, silent for 7 s: showing its last known status'
-    >>> syncer_silence({"syncer": {"state": "running", "silent_s": 0.3}})
+    >>> describe_syncer_silence({"syncer": {"state": "running", "silent_s": 0.3}})
     ''
     """
     syncer = status.get("syncer")
@@ -254,18 +254,18 @@ def add_remedy(text: str, starved: StarvedStatus) -> str:
     return f"{text}; try {starved['remedy']}"
 
 
-def troubled(learners: Sequence[LearnerProcessStatus]) -> str:
+def describe_troubled_learners(learners: Sequence[LearnerProcessStatus]) -> str:
     """Return the learners that are not training, and then those that lag; "" if there is none.
 
     >>> fine = {"state": "running", "connected": True, "healed": True, "behind": 0.2}
-    >>> troubled([{**fine, "learner": 0}, {**fine, "learner": 1, "behind": 3.0}, {"learner": 2, "state": "failed"}])
+    >>> describe_troubled_learners([{**fine, "learner": 0}, {**fine, "learner": 1, "behind": 3.0}, {"learner": 2, "state": "failed"}])
     'L2 failed, L1 is 3.0 versions behind'
     """
     held_up = []
     versions_behind = {}
     for learner in learners:
         learner_id = learner["learner"]
-        state = state_of(learner)
+        state = name_state(learner)
         if state in ("training", "slow"):
             versions_behind[learner_id] = learner.get("behind") or 0.0
         elif state == "failed":
@@ -292,7 +292,7 @@ def _describe_lags(versions_behind: dict[int, float]) -> list[str]:
     return [f"L{learner} is {lag:.1f}" for lag, learner in sorted(lags, reverse=True)]
 
 
-def silence(learner: LearnerProcessStatus) -> str:
+def describe_silence(learner: LearnerProcessStatus) -> str:
     """Return for how long a learner has sent no heartbeat."""
     return f"no heartbeat for {learner.get('silent_s') or 0.0:.0f} s"
 

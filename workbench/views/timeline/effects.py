@@ -20,10 +20,10 @@ TABLES_MAX = 40
 """Most stored effects that come with their tables, which would crowd the tracks out of a notebook's output."""
 
 
-def stored_effects(tape: xr.DataTree) -> list[EffectTrack]:
+def read_effect_tracks(tape: xr.DataTree) -> list[EffectTrack]:
     """Return the effects that a page or `workbench.effect` has computed for a run; none for a tape in memory."""
     findings = read_tape_findings(tape)
-    return [effect_track(finding, with_table=len(findings) <= TABLES_MAX) for finding in findings]
+    return [build_effect_track(finding, with_table=len(findings) <= TABLES_MAX) for finding in findings]
 
 
 def read_tape_findings(tape: xr.DataTree) -> list[EffectFinding]:
@@ -36,7 +36,7 @@ def read_tape_findings(tape: xr.DataTree) -> list[EffectFinding]:
     return read_findings(folder, last_epoch, tape.attrs.get("run_id"))
 
 
-def effect_track(finding: EffectFinding, with_table: bool = True) -> EffectTrack:
+def build_effect_track(finding: EffectFinding, with_table: bool = True) -> EffectTrack:
     """Return a finding as a timeline shows it. Without ``with_table``, its table is empty."""
     rows = []
     interim = finding.interim

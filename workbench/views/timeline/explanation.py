@@ -103,7 +103,7 @@ def explain_merge(tape: xr.DataTree, merge: int, first: int = -1) -> MergeExplan
         "lines": cause_lines(causes) + early_pull_lines(reasons.pulled_early),
         # The logs of another trainer give no weights.
         "taken": [(row.learner, round(row.weight, 3), row.steps) for row in reasons.taken if np.isfinite(row.weight)],
-        "cone": cone_of(tape, reasons.event),
+        "cone": build_cone(tape, reasons.event),
     }
     reported = [(row.learner, row.rule_weight, row.steps) for row in reasons.taken if row.rule_weight is not None]
     add_rule_weights(explanation, reported, reasons.is_rule_silent)
@@ -132,7 +132,7 @@ def add_rule_weights(
         explanation["rule"] = "silent"
 
 
-def cone_of(tape: xr.DataTree, event: int, depth: int = 0) -> EventCone:
+def build_cone(tape: xr.DataTree, event: int, depth: int = 0) -> EventCone:
     """Return how far the causal past and future of an event reach in each lane.
 
     Parameters

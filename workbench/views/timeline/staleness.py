@@ -8,7 +8,7 @@ import numpy as np
 
 from workbench.analysis.metrics.learner_staleness import DecidedWork, find_absence_s
 from workbench.analysis.tables import Array
-from workbench.views.lines import stretches
+from workbench.views.lines import find_stretches
 from workbench.views.timeline.builder import choose_bin_width_s, find_bin_starts
 from workbench.views.timeline.model import LearnerLane, StalenessMarks, round_for_json
 
@@ -52,7 +52,7 @@ def add_staleness(
 
 def _find_rows(learners: Array) -> dict[int, slice]:
     """Return the rows of each learner in a sorted column, (row,)."""
-    return {int(learner): slice(start, stop) for start, stop, learner in zip(*stretches(learners), strict=True)}
+    return {int(learner): slice(start, stop) for start, stop, learner in zip(*find_stretches(learners), strict=True)}
 
 
 def _make_marks(work: DecidedWork, marks_max: int) -> dict[int, StalenessMarks]:

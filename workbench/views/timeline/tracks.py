@@ -29,7 +29,7 @@ from workbench.views.timeline.builder import (
     count_steps,
     describe_thinning,
 )
-from workbench.views.timeline.effects import stored_effects
+from workbench.views.timeline.effects import read_effect_tracks
 from workbench.views.timeline.explanation import explain_merge
 from workbench.views.timeline.logged import logged_lines
 from workbench.views.timeline.model import (
@@ -147,7 +147,7 @@ def timeline_data(
         "lanes": lanes,
         "faults": _select_faults(tables, window),
         "changes": _build_changes(tables),
-        "effects": stored_effects(tape),
+        "effects": read_effect_tracks(tape),
         "thinned": describe_thinning(len(group_starts), len(merge_rows), aggregated_steps),
         "why_unexplained": why_unexplained,
     }
@@ -334,7 +334,9 @@ def _build_faults(tables: Tables) -> list[FaultSpan]:
             event=span.event,
         )
         if span.outage is None:
-            fault["outcome"] = f"{incident_text.injected(span.outcome)}: {incident_text.effect(span.outcome)}"
+            fault["outcome"] = (
+                f"{incident_text.describe_fault(span.outcome)}: {incident_text.describe_fault_outcome(span.outcome)}"
+            )
         else:
             outage = describe_outage(tables, span.outage)
             fault["outcome"] = outage_text.describe(outage | {"line": ""})  # a timeline may be shared
@@ -355,7 +357,7 @@ def _select_faults(tables: Tables, window: Window) -> list[FaultSpan]:
 def _build_changes(tables: Tables) -> list[SettingChange]:
     changes = []
     for row in settings_changed(tables):
-        change = SettingChange(t=float(row["time_s"]), name=tape_text.change(row), incident="")
+        change = SettingChange(t=float(row["time_s"]), name=tape_text.describe_change(row), incident="")
         if row["values"]:
             time_ns = tables.events.began_ns + round(row["time_s"] / NS)
             change["incident"] = identify_change(row["revision"], time_ns)

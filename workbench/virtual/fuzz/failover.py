@@ -26,9 +26,9 @@ from workbench.protocol.syncer import restart, unrecorded_steps
 from workbench.supervisor.lease import CHECKPOINT, SETUP, CreateEntry, Lease, LeaseEntry, MirrorContents, ReadEntry
 from workbench.virtual import lifecycle
 from workbench.virtual.backend import SymbolicBackend
+from workbench.virtual.durations import ConfiguredDurations
 from workbench.virtual.fuzz.invariants import InvariantChecker
 from workbench.virtual.fuzz.journal_checks import raise_broken
-from workbench.virtual.network import ConfiguredDurations
 from workbench.virtual.processes import VirtualLearner
 from workbench.virtual.world import World
 
@@ -138,7 +138,7 @@ class SimulatedHost:
         """Suspend the host's syncer, and return its world; None if it has no run in progress."""
         if self.world is None or self.world.finished:
             return None
-        lifecycle.stop(self.world, self.world.syncer)
+        lifecycle.suspend_process(self.world, self.world.syncer)
         return self.world
 
     def kill(self) -> None:
@@ -285,7 +285,7 @@ class FailoverSimulation:
             holder.suspended_until_s = max(holder.suspended_until_s, until_s)
             world = holder.stop_syncer()
             if world is not None:
-                world.at(int(until_s * SECOND), lifecycle.resume, (world, world.syncer))
+                world.at(int(until_s * SECOND), lifecycle.continue_process, (world, world.syncer))
 
     def _take_turn(self, host: SimulatedHost) -> None:
         """Let a host's lease machine make one request, as the mirror process does."""

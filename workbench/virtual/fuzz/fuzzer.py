@@ -47,7 +47,7 @@ TRACE_TAIL_RECORDS = 60
 # The world of a schedule
 
 
-def build(schedule: Schedule, journal: Journal | None = None) -> tuple[World, InvariantChecker]:
+def build_world(schedule: Schedule, journal: Journal | None = None) -> tuple[World, InvariantChecker]:
     """Return the world of a schedule before its first event, and the observer that checks it.
 
     Parameters
@@ -67,7 +67,7 @@ def build(schedule: Schedule, journal: Journal | None = None) -> tuple[World, In
     for crash in schedule.crashes:
         world.at(crash.at_ns, _crash_learner, (world, crash.learner))
     if schedule.release_every_ns:
-        world.at(schedule.release_every_ns, release_again, (world, schedule.release_every_ns))
+        world.at(schedule.release_every_ns, release_periodically, (world, schedule.release_every_ns))
     for loss in schedule.losses:
         if not loss.ordered:
             world.at(loss.at_ns, lose_everything, (world,))
@@ -76,7 +76,7 @@ def build(schedule: Schedule, journal: Journal | None = None) -> tuple[World, In
         world.at(at_ns, world.ask, (CheckpointRequested("explorer"),))
 
     # The loss of all processes cancels what they have scheduled, but not these events of the schedule.
-    world.outlasting = (lose_everything, _resume_if_lost, release_again, stops.request_stop, _crash_learner)
+    world.outlasting = (lose_everything, _resume_if_lost, release_periodically, stops.request_stop, _crash_learner)
     return world, checker
 
 
@@ -99,9 +99,9 @@ def _resume_if_lost(world: World, to_checkpoint: bool) -> None:
         resume_run(world, None)
 
 
-def release_again(world: World, every_ns: int) -> None:
+def release_periodically(world: World, every_ns: int) -> None:
     """Release the quarantined learners now, and again at an interval."""
-    world.at(world.now + every_ns, release_again, (world, every_ns))
+    world.at(world.now + every_ns, release_periodically, (world, every_ns))
     for member in list(world.syncer.machine.state.members.values()):
         if member.quarantined:
             world.give(world.syncer, QuarantineRequested(member.learner, False, "explorer"))
@@ -146,7 +146,7 @@ class OrderedStops:
         if world.finished != STOPPED:
             return
         stop = self._to_come.pop(0)
-        world.report(world.supervisor_records)
+        world.send_unsent_records(world.supervisor_records)
         world.heap = [
             (time_ns, order, callback, arguments)
             for time_ns, order, callback, arguments in world.heap
@@ -197,10 +197,10 @@ class ScheduleOutcome(msgspec.Struct):
     has_budget: bool = False
 
 
-def run(schedule: Schedule) -> ScheduleOutcome:
+def run_schedule(schedule: Schedule) -> ScheduleOutcome:
     """Run a schedule to its end under all invariants."""
-    world, checker = build(schedule)
-    failure = play(world, schedule)
+    world, checker = build_world(schedule)
+    failure = run_world(world, schedule)
     return ScheduleOutcome(
         seed=schedule.seed,
         failure=failure,
@@ -217,17 +217,17 @@ def run(schedule: Schedule) -> ScheduleOutcome:
 
 def run_seed(seed: int) -> ScheduleOutcome:
     """Run the schedule that the fuzzer draws for a seed."""
-    return run(draw_in_regime(seed))
+    return run_schedule(draw_in_regime(seed))
 
 
-def play(world: World, schedule: Schedule) -> str:
+def run_world(world: World, schedule: Schedule) -> str:
     """Run the world of a schedule until its last process has ended; return the failure, which is empty without one."""
     try:
         _run_to_time_limit(world, schedule)
         if world.failed:
             return f"the syncer stopped: {world.failed}"
         if not world.finished:
-            return stuck(world)
+            return describe_stuck_run(world)
         world.wind_down()
     except Exception as error:  # an exception in a machine is a failure too
         return f"{type(error).__name__}: {error}"
@@ -241,7 +241,7 @@ def play(world: World, schedule: Schedule) -> str:
 
 def _run_to_time_limit(world: World, schedule: Schedule) -> None:
     """Run a world to its end, or until `LIMIT_S` after its last fault, plus the waits that the protocol allows."""
-    last_fault_ns = last_ns(schedule)
+    last_fault_ns = find_last_event_ns(schedule)
     limit_ns = int(LIMIT_S * SECOND)
     world.run(until_ns=last_fault_ns + limit_ns)
 
@@ -283,7 +283,7 @@ def _has_learner_that_never_trained(world: World) -> bool:
     return any(learner.failed_starts and learner.process not in trained for learner in world.supervisor.learners)
 
 
-def last_ns(schedule: Schedule) -> int:
+def find_last_event_ns(schedule: Schedule) -> int:
     """Return the time by which a schedule's faults, crashes and outages are over, by their times and durations."""
     ends_ns = [fault.at_ns + fault.for_ns for fault in schedule.faults]
     ends_ns += [crash.at_ns for crash in schedule.crashes]
@@ -291,7 +291,7 @@ def last_ns(schedule: Schedule) -> int:
     return max(ends_ns, default=0)
 
 
-def stuck(world: World) -> str:
+def describe_stuck_run(world: World) -> str:
     """Return the failure of a run that does not end, with the syncer's rounds in flight and members."""
     state = world.syncer.machine.state
     rounds = [
@@ -329,14 +329,14 @@ def shrink(schedule: Schedule, tries: int = 200) -> Schedule:
 
     The first simplification that keeps the failure is taken, and the search begins again from there.
     """
-    failure_class = _classify_failure(run(schedule).failure)
+    failure_class = _classify_failure(run_schedule(schedule).failure)
     candidates = _propose_simplifications(schedule)
     for _ in range(tries):
         candidate = next(candidates, None)
         if candidate is None:
             break
         try:
-            failure = run(candidate).failure
+            failure = run_schedule(candidate).failure
         except ValueError:  # the simpler settings are not a valid config
             continue
         if failure and _classify_failure(failure) == failure_class:
@@ -500,8 +500,8 @@ class ScheduleTrace(NamedTuple):
 
 def trace_schedule(schedule: Schedule) -> ScheduleTrace:
     """Run one schedule and return its trace: membership, settings and faults, and all the last records."""
-    world, checker = build(schedule)
-    failure = play(world, schedule)
+    world, checker = build_world(schedule)
+    failure = run_world(world, schedule)
 
     lines = [schedule.text(), ""]
     tail_start = len(world.records) - TRACE_TAIL_RECORDS
@@ -515,7 +515,7 @@ def trace_schedule(schedule: Schedule) -> ScheduleTrace:
     return ScheduleTrace(text="\n".join(lines), failure=failure)
 
 
-def run_one(seed: int) -> ScheduleTrace:
+def trace_seed(seed: int) -> ScheduleTrace:
     """Run the schedule that the fuzzer draws for a seed, and return its trace."""
     return trace_schedule(draw_in_regime(seed))
 

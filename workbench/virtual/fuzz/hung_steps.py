@@ -63,9 +63,9 @@ class HangChecker:
     def _follow_hangs(self, world: World) -> None:
         """Check that no hang passes to the next process (21), and note the running processes whose step one blocks."""
         self._blocked = set()
-        faults = world.supervisor.injector.acting
+        faults = world.supervisor.injector.active_faults
         for learner in faults.learners:
-            for active in faults.of(learner):
+            for active in faults.list_faults(learner):
                 if active.fault.kind != HANG:
                     continue
                 process = world.learners[learner]

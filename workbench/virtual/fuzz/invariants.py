@@ -252,7 +252,7 @@ class InvariantChecker:
         if process == SYNCER:
             self._check_syncer_message(action.message)
             return
-        self._learner_sends(world, process, action.message)
+        self._check_learner_message(world, process, action.message)
         if world.syncer.machine.state.flags.waits_while_bytes_flow:
             self._transfers.note_send(world, action)
 
@@ -264,7 +264,7 @@ class InvariantChecker:
         if type(message) is Update and message.version > self.journal.committed_versions[message.fragment]:
             raise_broken("5: UPDATE before its commit", (message.fragment, message.version))
 
-    def _learner_sends(self, world: World, process: int, message: Any) -> None:
+    def _check_learner_message(self, world: World, process: int, message: Any) -> None:
         """Check that what a learner's message says of its work is what its params or the payload really hold."""
         learner = learner_of(process)
         if type(message) is StateCopy:
@@ -304,14 +304,14 @@ class InvariantChecker:
 
         self.journal.merging_rounds.add(merge.round)
         for learner, handle, weight in zip(merge.learners, merge.handles, merge.weights, strict=True):
-            self._contribution(world, merge, learner, handle, weight)
+            self._check_contribution(world, merge, learner, handle, weight)
 
         available = {merge.version - 1, *self._kept_bases.get(merge.fragment, ())}
         if not available.issuperset(merge.kept_bases):
             raise_broken("17: a base is kept that is gone", (merge.kept_bases, available))
         self._kept_bases[merge.fragment] = {*merge.kept_bases, *available.intersection(merge.base_versions)}
 
-    def _contribution(self, world: World, order: act.Merge, learner: int, handle: int, weight: float) -> None:
+    def _check_contribution(self, world: World, order: act.Merge, learner: int, handle: int, weight: float) -> None:
         """Check that a merged contribution is the work that was asked for and counted (3), and is merged once (2).
 
         The journal must have its steps (6), and its weight must be that of the round's rule.
@@ -461,9 +461,9 @@ class InvariantChecker:
 
         flags = world.learners[learner].machine.state.flags
         if self._has_joined_late.get(key) and flags.steps_on_received_weights and world.fixed.recovery != "fresh":
-            self._has_received_weights(world, learner, action)
+            self._check_received_weights(world, learner, action)
 
-    def _has_received_weights(self, world: World, learner: int, order: act.StartStep) -> None:
+    def _check_received_weights(self, world: World, learner: int, order: act.StartStep) -> None:
         """Check that a late joiner trains only on the syncer's fragments, at a step no lower than their rounds (18)."""
         bases = self.backend.base[learner]
         if min(bases) < 0:

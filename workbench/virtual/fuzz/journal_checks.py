@@ -14,7 +14,7 @@ from workbench.protocol.syncer import any_step_pace, loop_end
 from workbench.protocol.syncer.guards import REFUSED
 from workbench.protocol.syncer.state import Member, SyncerState
 from workbench.tape.ledger.incremental import Ledger
-from workbench.virtual.backend import merged_digest
+from workbench.virtual.backend import digest_merge
 
 if TYPE_CHECKING:
     from workbench.virtual.world import World
@@ -48,7 +48,7 @@ class JournalChecks:
         self.epoch = 0
         self.last_seqs: dict[int, int] = {}  # by process
         self.stamps: dict[int, list[int]] = {}  # by request for a state: the least version of each fragment
-        self.injected: set[int] = set()  # processes whose own state a fault may have corrupted
+        self.corrupted_processes: set[int] = set()  # processes whose own state a fault may have corrupted
 
         # By learner
         self.last_steps: dict[int, int] = {}
@@ -149,22 +149,22 @@ class JournalChecks:
         if record.step != last_step + 1:
             raise_broken("8: own steps are not consecutive", (learner, last_step, record.step))
         self.last_steps[learner] = record.step
-        if math.isnan(record.value) and record.process not in self.injected:
+        if math.isnan(record.value) and record.process not in self.corrupted_processes:
             raise_broken("11 (section): a learner trains on another's corrupt numbers", (learner, record.step))
 
     def on_fault_applied(self, world: World, record: Record) -> None:
         is_on_own_state = record.detail["round"] < 0
         if is_on_own_state:
-            self.injected.add(record.process)
+            self.corrupted_processes.add(record.process)
 
     def on_state_adopted(self, world: World, record: Record) -> None:
         """Expect sound numbers of a learner that holds the run's first weights, or the syncer's versions."""
         if record.reason in ("initial", RENEWED):
-            self.injected.discard(record.process)
+            self.corrupted_processes.discard(record.process)
 
     def on_restored(self, world: World, record: Record) -> None:
         """Expect faults in a restored learner: the checkpoint may be from before it noticed them."""
-        self.injected.add(record.process)
+        self.corrupted_processes.add(record.process)
 
     def on_learner_joined(self, world: World, record: Record) -> None:
         """Check that each join raises a learner's incarnation by one."""
@@ -321,7 +321,7 @@ class JournalChecks:
 
         merged = record.detail["learners"]
         accepted = sorted(self.arrived[record.round] - self.refused_after_arrival[record.round])
-        if merged != accepted or record.digest != merged_digest(fragment, record.version, accepted):
+        if merged != accepted or record.digest != digest_merge(fragment, record.version, accepted):
             raise_broken("11: not the merge of what arrived and was not refused", (merged, accepted))
 
         for learner, base in zip(accepted, record.detail["base_versions"], strict=True):

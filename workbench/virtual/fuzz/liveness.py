@@ -121,7 +121,7 @@ def compute_link_delay_ns(world: World) -> int:
 
     The syncer learns of it only from the answer, so B does not have it yet.
     """
-    faults = world.network.acting
+    faults = world.network.active_faults
     delay_max_ns = 0
     for learner in faults.learners:
         round_trip_ns = 2 * sum(fault.delay_ns + fault.jitter_ns for fault in faults.select(learner, DELAY))

@@ -21,7 +21,7 @@ from workbench.config import MachineConfig, RunConfig, UntilConfig, VirtualConfi
 from workbench.config.length.conversions import horizon_of, step_tokens
 from workbench.faults.chaos import CHAOS_KINDS
 from workbench.faults.kinds import HANG, PART_KINDS, PARTS, PREEMPT, ROSTER_KINDS, SYNCER_KINDS, Fault, sort_by_time
-from workbench.faults.tables import fault_of
+from workbench.faults.tables import parse_fault
 from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer.state import RoundState
 from workbench.supervisor.hangs import HANGS_MAX
@@ -117,7 +117,7 @@ class Schedule(msgspec.Struct, frozen=True):
         return msgspec.json.encode(self).decode()
 
 
-def parse(text: str) -> Schedule:
+def parse_schedule(text: str) -> Schedule:
     """Return the schedule of a line of JSON; raise `msgspec.MsgspecError` if it is none."""
     return msgspec.json.decode(text, type=Schedule)
 
@@ -126,13 +126,13 @@ def parse(text: str) -> Schedule:
 
 
 def draw_in_regime(seed: int) -> Schedule:
-    """Return the schedule that the fuzzer runs for a seed: that of `draw`, with additions that depend on the seed.
+    """Return the schedule that the fuzzer runs for a seed: that of `draw_schedule`, with additions that depend on the seed.
 
     Every third one has the timing of `LongRoundRegime`, every seventh one a budget, and every fifth one hangs. Another
     fifth has a preemption. Half of the budgets, and every eleventh schedule, meet a corrupt learner and a robust rule.
     In odd ones, learners fetch states from each other; in a third of those they prefer their own checkpoints.
     """
-    schedule = _add_faults_in_grace(draw(seed))
+    schedule = _add_faults_in_grace(draw_schedule(seed))
     if seed % 2 == 1:
         schedule.config["peer_listen"] = "auto"
     if seed % 6 == 1 and schedule.config["recovery"] == "peer":
@@ -150,7 +150,7 @@ def draw_in_regime(seed: int) -> Schedule:
     return schedule
 
 
-def draw(seed: int, without: Collection[str] = ()) -> Schedule:
+def draw_schedule(seed: int, without: Collection[str] = ()) -> Schedule:
     """Return the basic schedule of a seed: sizes, rules, speeds, and at least three faults.
 
     Parameters
@@ -462,7 +462,7 @@ def draw_unlisted_faults(seed: int, learners: int, horizon_s: float) -> list[Fau
     faults = []
     for kind in rng.sample(kinds, count):
         table = {"kind": kind, "learner": rng.randrange(learners)}
-        fault = fault_of(table, where=kind, learners=learners, now=True)
+        fault = parse_fault(table, where=kind, learners=learners, now=True)
         fault = replace(fault, at_ns=_draw_time_ns(rng, horizon_s), for_ns=min(fault.for_ns, SECOND))
         faults.append(draw_trigger(rng, fault))
     return faults
@@ -573,7 +573,7 @@ def _extend(schedule: Schedule, faults: list[Fault], **fields: Any) -> Schedule:
 def _add_faults_in_grace(schedule: Schedule) -> Schedule:
     """Return a schedule in which two of its faults happen once more, inside a grace window, if it can have one.
 
-    Most schedules have none, so the faults that `draw` ties to a grace window are seldom injected.
+    Most schedules have none, so the faults that `draw_schedule` ties to a grace window are seldom injected.
     """
     config = schedule.config
     if config["grace"] == "none" or config["quorum"] == config["learners"] or config.get("pace") == "arrivals":

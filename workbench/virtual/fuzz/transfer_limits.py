@@ -15,8 +15,9 @@ from workbench.protocol.records import NEVER, SYNCER, Kind, Record, learner_of
 from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer.state import StateTransfer
 from workbench.protocol.syncer.state_transfers import DONOR_STEPS
+from workbench.virtual.durations import sending_ns
 from workbench.virtual.fuzz.journal_checks import raise_broken
-from workbench.virtual.network import VirtualConnection, sending_ns
+from workbench.virtual.network import VirtualConnection
 
 if TYPE_CHECKING:
     from workbench.virtual.world import World
@@ -159,7 +160,7 @@ def _is_disturbed(world: World, learner: int) -> bool:
         return True
     if not process.machine.state.welcomed:  # after a lost WELCOME, this outlasts the fault
         return True
-    return any(active.fault.kind not in HARMLESS_FAULTS for active in world.network.acting.of(learner))
+    return any(active.fault.kind not in HARMLESS_FAULTS for active in world.network.active_faults.list_faults(learner))
 
 
 def _list_open_connections(world: World) -> list[VirtualConnection]:

@@ -11,7 +11,7 @@ from tests.replay.runs import SECOND, SMALL, config_of
 from workbench.config import ConfigError, RunConfig
 from workbench.config.sizes import parameters_of
 from workbench.faults.kinds import FAULTS, Fault
-from workbench.faults.scenario import fault_of
+from workbench.faults.tables import parse_fault
 from workbench.virtual.fuzz.long_rounds import LongRoundRegime
 
 LEARNERS = 3
@@ -209,4 +209,4 @@ def _draw_fault(kind: str, rng: Random) -> Fault:
         table["learner"] = rng.randrange(LEARNERS)
     if kind != "late":
         table["at_s"] = round(rng.uniform(1, 6), 3)
-    return fault_of(table, "the oracle", LEARNERS)
+    return parse_fault(table, "the oracle", LEARNERS)

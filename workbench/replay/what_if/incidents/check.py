@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 
 from workbench.errors import WRONG_INCIDENTS, ConfigError
 from workbench.faults.incident_name import IncidentName
-from workbench.faults.kinds import Fault, target_of
+from workbench.faults.kinds import Fault, get_target_process
 from workbench.protocol.records import FOREVER, SYNCER, Kind, Record
 from workbench.protocol.settings import SECOND
 from workbench.replay.what_if.incidents.faults import RecordedFault
@@ -81,7 +81,7 @@ def _check_faults(plan: WhatIfPlan, records: Sequence[Record], fork_ns: int | No
 
 def _identify_series(fault: Fault) -> tuple[str, int]:
     """Return the kind of a fault and its target process, by which faults are counted."""
-    return fault.kind, target_of(fault)
+    return fault.kind, get_target_process(fault)
 
 
 def _has_missed(recorded: RecordedFault, injections: Sequence[Record]) -> bool:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from workbench.algorithms.rng import sub_seed
 from workbench.errors import ConfigError
-from workbench.faults.active import seeded
+from workbench.faults.active import derive_fault_seed
 from workbench.faults.incident_name import IncidentName
 from workbench.faults.kinds import (
     ENDING_KINDS,
@@ -17,11 +17,11 @@ from workbench.faults.kinds import (
     PROCESS_ENDED,
     Fault,
     FaultPlan,
-    injected_fault,
-    kind_and_target,
+    name_kind_and_target,
+    read_injected_fault,
 )
-from workbench.faults.plan import planned_words
-from workbench.faults.scenario import fault_of
+from workbench.faults.plan import describe_planned_fault
+from workbench.faults.tables import parse_fault
 from workbench.protocol.records import SYNCER, Kind, Record, process_of
 from workbench.protocol.settings import SECOND
 from workbench.replay.what_if.parent import ParentRun
@@ -72,11 +72,11 @@ def read_faults(parent: ParentRun) -> list[RecordedFault]:
         if number in faults:  # a resume of real processes restarts the numbers
             number = max(faults) + 1
 
-        fault = injected_fault(record)
+        fault = read_injected_fault(record)
         fault = replace(
             fault,
             for_ns=_measure_duration_ns(parent, event, recorded_number, planned_ns=fault.for_ns),
-            seed=seeded(fault, number, parent.config.seed),
+            seed=derive_fault_seed(fault, number, parent.config.seed),
         )
         faults[number] = RecordedFault(
             number=number,
@@ -128,7 +128,7 @@ def _read_scenario(parent: ParentRun) -> list[Fault]:
         return []
     try:
         tables = parse_toml(text, "scenario").get("fault", [])
-        return [fault_of(table, "scenario", parent.config.learners) for table in tables]
+        return [parse_fault(table, "scenario", parent.config.learners) for table in tables]
     except ConfigError:
         return []  # it is of another version, so its faults keep their recorded times
 
@@ -190,10 +190,10 @@ def plan_faults_after(
     return FaultPlan(tuple(fault for fault in faults if fault.learner < learners))
 
 
-def describe_fault(fault: Fault, began_ns: int) -> str:
+def describe_added_fault(fault: Fault, began_ns: int) -> str:
     """Return an added fault in words, with its time from the start of training at ``began_ns``."""
     if fault.kind == "late":
-        return f"{kind_and_target(fault)}, started {fault.for_ns / SECOND:.2f} s later"
+        return f"{name_kind_and_target(fault)}, started {fault.for_ns / SECOND:.2f} s later"
     if fault.is_tied:
-        return planned_words(fault)
+        return describe_planned_fault(fault)
     return IncidentName.of_fault(fault, (fault.at_ns - began_ns) / SECOND).stored

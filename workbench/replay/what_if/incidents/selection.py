@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from itertools import islice
 
 from workbench.errors import UNKNOWN_INCIDENT, ConfigError
-from workbench.faults.kinds import NUMBER_KINDS, Fault, target_of
+from workbench.faults.kinds import NUMBER_KINDS, Fault, get_target_process
 from workbench.protocol.records import Kind
 from workbench.protocol.settings import SECOND
 from workbench.replay.what_if.incidents.faults import RecordedFault, read_faults
@@ -207,7 +207,7 @@ class _ParentIncidents:
             recorded
             for recorded in self.faults
             if recorded.fault.kind == outage.cause
-            and target_of(recorded.fault) == outage.process
+            and get_target_process(recorded.fault) == outage.process
             and self._parent.records[recorded.event].detail.get("fault", outage.fault) == outage.fault
         ]
         return min(candidates, key=lambda recorded: abs(recorded.time_ns - outage.start_ns))

@@ -21,7 +21,7 @@ from workbench.protocol.actions import Adopt, Merge, WriteCheckpoint
 from workbench.protocol.messages import Fragment, StateCopy
 from workbench.protocol.records import SYNCER, Kind, label_of, learner_of, process_of
 from workbench.protocol.syncer.late_contributions import payload_handles
-from workbench.replay.checkpoint_start import CheckpointStart, encode_again, lacks, programs_from
+from workbench.replay.checkpoint_start import CheckpointStart, encode_again, lacks, read_programs_from_checkpoint
 from workbench.replay.stored_checkpoints import MISMATCH, UnusableCheckpoint
 from workbench.replay.what_if.change_point import ChangePoint
 from workbench.replay.what_if.parent import ParentRun
@@ -175,23 +175,23 @@ class CheckpointBackend(JaxBackend):
             super().go_back(checkpoint)
         else:
             stored = self._parent_checkpoints
-            self._install(stored.syncer(checkpoint), stored.recorded[checkpoint].parts[SYNCER].versions)
+            self._install(stored.read_syncer(checkpoint), stored.recorded[checkpoint].parts[SYNCER].versions)
 
     def facts(self, checkpoint: int, learner: int) -> dict[str, Any]:
         if checkpoint > self._start_number:
             return super().facts(checkpoint, learner)
-        return self._parent_checkpoints.facts(checkpoint, process_of(learner))
+        return self._parent_checkpoints.read_facts(checkpoint, process_of(learner))
 
-    def _stored(self, checkpoint: int, learner: int) -> StateArrays | None:
+    def _read_learner_state(self, checkpoint: int, learner: int) -> StateArrays | None:
         if checkpoint > self._start_number:
-            return super()._stored(checkpoint, learner)
+            return super()._read_learner_state(checkpoint, learner)
         is_being_written = checkpoint == self._start_number and not self._is_start_written
         if not self.checkpoints.has(checkpoint) and not is_being_written:
             return None
         process = process_of(learner)
         if process not in self._parent_checkpoints.recorded[checkpoint].parts:
             return None
-        arrays, *_ = self._parent_checkpoints.learner(checkpoint, process)
+        arrays, *_ = self._parent_checkpoints.read_learner(checkpoint, process)
         return arrays
 
     def _install(self, arrays: SyncerArrays, versions: Sequence[int]) -> None:
@@ -217,7 +217,9 @@ class CheckpointReplay(ScheduleReplay):
         omitted = parent.omitted_events  # checkpoints and their programs have the tape's own numbers for events
 
         later_records = parent.records[checkpoint.event - omitted :]
-        programs = programs_from(parent.tape, plan.config, parent.checkpoints, checkpoint, records=later_records)
+        programs = read_programs_from_checkpoint(
+            parent.tape, plan.config, parent.checkpoints, checkpoint, records=later_records
+        )
         programs = programs._replace(
             steps={
                 process: [step._replace(event=step.event - omitted) for step in steps]

@@ -30,8 +30,14 @@ from workbench.protocol.records import (
 )
 from workbench.protocol.rules import flags_of
 from workbench.protocol.settings import LearnerSettings, seconds_since
-from workbench.replay.learners import ReplayedCapture, ReplayedCaptures, adopt_copied, recorded_order, state_bytes
-from workbench.replay.program import METHODS, ProgramStep
+from workbench.replay.learners import (
+    ReplayedCapture,
+    ReplayedCaptures,
+    adopt_copied_state,
+    build_start_step,
+    serialize_state,
+)
+from workbench.replay.program import METHOD_BY_KIND, ProgramStep
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.plan import NeedsSimulation
 from workbench.replay.what_if.recompute.past import PastCheck
@@ -158,7 +164,7 @@ class RecomputedLearner:
             assert inserted is not None and inserted.accepted is not None
             self._settings = inserted.accepted.settings
         else:
-            execute = getattr(self, METHODS[step.record.kind])
+            execute = getattr(self, METHOD_BY_KIND[step.record.kind])
             self._new_columns[step.event] = execute(step, step.record) or RecordColumns()
 
     def list_constants(self) -> list[object]:
@@ -201,7 +207,7 @@ class RecomputedLearner:
             return {"digest": self._backend.adopt(self._learner, record.reason)}
 
         if adopts_autosave(record):
-            saved = self._transfers.states.autosaves.taken(record)
+            saved = self._transfers.states.autosaves.find_adopted(record)
             assert saved is not None, "the step stands before the record that takes its opt_state"
             self._arithmetic.state.load_opt_state(saved.leaves)
             self._note_counters(record)
@@ -211,10 +217,10 @@ class RecomputedLearner:
             digest, _is_complete = self._backend.adopt_state(self._learner, Adopt(RENEWED))
             overwritten = list(range(fragments))
         else:
-            copied = self._transfers.states.taken(record)
+            copied = self._transfers.states.find_adopted(record)
             assert copied is not None, "the record of a copy stands before that of whoever takes it"
             digest = copied.digest
-            overwritten = adopt_copied(self._arithmetic, record, copied)
+            overwritten = adopt_copied_state(self._arithmetic, record, copied)
 
         lost_tokens = 0
         for p in overwritten:
@@ -257,7 +263,7 @@ class RecomputedLearner:
 
     def on_state_copied(self, step: ProgramStep, record: Record) -> None:
         """Copy the learner's state for a peer or a checkpoint."""
-        data = state_bytes(self._arithmetic, step, self.captures)
+        data = serialize_state(self._arithmetic, step, self.captures)
         counters = {"c_steps": self._c_steps.copy(), "c_tokens": self._c_tokens.copy()}
         self._transfers.put(record, data, self._local_step, counters)
 
@@ -267,9 +273,9 @@ class RecomputedLearner:
 
     def on_step_ended(self, step: ProgramStep, record: Record) -> RecordColumns:
         """Make an inner step. `NeedsSimulation` if a script now ends its loop at another step than on the tape."""
-        output = self._backend.step(self._learner, recorded_order(record, self._settings.rate_scale))
+        output = self._backend.step(self._learner, build_start_step(record, self._settings.rate_scale))
         self._past.compare_step(step, output)
-        self._transfers.states.autosaves.after_step(record, self._arithmetic)
+        self._transfers.states.autosaves.keep_if_wanted(record, self._arithmetic)
 
         recorded_metrics = record.detail.get("measures", {})
         has_loop_end = LOOP_END in output.measures or LOOP_END in recorded_metrics
@@ -332,7 +338,7 @@ class RecomputedLearner:
         }
 
     def on_contribution_acknowledged(self, step: ProgramStep, record: Record) -> None:
-        self.captures.decide(record)
+        self.captures.acknowledge(record)
 
     # Folds
 

@@ -21,13 +21,13 @@ from workbench.errors import ReplayDiffers
 from workbench.protocol.events import MergeDone
 from workbench.protocol.records import Kind, Record
 from workbench.replay.approximation import ApproximationCheck
-from workbench.replay.checkpoint_start import programs_from
+from workbench.replay.checkpoint_start import read_programs_from_checkpoint
+from workbench.replay.differences import DifferenceLog
 from workbench.replay.environment import may_round_coarsely
 from workbench.replay.execution import Replay
-from workbench.replay.extent import restricted
+from workbench.replay.extent import restrict_to_cut
 from workbench.replay.learners import compare_step
 from workbench.replay.program import Programs, ProgramStep, read_programs
-from workbench.replay.report import DifferenceLog
 from workbench.replay.stored_checkpoints import RecordedCheckpoint
 from workbench.replay.syncer import compare_merge
 from workbench.replay.what_if.parent import ParentRun
@@ -68,7 +68,7 @@ class PastCheck:
     @property
     def approximation(self) -> str:
         """A clause that says how far another environment has moved the past from the tape's; empty if they agree."""
-        return self._environment.mark(self._differences)
+        return self._environment.describe(self._differences)
 
     @property
     def largest_gap(self) -> float:
@@ -128,9 +128,11 @@ class PastCheck:
             return read_programs(parent.records[:stop], parent.meshes)
         omitted = parent.omitted_events
         later_records = parent.records[checkpoint.event - omitted :]
-        programs = programs_from(parent.tape, parent.config, parent.checkpoints, checkpoint, records=later_records)
+        programs = read_programs_from_checkpoint(
+            parent.tape, parent.config, parent.checkpoints, checkpoint, records=later_records
+        )
         is_wanted = np.arange(omitted + len(parent.records)) < omitted + stop  # (event,)
-        return restricted(programs, is_wanted)
+        return restrict_to_cut(programs, is_wanted)
 
     def _locate_on_tape(self, event: int) -> ProgramStep:
         """Return a record with the tape's own number for its event, which an error message names."""

@@ -238,16 +238,18 @@ class ScheduleReplay(SyncerRerun):
 
     # The syncer's machine
 
-    def started(self, now: int, actions: list[Any]) -> None:
+    def on_started(self, now: int, actions: list[Any]) -> None:
         self._append_frame([], self._collect_records(now, actions))
         self._carry_out_checkpoints(now, actions)
 
-    def restored(self, event: int, cut: CheckpointCut | None) -> tuple[CheckpointCut | None, restart.RecoveredSyncer]:
+    def recover_syncer(
+        self, event: int, cut: CheckpointCut | None
+    ) -> tuple[CheckpointCut | None, restart.RecoveredSyncer]:
         """Restart the syncer from the new journal. Its arrays are the last committed ones, or those of the ``cut``."""
         self._drop_work_in_progress()
         if cut:
             cut = restart.cut_of(self.records, cut["snapshot"])  # with the digests of the new journal
-        recovered = restart.finish(self.recovery_after(self.records), cut)
+        recovered = restart.finish(self.build_recovery(self.records), cut)
         state = recovered.state
         if cut is None:
             self.backend.recover(state.versions)
@@ -358,7 +360,7 @@ class ScheduleReplay(SyncerRerun):
             if isinstance(action, act.Append):
                 records += map(_pass_through_journal, action.records)
             elif isinstance(action, act.Send):
-                self.count(action.message)
+                self.number_message(action.message)
                 if self._keeps_sent:
                     self.sent.append(SentMessage.from_action(now_ns, action))
             elif isinstance(action, act.Merge):
@@ -491,7 +493,7 @@ class ScheduleReplay(SyncerRerun):
     @cached_property
     def recovery(self) -> restart.RecoveryState:
         """The state of a syncer that restarts at the branch. Read it only after `run`."""
-        return self.recovery_after(self.records)
+        return self.build_recovery(self.records)
 
     def advance_learner(self, process: int, records: Sequence[Record]) -> None:
         """Bring a learner's arrays up to the ``records`` that it has made by a branch, journalled or not.
@@ -502,7 +504,7 @@ class ScheduleReplay(SyncerRerun):
             if self._find_event(record) is not None:
                 self._recompute_learner_record(record)
             elif record.kind == Kind.CONTRIBUTION_ACKNOWLEDGED and process in self._learners:
-                self._learners[process].captures.decide(record)
+                self._learners[process].captures.acknowledge(record)
             elif record.kind == Kind.UPDATE_FOLDED and learner_of(process) in self.backend.learners:
                 self._learners[process].fold(record, self.get_version(record.fragment, record.version))
 

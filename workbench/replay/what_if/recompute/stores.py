@@ -13,7 +13,7 @@ import numpy as np
 from workbench.protocol.messages import StateCopy
 from workbench.protocol.records import Kind, Record, process_of
 from workbench.replay.program import Programs
-from workbench.replay.syncer import CopiedState, StateStore
+from workbench.replay.state_store import CopiedState, StateStore
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.records import RecordId, get_record_id, select_records
 from workbench.training.checkpoints.disk_arrays import move_to_disk

@@ -49,11 +49,11 @@ class BranchContext:
         branch: BranchPoint,
         learners: dict[int, LearnerAtBranch],
     ) -> None:
-        assert isinstance(world.arithmetic, JaxBackend) and isinstance(world.times, RecordedDurations)
+        assert isinstance(world.arithmetic, JaxBackend) and isinstance(world.durations, RecordedDurations)
         self.world = world
         self.backend = world.arithmetic
-        self.durations = world.times
-        self.measured = world.times.measured
+        self.durations = world.durations
+        self.measured = world.durations.measured
         self.syncer_state = world.syncer.machine.state
         self.plan = plan
         self.parent = plan.parent

@@ -101,11 +101,11 @@ def _restore_history(context: BranchContext) -> None:
     for record in context.replay.records:
         if record.kind == Kind.SYNCER_STARTED and record.detail.get("cut"):  # a new epoch
             sendings.clear()
-            evaluations.evaluated_at = -1
+            evaluations.evaluated_merges = -1
         elif record.kind == Kind.UPDATE_SENT:
             sendings[learner_of(record.peer), record.fragment, record.version] += 1
         elif record.kind == Kind.EVALUATED:
-            evaluations.evaluated_at = record.steps
+            evaluations.evaluated_merges = record.steps
             evaluations.last_loss = record.value
 
 
@@ -113,7 +113,7 @@ def _restore_connections(context: BranchContext) -> None:
     """Add every connection that the present syncer ever has on the tape. It is open if one of its ends uses it."""
     parent = context.parent
     network = context.world.network
-    network.count = parent.origin_place.syncer_inputs + context.branch.input_number - parent.first_input
+    network.message_count = parent.origin_place.syncer_inputs + context.branch.input_number - parent.first_input
     in_use = {(learner, member.connection) for learner, member in context.syncer_state.members.items()}
     in_use |= {(learner, at_branch.machine.state.connection) for learner, at_branch in context.learners.items()}
 
@@ -158,4 +158,4 @@ def _restore_supervisor_and_evaluator(context: BranchContext) -> None:
                 detail=record.detail,
             )
     if supervisor.unsent:
-        context.schedule(context.now_ns, world.report, supervisor)
+        context.schedule(context.now_ns, world.send_unsent_records, supervisor)

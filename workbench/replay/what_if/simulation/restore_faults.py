@@ -14,7 +14,7 @@ from workbench.replay.what_if.simulation.outages import plan_outages
 from workbench.replay.what_if.timing.fault_spans import STOPPING
 from workbench.supervisor.events import NEVER, FaultRestored, FaultsPlanned
 from workbench.virtual import lifecycle
-from workbench.virtual.actions import step_ended
+from workbench.virtual.actions import finish_step
 from workbench.virtual.processes import VirtualLearner
 
 STALLS = ("stall",)
@@ -104,22 +104,22 @@ def _continue_step(context: BranchContext, process: VirtualLearner) -> None:
     """Lengthen a step in progress by the slow-downs, stalls and hangs so far, and schedule its end unless it stands."""
     learner = process.learner
     now_ns = context.now_ns
-    start_ns = process.step_start
-    process.compute_ns = process.step_end - start_ns
+    start_ns = process.step_start_ns
+    process.compute_ns = process.step_end_ns - start_ns
     factor = math.prod(slow.fault.factor for slow in context.earlier_faults if _slows_step(slow, process))
     process.injected_ns = max(0, int(process.compute_ns * (factor - 1.0)))
     stopped_ns = context.spans.measure_acting_ns(STOPPING, learner, start_ns, now_ns)
-    process.step_end = max(process.step_end + process.injected_ns + stopped_ns, now_ns)
+    process.step_end_ns = max(process.step_end_ns + process.injected_ns + stopped_ns, now_ns)
 
-    process.token += 1  # cancels any end that was scheduled before
+    process.step_token += 1  # cancels any end that was scheduled before
     if process.stops or process.is_hung:
-        process.step_left = process.step_end - now_ns
+        process.step_left_ns = process.step_end_ns - now_ns
     else:
-        context.schedule(process.step_end, step_ended, context.world, process, process.token)
+        context.schedule(process.step_end_ns, finish_step, context.world, process, process.step_token)
 
     process.blocked_ns = stopped_ns - context.spans.measure_acting_ns(STALLS, learner, start_ns, now_ns)
     process.blocked_since_ns = None
-    context.world.hangs.follow(process)
+    context.world.hangs.update_clock(process)
 
 
 def _slows_step(recorded: RecordedFault, process: VirtualLearner) -> bool:
@@ -127,4 +127,4 @@ def _slows_step(recorded: RecordedFault, process: VirtualLearner) -> bool:
     fault = recorded.fault
     if fault.kind != "slow" or fault.learner != process.learner or not recorded.had_effect:
         return False
-    return 0 <= process.step_start - recorded.time_ns < (fault.for_ns or FOREVER)
+    return 0 <= process.step_start_ns - recorded.time_ns < (fault.for_ns or FOREVER)

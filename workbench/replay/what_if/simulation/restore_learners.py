@@ -23,9 +23,10 @@ from workbench.training.checkpoints.states import state_digest
 from workbench.virtual import actions as virtual
 from workbench.virtual import lifecycle
 from workbench.virtual.backend import CaptureOutput
-from workbench.virtual.background import report_until
+from workbench.virtual.background import schedule_flow_reports
 from workbench.virtual.direct_states import DirectFetch
 from workbench.virtual.exchanges import count_hops, time_all_reduce
+from workbench.virtual.messaging import deliver_to_learner
 from workbench.virtual.processes import VirtualLearner
 from workbench.virtual.world import World
 
@@ -88,7 +89,7 @@ def _restore_ended(context: BranchContext, process: VirtualLearner, incarnation:
     if noticed_ns is None or noticed_ns <= context.past_ns:
         managed.alive = False
     else:
-        context.schedule(noticed_ns, lifecycle.note_end, world, process.learner, process.number, how)
+        context.schedule(noticed_ns, lifecycle.report_learner_end, world, process.learner, process.number, how)
 
 
 def _restore_starting(context: BranchContext, process: VirtualLearner, incarnation: RecordedIncarnation) -> None:
@@ -97,7 +98,7 @@ def _restore_starting(context: BranchContext, process: VirtualLearner, incarnati
         facts = context.backend.facts(incarnation.checkpoint, process.learner)
         state_copy.restore(process.machine.state, facts, incarnation.checkpoint)
     awake_ns = incarnation.started_ns + context.durations.start_ns(process.learner, process.number)
-    context.schedule(awake_ns, lifecycle.wake_up_learner, context.world, process)
+    context.schedule(awake_ns, lifecycle.start_learner_machine, context.world, process)
 
 
 def _restore_running(context: BranchContext, process: VirtualLearner, at_branch: LearnerAtBranch) -> None:
@@ -125,7 +126,9 @@ def _restore_running(context: BranchContext, process: VirtualLearner, at_branch:
         if state.adopting.handle >= 0:
             state.adopting.handle = backend.share(state.adopting.handle)
         adopting_ns = context.durations.adopt_ns(learner, process.number, state.adopting.source)
-        context.schedule(ordered_ns + offset_ns + adopting_ns, virtual.adopted, context.world, process, state.adopting)
+        context.schedule(
+            ordered_ns + offset_ns + adopting_ns, virtual.finish_adoption, context.world, process, state.adopting
+        )
     _restore_state_copies(context, process, at_branch, offset_ns)
     _restore_mail(context, process, offset_ns)
     _restore_connection_change(context, process, offset_ns)
@@ -158,8 +161,8 @@ def _restore_step(context: BranchContext, process: VirtualLearner, order: act.St
     process.step = msgspec.structs.replace(order, batch=batch)
 
     begin_ns = ordered_ns + time_all_reduce(context.world)
-    process.step_start = begin_ns + context.durations.pause_ns(process.learner, order.step)
-    process.step_end = begin_ns + virtual.whole_step_ns(context.world, process.learner, order)
+    process.step_start_ns = begin_ns + context.durations.pause_ns(process.learner, order.step)
+    process.step_end_ns = begin_ns + virtual.time_whole_step(context.world, process.learner, order)
 
 
 def _restore_state_copies(
@@ -177,7 +180,9 @@ def _restore_state_copies(
         ordered_ns, order = at_branch.orders[act.CopyState, number]
         copying_ns = context.durations.copy_ns(process.learner, abs(number), is_checkpoint=number < 0)
         output = CaptureOutput(state_digest(data), data.nbytes, handle)
-        context.schedule(ordered_ns + offset_ns + copying_ns, virtual.copied, context.world, process, order, output)
+        context.schedule(
+            ordered_ns + offset_ns + copying_ns, virtual.finish_state_copy, context.world, process, order, output
+        )
 
 
 def _restore_mail(context: BranchContext, process: VirtualLearner, offset_ns: int) -> None:
@@ -223,13 +228,13 @@ def _restore_mail(context: BranchContext, process: VirtualLearner, offset_ns: in
             continue
 
         message = _attach_payload(context, message)
-        latest_ns = link.last_at[TO_LEARNER]  # by channel, each of which keeps its messages in order
+        latest_ns = link.last_arrival_ns[TO_LEARNER]  # by channel, each of which keeps its messages in order
         arrival_ns = max(arrival_ns, context.now_ns, latest_ns[sent.channel])
         if is_state and context.syncer_state.flags.states_in_background:
-            report_until(world, connection, TO_LEARNER, arrival_ns, is_state=True)
+            schedule_flow_reports(world, connection, TO_LEARNER, arrival_ns, is_state=True)
         else:
             latest_ns[sent.channel] = arrival_ns
-        context.schedule(arrival_ns, virtual.arrive_down, world, connection, message)
+        context.schedule(arrival_ns, deliver_to_learner, world, connection, message)
 
 
 def _was_cut(context: BranchContext, learner: int, time_ns: int) -> bool:
@@ -247,7 +252,7 @@ def _restore_fetch(context: BranchContext, joiner: int, sent: SentMessage, arriv
         adoption.reason == "peer" and adoption.peer == message.donor and adoption.version == message.copied
         for adoption in context.parent.select(Kind.STATE_ADOPTED)
     )
-    fetch = DirectFetch(context.world, sent.connection, _attach_payload(context, message), virtual.arrive_down)
+    fetch = DirectFetch(context.world, sent.connection, _attach_payload(context, message), deliver_to_learner)
     if was_adopted:
         fetch.resume(sent.time_ns, arrival_ns)
     else:

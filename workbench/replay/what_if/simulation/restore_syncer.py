@@ -20,7 +20,8 @@ from workbench.replay.what_if.simulation.branch_context import BranchContext
 from workbench.replay.what_if.simulation.restore_learners import CUTS
 from workbench.virtual import actions as virtual
 from workbench.virtual import lifecycle
-from workbench.virtual.background import goes_in_background, report_until
+from workbench.virtual.background import goes_in_background, schedule_flow_reports
+from workbench.virtual.messaging import deliver_to_syncer
 from workbench.virtual.world import World
 
 LOSING = (*CUTS, "loss", "lose_up")
@@ -51,8 +52,8 @@ def _take_over(world: World, actions: Sequence[Any]) -> None:
     for action in actions:
         if not isinstance(action, act.Append):  # the records are in the journal already
             virtual.do_for_syncer(world, world.syncer, action)
-    lifecycle.resume(world, world.syncer)
-    world.evaluations.when_due()
+    lifecycle.continue_process(world, world.syncer)
+    world.evaluations.evaluate_if_due()
     world.schedule_wake(world.syncer)
 
 
@@ -70,13 +71,13 @@ def _restore_merges(context: BranchContext) -> None:
             continue
         if round_.state == RoundState.MERGING and number in replay.merge_orders:
             merged_ns = round_.merge_at + context.durations.merge_ns(p, number)
-            context.schedule(merged_ns, virtual.merged, world, world.syncer, replay.merge_orders[number])
+            context.schedule(merged_ns, virtual.finish_merge, world, world.syncer, replay.merge_orders[number])
         elif round_.state == RoundState.COMMITTING:
             merges = select_records(reversed(replay.records), Kind.MERGED)
             merged_ns = next(merge.time_ns for merge in merges if merge.round == number)
             order = act.Commit(number, p, context.syncer_state.versions[p] + 1)
             committed_ns = merged_ns + context.durations.commit_ns(p, number)
-            context.schedule(committed_ns, virtual.committed, world, world.syncer, order)
+            context.schedule(committed_ns, virtual.finish_commit, world, world.syncer, order)
 
 
 def _restore_checkpoint_writes(context: BranchContext) -> None:
@@ -85,7 +86,7 @@ def _restore_checkpoint_writes(context: BranchContext) -> None:
     for number, (ordered_ns, order) in context.replay.write_orders.items():
         if number not in starting:
             written_ns = ordered_ns + context.durations.write_ns(number)
-            context.schedule(written_ns, virtual.written, context.world, context.world.syncer, order)
+            context.schedule(written_ns, virtual.finish_checkpoint_write, context.world, context.world.syncer, order)
 
 
 def _restore_hand_offs(context: BranchContext) -> None:
@@ -163,9 +164,9 @@ def _restore_arrival(context: BranchContext, send: act.Send, recorded_ns: int) -
     if is_state_copy and not _has_process_ended(world, send.connection):
         _schedule_state(context, send.connection, message, arrival_ns)
     else:
-        context.schedule(arrival_ns, virtual.arrive_up, world, send.connection, message)
+        context.schedule(arrival_ns, deliver_to_syncer, world, send.connection, message)
     if is_state_copy or isinstance(message, Fragment):
-        report_until(
+        schedule_flow_reports(
             world, send.connection, TO_SYNCER, arrival_ns, is_state=is_state_copy and not message.is_checkpoint
         )
 
@@ -197,7 +198,7 @@ def _restore_interrupted_state(context: BranchContext, send: act.Send) -> None:
 
     arrival_ns = sent_ns + _estimate_transfer_ns(context, message)
     _schedule_state(context, send.connection, message, arrival_ns)
-    report_until(context.world, send.connection, TO_SYNCER, arrival_ns, is_state=not message.is_checkpoint)
+    schedule_flow_reports(context.world, send.connection, TO_SYNCER, arrival_ns, is_state=not message.is_checkpoint)
 
 
 def _is_awaited(state: SyncerState, message: StateCopy) -> bool:
@@ -229,12 +230,12 @@ def _schedule_state(context: BranchContext, connection: int, message: StateCopy,
     left_ns = arrival_ns - link.latency_ns
     is_still_leaving = link.bytes_per_s and left_ns > context.now_ns and goes_in_background(world, message)
     if not is_still_leaving:
-        context.schedule(arrival_ns, virtual.arrive_up, world, connection, message)
+        context.schedule(arrival_ns, deliver_to_syncer, world, connection, message)
         return
 
     def leave_unless_lost() -> None:
         if world.network.connections[connection].open:
-            world.at(arrival_ns, virtual.arrive_up, (world, connection, message))
+            world.at(arrival_ns, deliver_to_syncer, (world, connection, message))
         else:
             backend.release(message.handle)
 

@@ -176,7 +176,7 @@ def _repeat_resume(world: World, resume: RecordedResume, durations: RecordedDura
     """Resume as the parent did: from the last merge, or from its checkpoint. Without that one, take the newest."""
     cut = None
     if resume.cut is not None:
-        cuts = world.recovery().cuts
+        cuts = world.read_recovery_state().cuts
         cut = restart.chosen_cut(cuts, resume.cut["snapshot"]) or restart.chosen_cut(cuts)
     if cut is None:
         lifecycle.resume_run(world, None)
@@ -203,7 +203,7 @@ def repeat_autosaves(world: World, parent: ParentRun, recomputed: ReplayedAutosa
         learner = learner_of(step.process)
         if step.time_ns > world.now:
             world.at(step.time_ns - 1, world.opt_states.request, (learner,))
-        elif recomputed is not None and (saved := recomputed.taken(adoption)) is not None:
+        elif recomputed is not None and (saved := recomputed.find_adopted(adoption)) is not None:
             world.opt_states.saved[learner] = saved
         else:
             world.opt_states.request(learner)
@@ -253,7 +253,7 @@ def run_to_end(
 
     if world.failed:
         raise Stopped(f"the counterfactual's syncer stopped: {world.failed}")
-    world.evaluations.when_due(last=True)
+    world.evaluations.evaluate_if_due(last=True)
 
 
 def _has_pending_resume(world: World) -> bool:

@@ -20,7 +20,14 @@ from workbench.protocol import messages as msg
 from workbench.replay.what_if.timing.fault_spans import AT_SYNCER
 from workbench.replay.what_if.timing.links import LinkEstimate
 from workbench.replay.what_if.timing.measured import MeasuredDurations, MeasuredRun
-from workbench.virtual.network import COMMIT_NS, COPY_NS, WRITE_NS, ConfiguredDurations, Durations, modelled_times
+from workbench.virtual.durations import (
+    COMMIT_NS,
+    COPY_NS,
+    WRITE_NS,
+    ConfiguredDurations,
+    Durations,
+    build_configured_durations,
+)
 
 _DRAWN_KINDS = (
     "step",
@@ -93,7 +100,7 @@ class RecordedDurations(Durations):
         if run.is_real:  # a real merge takes longer for a larger fragment, but a virtual one does not
             self._merge_ratio = parent_config.fragments / config.fragments
         elif count_ring_learners(flatten(config)) != count_ring_learners(flatten(parent_config)):
-            self._ring_model = modelled_times(config)
+            self._ring_model = build_configured_durations(config)
 
         self._step_model: ConfiguredDurations | None = None  # see `reseed`
         self._delay_model: ConfiguredDurations | None = None

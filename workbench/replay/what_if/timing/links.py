@@ -15,8 +15,8 @@ from typing import NamedTuple
 from workbench.protocol.messages import BULK, CONTROL
 from workbench.protocol.settings import SECOND
 from workbench.replay.what_if.timing.fault_spans import BLOCKING, DISTURBING, FaultSpans
-from workbench.virtual.actions import CONTROL_BYTES
-from workbench.virtual.network import sending_ns
+from workbench.virtual.durations import sending_ns
+from workbench.virtual.messaging import CONTROL_BYTES
 
 UNHINDERED = 0.25
 """Quantile of durations that stands for a message that met no queue and no busy process."""

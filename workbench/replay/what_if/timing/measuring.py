@@ -14,7 +14,7 @@ from workbench.config import flatten
 from workbench.config.combinations import STAR
 from workbench.config.exchanges import count_ring_learners
 from workbench.errors import ConfigError
-from workbench.faults.plan import plan_of
+from workbench.faults.plan import decode_plan
 from workbench.protocol.records import Kind
 from workbench.protocol.rules import flags_of
 from workbench.protocol.settings import SECOND
@@ -106,7 +106,7 @@ def _shares_cores(parent: ParentRun, by_epoch: list[MeasuredDurations]) -> bool:
 def _has_pending_faults(parent: ParentRun) -> bool:
     """Return whether the parent's plan would have injected more faults if the run had gone on."""
     try:
-        plan = plan_of(parent.header.get("faults") or {}, parent.config, str(parent.header.get("clock")))
+        plan = decode_plan(parent.header.get("faults") or {}, parent.config, str(parent.header.get("clock")))
     except ConfigError:
         return True  # a plan of another version, which may have some
     if plan.chaos or any(fault.every_ns and not fault.times for fault in plan.faults):  # it has no end

@@ -23,7 +23,7 @@ from workbench.protocol.settings import SECOND
 from workbench.replay.machines import SyncerRerun
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.timing.links import TimedMessage
-from workbench.virtual.actions import CONTROL_BYTES, control_bytes
+from workbench.virtual.messaging import CONTROL_BYTES, count_control_bytes
 
 ANSWER_KINDS = (Kind.FRAGMENT_ARRIVED, Kind.FRAGMENT_BUFFERED, Kind.FRAGMENT_DROPPED, Kind.REFUSAL_ARRIVED)
 """Records of the arrival of an answer to a PULL."""
@@ -50,13 +50,13 @@ class _MailRerun(SyncerRerun):
         for action in actions:
             if not isinstance(action, Send):
                 continue
-            self.count(action.message)
+            self.number_message(action.message)
             for member in state.members.values():
                 if member.connection == action.connection:
                     self.mail.append(PostedMessage(now, state.epoch, member.learner, action.message))
                     break
 
-    started = collect
+    on_started = collect
 
 
 def collect_mail(parent: ParentRun) -> list[PostedMessage]:
@@ -128,7 +128,7 @@ def time_recorded_messages(parent: ParentRun, times: MessageTimes) -> Iterator[T
                 arrived_ns=times.metadata_ns.get((learner, record.step)),
                 kind="meta",
                 key=record.step,
-                nbytes=control_bytes([record]),
+                nbytes=count_control_bytes([record]),
             )
         if record.kind not in ANSWER_KINDS or "buffered_ns" in record.detail:  # a buffered one had arrived earlier
             continue

@@ -24,8 +24,8 @@ from workbench.replay.what_if.timing.messages import (
     time_recorded_messages,
 )
 from workbench.virtual.direct_states import time_setup
+from workbench.virtual.durations import ConfiguredDurations
 from workbench.virtual.exchanges import count_control_hops
-from workbench.virtual.network import ConfiguredDurations
 
 
 class TransferMeter:
