@@ -1,4 +1,4 @@
-"""Keys of the heads of messages; `wire` says which kinds have which."""
+"""The keys in the JSON head of a message. `workbench_loop.wire` says which kinds of message have which."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class OrderKeys(TypedDict, total=False):
     global_step: int
     seed: int  # of this step or evaluation
     run_seed: int
-    order_seed: int  # of the order of dealt batches; another run_seed asks for fresh data
+    order_seed: int  # of the order of the batches; another run_seed asks for fresh data
     fresh_step: int  # first local step with fresh data
     began_s: float  # start of the run [Unix time]
     rate_scale: float  # factor on the script's learning rate
@@ -47,7 +47,7 @@ class JoinedKeys(TypedDict, total=False):
     """Keys with which a script introduces itself."""
 
     wire: int  # `wire.VERSION`
-    revision: int  # `plan.REVISION`; the first revision lacks it, and the next two
+    revision: int  # `plan.REVISION`; the first revision lacks this key and the next two
     dtypes: dict[str, str]  # of merged tensors that are not float32
     start: dict[str, Any]  # fields of `plan.StartState`, from the third revision on
     carries: bool  # whether join got carry=

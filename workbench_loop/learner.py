@@ -1,34 +1,38 @@
-"""The calls of a script: `join`, and the `Learner` that it returns."""
+"""The calls of a script: `join`, and the `Learner` that it returns.
+
+Each call has two cases. Without a session the script runs alone, and the call only counts. In a run, it passes the work
+on to `workbench_loop.session.RunSession`.
+"""
 
 from __future__ import annotations
 
-import dis
 import math
 import operator
 import os
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
-from functools import lru_cache
-from itertools import takewhile
 from pathlib import Path
-from types import CodeType
 from typing import Any
 
 import numpy as np
 
 from workbench_loop import wire
 from workbench_loop.batches import EPOCHS, STEPS, ScriptBatches
-from workbench_loop.breaks import noticing_break
+from workbench_loop.bytecode import is_result_ignored, watch_for_break
 from workbench_loop.numpy_state import NumpyState, is_numpy_state
 from workbench_loop.plan import CopyPlan, LoopStart
 from workbench_loop.sampling import batch_indices
-from workbench_loop.session import RunSession, as_number, learner_index, rank_and_ranks
-from workbench_loop.start_check import nothing_left
-from workbench_loop.state import LoopRefusal, ScriptState, is_train_state
-
-_sessions: list[RunSession] = []
-"""The session of this process, once it has joined."""
+from workbench_loop.session import (
+    RunSession,
+    get_learner_index,
+    get_rank_and_world_size,
+    get_session,
+    is_in_run,
+    require_number,
+)
+from workbench_loop.start_check import empty_loop_refusal
+from workbench_loop.state import LoopRefusal, ScriptState, as_list
 
 
 class Learner:
@@ -53,62 +57,84 @@ class Learner:
     """
 
     def __init__(self, state: tuple[Any, Any], session: RunSession | None) -> None:
-        self.index = 0 if session is None else learner_index()
+        self.index = 0
         self.n = 1
         self.global_step = 0
         self.seed = 0
         self.rate_scale = 1.0
         self.over = False
         self.folder = folder()
-        self._state = state
+        self._state_alone = state
         self._session = session
         self._learners = 1
         self._run_seed = 0
         self._steps_made = 0
-        self._state_taken = False
-        self._loop = ""
-        self._step_numbers = LoopStart()
+        self._script_has_state = False  # whether a JAX loop has taken the pytrees that the run may have changed
+        self._loop_kind: str | None = None
+        self._loop_start = LoopStart()
         self._batches: ScriptBatches | None = None
         if session is not None:
+            self.index = get_learner_index()
             self._wait_for_step(session)
-            session.bind_rates()
+            session.bind_script_variables()
 
     @property
     def state(self) -> tuple[Any, Any]:
         """Params and opt_state, or model and optimiser, with what the run has changed."""
-        self._state_taken = True
-        return self._state if self._session is None else self._session.state.current()
+        self._script_has_state = True
+        if self._session is None:
+            return self._state_alone
+        return self._session.state.get_state()
 
     def steps(self, alone: int | range) -> Iterator[int]:
         """Yield the global step until the run is over; without a run, ``range(alone)`` or that range.
 
         The run has so many steps too, unless its length is set. A script that resumes passes ``range(done, total)``.
+
+        Parameters
+        ----------
+        alone
+            Number or range of the steps that the script makes when it runs alone.
+
+        Yields
+        ------
+        int
+            `global_step`. It jumps when the learner has missed steps. Call `step` once for each.
         """
-        if self._session is not None and self._loop == EPOCHS:
+        if self._session is not None and self._loop_kind == EPOCHS:
             message = (
                 "learner.steps is the whole run, not an epoch; within learner.epochs use learner.batches(range(n))"
             )
-            self._session.refuse(LoopRefusal("second_loop", message))
-        self._loop = STEPS
-        return noticing_break(self._steps(alone), sys._getframe(1), self._on_break)
+            self._session.refuse_and_exit(LoopRefusal("second_loop", message))
+        self._loop_kind = STEPS
+        return watch_for_break(self._iterate_steps(alone), sys._getframe(1), self._stop_at_break)
 
-    def _steps(self, alone: int | range) -> Iterator[int]:
-        if self._session is None:
+    def _iterate_steps(self, alone: int | range) -> Iterator[int]:
+        session = self._session
+        if session is None:
             if isinstance(alone, range):
-                self._step_numbers = LoopStart(alone.start, alone.step)
+                self._loop_start = LoopStart(first=alone.start, stride=alone.step)
                 self.global_step = alone.start
-            yield from takewhile(lambda _: not self.over, alone if isinstance(alone, range) else range(alone))
+            yield from self._count_alone(alone)
             return
-        _begin_loop(self._session, alone, STEPS)
-        self._step_numbers = self._session.progress.loop
-        self.global_step = self._step_numbers.number(self._session.progress.step)
+
+        _declare_loop(session, alone, STEPS)
+        self._loop_start = session.progress.loop
+        self.global_step = self._loop_start.to_script_number(session.progress.step)
         while not self.over:
-            steps_made = self._steps_made
+            steps_before = self._steps_made
             yield self.global_step
-            self._session.end_body()
-            if self._steps_made == steps_made and not self.over:
+            session.carried.warn_of_changes_after_step()
+            if self._steps_made == steps_before and not self.over:
                 message = "the loop went on without learner.step; call it once in each pass, also for a skipped update"
-                self._session.refuse(LoopRefusal("step_missing", message))
+                session.refuse_and_exit(LoopRefusal("step_missing", message))
+
+    def _count_alone(self, alone: int | range) -> Iterator[int]:
+        """Yield the steps or epochs of a script without a run, until it calls `stop`."""
+        for number in _as_range(alone):
+            if self.over:
+                return
+            yield number
 
     def epochs(self, alone: int | range) -> Iterator[int]:
         """Yield the epoch of the global step until the run is over; without a run, ``range(alone)`` or that range.
@@ -120,19 +146,30 @@ class Learner:
         If a script sets its learning rate manually or uses ``carry=``, the code between the epochs of
         ``learner.epochs`` is never skipped. A learner that has missed epochs runs through each of them with a single
         step, whose result is discarded.
-        """
-        return noticing_break(self._epochs(alone), sys._getframe(1), self._on_break)
 
-    def _epochs(self, alone: int | range) -> Iterator[int]:
-        epochs = alone if isinstance(alone, range) else range(alone)
+        Parameters
+        ----------
+        alone
+            Number or range of the epochs that the script makes when it runs alone.
+
+        Yields
+        ------
+        int
+            The epoch, from 0 or as the range counts.
+        """
+        return watch_for_break(self._iterate_epochs(alone), sys._getframe(1), self._stop_at_break)
+
+    def _iterate_epochs(self, alone: int | range) -> Iterator[int]:
+        epochs = _as_range(alone)
         session = self._session
-        self._loop = EPOCHS
+        self._loop_kind = EPOCHS
         if session is None:
-            yield from takewhile(lambda _: not self.over, epochs)
+            yield from self._count_alone(epochs)
             return
-        _begin_loop(session, alone, EPOCHS)
-        with session.refusing():
-            yield from map(session.progress.loop.number, session.epochs())
+
+        _declare_loop(session, alone, EPOCHS)
+        with session.exit_on_refusal():
+            yield from map(session.progress.loop.to_script_number, session.iterate_epochs())
 
     def batches(self, loader: Iterable[Any], length: int | None = None) -> Any:
         """Return a loader of this learner's share of the batches; without a run, of all.
@@ -146,6 +183,12 @@ class Learner:
             Any iterable of batches, the same in all learners. It may be sharded by rank, but not by learner.
         length
             Batches of the loader in an epoch, if it has no ``len`` or only its first ones count.
+
+        Returns
+        -------
+        iterable
+            The batches, for a ``for`` loop or for ``next``. Its ``len`` is the learner's batches in an epoch, and its
+            other attributes are the loader's.
 
         Notes
         -----
@@ -178,9 +221,11 @@ class Learner:
             raise ValueError(f"batches needs a length of at least 1, and got {length}")
         if loader is self._batches:
             return loader
-        if self._batches is None or not self._batches.is_of(loader, length):
+        if self._batches is None or not self._batches.is_made_from(loader, length):
+            if length is not None:
+                length = int(length)
             self._batches = ScriptBatches(
-                loader, length and int(length), self._session, lambda: self._loop, self._on_break
+                loader, length, self._session, get_loop_kind=lambda: self._loop_kind, on_break=self._stop_at_break
             )
         return self._batches
 
@@ -210,24 +255,24 @@ class Learner:
         self._steps_made += 1
         if session is None:
             self.n += 1
-            self.global_step += self._step_numbers.stride
+            self.global_step += self._loop_start.stride
             self.seed += 1
-            self._state = self._state if state is None else state
-            return self._state
-        with session.refusing():
-            self._check_loop(session.state)
-            if not (state is None or (isinstance(state, (tuple, list)) and len(state) == 2)):
-                raise LoopRefusal("bad_argument", f"state must be (params, opt_state), and is a {type(state).__name__}")
-            session.state.take(state)
-            numbers = {name: as_number(value, f"the measure {name}") for name, value in measures.items()}
-            if session.rehearsal is not None:
-                session.drop_step()
+            if state is not None:
+                self._state_alone = state
+            return self._state_alone
+
+        with session.exit_on_refusal():
+            self._require_valid_step(session.state, state)
+            session.state.accept_state(state)
+            metrics = {name: require_number(value, f"the measure {name}") for name, value in measures.items()}
+            if session.catch_up_backup is not None:
+                session.undo_catch_up_step()
             else:
-                session.end_step(as_number(loss, "the loss"), _token_count(tokens), numbers, batch)
+                session.report_step(require_number(loss, "the loss"), _require_token_count(tokens), metrics, batch)
                 self._wait_for_step(session)
         caller = sys._getframe(1)
-        self._state_taken = session.state.in_place or not _drops_result(caller.f_code, caller.f_lasti)
-        return session.state.current()
+        self._script_has_state = session.state.in_place or not is_result_ignored(caller.f_code, caller.f_lasti)
+        return session.state.get_state()
 
     def stop(self) -> tuple[Any, Any]:
         """End the run early, and return `state` with the final weights, after a last merge.
@@ -239,19 +284,27 @@ class Learner:
 
         If a script exits with code 0 without stopping the run, its learner is removed. The run ends with an error
         instead if that would leave fewer learners than ``quorum``, and always in virtual time.
+
+        Returns
+        -------
+        tuple
+            `state`, which a loop over JAX pytrees must go on with.
         """
         session = self._session
         caller = sys._getframe(1)
         if session is not None and not self.over:
-            with session.refusing():
-                if not session.state.in_place and _drops_result(caller.f_code, caller.f_lasti):
-                    message = "the loop ends without the final weights; write params, opt_state = learner.stop()"
-                    raise LoopRefusal("state_ignored", f"{message} before the break")
-                session.stop()
+            with session.exit_on_refusal():
+                if not session.state.in_place and is_result_ignored(caller.f_code, caller.f_lasti):
+                    raise LoopRefusal(
+                        "state_ignored",
+                        "the loop ends without the final weights; write params, opt_state = learner.stop() "
+                        "before the break",
+                    )
+                session.stop_run()
         self.over = True
         return self.state
 
-    def _on_break(self) -> None:
+    def _stop_at_break(self) -> None:
         if self._session is not None and self._session.plan.observes:
             self.stop()
 
@@ -259,33 +312,49 @@ class Learner:
         """Return this rank's examples for the next step, int64 (batch,), out of ``size``.
 
         Together the learners read each example once in an epoch, in a new order each time, also after a kill.
+
+        Parameters
+        ----------
+        size
+            Number of examples in the dataset.
+        batch
+            Number of examples that this rank reads in a step.
+
+        Returns
+        -------
+        numpy.ndarray
+            Indices from 0 to ``size - 1``, int64 (batch,).
         """
         size = operator.index(size)
         batch = operator.index(batch)
         if size < 1 or batch < 1:
             raise ValueError(f"indices needs a size and a batch of at least 1, and got {size} and {batch}")
-        rank, ranks = rank_and_ranks()
-        of_all_ranks = batch_indices(size, batch * ranks, self.n, self.index, self._learners, self._run_seed)
-        return of_all_ranks[rank * batch : (rank + 1) * batch]
+        rank, world_size = get_rank_and_world_size()
+        all_indices = batch_indices(size, batch * world_size, self.n, self.index, self._learners, self._run_seed)
+        return all_indices[rank * batch : (rank + 1) * batch]
 
-    def _check_loop(self, state: ScriptState) -> None:
+    def _require_valid_step(self, adapter: ScriptState, state: Any) -> None:
+        """Refuse a step after the run's end, one from outdated weights, and a ``state`` that is no pair."""
         if self.over:
             message = "the loop went on after the run's end; loop over learner.steps or epochs, or stop at learner.over"
             raise LoopRefusal("step_after_end", message)
-        if not (state.in_place or self._state_taken):
+        if not (adapter.in_place or self._script_has_state):
             source = "learner.step(...)" if self._steps_made > 1 else "learner.state, after join"
-            raise LoopRefusal(
-                "state_ignored", f"the loop ignores the run's weights; write params, opt_state = {source}"
-            )
+            message = f"the loop ignores the run's weights; write params, opt_state = {source}"
+            raise LoopRefusal("state_ignored", message)
+        is_pair = isinstance(state, (tuple, list)) and len(state) == 2
+        if state is not None and not is_pair:
+            raise LoopRefusal("bad_argument", f"state must be (params, opt_state), and is a {type(state).__name__}")
 
     def _wait_for_step(self, session: RunSession) -> None:
-        order = session.next_step()
+        """Wait until the run orders a step or ends, and set the attributes for the script."""
+        order = session.wait_for_step()
         if order is None:
             self.over = True
             return
         self.index = order["learner"]
         self.n = order["n"]
-        self.global_step = self._step_numbers.number(session.progress.step)
+        self.global_step = self._loop_start.to_script_number(session.progress.step)
         self.seed = order["seed"]
         self.rate_scale = order["rate_scale"]
         self._learners = order["learners"]
@@ -324,6 +393,11 @@ def join(
     statistics
         Names of buffers to average at each merge, beside those that the first steps change.
 
+    Returns
+    -------
+    Learner
+        The object through which the loop takes its steps. The copy that computes the validation loss never gets it.
+
     Notes
     -----
     Tensors are written in place, and have the names of the unwrapped model. The syncer and exports hold float32 values,
@@ -355,21 +429,20 @@ def join(
     Each rank gets its own opt_state and ``carry`` objects back. An opt_state that differs between ranks, as with ZeRO,
     fits only a learner with as many ranks; one that FSDP2 shards fits any number. Params are those of rank 0.
     """
-    if not in_run():
-        return Learner((model, optimizer), None)
-    session = open_session()
-    with session.refusing():
+    if not is_in_run():
+        return Learner((model, optimizer), session=None)
+    session = get_session()
+    with session.exit_on_refusal():
         if hasattr(session, "state"):
             raise LoopRefusal("joined_twice", "the script calls join twice; give the first call all that it trains")
-        if not (evaluate is None or callable(evaluate)):
+        if evaluate is not None and not callable(evaluate):
             raise LoopRefusal("bad_argument", f"evaluate must be a function, and is a {type(evaluate).__name__}")
         plan = replace(session.plan, statistics=[*session.plan.statistics, *statistics])
-        state = _state_of(model, optimizer, scheduler, scaler, plan)
-        if unknown := [name for name in statistics if name not in state.listing.statistics]:
-            raise LoopRefusal(
-                "bad_argument", f"statistics= must list buffers of the model, which has no {unknown[0]!r}"
-            )
-        session.introduce(state, evaluate, bool(scheduler), carry if isinstance(carry, (list, tuple)) else [carry])
+        state = _build_adapter(model, optimizer, scheduler, scaler, plan)
+        for name in statistics:
+            if name not in state.listing.statistics:
+                raise LoopRefusal("bad_argument", f"statistics= must list buffers of the model, which has no {name!r}")
+        session.introduce_script(state, evaluate, has_scheduler=bool(scheduler), carry=as_list(carry))
         return Learner((None, None), session)  # a reference to the first pytrees would keep them on the device
 
 
@@ -380,40 +453,41 @@ def folder() -> Path:
     and the folder are temporary. A standalone learner keeps both below its ``--orphans`` folder, and prints the path.
     On Ray, the output goes to ``RUN/logs/L0.log``, and the folder on the node is deleted when the learner's process
     ends.
+
+    Returns
+    -------
+    pathlib.Path
+        In a run, ``RUN/script/L0`` for learner 0.
     """
     return Path(os.environ.get(wire.FOLDER_VARIABLE) or ".")
 
 
-def in_run() -> bool:
-    return bool(_sessions or os.environ.get(wire.ADDRESS_VARIABLE))
-
-
-def open_session() -> RunSession:
-    """Return this process's connection to the run."""
-    if not _sessions:
-        _sessions.append(RunSession(os.environ.pop(wire.ADDRESS_VARIABLE)))  # the script's children run alone
-    return _sessions[0]
-
-
-def _begin_loop(session: RunSession, alone: int | range, unit: str) -> None:
+def _declare_loop(session: RunSession, alone: int | range, kind: str) -> None:
     """Declare a loop over `STEPS` or `EPOCHS`. Only a count of steps may be 0 or infinite, for an unknown length."""
     session.begin_loop()
-    numbers = _as_range(alone)
-    session.progress.declare_loop(LoopStart(numbers.start, numbers.step), **{unit: len(numbers)})
-    with session.refusing():
-        session.start.check_loop(alone, unit)
-        if not getattr(session.progress.shape, unit) and (unit == EPOCHS or isinstance(alone, range)):
-            raise nothing_left(f"learner.{unit}({alone})")
+    if isinstance(alone, range):
+        numbers = alone
+    elif alone and 0 < alone < math.inf:
+        numbers = range(int(alone))
+    else:
+        numbers = range(0)
+    session.progress.declare_loop(LoopStart(first=numbers.start, stride=numbers.step), kind, len(numbers))
+
+    with session.exit_on_refusal():
+        session.start_check.check_loop_length(alone, kind)
+        needs_length = kind == EPOCHS or isinstance(alone, range)
+        if needs_length and not getattr(session.progress.shape, kind):
+            raise empty_loop_refusal(f"learner.{kind}({alone})")
 
 
 def _as_range(alone: int | range) -> range:
     if isinstance(alone, range):
         return alone
-    return range(int(alone) if alone and 0 < alone < math.inf else 0)
+    return range(alone)
 
 
-def _state_of(model: Any, optimizer: Any, scheduler: Any, scaler: Any, plan: CopyPlan) -> ScriptState:
-    """Return the adapter; a framework is imported only if the script has done so."""
+def _build_adapter(model: Any, optimizer: Any, scheduler: Any, scaler: Any, plan: CopyPlan) -> ScriptState:
+    """Return the adapter of the model's framework. A framework is imported only if the script has done so."""
     if "torch" in sys.modules and isinstance(model, sys.modules["torch"].nn.Module):
         from workbench_loop.torch_state import TorchState
 
@@ -427,11 +501,11 @@ def _state_of(model: Any, optimizer: Any, scheduler: Any, scaler: Any, plan: Cop
     if is_numpy_state(model, optimizer):
         return NumpyState(model, optimizer)
     if "jax" in sys.modules:
-        from workbench_loop.jax_state import PytreeState
-        from workbench_loop.jax_train_state import SplitTrainState
+        from workbench_loop.jax_state import PytreeState, SplitTrainState, is_train_state
 
-        kind = SplitTrainState if plan.observes and is_train_state(model) else PytreeState
-        return kind(model, optimizer, plan)
+        if plan.observes and is_train_state(model):
+            return SplitTrainState(model, optimizer, plan)
+        return PytreeState(model, optimizer, plan)
     raise LoopRefusal(
         "model_type",
         "join needs a PyTorch or NNX module, JAX pytrees, or flat dicts of numpy arrays; "
@@ -439,15 +513,8 @@ def _state_of(model: Any, optimizer: Any, scheduler: Any, scaler: Any, plan: Cop
     )
 
 
-def _token_count(tokens: Any) -> int:
-    count = as_number(tokens, "tokens")
-    if not (count >= 1 and count.is_integer()):
+def _require_token_count(tokens: Any) -> int:
+    count = require_number(tokens, "tokens")
+    if count < 1 or not count.is_integer():
         raise LoopRefusal("bad_argument", f"tokens must be a whole number of at least 1, and is {count}")
     return int(count)
-
-
-@lru_cache(maxsize=16)
-def _drops_result(code: CodeType, call_offset: int) -> bool:
-    """Return whether a call is a statement of its own. Such a JAX loop would train on as if nothing were merged."""
-    following = (instruction for instruction in dis.get_instructions(code) if instruction.offset > call_offset)
-    return getattr(next(following, None), "opname", "") == "POP_TOP"

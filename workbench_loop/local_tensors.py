@@ -1,11 +1,10 @@
-"""Checks that the tensors which no merge reaches stay as they were at ``join``."""
+"""The check that local tensors, which no merge reaches, stay as they were at ``join``."""
 
 from __future__ import annotations
 
 import math
 import zlib
 from collections.abc import Collection, Iterable
-from typing import Any
 
 import numpy as np
 
@@ -17,52 +16,62 @@ CHECK_EVERY_STEPS = 1024
 
 
 class LocalTensors:
-    """Checksums of frozen tensors and buffers, without the ``counters``; of all their values if ``is_exact``."""
+    """Checksums of frozen tensors and buffers.
 
-    def __init__(self, state: ScriptState, counters: Collection[str], is_exact: bool) -> None:
+    Parameters
+    ----------
+    state
+        Adapter of the script's tensors.
+    unchecked
+        Names of the tensors that may change.
+    is_exact
+        Whether all values are compared, and not only the first rows.
+    """
+
+    def __init__(self, state: ScriptState, unchecked: Collection[str], is_exact: bool) -> None:
         self._state = state
-        self._rows = {
-            name: ALL_ROWS if is_exact else _first_rows(shape)
-            for name, (shape, _) in sorted(state.listing.local.items())
-            if name not in counters
-        }
-        self._checksums = {name: self._checksum(name) for name in self._rows}
+        self._is_exact = is_exact
+        names = [name for name in sorted(state.listing.local) if name not in unchecked]
+        self._checksums = {name: self._compute_checksum(name) for name in names}
 
-    def changed(self) -> list[str]:
-        return [name for name, checksum in self._checksums.items() if self._checksum(name) != checksum]
+    def find_changed(self) -> list[str]:
+        """Return the names of the tensors that differ from their values at ``join``."""
+        return [name for name, checksum in self._checksums.items() if self._compute_checksum(name) != checksum]
 
-    def check(self) -> None:
-        if names := self.changed():
+    def require_unchanged(self) -> None:
+        names = self.find_changed()
+        if names:
             raise LoopRefusal(
                 "buffer_changed",
                 f"training changes {names[0]}, which the first steps did not, so it is not merged; "
                 f"join with statistics={names!r}",
             )
 
-    def _checksum(self, name: str) -> int:
-        return zlib.crc32(self._state.read(name, self._rows[name]).tobytes())
+    def _compute_checksum(self, name: str) -> int:
+        shape, _dtype = self._state.listing.local[name]
+        rows: object = ALL_ROWS
+        if not self._is_exact and math.prod(shape) > SAMPLED_VALUES:
+            rows = slice(0, max(1, SAMPLED_VALUES // math.prod(shape[1:])))
+        return zlib.crc32(self._state.read_tensor(name, rows).tobytes())
 
 
 def is_check_due(steps_made: int) -> bool:
+    """Return whether a slow check is due: after 1, 2, 4, ... steps, and at every `CHECK_EVERY_STEPS`."""
     is_power_of_two = steps_made & (steps_made - 1) == 0
     return is_power_of_two or steps_made % CHECK_EVERY_STEPS == 0
 
 
-def read_local(state: ScriptState, name: str) -> np.ndarray:
-    """Return a tensor in a type that can travel."""
-    values = state.read(name, ALL_ROWS)
-    return values if values.dtype.kind in "biuf" else values.astype(np.float32)
+def read_local_tensor(state: ScriptState, name: str) -> np.ndarray:
+    """Return a tensor in a dtype that can travel."""
+    values = state.read_tensor(name)
+    if values.dtype.kind in "biuf":
+        return values
+    return values.astype(np.float32)
 
 
 def frozen_digest(tensors: Iterable[np.ndarray]) -> str:
-    """Return the checksum of results of `read_local`, in the order of their names."""
+    """Return the checksum of results of `read_local_tensor`, in the order of their names."""
     checksum = 0
     for values in tensors:
         checksum = zlib.crc32(values.tobytes(), checksum)
     return f"{checksum:08x}"
-
-
-def _first_rows(shape: list[int]) -> Any:
-    if math.prod(shape) <= SAMPLED_VALUES:
-        return ALL_ROWS
-    return slice(0, max(1, SAMPLED_VALUES // math.prod(shape[1:])))

@@ -10,174 +10,226 @@ These warnings come at the start of a run, and those about watched numbers at it
 from __future__ import annotations
 
 import inspect
-import os
 import re
 import sys
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from types import FrameType
 from typing import Any
 
-from workbench_loop.assignments import Assignment, assignments_in, decisions_in
-from workbench_loop.held_numbers import held_numbers, walk
 from workbench_loop.local_tensors import is_check_due
 from workbench_loop.notices import warn
-from workbench_loop.provenance import mentions
-from workbench_loop.rate_variables import RateVariables, ScriptVariable, own_frames
+from workbench_loop.object_numbers import find_numbers, is_skipped, walk_object
+from workbench_loop.provenance import Sources, find_script_frames, has_match
+from workbench_loop.rate_variables import RateVariables, ScriptVariable
+from workbench_loop.source_analysis import Assignment, VariablePath, find_assignments, find_decisions
 
 RATE_PATH = re.compile(r"(?i)(\b|_)(lrs?|learning_?rates?|step_?sizes?|schedul[a-z]*)(\b|_)|[.']_?rate\b")
 AVERAGE_CLASS = re.compile(r"AveragedModel|MovingAverage|EMA|Ema(?![a-z])")
 FOLLOWS_LEARNER = rb"\.(batches|indices)\(|learner\.n\b"
+"""Source that takes its position in the data from the learner."""
 LEARNER_ATTRIBUTES = ("global_step", "n", "state")
 """A variable that begins as one of these is right in a restarted copy."""
 
 
-class LostState:
-    """Watches a script whose own files have these ``sources``; its ``rates`` and the ``carried`` objects travel."""
+class LostStateDetector:
+    """Watches the loops of a script.
 
-    def __init__(self, sources: Mapping[str, bytes], rates: RateVariables, carried: Sequence[Any]) -> None:
+    Parameters
+    ----------
+    sources
+        The script's own files.
+    rates, carried
+        The variables and the objects that travel, and so are not lost.
+    """
+
+    def __init__(self, sources: Sources, rates: RateVariables, carried: Sequence[Any]) -> None:
         self._sources = sources
         self._rates = rates
         self._carried = carried
         self._loops: list[WatchedLoop] = []
-        self._has_stepped = self._has_rate = False
-        self._keeps_place_in_data = mentions(sources, FOLLOWS_LEARNER)
+        self._has_stepped = False
+        self._tape_has_learning_rate = False
+        self._keeps_position = has_match(sources, FOLLOWS_LEARNER)
 
     def bind(self) -> None:
-        """Note the state with which the loop begins."""
-        self._loops = []
-        for frame in own_frames(self._sources):
-            source = self._sources[os.path.abspath(frame.f_code.co_filename)]
-            self._loops.append(WatchedLoop(frame, source, self._rates, self._carried_ids()))
+        """Record the state with which the loop begins, in each of the script's functions that lead to it."""
+        self._loops = [
+            WatchedLoop(frame, source, self._rates, self._find_carried_ids())
+            for frame, source in find_script_frames(self._sources)
+        ]
 
-    def end_step(self, steps_made: int, has_rate: bool) -> None:
-        """Note a step. If it ``has_rate`` for the tape, the run itself sees whether a restart changes that."""
+    def end_step(self, steps_made: int, has_learning_rate: bool) -> None:
+        """Check after some steps. If the tape has the learning rate, the run itself sees a restart change it."""
         self._has_stepped = True
-        self._has_rate = self._has_rate or has_rate
+        self._tape_has_learning_rate |= has_learning_rate
         if is_check_due(steps_made):
-            self.check()
+            self.warn_of_lost_state()
 
-    def check(self) -> None:
-        """Warn of the counters, and of the watched numbers that have changed."""
+    def warn_of_lost_state(self) -> None:
+        """Warn of counters, averages and iterators, and of the watched numbers that have changed."""
+        watches_rates = self._has_stepped and not self._tape_has_learning_rate
         for loop in self._loops:
-            if names := loop.counters:
+            if loop.counters:
                 warn(
                     "lost_state",
-                    f"the loop depends on {_listed(names)}, which a restart or a resume sets back; "
+                    f"the loop depends on {_join_names(loop.counters)}, which a restart or a resume sets back; "
                     "count by the step that the learner yields, or keep them in a dict that join gets in carry=",
                 )
-            if names := loop.averages:
+            if loop.averages:
                 warn(
                     "lost_state",
-                    f"a restart or a resume sets the average {_listed(names)} back; give it to join in carry=",
+                    f"a restart or a resume sets the average {_join_names(loop.averages)} back; "
+                    "give it to join in carry=",
                 )
-            if loop.streams and not self._keeps_place_in_data:
+            if loop.streams and not self._keeps_position:
                 warn(
                     "lost_position",
-                    f"after a restart or a resume the loop reads {_listed(loop.streams)} from the start again; "
+                    f"after a restart or a resume the loop reads {_join_names(loop.streams)} from the start again; "
                     "take the batches from learner.batches(loader), and do not shard that by learner",
                 )
-            if names := loop.changed(self._carried_ids(), with_rates=self._has_stepped and not self._has_rate):
+            changed = loop.find_changed_variables(self._find_carried_ids(), watches_rates)
+            if changed:
                 warn(
                     "lost_state",
-                    f"training changes the state of {_listed(names)}, which a restart or a resume sets back; count by "
-                    "the step that the learner yields, or give join that state in carry=, as a dict such as vars(x)",
+                    f"training changes the state of {_join_names(changed)}, which a restart or a resume sets back; "
+                    "count by the step that the learner yields, or give join that state in carry=, as a dict such as "
+                    "vars(x)",
                 )
 
-    def _carried_ids(self) -> set[int]:
-        members = (member for carried in self._carried for _, member in walk("", carried))
+    def _find_carried_ids(self) -> set[int]:
+        """Return the `id` of each carried object and of all within it, except numbers, which Python shares."""
+        members = (member for carried in self._carried for _, member in walk_object("", carried))
         return {id(member) for member in members if not isinstance(member, (int, float, type(None)))}
 
 
 class WatchedLoop:
-    """The next loop of a function that leads to the training, as its ``frame`` begins it.
+    """The next loop of a function that leads to the training.
 
-    ``counters`` are the names of the variables that remember earlier passes, and decide a stop or an update.
-    ``streams`` are those of the iterators that these depend on, and ``averages`` those of the EMAs that do not travel.
+    Parameters
+    ----------
+    frame
+        The function's frame, as it begins the loop.
+    source
+        The function's file.
+    rates
+        The variables that travel.
+    carried_ids
+        The `id` of each object that travels.
+
+    Attributes
+    ----------
+    counters
+        Names of the variables that remember earlier passes, and decide a stop or an update.
+    streams
+        Names of the iterators on which a stop or an update depends.
+    averages
+        Names of the EMAs that do not travel.
     """
 
     def __init__(self, frame: FrameType, source: bytes, rates: RateVariables, carried_ids: set[int]) -> None:
         self._frame = frame
         function = frame.f_code.co_name
-        assignments = [each for each in assignments_in(source) if each.place.function == function]
-        decisions = [each for each in decisions_in(source) if each.place.function == function]
-        lines = [each.place.loop_lines for each in decisions if each.place.loop_lines[1] >= frame.f_lineno]
-        loop_lines = min(lines, default=(0, 0))
-        decisions = [each for each in decisions if each.place.loop_lines == loop_lines]
-        self._in_loop = [each for each in assignments if each.place.in_loop and each.place.loop_lines == loop_lines]
+        self._travelling = rates.get_names(function)
+
+        # The loop is the first one with a decision that does not end before the present line.
+        decisions = [each for each in find_decisions(source) if each.context.function == function]
+        all_lines = [each.context.loop_lines for each in decisions]
+        loop_lines = min(((first, last) for first, last in all_lines if last >= frame.f_lineno), default=(0, 0))
+        decisions = [each for each in decisions if each.context.loop_lines == loop_lines]
+        assignments = [each for each in find_assignments(source) if each.context.function == function]
+        self._in_loop = [each for each in assignments if each.context.in_loop and each.context.loop_lines == loop_lines]
         self._before_loop = [each for each in assignments if each.line < loop_lines[0]]
-        self._travelling = {name.partition(":")[2] for name in rates.values() if name.startswith(f"{function}:")}
-        causes = self._causes(path for each in decisions for path in each.paths)
-        self.counters = self._counters(causes, carried_ids)
-        variables = {name: value for name, value in _variables_of(frame).items() if id(value) not in carried_ids}
-        self.streams = sorted(name for name in variables if (name,) in causes and _is_iterator(variables[name]))
-        self.averages = sorted(name for name in variables if _is_average(variables[name]))
-        stop_causes = self._causes(path for each in decisions if each.is_stop for path in each.paths)
+
+        # What the source and the classes show
+        causes = self._trace_causes(path for each in decisions for path in each.variables)
+        self.counters = self._find_counters(causes, carried_ids)
+        self.streams = []
+        self.averages = []
+        for name, value in sorted(_read_variables(frame).items()):
+            if id(value) in carried_ids:
+                continue
+            if (name,) in causes and issubclass(type(value), Iterator):
+                self.streams.append(name)
+            if _is_average(value):
+                self.averages.append(name)
+
+        # What only watching shows. A root is a variable of the frame, in which numbers may be nested.
+        stop_causes = self._trace_causes(path for each in decisions if each.is_stop for path in each.variables)
         assigned = {each.target for each in self._in_loop}
         self._stop_roots = {path[0] for path in stop_causes if path[:1] not in assigned}
         self._ignored = self._travelling | {".".join(path) for path in assigned if len(path) > 1}
-        self._first = self._numbers(carried_ids, None)
-        self._roots = {root for root, _ in self._first}
+        self._first_numbers = self._read_numbers(carried_ids, roots=None)
+        self._roots = {root for root, _ in self._first_numbers}
         self._changed: list[str] = []
 
-    def changed(self, carried_ids: set[int], with_rates: bool) -> list[str]:
-        """Return the variables that hold the first watched numbers that have changed."""
-        if not self._changed and self._roots:
-            numbers = self._numbers(carried_ids, self._roots if with_rates else self._roots & self._stop_roots)
-            changed = [key for key, value in numbers.items() if self._first.get(key, value) != value]
-            self._changed = sorted({root for root, _ in changed})
+    def find_changed_variables(self, carried_ids: set[int], watches_rates: bool) -> list[str]:
+        """Return the variables that hold the first watched numbers that have changed.
+
+        Unless it ``watches_rates``, it looks only at the variables on which a stop depends.
+        """
+        if self._changed or not self._roots:
+            return self._changed
+        roots = self._roots if watches_rates else self._roots & self._stop_roots
+        changed = set()
+        for (root, name), number in self._read_numbers(carried_ids, roots).items():
+            if self._first_numbers.get((root, name), number) != number:
+                changed.add(root)
+        self._changed = sorted(changed)
         return self._changed
 
-    def _causes(self, paths: Iterable[tuple[str, ...]]) -> list[tuple[str, ...]]:
-        """Return these paths, and all from which the loop computes them."""
+    def _trace_causes(self, paths: Iterable[VariablePath]) -> list[VariablePath]:
+        """Return these variables, and all from which the loop computes them."""
         causes = list(dict.fromkeys(paths))
         for path in causes:  # it grows
-            for each in self._in_loop:
-                if path[: len(each.target)] == each.target:
-                    inputs = dict.fromkeys((each.target, *each.operands, *each.place.conditions))
+            for assignment in self._in_loop:
+                if _is_within(path, assignment.target):
+                    inputs = dict.fromkeys((assignment.target, *assignment.operands, *assignment.context.conditions))
                     causes += [other for other in inputs if other not in causes]
         return causes
 
-    def _counters(self, causes: list[tuple[str, ...]], carried_ids: set[int]) -> list[str]:
-        lasting = [each for each in self._in_loop if each.target in causes and self._is_lost(each.target, carried_ids)]
-        if not any(each.target in self._causes((*each.operands, *each.place.conditions)) for each in lasting):
-            return []  # each is computed anew before long, from values of the present
-        return sorted({".".join(each.target) for each in lasting})
+    def _find_counters(self, causes: list[VariablePath], carried_ids: set[int]) -> list[str]:
+        """Return the names of the lost numbers among ``causes``, if one of them depends on its own past."""
+        lost = [each for each in self._in_loop if each.target in causes and self._is_lost(each.target, carried_ids)]
+        for assignment in lost:
+            if assignment.target in self._trace_causes((*assignment.operands, *assignment.context.conditions)):
+                return sorted({".".join(each.target) for each in lost})
+        return []  # each is computed anew before long, from values of the present
 
-    def _is_lost(self, path: tuple[str, ...], carried_ids: set[int]) -> bool:
+    def _is_lost(self, path: VariablePath, carried_ids: set[int]) -> bool:
         """Return whether a variable is a number that outlives a pass of the loop, and that does not travel."""
-        if ".".join(path) in self._travelling or any(_renews(each, path) for each in self._in_loop):
+        if ".".join(path) in self._travelling or any(_is_reset_by(each, path) for each in self._in_loop):
             return False
         owners = [ScriptVariable(self._frame, path[:length]).get() for length in range(1, len(path))]
-        if any(not list(walk("", owner, carried_ids, depth=0)) for owner in owners):
+        if any(is_skipped(owner, carried_ids) for owner in owners):
             return False
-        firsts = [each for each in self._before_loop if each.target == path]
-        if any(operand[1:] and operand[-1] in LEARNER_ATTRIBUTES for each in firsts for operand in each.operands):
-            return False
-        is_set_later = any(each.line > self._frame.f_lineno and not each.operands for each in firsts)
-        return is_set_later or ScriptVariable(self._frame, path).is_number()
 
-    def _numbers(self, carried_ids: set[int], roots: set[str] | None) -> dict[tuple[str, str], str]:
+        initializers = [each for each in self._before_loop if each.target == path]
+        operands = (operand for each in initializers for operand in each.operands)
+        if any(len(operand) > 1 and operand[-1] in LEARNER_ATTRIBUTES for operand in operands):
+            return False
+        gets_constant_later = any(each.line > self._frame.f_lineno and not each.operands for each in initializers)
+        return gets_constant_later or ScriptVariable(self._frame, path).is_number()
+
+    def _read_numbers(self, carried_ids: set[int], roots: set[str] | None) -> dict[tuple[str, str], str]:
         """Return the watched numbers by their variable and their name; of all variables if ``roots`` is None."""
-        variables = _variables_of(self._frame)
         numbers = {}
-        for root in variables.keys() if roots is None else roots & variables.keys():
-            for name, value in held_numbers(root, variables[root], carried_ids).items():
-                if self._is_watched(root, name, isinstance(variables[root], (list, deque))):
-                    numbers[root, name] = value
+        for root, value in _read_variables(self._frame).items():
+            if roots is not None and root not in roots:
+                continue
+            for name, number in find_numbers(root, value, carried_ids).items():
+                if self._is_watched(root, name, is_list=isinstance(value, (list, deque))):
+                    numbers[root, name] = number
         return numbers
 
     def _is_watched(self, root: str, name: str, is_list: bool) -> bool:
         """Return whether a number in the variable ``root`` counts. What the loop assigns is judged by its source."""
-        if re.sub(r"\['(\w+)'\]", r".\1", name) in self._ignored:
+        dotted_name = re.sub(r"\['(\w+)'\]", r".\1", name)
+        if dotted_name in self._ignored:
             return False
         if name == root:  # a list that grows is a history of losses, or a log of rates
             return is_list and root in self._stop_roots
         return root in self._stop_roots or bool(RATE_PATH.search(name))
-
-
-def _is_iterator(value: Any) -> bool:
-    return issubclass(type(value), Iterator)
 
 
 def _is_average(value: Any) -> bool:
@@ -185,18 +237,26 @@ def _is_average(value: Any) -> bool:
     return hasattr(kind, "load_state_dict") and any(AVERAGE_CLASS.search(base.__name__) for base in kind.__mro__)
 
 
-def _renews(assignment: Assignment, path: tuple[str, ...]) -> bool:
+def _is_within(path: VariablePath, owner: VariablePath) -> bool:
+    """Return whether a variable is ``owner``, or a member of it."""
+    return path[: len(owner)] == owner
+
+
+def _is_reset_by(assignment: Assignment, path: VariablePath) -> bool:
     """Return whether each pass sets a variable, or its owner, without reading it."""
     target = assignment.target
-    return path[: len(target)] == target and not assignment.place.is_conditional and target not in assignment.operands
+    return _is_within(path, target) and not assignment.context.is_conditional and target not in assignment.operands
 
 
-def _variables_of(frame: FrameType) -> dict[str, Any]:
+def _read_variables(frame: FrameType) -> dict[str, Any]:
     variables = {**frame.f_globals, **frame.f_locals}
     if sys.version_info < (3, 13) and frame.f_code.co_flags & inspect.CO_OPTIMIZED:
         frame.f_locals.clear()  # there it is a copy, which would keep this step's tensors alive
     return {name: value for name, value in variables.items() if not name.startswith("__")}
 
 
-def _listed(names: Sequence[str]) -> str:
-    return " and ".join(filter(None, (", ".join(names[:-1]), names[-1])))
+def _join_names(names: Sequence[str]) -> str:
+    *others, last = names
+    if not others:
+        return last
+    return ", ".join(others) + " and " + last

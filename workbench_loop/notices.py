@@ -13,16 +13,17 @@ logger = logging.getLogger(__name__)
 
 FILE_NAME = "workbench-warnings.log"
 
-_given: set[str] = set()
+_shown_lines: set[str] = set()
 
 
 def warn(code: str, line: str) -> None:
     """Say, once, in what way this run differs from the script alone; `workbench_loop.codes` has the codes."""
-    if line in _given:
+    if line in _shown_lines:
         return
-    _given.add(line)
+    _shown_lines.add(line)
     logger.warning("workbench_loop: %s [%s]", line, code)
-    if folder := os.environ.get(FOLDER_VARIABLE):
+    folder = os.environ.get(FOLDER_VARIABLE)
+    if folder:
         store_warning(Path(folder), line)
 
 
@@ -34,7 +35,8 @@ def store_warning(folder: Path, line: str) -> None:
 def stored_warnings(folder: Path) -> list[str]:
     """Return the distinct warnings in a copy's folder, without control characters."""
     try:
-        lines = (folder / FILE_NAME).read_text(encoding="utf-8", errors="replace").splitlines()
+        text = (folder / FILE_NAME).read_text(encoding="utf-8", errors="replace")
     except OSError:
         return []
-    return list(dict.fromkeys("".join(filter(str.isprintable, line)) for line in lines))
+    lines = ["".join(filter(str.isprintable, line)) for line in text.splitlines()]
+    return list(dict.fromkeys(lines))

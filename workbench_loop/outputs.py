@@ -1,4 +1,4 @@
-"""The end of the trackers and files of a copy that leaves by `os._exit`, which ends none of them.
+"""Flushing of a copy's files and finishing of its experiment trackers, neither of which `os._exit` does.
 
 A copy that exits inside ``learner.step`` has 60 s for this. If its learner is killed, it has 10 s.
 """
@@ -22,6 +22,7 @@ TRACKERS = ("wandb", "mlflow", "tensorboardX", "tensorboard.summary.writer.event
 
 
 def announce_trackers() -> None:
+    """Ask the run for time to finish, if the script has imported an experiment tracker."""
     if TRACKING_VARIABLE in os.environ and any(name in sys.modules for name in TRACKERS):
         with suppress(OSError):
             Path(os.environ[TRACKING_VARIABLE]).touch()
@@ -30,16 +31,18 @@ def announce_trackers() -> None:
 def finish_outputs(has_failed: bool = False) -> None:
     """Flush all open files and TensorBoard writers, and finish the runs of W&B and MLflow."""
     objects = gc.get_objects()
+    classes = set(map(type, objects))  # far fewer than the objects, so each is examined once
     writers = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
-    kinds = set(map(type, objects))
-    streams = {kind for kind in kinds if issubclass(kind, writers) or kind.__name__ == "SummaryWriter"}
-    for stream in (sys.stdout, sys.stderr, *(each for each in objects if type(each) in streams)):
+    stream_classes = {cls for cls in classes if issubclass(cls, writers) or cls.__name__ == "SummaryWriter"}
+    streams = [each for each in objects if type(each) in stream_classes]
+    for stream in (sys.stdout, sys.stderr, *streams):
         with suppress(OSError, ValueError, AttributeError):
             stream.flush()
+
     # The flush of tensorboardX leaves its queue behind, and Lightning's loggers hold rows and runs of their own.
-    endings = {kind: _ENDINGS[kind.__name__] for kind in kinds if kind.__name__ in _ENDINGS}
-    trackers = [(endings[type(each)], each) for each in objects if type(each) in endings]
-    trackers += [(finish, sys.modules[name]) for name, finish in _MODULE_ENDINGS.items() if name in sys.modules]
+    finishers = {cls: _CLASS_FINISHERS[cls.__name__] for cls in classes if cls.__name__ in _CLASS_FINISHERS}
+    trackers = [(finishers[type(each)], each) for each in objects if type(each) in finishers]
+    trackers += [(finish, sys.modules[name]) for name, finish in _MODULE_FINISHERS.items() if name in sys.modules]
     for finish, tracker in trackers:
         try:
             finish(tracker, has_failed)
@@ -66,5 +69,5 @@ def _finish_mlflow(mlflow: Any, has_failed: bool) -> None:
         mlflow.end_run("FAILED" if has_failed else "FINISHED")
 
 
-_ENDINGS = {"SummaryWriter": _close_writer, "CSVLogger": _finalize_logger, "MLFlowLogger": _finalize_logger}
-_MODULE_ENDINGS = {"mlflow": _finish_mlflow, "wandb": _finish_wandb}
+_CLASS_FINISHERS = {"SummaryWriter": _close_writer, "CSVLogger": _finalize_logger, "MLFlowLogger": _finalize_logger}
+_MODULE_FINISHERS = {"mlflow": _finish_mlflow, "wandb": _finish_wandb}

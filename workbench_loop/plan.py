@@ -1,4 +1,7 @@
-"""Instructions that a copy gets before it joins. Most were observed in the trial steps of the first copy."""
+"""Instructions that a copy gets before it joins. Most were observed in the trial steps of the first copy.
+
+The plan also names the *revision* of the client's behaviour with which the run began, so that an old run replays.
+"""
 
 from __future__ import annotations
 
@@ -27,10 +30,19 @@ NEVER_STEPPED = -1
 class LoopShape:
     """Length of a script's loop; 0 stands for unknown.
 
-    It has either ``steps`` or ``epochs``; an epoch has so many ``batches`` when the script runs alone. A step takes
-    ``accumulation`` batches. ``share`` is a learner's batches in an epoch, if a trainer has planned its schedule with
-    that number.
+    Attributes
+    ----------
+    steps, epochs
+        The length, in one of the two units.
+    batches
+        Batches of an epoch when the script runs alone.
+    accumulation
+        Batches that a step takes.
+    share
+        A learner's batches in an epoch, if a Trainer has planned its schedule with that number.
 
+    Examples
+    --------
     >>> LoopShape(epochs=3, batches=20, accumulation=4).total_steps(learners=2)
     9
     """
@@ -42,10 +54,12 @@ class LoopShape:
     share: int = 0
 
     def epoch_batches(self, learners: int) -> int:
-        return self.share or -(-self.batches // learners)
+        """Return the batches that each of so many learners reads in an epoch."""
+        return self.share or ceil_div(self.batches, learners)
 
     def epoch_steps(self, learners: int) -> int:
-        return -(-self.epoch_batches(learners) // self.accumulation)
+        """Return the steps that each of so many learners makes in an epoch."""
+        return ceil_div(self.epoch_batches(learners), self.accumulation)
 
     def total_steps(self, learners: int) -> int:
         return self.steps or self.epochs * self.epoch_steps(learners)
@@ -55,15 +69,19 @@ class LoopShape:
 class LoopStart:
     """Place in a script's loop at which the run begins.
 
-    The script numbers its steps or epochs from ``first`` on, ``stride`` apart. A resumed trainer has the batches of
-    ``steps_read`` steps behind it.
+    Attributes
+    ----------
+    first, stride
+        The script numbers its steps or epochs from ``first`` on, ``stride`` apart.
+    steps_read
+        Steps whose batches a resumed Trainer has behind it.
     """
 
     first: int = 0
     stride: int = 1
     steps_read: int = 0
 
-    def number(self, count: int) -> int:
+    def to_script_number(self, count: int) -> int:
         """Return the script's number for the step or epoch that follows ``count`` of the run's."""
         return self.first + self.stride * count
 
@@ -72,8 +90,16 @@ class LoopStart:
 class StartState:
     """State that a copy has made or loaded before ``join``, beside its weights.
 
-    ``moments`` is a digest of the arrays of its opt_state, and ``others`` one of the rest and of the carried objects.
-    ``schedules`` has the steps that each schedule has made, and ``files`` the digests of checkpoints by path.
+    Attributes
+    ----------
+    moments
+        Digest of the arrays of its opt_state.
+    others
+        Digest of the rest of its opt_state, and of the objects of ``carry=``.
+    schedules
+        Steps that each schedule has made.
+    files
+        Digests of the checkpoints that it has read, by path.
     """
 
     moments: str
@@ -91,12 +117,34 @@ class StartState:
 class CopyPlan:
     """Instructions for one copy.
 
-    ``is_trial`` marks the first copy, whose steps are dropped. ``ends_with_script`` says that the run is as long as the
-    loop. ``cadences`` are the steps of each scheduler in one update. Of the tensors that change without a gradient,
-    ``statistics`` are merged, and ``counters`` travel with the opt_state. ``sets_rates`` says that the script changes
-    a learning rate by hand, and ``is_recurrent`` that its model takes a state from one batch to the next.
-    With ``has_splits`` a copy reports its subsets of data. It takes the first copy's place in the ``loop``, and must
-    have its ``start``.
+    Attributes
+    ----------
+    revision
+        The behaviour of the client with which the run began.
+    learners
+        Number of learners at the start of the run.
+    is_trial
+        Whether this is the first copy, whose steps are observed and then dropped.
+    ends_with_script
+        Whether the run is as long as the script's loop.
+    shape
+        Length of that loop.
+    cadences
+        Steps of each scheduler in one update, or `NEVER_STEPPED`.
+    statistics
+        Tensors that change without a gradient, and are merged.
+    counters
+        Tensors that change without a gradient, and travel with the opt_state.
+    sets_rates
+        Whether the script changes a learning rate by hand.
+    is_recurrent
+        Whether its model takes a state from one batch to the next.
+    has_splits
+        Whether the copy must report its subsets of data.
+    loop
+        Where the first copy's loop began. This copy begins there too.
+    start
+        The state with which the first copy joined. This copy must have the same.
     """
 
     revision: int = REVISION
@@ -115,15 +163,19 @@ class CopyPlan:
 
     @property
     def observes(self) -> bool:
+        """Whether the client observes the script's schedules and data, as it does from the second revision on."""
         return self.revision > FIRST_REVISION
 
     @property
     def keeps_rank_states(self) -> bool:
+        """Whether each rank gets its own opt_state back, as it does from the third revision on."""
         return self.revision > SECOND_REVISION
 
-    def cadence(self, index: int) -> int | None:
-        """Return that of a scheduler, or None if it has yet to be observed."""
-        return self.cadences[index] if index < len(self.cadences) else None
+    def get_cadence(self, index: int) -> int | None:
+        """Return the cadence of a scheduler, or None if it has yet to be observed."""
+        if index < len(self.cadences):
+            return self.cadences[index]
+        return None
 
     def to_json(self) -> str:
         """Return the plan without its defaults: an older client beside a script fails on a field that it lacks."""
@@ -136,13 +188,18 @@ DEFAULT_PLAN = CopyPlan()
 
 
 @lru_cache(maxsize=1)
-def given_plan() -> CopyPlan:
+def load_plan() -> CopyPlan:
     """Return the plan of this process. A workbench that gives none expects the first revision."""
     path = os.environ.get(PLAN_VARIABLE)
     if not path:
-        return CopyPlan(FIRST_REVISION)
+        return CopyPlan(revision=FIRST_REVISION)
     values = json.loads(Path(path).read_text(encoding="utf-8"))
-    for name, kind in (("shape", LoopShape), ("loop", LoopStart), ("start", StartState)):
+    for name, record in (("shape", LoopShape), ("loop", LoopStart), ("start", StartState)):
         if values.get(name):
-            values[name] = kind(**values[name])
+            values[name] = record(**values[name])
     return CopyPlan(**values)
+
+
+def ceil_div(dividend: int, divisor: int) -> int:
+    """Return a quotient, rounded up. It is exact also for an endless sampler's length, which no float holds."""
+    return (dividend + divisor - 1) // divisor

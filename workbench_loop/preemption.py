@@ -1,11 +1,12 @@
 """A script outlasts a notice of preemption to all processes of its job: the run needs it for the last checkpoint.
 
-The script's parent gets such a notice too, and makes a file. A signal to the script alone acts as it always does, so
-``kill`` and launchers can still end it.
+Such a notice is a SIGTERM or a SIGUSR1. The script's parent gets it too, and creates a file. A script that gets the
+signal waits a second for that file. If none appears, the signal was for the script alone, and acts as it always does.
+So ``kill`` and launchers can still end the script, which counts as a failure.
 
-Such a script ends a second later, which counts as a failure. A script is protected from its call of ``join`` on, and so
-are the workers that a PyTorch ``DataLoader`` forks after it. Its other child processes are not, and ``torchrun`` kills
-its ranks 30 seconds after a SIGTERM. A handler of the script's own stays in force.
+A script is protected from its call of ``join`` on, and so are the workers that a PyTorch ``DataLoader`` forks after it.
+Its other child processes are not, and ``torchrun`` kills its ranks 30 seconds after a SIGTERM. A handler of the
+script's own stays in force.
 """
 
 from __future__ import annotations
@@ -21,54 +22,56 @@ NOTICE_VARIABLE = "WORKBENCH_LOOP_NOTICE"
 """Environment variable with the path of that file."""
 SPREAD_S = 1.0
 """Longest time between the signals of one notice to two processes [s]."""
-POLL_S = 0.01
+POLL_INTERVAL_S = 0.01
 
 
-def outlast_notices() -> None:
+def install_signal_handlers() -> None:
     """Handle SIGTERM and SIGUSR1, unless the script has a handler of its own."""
     if NOTICE_VARIABLE not in os.environ:
         return
-    for number in (signal.SIGTERM, signal.SIGUSR1):
-        previous = signal.getsignal(number)
-        if previous is signal.SIG_DFL or _is_lightnings(previous):
+    for signal_number in (signal.SIGTERM, signal.SIGUSR1):
+        previous = signal.getsignal(signal_number)
+        if previous is signal.SIG_DFL or _is_lightning_handler(previous):
             handler = partial(_on_signal, previous)
             try:
-                signal.signal(number, handler)
+                signal.signal(signal_number, handler)
             except ValueError:  # not the main thread
                 return
             # A pool of multiprocessing ends its workers by SIGTERM, even within native code, and waits for them.
-            os.register_at_fork(after_in_child=partial(_restore, number, handler, previous))
+            os.register_at_fork(after_in_child=partial(_restore_handler, signal_number, handler, previous))
     _protect_loader_workers()
 
 
-def _is_lightnings(handler: Any) -> bool:
+def _is_lightning_handler(handler: Any) -> bool:
     """Return whether a handler consists only of those with which Lightning ends its loop."""
     parts = getattr(handler, "signal_handlers", [handler])
     return all("SignalConnector." in getattr(part, "__qualname__", "") for part in parts)
 
 
-def _restore(number: int, handler: Any, previous: Any) -> None:
-    if signal.getsignal(number) is handler:
-        signal.signal(number, previous)
+def _restore_handler(signal_number: int, handler: Any, previous: Any) -> None:
+    if signal.getsignal(signal_number) is handler:
+        signal.signal(signal_number, previous)
 
 
 def _has_job_notice() -> bool:
     return os.path.exists(os.environ.get(NOTICE_VARIABLE, ""))
 
 
-def _await_job_notice() -> bool:
-    until = time.monotonic() + SPREAD_S
+def _wait_for_job_notice() -> bool:
+    """Return whether the parent reports a notice to the whole job within `SPREAD_S`."""
+    deadline_s = time.monotonic() + SPREAD_S
     while not _has_job_notice():
-        if time.monotonic() > until:
+        if time.monotonic() > deadline_s:
             return False
-        time.sleep(POLL_S)
+        time.sleep(POLL_INTERVAL_S)
     return True
 
 
-def _on_signal(previous: Any, number: int, frame: Any) -> None:
-    if not _await_job_notice():
-        signal.signal(number, previous)
-        signal.raise_signal(number)
+def _on_signal(previous: Any, signal_number: int, frame: Any) -> None:
+    """Ignore a notice to the whole job, and pass any other signal on to the ``previous`` handler."""
+    if not _wait_for_job_notice():
+        signal.signal(signal_number, previous)
+        signal.raise_signal(signal_number)
 
 
 def _protect_loader_workers() -> None:
@@ -78,9 +81,9 @@ def _protect_loader_workers() -> None:
     if set_native_handlers is None:
         return
 
-    def on_first_signal(number: int, frame: Any) -> None:
+    def on_first_signal(signal_number: int, frame: Any) -> None:
         set_native_handlers()  # a script that exits ends its workers by a further SIGTERM, and waits for them
-        if not _await_job_notice():
+        if not _wait_for_job_notice():
             os._exit(0)  # as PyTorch's handler does when a loader ends its worker
 
     def set_handlers() -> None:

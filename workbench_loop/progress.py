@@ -1,4 +1,4 @@
-"""Place of a copy in its script's loop, which follows from the global step."""
+"""A copy's place in its script's loop, which follows from the global step."""
 
 from __future__ import annotations
 
@@ -13,13 +13,38 @@ UNEVEN_STEPS_MAX = 3
 
 
 class LoopProgress:
-    """The run's ``global_step``, the learner's ``own_step``, and what this process has seen of the loop.
+    """The step that the run has ordered, and this process's counts of steps, epochs and batches.
 
-    ``epoch`` is the one that the script believes itself in, and ``epochs_entered`` counts those that it has begun.
-    ``batches_taken`` counts the dealt batches of the present step, of which ``batch`` is the last.
-    ``state_epoch`` is the epoch to which the carried state belongs; a peer's may be older than the global step.
-    ``stopped_at`` is the global step at which this copy has left its loop early.
-    Steps count from the run's beginning, and ``loop`` turns them into the script's own numbers.
+    Steps and epochs count from the run's beginning. ``loop`` turns them into the script's own numbers.
+
+    Attributes
+    ----------
+    plan
+        What the run has told this copy in advance.
+    shape, loop
+        Length and start of the loop: the plan's, until the script declares its own.
+    global_step
+        Step of the whole run, from 0.
+    own_step
+        Step of this learner, from 1. It survives a restart.
+    rate_scale
+        Factor on the script's learning rate.
+    steps_made
+        Steps that this process has made.
+    epoch
+        The epoch that the script is in. `due_epoch` may be a later one.
+    epochs_entered
+        Epochs that this process has begun.
+    has_read_epoch
+        Whether the script has read this epoch's batches to their end.
+    batches_taken, batch
+        How many batches the present step has taken from `Learner.batches`, and the last of them.
+    steps_scheduler
+        Whether the script's source has a call of a scheduler's ``step``. It is set only in the trial.
+    state_epoch
+        The epoch to which the carried state belongs. A peer's may be older than the global step.
+    stopped_at
+        The global step at which this copy has left its loop early, if it has.
     """
 
     def __init__(self, plan: CopyPlan) -> None:
@@ -29,24 +54,38 @@ class LoopProgress:
         self.global_step = 0
         self.own_step = 1
         self.rate_scale = 1.0
-        self.steps_made = self.epoch = self.epochs_entered = self.batches_taken = 0
+        self.steps_made = 0
+        self.epoch = 0
+        self.epochs_entered = 0
+        self.has_read_epoch = False
+        self.batches_taken = 0
         self.batch: Any = None
-        self.has_read_epoch = self.steps_scheduler = False
+        self.steps_scheduler = False
         self.state_epoch: int | None = None
         self.stopped_at: int | None = None
         self._loader: Any = None
         self._uneven_steps = 0
 
-    def declare(self, **lengths: int) -> None:
-        """Note fields of the `LoopShape`."""
-        self.shape = replace(self.shape, **lengths)
+    def declare_shape(self, **fields: int) -> None:
+        """Set fields of the `LoopShape`."""
+        self.shape = replace(self.shape, **fields)
 
-    def declare_loop(self, loop: LoopStart, **length: int) -> None:
-        """Note where the loop begins, and its ``steps`` or ``epochs``, unless the first copy's began elsewhere."""
-        was_in_trial = self.plan.loop is not None and all(getattr(self.plan.shape, unit) for unit in length)
-        if not was_in_trial or loop.first == self.loop.first:
+    def declare_loop(self, loop: LoopStart, unit: str, length: int) -> None:
+        """Set the start and the length of the loop, unless the first copy's began elsewhere; then those stay.
+
+        Parameters
+        ----------
+        loop
+            Where this copy's loop begins.
+        unit
+            ``steps`` or ``epochs``.
+        length
+            How many of them the loop has; 0 if that is unknown.
+        """
+        is_known_from_trial = self.plan.loop is not None and getattr(self.plan.shape, unit)
+        if not is_known_from_trial or loop.first == self.loop.first:
             self.loop = loop
-            self.declare(**length)
+            self.declare_shape(**{unit: length})
 
     @property
     def data_step(self) -> int:
@@ -54,27 +93,33 @@ class LoopProgress:
         return self.loop.steps_read + self.global_step
 
     @property
-    def first_epoch(self) -> int:
-        """Epoch in which the run begins; above 0 only for a resumed trainer."""
-        return self.loop.steps_read // self.epoch_steps if self.epoch_steps else 0
+    def epoch_steps(self) -> int:
+        """Steps of a learner in an epoch; 0 if the loop has no epochs."""
+        return self.shape.epoch_steps(self.plan.learners)
 
     @property
-    def epoch_steps(self) -> int:
-        return self.shape.epoch_steps(self.plan.learners)
+    def first_epoch(self) -> int:
+        """Epoch in which the run begins; above 0 only for a resumed Trainer."""
+        if not self.epoch_steps:
+            return 0
+        return self.loop.steps_read // self.epoch_steps
 
     @property
     def step(self) -> int:
         """Global step that the script sees. A trial may be beyond the loop's last step."""
-        total = self.shape.total_steps(self.plan.learners)
-        is_bounded = total > 0 and (self.plan.ends_with_script or self.plan.is_trial)
-        return min(self.global_step, total - 1) if is_bounded else self.global_step
+        total_steps = self.shape.total_steps(self.plan.learners)
+        if total_steps > 0 and (self.plan.ends_with_script or self.plan.is_trial):
+            return min(self.global_step, total_steps - 1)
+        return self.global_step
 
     @property
     def final_step(self) -> int:
         """Steps of a run that is over. The copy that leaves its loop may have been behind the others."""
         if self.stopped_at is not None:
             return self.stopped_at
-        return self.shape.total_steps(self.plan.learners) if self.plan.ends_with_script else self.global_step + 1
+        if self.plan.ends_with_script:
+            return self.shape.total_steps(self.plan.learners)
+        return self.global_step + 1
 
     @property
     def due_epoch(self) -> int:
@@ -88,14 +133,15 @@ class LoopProgress:
         """Step at which the script alone is as far through its epochs: it planned with the whole loader's length."""
         if not (self.shape.epochs and self.epoch_steps):
             return self.step
-        return self.step * self.shape.epoch_steps(1) // self.epoch_steps
+        return self.step * self.shape.epoch_steps(learners=1) // self.epoch_steps
 
     def enter_epoch(self, epoch: int) -> None:
-        self.epoch = self.state_epoch = epoch
+        self.epoch = epoch
+        self.state_epoch = epoch
         self.epochs_entered += 1
         self.has_read_epoch = False
 
-    def leave_epoch(self) -> None:
+    def require_whole_epoch(self) -> None:
         """Refuse an epoch that the script has cut short, and that would therefore come again."""
         if not self.has_read_epoch and self.due_epoch == self.epoch and self.step == self.global_step:
             raise LoopRefusal(
@@ -105,7 +151,7 @@ class LoopProgress:
             )
 
     def count_batch(self, batch: Any, loader: Any) -> Any:
-        """Note a batch that is dealt, and return it."""
+        """Count a batch that the present step takes from a loader, and return it."""
         if self.batches_taken and loader is not self._loader:
             message = "a step reads two loaders through learner.batches; give it one that yields both batches"
             raise LoopRefusal("two_loaders", message)
@@ -119,15 +165,18 @@ class LoopProgress:
         # Outside epochs the first step may have taken a batch in advance.
         measured_step = 0 if self.shape.epochs else 1
         if self.plan.is_trial and self.steps_made == measured_step and not self.shape.share:
-            self.declare(accumulation=max(self.batches_taken, 1))
+            self.declare_shape(accumulation=max(self.batches_taken, 1))
         if self.shape.epochs:
-            self._check_accumulation()
+            self._require_even_steps()
         self.steps_made += 1
         self.batches_taken = 0
         self.batch = None
 
-    def _check_accumulation(self) -> None:
-        self._uneven_steps = 0 if self.batches_taken == self.shape.accumulation else self._uneven_steps + 1
+    def _require_even_steps(self) -> None:
+        if self.batches_taken == self.shape.accumulation:
+            self._uneven_steps = 0
+        else:
+            self._uneven_steps += 1
         if not self.batches_taken or self._uneven_steps > UNEVEN_STEPS_MAX:
             raise LoopRefusal(
                 "uneven_steps",

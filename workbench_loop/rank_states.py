@@ -1,8 +1,8 @@
 """State that differs between the ranks of a learner, as that of an optimiser which each rank keeps for its own rows.
 
 The ranks compare digests whenever their state is asked for, since it may begin to differ at any step. If all agree,
-the state is that of rank 0, and fits any number of ranks. Otherwise it has a description for each rank, and each
-distinct leaf once.
+the state is that of rank 0, and fits any number of ranks. Otherwise it has each distinct leaf once, and its description
+is ``{"ranks": [[description, indices of its leaves], ...]}``, with an entry for each rank.
 """
 
 from __future__ import annotations
@@ -13,49 +13,74 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from workbench_loop.carried import optimizer_part
+from workbench_loop.carried import extract_opt_state
 from workbench_loop.notices import warn
-from workbench_loop.state import ALL_ROWS, ScriptState, refuse_opt_state
+from workbench_loop.state import FlatState, Leaves, ScriptState, opt_state_refusal
 
 if TYPE_CHECKING:
     from workbench_loop.torch_ranks import TorchRanks
 
 
-def leaf_digest(leaf: np.ndarray) -> str:
-    state = hashlib.sha256(f"{leaf.dtype.name} {leaf.shape}".encode())
-    state.update(np.ascontiguousarray(leaf).reshape(-1).view(np.uint8).data)
-    return state.hexdigest()[:32]
+def compute_leaf_digest(leaf: np.ndarray) -> str:
+    hasher = hashlib.sha256(f"{leaf.dtype.name} {leaf.shape}".encode())
+    hasher.update(np.ascontiguousarray(leaf).reshape(-1).view(np.uint8).data)
+    return hasher.hexdigest()[:32]
 
 
-def gather_states(ranks: TorchRanks, description: Any, leaves: list[np.ndarray]) -> tuple[Any, list[np.ndarray]]:
-    """Return on rank 0 the state of all ranks; each calls this with its result of `CarriedState.describe`."""
-    states = ranks.exchange([description, [leaf_digest(leaf) for leaf in leaves]])
-    if _are_equal(states):
+def gather_states(ranks: TorchRanks, description: Any, leaves: Leaves) -> FlatState:
+    """Return on rank 0 the state of all ranks, all of which must call this.
+
+    Parameters
+    ----------
+    ranks
+        The learner's ranks.
+    description, leaves
+        This rank's result of `CarriedState.flatten`.
+    """
+    summaries = ranks.all_gather([description, [compute_leaf_digest(leaf) for leaf in leaves]])
+    if _are_all_equal(summaries):
         return description, leaves
-    gathered: list[np.ndarray] = []
-    places: dict[str, int] = {}  # in the gathered leaves, by digest
-    for rank, (_, digests) in enumerate(states):
-        unseen = {digest: index for index, digest in enumerate(digests) if digest not in places}
-        places.update({digest: place for place, digest in enumerate(unseen, len(places))})
-        gathered += ranks.collect(rank, [leaves[index] for index in unseen.values()] if rank == ranks.rank else [])
-    return {"ranks": [[own, [places[digest] for digest in digests]] for own, digests in states]}, gathered
+
+    gathered: Leaves = []
+    index_by_digest: dict[str, int] = {}  # into the gathered leaves
+    entries = []
+    for rank, (rank_description, digests) in enumerate(summaries):
+        new_leaves = []
+        for position, digest in enumerate(digests):
+            if digest not in index_by_digest:
+                index_by_digest[digest] = len(index_by_digest)
+                if rank == ranks.rank:
+                    new_leaves.append(leaves[position])
+        gathered += ranks.send_to_rank_0(rank, new_leaves)
+        entries.append([rank_description, [index_by_digest[digest] for digest in digests]])
+    return {"ranks": entries}, gathered
 
 
-def state_of_rank(description: Any, leaves: list[np.ndarray], rank: int = 0) -> tuple[Any, list[np.ndarray]]:
-    """Return a rank's part of a result of `gather_states`. A rank that the state lacks gets that of another."""
+def state_of_rank(description: Any, leaves: Leaves, rank: int = 0) -> FlatState:
+    """Return one rank's state.
+
+    Parameters
+    ----------
+    description, leaves
+        A result of `gather_states`.
+    rank
+        The rank. One that the state lacks gets that of another.
+    """
     if not _is_by_rank(description):
         return description, leaves
-    own, places = description["ranks"][rank % len(description["ranks"])]
-    return own, [leaves[place] for place in places]
+    entries = description["ranks"]
+    rank_description, indices = entries[rank % len(entries)]
+    return rank_description, [leaves[index] for index in indices]
 
 
-def require_rank_count(description: Any, count: int) -> None:
+def require_rank_count(description: Any, world_size: int) -> None:
     """Refuse the state of an optimiser that is divided among another number of ranks."""
-    if not _is_by_rank(description) or len(description["ranks"]) == count:
+    if not _is_by_rank(description):
         return
-    if not _are_equal([optimizer_part(*state) for state in description["ranks"]]):
-        raise refuse_opt_state(
-            f"it is divided among {len(description['ranks'])} ranks, and this copy has {count}; "
+    entries = description["ranks"]
+    if len(entries) != world_size and not _are_all_equal([extract_opt_state(*entry) for entry in entries]):
+        raise opt_state_refusal(
+            f"it is divided among {len(entries)} ranks, and this copy has {world_size}; "
             "start all learners with the same number of ranks"
         )
 
@@ -63,9 +88,9 @@ def require_rank_count(description: Any, count: int) -> None:
 def warn_of_unequal_params(ranks: TorchRanks, state: ScriptState) -> None:
     """Name a trained tensor that differs between the ranks, all of which must call this."""
     names = sorted(state.listing.shapes.keys() - set(state.listing.statistics))
-    digests = ranks.exchange([leaf_digest(state.read(name, ALL_ROWS)) for name in names])
-    for name, of_ranks in zip(names, zip(*digests)):
-        if len(set(of_ranks)) > 1:
+    digests_by_rank = ranks.all_gather([compute_leaf_digest(state.read_tensor(name)) for name in names])
+    for name, *digests in zip(names, *digests_by_rank):
+        if len(set(digests)) > 1:
             warn(
                 "unequal_ranks",
                 f"the ranks have different values in {name}, but merges and restarts give all of them those of rank 0; "
@@ -78,5 +103,5 @@ def _is_by_rank(description: Any) -> bool:
     return isinstance(description, dict) and "ranks" in description
 
 
-def _are_equal(values: list[Any]) -> bool:
+def _are_all_equal(values: list[Any]) -> bool:
     return len({json.dumps(value, sort_keys=True) for value in values}) == 1  # as text, NaN equals itself

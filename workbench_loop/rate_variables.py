@@ -14,7 +14,6 @@ from __future__ import annotations
 import ctypes
 import os
 import sys
-import traceback
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from types import FrameType
@@ -22,29 +21,40 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from workbench_loop.assignments import RATE_NAME, Assignment, assignments_in
+from workbench_loop.provenance import Sources, find_script_frames, get_module_file
+from workbench_loop.source_analysis import Assignment, VariablePath, find_assignments, has_rate_name
 
 _NUMBERS = (int, float, np.integer, np.floating)
 _MISSING = object()
+"""Stands for a variable that does not exist, or is no number. None cannot, since a best loss may begin as None."""
 
 
 class ScriptVariable(NamedTuple):
-    """A name as a ``frame`` sees it, followed by attributes or keys: ``args.lr`` has the path ``("args", "lr")``."""
+    """The variable with this ``path``, as a ``frame`` of the script sees it."""
 
     frame: FrameType
-    path: tuple[str, ...]
+    path: VariablePath
 
     def get(self) -> Any:
-        return _member(self._owner(), self.path[-1])
+        return _get_member(self._get_owner(), self.path[-1])
+
+    def get_number(self) -> Any:
+        """Return the value if it is a number, a tensor with one element or None; else `_MISSING`."""
+        value = self.get()
+        with suppress(AttributeError, TypeError, ValueError, RuntimeError):
+            value = value.item()
+        if isinstance(value, (int, float, type(None))):
+            return value
+        return _MISSING
 
     def is_number(self) -> bool:
-        """Return whether it holds a number, a tensor with one element, or None."""
-        return _as_number(self.get()) is not _MISSING
+        return self.get_number() is not _MISSING
 
     def set(self, value: Any) -> None:
-        if isinstance(present := self.get(), np.floating) and value is not None:
+        present = self.get()
+        if isinstance(present, np.floating) and value is not None:
             value = type(present)(value)
-        owner = self._owner()
+        owner = self._get_owner()
         if len(self.path) > 1 and not isinstance(owner, dict):
             setattr(owner, self.path[-1], value)
             return
@@ -54,23 +64,28 @@ class ScriptVariable(NamedTuple):
 
     def _is_local(self) -> bool:
         code = self.frame.f_code
-        return self.path[0] in (*code.co_varnames, *code.co_cellvars, *code.co_freevars)
+        return self.path[0] in code.co_varnames + code.co_cellvars + code.co_freevars
 
-    def _owner(self) -> Any:
+    def _get_owner(self) -> Any:
+        """Return the object, the dict or the namespace that has the last name of the path."""
         owner = self.frame.f_locals if self._is_local() else self.frame.f_globals
         for name in self.path[:-1]:
-            owner = _member(owner, name)
+            owner = _get_member(owner, name)
         return owner
 
 
 class RateVariables:
-    """The rates of a script whose own files have these ``sources``, with the numbers that decide when they change."""
+    """The learning rates in a script's variables, with the numbers that decide when they change.
 
-    def __init__(self, sources: Mapping[str, bytes]) -> None:
+    ``sources`` are the script's own files. A variable's value is stored under a key such as ``main:args.lr``, which
+    begins with its function.
+    """
+
+    def __init__(self, sources: Sources) -> None:
         self._sources = sources
-        self._variables: dict[str, ScriptVariable] = {}
-        self._rates: list[ScriptVariable] = []
-        self._lasting: dict[str, ScriptVariable] = {}
+        self._variables: dict[str, ScriptVariable] = {}  # all that travel, by key
+        self._named_rates: list[ScriptVariable] = []
+        self._lasting: dict[str, ScriptVariable] = {}  # those that no step computes anew, by name
         self._restored: dict[str, Any] = {}
         self._is_bound = False
 
@@ -79,97 +94,100 @@ class RateVariables:
 
     def bind(self) -> None:
         """Find the variables among the callers of the loop that begins, and give them their restored values."""
-        frames = own_frames(self._sources)
-        callers = {frame.f_code.co_name for frame in frames}
-        for frame in frames:
-            self._add(frame, list(_repeated_assignments(frame, self._sources, callers)))
+        frames = find_script_frames(self._sources)
+        callers = {frame.f_code.co_name for frame, _ in frames}
+        for frame, source in frames:
+            visible = [*_find_visible_assignments(frame, source), *_find_method_assignments(frame, self._sources)]
+            # The callers lead to the loop, so they run only once what is outside their loops.
+            repeated = [each for each in visible if each.context.in_loop or each.context.function not in callers]
+            self._add_variables(frame, repeated)
         self._is_bound = True
         self.restore(self._restored)
 
-    def _add(self, frame: FrameType, assignments: list[Assignment]) -> None:
+    def _add_variables(self, frame: FrameType, assignments: list[Assignment]) -> None:
         """Add a frame's rates, and the changing numbers on which they depend. A constant may differ by rank."""
         pending = [each for each in assignments if each.is_rate and _begins_as_rate(frame, each.target)]
-        self._rates += [ScriptVariable(frame, each.target) for each in pending if RATE_NAME.search(each.target[-1])]
+        self._named_rates += [ScriptVariable(frame, each.target) for each in pending if has_rate_name(each.target)]
         for assignment in pending:  # it grows
             variable = ScriptVariable(frame, assignment.target)
-            place = assignment.place
             value = variable.get()
             name = ".".join(assignment.target)
             if value is None or isinstance(value, _NUMBERS):
                 self._variables[f"{frame.f_code.co_name}:{name}"] = variable
                 if assignment.is_lasting:
                     self._lasting[name] = variable
-            causes = [*place.conditions, *(assignment.operands if assignment.is_rate else ())]
+
+            causes = list(assignment.context.conditions)
+            if assignment.is_rate:
+                causes += assignment.operands
             for other in assignments:
-                is_repeated = other.place.in_loop or other.place.function == place.function
+                is_repeated = other.context.in_loop or other.context.function == assignment.context.function
                 if is_repeated and other.target in causes and other not in pending:
                     pending.append(other)
 
-    def lasting_values(self) -> dict[str, str]:
-        """Return, as text, the values of the variables that no step computes anew."""
-        return {name: repr(_as_number(variable.get())) for name, variable in self._lasting.items()}
-
-    def values(self) -> dict[str, Any]:
-        """Return the argument of `restore`."""
+    def get_values(self) -> dict[str, Any]:
+        """Return the argument of `restore`: the numbers by their keys."""
         if not self._is_bound:
             return self._restored
-        values = {name: _as_number(variable.get()) for name, variable in self._variables.items()}
-        return {name: value for name, value in values.items() if value is not _MISSING}
+        values = {key: variable.get_number() for key, variable in self._variables.items()}
+        return {key: value for key, value in values.items() if value is not _MISSING}
 
     def restore(self, values: dict[str, Any]) -> None:
+        """Set the variables to a result of `get_values`. Those that `bind` finds later get their values then."""
         self._restored = values
-        for name, variable in self._variables.items():
-            if name in values and values[name] != _as_number(variable.get()):  # a constant may be read-only
-                variable.set(values[name])
+        for key, variable in self._variables.items():
+            if key in values and values[key] != variable.get_number():  # a constant may be read-only
+                variable.set(values[key])
 
-    def learning_rate(self) -> float | None:
-        """Return the first variable that is named as a learning rate."""
-        values = (_as_number(variable.get()) for variable in self._rates)
-        return next((float(value) for value in values if isinstance(value, (int, float))), None)
+    def get_names(self, function: str) -> set[str]:
+        """Return the names of a function's variables that travel, such as ``args.lr``."""
+        prefix = f"{function}:"
+        return {key[len(prefix) :] for key in self.get_values() if key.startswith(prefix)}
+
+    def format_lasting_values(self) -> dict[str, str]:
+        """Return, as text, the values of the variables that no step computes anew."""
+        return {name: repr(variable.get_number()) for name, variable in self._lasting.items()}
+
+    def get_learning_rate(self) -> float | None:
+        """Return the first variable that is named as a learning rate, and holds a number."""
+        for variable in self._named_rates:
+            value = variable.get_number()
+            if isinstance(value, (int, float)):
+                return float(value)
+        return None
 
 
-def own_frames(sources: Mapping[str, bytes]) -> list[FrameType]:
-    """Return the callers that are in the script's own files."""
-    stack = (frame for frame, _ in traceback.walk_stack(sys._getframe()))
-    return [frame for frame in stack if os.path.abspath(frame.f_code.co_filename) in sources]
-
-
-def _repeated_assignments(frame: FrameType, sources: Mapping[str, bytes], callers: set[str]) -> Iterator[Assignment]:
-    """Yield the assignments that may change a frame's variables while the script trains.
-
-    The ``callers`` lead to the loop, so they run once what is outside their loops.
-    """
-    for assignment in assignments_in(sources[os.path.abspath(frame.f_code.co_filename)]):
-        place = assignment.place
+def _find_visible_assignments(frame: FrameType, source: bytes) -> Iterator[Assignment]:
+    """Yield the assignments in a frame's file that may set its variables, or members of them."""
+    for assignment in find_assignments(source):
+        context = assignment.context
         name, *members = assignment.target
-        is_visible = place.function == frame.f_code.co_name or members or name in place.shared
-        if is_visible and name != "self" and (place.in_loop or place.function not in callers):
+        is_visible = context.function == frame.f_code.co_name or members or name in context.outer_names
+        if is_visible and name != "self":
             yield assignment
+
+
+def _find_method_assignments(frame: FrameType, sources: Sources) -> Iterator[Assignment]:
+    """Yield the assignments with which the objects in a frame's variables set their own attributes."""
     for name, value in list(frame.f_locals.items()):
         for kind in type(value).__mro__:
-            path = getattr(sys.modules.get(kind.__module__), "__dict__", {}).get("__file__") or ""
-            for assignment in assignments_in(sources.get(os.path.abspath(path), b"")):
-                place = assignment.place
-                is_own = place.class_name == kind.__name__ and assignment.target[0] == "self"
-                if is_own and (place.in_loop or place.function not in callers):
-                    yield assignment.of_instance(name)
+            path = get_module_file(sys.modules.get(kind.__module__))
+            if path is None:
+                continue
+            for assignment in find_assignments(sources.get(os.path.abspath(path), b"")):
+                if assignment.context.class_name == kind.__name__ and assignment.target[0] == "self":
+                    yield assignment.rename_self(name)
 
 
-def _begins_as_rate(frame: FrameType, path: tuple[str, ...]) -> bool:
-    first = ScriptVariable(frame, path).get()
-    # A sum that is divided later begins at 0.
-    return bool(RATE_NAME.search(path[-1]) or (isinstance(first, _NUMBERS) and first))
+def _begins_as_rate(frame: FrameType, path: VariablePath) -> bool:
+    """Return whether a variable has a rate's name, or is a number other than 0, unlike a sum that is divided later."""
+    value = ScriptVariable(frame, path).get()
+    return has_rate_name(path) or (isinstance(value, _NUMBERS) and bool(value))
 
 
-def _member(owner: Any, name: str) -> Any:
+def _get_member(owner: Any, name: str) -> Any:
     if type(owner).__module__.startswith("workbench_loop"):  # a peer's learner.n is not this learner's
         return _MISSING
     if isinstance(owner, Mapping) or type(owner).__name__ == "FrameLocalsProxy":
         return owner.get(name, _MISSING)
     return getattr(owner, name, _MISSING)
-
-
-def _as_number(value: Any) -> Any:
-    with suppress(AttributeError, TypeError, ValueError, RuntimeError):
-        value = value.item()
-    return value if isinstance(value, (int, float, type(None))) else _MISSING

@@ -1,4 +1,8 @@
-"""The files that a script or a custom part reads, which decide whether a stored result is still valid."""
+"""The files that a script or a custom part reads, which decide whether a stored result is still valid.
+
+`watch_files` reports them from Python's audit events. A copy of a script appends them to a `ReadLog`, if a sweep or an
+effect has started it.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,7 @@ from json.encoder import encode_basestring_ascii
 from typing import Any
 
 from workbench_loop.file_view import is_view_busy, watch_loads
-from workbench_loop.provenance import LIBRARIES
+from workbench_loop.provenance import LIBRARIES, get_module_file
 
 LOG_VARIABLE = "WORKBENCH_READS"
 """Environment variable with a file to which all copies append lines of JSON: path, is written, `changed_ns`."""
@@ -27,8 +31,10 @@ _EVENTS = frozenset(["open", "exec", "os.listdir", "os.scandir", "os.rename"])
 
 def is_tracked(path: str) -> bool:
     """Return whether an absolute path is the user's, and neither installed nor a cache of compiled code."""
-    cache = os.environ.get("JAX_COMPILATION_CACHE_DIR")
-    prefixes = (*_IGNORED_PREFIXES, os.path.join(cache, "")) if cache else _IGNORED_PREFIXES
+    prefixes = _IGNORED_PREFIXES
+    jax_cache = os.environ.get("JAX_COMPILATION_CACHE_DIR")
+    if jax_cache:
+        prefixes += (os.path.join(jax_cache, ""),)
     return not (path + os.sep).startswith(prefixes) and _IGNORED_NAMES.isdisjoint(path.split(os.sep))
 
 
@@ -41,28 +47,36 @@ def changed_ns(path: str) -> int:
 
 
 def watch_files(note: Callable[[str, bool], None], is_noted: Callable[[object], bool] = lambda target: False) -> None:
-    """From now on, call ``note(path, is_written)`` whenever Python opens, imports or lists something.
+    """From now on, report whenever Python opens, imports, lists or renames something.
 
-    An event is left out if its first argument ``is_noted``.
+    Parameters
+    ----------
+    note
+        Called with the absolute path, and whether it is written.
+    is_noted
+        Called with the first argument of an audit event. If it returns True, the event is left out.
     """
 
-    def on_event(event: str, arguments: tuple[Any, ...]) -> None:
+    def on_audit_event(event: str, arguments: tuple[Any, ...]) -> None:
         if event not in _EVENTS or is_noted(arguments[0]):
             return
-        target = arguments[1] if event == "os.rename" else getattr(arguments[0], "co_filename", arguments[0])
+        subject = arguments[1] if event == "os.rename" else arguments[0]  # a renamed file counts under its new name
+        target = getattr(subject, "co_filename", subject)  # "exec" has a code object
         if not isinstance(target, (str, bytes, os.PathLike)) or is_view_busy():
             return
         path = os.fsdecode(target)
         is_written = event == "os.rename" or (event == "open" and bool(arguments[2] & os.O_CREAT))
         try:
-            # Imports list every folder of sys.path.
-            counts = os.path.isfile(path) if event == "exec" else "importlib" not in sys._getframe(1).f_code.co_filename
-            if counts:
+            if event == "exec":
+                is_input = os.path.isfile(path)
+            else:  # imports list every folder of sys.path
+                is_input = "importlib" not in sys._getframe(1).f_code.co_filename
+            if is_input:
                 note(os.path.abspath(path), is_written)
         except (OSError, ValueError):  # the working folder may be gone, and native code has no frame
             return
 
-    sys.addaudithook(on_event)
+    sys.addaudithook(on_audit_event)
 
 
 class ReadLog:
@@ -71,47 +85,53 @@ class ReadLog:
     def __init__(self, path: str) -> None:
         self._reads: set[str] = set()
         self._writes = {path}
-        self._loading = ""
+        self._last_real_path = ""
         self._descriptor = posix.open(path, os.O_WRONLY | os.O_APPEND)
 
-    def note(self, path: str, is_written: bool) -> None:
+    def log_access(self, path: str, is_written: bool) -> None:
         """Log the first read and the first write of a user's file."""
-        known = self._writes if is_written else self._reads
-        if path not in known and is_tracked(path):
-            known.add(path)
-            self.append(path, is_written, changed_ns(path))
+        logged = self._writes if is_written else self._reads
+        if path not in logged and is_tracked(path):
+            logged.add(path)
+            self.append_line(path, is_written, changed_ns(path))
 
-    def note_load(self, path: str, place: str, stamp_ns: int) -> None:
-        """Take an event of `watch_loads`. The place is another input if only the copy's view leads there."""
-        self._loading = place
+    def log_load(self, path: str, real_path: str, stamp_ns: int) -> None:
+        """Log an event of `watch_loads`. The real path is another input if only the copy's view leads there."""
+        self._last_real_path = real_path
         folder, _, name = path.rpartition("/")
-        real_folder, _, real_name = place.rpartition("/")
-        prefix = _tracked_prefix(folder, real_folder) if name == real_name else ""
-        if not prefix:
-            self.note(os.path.normpath(path), False)
-            self.note(place, False)
-        elif (normal_path := prefix + name) not in self._reads:
+        real_folder, _, real_name = real_path.rpartition("/")
+        prefix = None
+        if name == real_name:
+            prefix = _find_tracked_prefix(folder, real_folder)
+        if prefix is None:
+            self.log_access(os.path.normpath(path), is_written=False)
+            self.log_access(real_path, is_written=False)
+            return
+        normal_path = prefix + name
+        if normal_path not in self._reads:
             self._reads.add(normal_path)
-            self.append(normal_path, False, stamp_ns)
+            self.append_line(normal_path, is_written=False, stamp_ns=stamp_ns)
 
-    def is_loading(self, target: object) -> bool:
-        """Return whether an audit event belongs to the last `note_load`; nothing else has that very object."""
-        return target is self._loading
+    def is_last_load(self, target: object) -> bool:
+        """Return whether an audit event belongs to the last `log_load`; nothing else has that very object."""
+        return target is self._last_real_path
 
-    def append(self, path: str, is_written: bool, stamp_ns: int) -> None:
+    def append_line(self, path: str, is_written: bool, stamp_ns: int) -> None:
         flag = "true" if is_written else "false"  # json.dumps would take as long as the write
         os.write(self._descriptor, f"[{encode_basestring_ascii(path)}, {flag}, {stamp_ns}]\n".encode())
 
 
 @functools.lru_cache(FOLDERS_MAX)
-def _tracked_prefix(folder: str, real_folder: str) -> str:
-    """Return a normalised folder with a final slash, if it is tracked and is the ``real_folder`` on disk; else ""."""
+def _find_tracked_prefix(folder: str, real_folder: str) -> str | None:
+    """Return a normalised folder with a final slash, if it is tracked and is the ``real_folder`` on disk."""
     folder = os.path.normpath(folder or "/")
     try:
         is_same = folder == real_folder or os.path.samestat(posix.stat(folder), posix.stat(real_folder))
     except OSError:
-        return ""
-    return os.path.join(folder, "") if is_same and is_tracked(folder) else ""
+        return None
+    if is_same and is_tracked(folder):
+        return os.path.join(folder, "")
+    return None
 
 
 def log_reads() -> None:
@@ -121,12 +141,13 @@ def log_reads() -> None:
         return
     log = ReadLog(log_path)
     for module in list(sys.modules.values()):
-        file = getattr(module, "__dict__", {}).get("__file__")  # getattr would make a lazy module import
-        if isinstance(file, str):
-            log.note(os.path.abspath(file), False)
+        file = get_module_file(module)
+        if file is not None:
+            log.log_access(os.path.abspath(file), is_written=False)
     for folder in sys.path:
         for path in glob.glob(os.path.join(glob.escape(os.path.abspath(folder)), "*.dist-info")):
-            if os.path.basename(path).partition("-")[0] in LIBRARIES:  # another version has another folder
-                log.append(path, False, changed_ns(path))
-    watch_loads(log.note_load)
-    watch_files(log.note, log.is_loading)
+            library, _, _ = os.path.basename(path).partition("-")
+            if library in LIBRARIES:  # another version has another folder
+                log.append_line(path, is_written=False, stamp_ns=changed_ns(path))
+    watch_loads(log.log_load)
+    watch_files(log.log_access, log.is_last_load)

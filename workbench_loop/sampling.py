@@ -15,36 +15,55 @@ _SECRET = (0xBE4BA423396CFEB8, 0x1CAD21F72C81017C, 0xDB979083E96DD4DE, 0x1F67B3B
 
 
 def batch_indices(size: int, batch: int, n: int, learner: int, learners: int, seed: int) -> np.ndarray:
-    """Return the examples, int64 (batch,), that a learner reads at its step ``n`` (from 1) out of ``size``.
+    """Return the examples, int64 (batch,), that a learner reads in a step.
 
-    Step n of all ``learners`` takes the n-th slice of an epoch's permutation. Learners that were added later start
+    Step n of all learners takes the n-th slice of an epoch's permutation. Learners that were added later start
     elsewhere in it.
 
+    Parameters
+    ----------
+    size, batch
+        Examples in the dataset, and in the learner's step.
+    n
+        The learner's step, from 1.
+    learner, learners
+        Its number, and the number of learners at the start of the run.
+    seed
+        Seed of the permutations.
+
+    Examples
+    --------
     >>> sorted(int(index) for learner in (0, 1) for index in batch_indices(6, 3, 1, learner, 2, seed=0))
     [0, 1, 2, 3, 4, 5]
     """
-    cohort, slot = divmod(learner, learners)
+    cohort, slot = divmod(learner, learners)  # the original learners are cohort 0
     first = ((n - 1) * learners + slot) * batch
+    # The reversed bits are read as a binary fraction of the epoch, which spreads the cohorts over it.
     reversed_bits = f"{cohort * (cohort + 1) // 2 + cohort:b}"[::-1]
     start = size * int(reversed_bits, 2) >> len(reversed_bits)
     indices = np.empty(batch, np.int64)
     for row in range(batch):
         epoch, position = divmod(first + row, size)
-        indices[row] = _permute((position + start) % size, size, sub_seed(seed, "shuffle", 0, epoch))
+        indices[row] = _permute((position + start) % size, size, key=sub_seed(seed, "shuffle", 0, epoch))
     return indices
 
 
 @lru_cache(maxsize=8)
 def sub_seed(*parts: str | int) -> int:
     """Return a seed (64 bits) for a purpose, as `workbench.algorithms.rng.sub_seed` does."""
-    state = hashlib.blake2b(digest_size=8)
+    hasher = hashlib.blake2b(digest_size=8)
     for part in parts:
+        type_tag = b"s" if isinstance(part, str) else b"i"
         text = str(part).encode()
-        state.update((b"s" if isinstance(part, str) else b"i") + len(text).to_bytes(8, "little") + text)
-    return int.from_bytes(state.digest(), "little")
+        hasher.update(type_tag + len(text).to_bytes(8, "little") + text)
+    return int.from_bytes(hasher.digest(), "little")
 
 
 def _permute(index: int, size: int, key: int) -> int:
+    """Return the image of an index under a permutation of ``range(size)``.
+
+    A Feistel network permutes a range of a power of four. It is applied again until the result is below ``size``.
+    """
     half_bits = ((size - 1).bit_length() + 1) // 2
     mask = (1 << half_bits) - 1
     while True:

@@ -1,4 +1,16 @@
-"""The script's side of a run: it answers the learner process until that orders a step."""
+"""The script's connection to its run.
+
+The learner process gives the orders, which `workbench_loop.wire` lists, and a `RunSession` answers them. It has control
+whenever the script is inside ``join`` or ``learner.step``:
+
+1. `RunSession.introduce_script` tells the run what the script trains.
+2. `RunSession.wait_for_step` answers orders, such as to read params or to evaluate, until one asks for a step.
+3. The script computes that step, and `RunSession.report_step` sends the reply. Then 2 follows again.
+
+A learner may miss whole epochs. The code between two epochs may lower a learning rate or change carried state, and may
+use the variables of the last step. So a script with such state *catches up*: it passes through each missed epoch with a
+single step, which is then undone.
+"""
 
 from __future__ import annotations
 
@@ -11,27 +23,37 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict
+from functools import lru_cache
 from typing import Any, NoReturn
 
 import numpy as np
 
-from workbench_loop import overlap, preemption, provenance, wire
-from workbench_loop.carried import CarriedState
-from workbench_loop.generators import DataSeeds, seed_globals
+from workbench_loop import background_transfer, preemption, provenance, wire
+from workbench_loop.carried import CarriedState, StateBackup
+from workbench_loop.generators import SEEDS, DataSeeds, seed_global_generators
 from workbench_loop.heads import MessageHead
-from workbench_loop.local_tensors import LocalTensors, frozen_digest, is_check_due, read_local
-from workbench_loop.lost_state import LostState
+from workbench_loop.loaded_files import watch_checkpoint_reloads
+from workbench_loop.local_tensors import LocalTensors, frozen_digest, is_check_due, read_local_tensor
+from workbench_loop.lost_state import LostStateDetector
 from workbench_loop.notices import warn
 from workbench_loop.outputs import announce_trackers, finish_outputs
-from workbench_loop.plan import REVISION, given_plan
+from workbench_loop.plan import REVISION, load_plan
 from workbench_loop.progress import LoopProgress
 from workbench_loop.rank_states import gather_states, require_rank_count, state_of_rank, warn_of_unequal_params
 from workbench_loop.rate_variables import RateVariables
-from workbench_loop.rehearsal import Rehearsal
-from workbench_loop.reloads import watch_reloads
 from workbench_loop.sampling import sub_seed
 from workbench_loop.start_check import StartCheck
-from workbench_loop.state import ALL_ROWS, LoopRefusal, ScriptState, pack_opt_state, split_rows, unpack_opt_state
+from workbench_loop.state import (
+    ALL_ROWS,
+    FlatState,
+    Leaves,
+    LoopRefusal,
+    ScriptState,
+    copy_flat_state,
+    pack_opt_state,
+    split_rows,
+    unpack_opt_state,
+)
 
 logger = logging.getLogger(__name__)
 
@@ -42,55 +64,83 @@ REFUSAL_WAIT_S = 10
 """Seconds that a rank without the socket leaves rank 0 to report the same refusal."""
 
 
-def rank_and_ranks() -> tuple[int, int]:
-    """Return this process's place among the ranks of `torch.distributed`, and their number."""
+@lru_cache(maxsize=None)
+def get_session() -> RunSession:
+    """Return this process's connection to the run, which the first call opens."""
+    return RunSession(os.environ.pop(wire.ADDRESS_VARIABLE))  # without the variable, the script's children run alone
+
+
+def is_in_run() -> bool:
+    """Return whether a run has started this script."""
+    has_session = get_session.cache_info().currsize
+    return bool(has_session or os.environ.get(wire.ADDRESS_VARIABLE))
+
+
+def get_learner_index() -> int:
+    return int(os.environ.get(wire.LEARNER_VARIABLE) or 0)
+
+
+def get_rank_and_world_size() -> tuple[int, int]:
+    """Return this process's rank in `torch.distributed`, and the number of ranks; 0 and 1 without a process group."""
     dist = sys.modules.get("torch.distributed")
     if dist is not None and dist.is_available() and dist.is_initialized():
         return dist.get_rank(), dist.get_world_size()
     return 0, 1
 
 
-def learner_index() -> int:
-    return int(os.environ.get(wire.LEARNER_VARIABLE) or 0)
-
-
 class RunSession:
-    """Connection of one rank to the run; only rank 0 has the socket."""
+    """Connection of one rank to the run. Only rank 0 has the socket, and it passes the orders on to the others.
+
+    Attributes
+    ----------
+    plan
+        What the run has told this copy in advance.
+    progress
+        This copy's place in its loop.
+    is_over
+        Whether the run has ended, and the model has the final weights.
+    catch_up_backup
+        The state to go back to, while the script makes its step of a missed epoch; else None.
+    state, carried, data_seeds, start_check
+        The parts that `introduce_script` sets.
+    """
 
     state: ScriptState
 
     def __init__(self, address: str) -> None:
-        self._rank, self._rank_count = rank_and_ranks()
-        self._ranks: Any = None
-        self._evaluate: Any = None
-        self._step_order: MessageHead = {}
-        self.rehearsal: Rehearsal | None = None
-        self._has_loop = self._is_epoch_missed = self._is_catching_up = False
-        self._restored_state: tuple[Any, list[np.ndarray]] | None = None
-        self.plan = given_plan()
+        self.plan = load_plan()
         self.progress = LoopProgress(self.plan)
         self.is_over = False
-        self._sender = overlap.BackgroundSender()
+        self.catch_up_backup: StateBackup | None = None
+        self._rank, self._world_size = get_rank_and_world_size()
+        self._ranks: Any = None  # a `TorchRanks`, if there are several
+        self._step_order: MessageHead = {}
+        self._has_begun_loop = False
+        self._is_catching_up = False
+        self._needs_catch_up_step = False
+        self._state_for_first_batch: FlatState | None = None
+        self._sender = background_transfer.BackgroundSender()
         self._channel = None
-        preemption.outlast_notices()
+        preemption.install_signal_handlers()
         if self._rank == 0:
             try:
                 self._channel = wire.connect(address)
             except OSError as error:
                 message = f"the run's socket {address} does not answer ({error.strerror}); only one process may join"
-                self.refuse(LoopRefusal("no_run", message))
+                self.refuse_and_exit(LoopRefusal("no_run", message))
             # A loader's workers must not keep the socket open when this process has ended.
             os.register_at_fork(after_in_child=self._channel.close)
 
     @contextmanager
-    def refusing(self) -> Iterator[None]:
+    def exit_on_refusal(self) -> Iterator[None]:
         """Turn a `LoopRefusal` into the end of the script, which no ``except`` of the script can catch."""
         try:
             yield
         except LoopRefusal as refusal:
-            self.refuse(refusal)
+            self.refuse_and_exit(refusal)
 
-    def refuse(self, refusal: LoopRefusal) -> NoReturn:
+    def refuse_and_exit(self, refusal: LoopRefusal) -> NoReturn:
+        """Log a refusal, send it to the run, and end this process."""
         logger.error("workbench_loop: %s [%s]", refusal, refusal.code)
         finish_outputs(has_failed=True)
         self._reply({"kind": "refused", "code": refusal.code, "message": str(refusal)})
@@ -99,55 +149,49 @@ class RunSession:
             time.sleep(REFUSAL_WAIT_S)
         os._exit(REFUSED_EXIT_CODE)
 
-    def introduce(self, state: ScriptState, evaluate: Any, scales_rate: bool, carry: Sequence[Any] = ()) -> None:
-        """Tell the run what the script trains."""
+    # Joining
+
+    def introduce_script(self, state: ScriptState, evaluate: Any, has_scheduler: bool, carry: list[Any]) -> None:
+        """Begin to watch the script's state, and tell the run what it trains.
+
+        Parameters
+        ----------
+        state
+            Adapter of the params and the opt_state.
+        evaluate, carry
+            Those arguments of `join`.
+        has_scheduler
+            Whether `join` got a scheduler, to which the client applies ``rate_scale``.
+        """
+        plan = self.plan
+        local_names = state.listing.local
         self.state = state
         self._evaluate = evaluate
-        listing = state.listing
-        if not listing.shapes:
+        self._has_carry = bool(carry)
+        if not state.listing.shapes:
             raise LoopRefusal("no_params", "join got a model without a trainable tensor")
-        self._join_ranks()
+        self._connect_ranks()
         self.data_seeds = DataSeeds(self._rank)
-        if listing.local and self._rank == 0:
-            logger.warning("workbench_loop: frozen tensors and buffers are not merged: %s", ", ".join(listing.local))
-        self._sources = sources = provenance.own_sources()
-        self.progress.steps_scheduler = self.plan.is_trial and provenance.mentions(sources, provenance.STEPS_SCHEDULER)
-        self._rates = RateVariables(sources if self.plan.is_trial or self.plan.sets_rates else {})
-        self._carried = CarriedState(state, self.progress, self._rates, carry)
-        self._carries = bool(carry)
-        self.start = StartCheck(self.plan, state, self._carried, self._ranks)
-        travelling = [*carry, *(state.current() if state.in_place else ())]
-        self._lost = LostState(sources if self.plan.observes else {}, self._rates, travelling)
-        self._local = LocalTensors(
-            state, self.plan.counters if self.plan.observes else listing.local, self.plan.is_trial
-        )
-        digest = frozen_digest(read_local(state, name) for name in sorted(listing.local))
-        self._reply(
-            {
-                "kind": "joined",
-                "wire": wire.VERSION,
-                "revision": min(REVISION, self.plan.revision),
-                "dtypes": {name: dtype for name, dtype in state.dtypes.items() if dtype != "float32"},
-                "start": asdict(self.start.own),
-                "carries": bool(carry),
-                "splits": provenance.split_digests() if self.plan.is_trial or self.plan.has_splits else [],
-                "overlaps": overlap.can_overlap(state),
-                "framework": state.framework,
-                "tensors": dict(sorted(listing.shapes.items())),
-                "statistics": sorted(listing.statistics),
-                "tied": listing.tied,
-                "local": listing.local,
-                "frozen_digest": digest,
-                "evaluates": evaluate is not None,
-                "reads_rate_scale": scales_rate or any(b"rate_scale" in source for source in sources.values()),
-                "ranks": self._rank_count,
-                "versions": provenance.versions(),
-                "modules": {path: hashlib.sha256(source).hexdigest() for path, source in sources.items()},
-            }
-        )
+        if local_names and self._rank == 0:
+            logger.warning("workbench_loop: frozen tensors and buffers are not merged: %s", ", ".join(local_names))
 
-    def _join_ranks(self) -> None:
-        if self._rank_count > 1:
+        sources = self._sources = provenance.read_script_sources()
+        if plan.is_trial:
+            self.progress.steps_scheduler = provenance.has_match(sources, provenance.STEPS_SCHEDULER)
+        self._rates = RateVariables(sources if plan.is_trial or plan.sets_rates else {})
+        self.carried = CarriedState(state, self.progress, self._rates, carry)
+        self.start_check = StartCheck(plan, state, self.carried, self._ranks)
+
+        travelling = list(carry)
+        if state.in_place:
+            travelling += state.get_state()
+        self._lost_state = LostStateDetector(sources if plan.observes else {}, self._rates, travelling)
+        unchecked = plan.counters if plan.observes else local_names
+        self._local_tensors = LocalTensors(state, unchecked, is_exact=plan.is_trial)
+        self._reply(self._describe_script(has_scheduler))
+
+    def _connect_ranks(self) -> None:
+        if self._world_size > 1:
             from workbench_loop.torch_ranks import TorchRanks
 
             self._ranks = TorchRanks()
@@ -155,33 +199,140 @@ class RunSession:
         elif "TORCHELASTIC_RUN_ID" in os.environ and os.environ.get("WORLD_SIZE", "1") != "1":
             raise LoopRefusal("no_process_group", "under torchrun, call init_process_group before join")
 
-    def end_step(self, loss: float, tokens: int, measures: dict[str, float], batch: Any) -> None:
-        """Report a step, with the tensors that the run may pull during the next one."""
-        if self._ranks is not None:
-            loss_sum, token_sum = self._ranks.sum([loss, tokens])
-            loss = loss_sum / self._rank_count
-            tokens = round(token_sum)
+    def _describe_script(self, has_scheduler: bool) -> MessageHead:
+        """Return the message ``joined``; `workbench_loop.heads.JoinedKeys` explains its keys."""
+        state = self.state
+        listing = state.listing
+        local_digest = frozen_digest(read_local_tensor(state, name) for name in sorted(listing.local))
+        return {
+            "kind": "joined",
+            "wire": wire.VERSION,
+            "revision": min(REVISION, self.plan.revision),
+            "dtypes": {name: dtype for name, dtype in state.dtypes.items() if dtype != "float32"},
+            "start": asdict(self.start_check.own),
+            "carries": self._has_carry,
+            "splits": provenance.compute_split_digests() if self.plan.is_trial or self.plan.has_splits else [],
+            "overlaps": background_transfer.can_overlap(state),
+            "framework": state.framework,
+            "tensors": dict(sorted(listing.shapes.items())),
+            "statistics": sorted(listing.statistics),
+            "tied": listing.tied,
+            "local": listing.local,
+            "frozen_digest": local_digest,
+            "evaluates": self._evaluate is not None,
+            "reads_rate_scale": has_scheduler or any(b"rate_scale" in source for source in self._sources.values()),
+            "ranks": self._world_size,
+            "versions": provenance.get_versions(),
+            "modules": {path: hashlib.sha256(source).hexdigest() for path, source in self._sources.items()},
+        }
+
+    # Steps
+
+    def wait_for_step(self) -> MessageHead | None:
+        """Answer orders; return that of the next step with this rank's seed, or None if the run is over."""
+        while True:
+            order = self._receive_order()
+            self._write_params(order.params)
+            if order.head["kind"] == "step":
+                self._begin_step(order.head)
+                return {**order.head, "seed": self._seed_step()}
+            self._answer_order(order)
+            if order.head["kind"] == "finish":
+                self.is_over = True
+                return None
+
+    def _begin_step(self, order: MessageHead) -> None:
+        """Move the data and the schedules to the step that the run has ordered."""
         progress = self.progress
-        if (learning_rate := self._observe_step()) is not None:
-            measures = {"learning_rate": learning_rate, **measures}
+        self.start_check.require_same_start()
+        self._step_order = order
+        self._send_params_in_background(order)
+
+        seeds = self.data_seeds
+        run_seed = order["run_seed"]
+        order_seed = order.get("order_seed", run_seed)
+        # No share is left for an added learner, so it reads in another order.
+        seeds.run_seed = order_seed + order["learner"] // order["learners"]
+        seeds.fresh_seed = None if order_seed == run_seed else run_seed
+        seeds.fresh_step = progress.loop.steps_read + order.get("fresh_step", 1)
+
+        progress.own_step = order["n"]
+        progress.global_step = order["global_step"]
+        progress.rate_scale = order["rate_scale"]
+        self.state.move_schedules(progress)
+        if progress.steps_made:
+            self.carried.record_state_after_step()
+
+    def _send_params_in_background(self, order: MessageHead) -> None:
+        """Send the params that the run may pull during this step, while it is computed."""
+        if self._channel is None or not order.get("read_before"):
+            return
+        transfers = {name: background_transfer.begin_transfer(self.state, name) for name in order["read_before"]}
+        self._sender.send(self._channel, {"kind": "copied", "slot": order["reply_slot"]}, transfers)
+
+    def _seed_step(self) -> int:
+        """Give all generators this rank's seed of the present step, and return it."""
+        seed = self._seed_rank(self._step_order.get("seed", 0))
+        self.state.set_seed(seed)
+        return seed
+
+    def _seed_rank(self, seed: int) -> int:
+        """Seed the global generators with this rank's variant of a seed, and return that.
+
+        Most scripts fix one seed, with which all copies would read the same data.
+        """
+        if self._rank > 0:
+            seed = sub_seed(seed, "rank", self._rank) % SEEDS
+        seed_global_generators(seed)
+        return seed
+
+    def report_step(self, loss: float, tokens: int, metrics: dict[str, float], batch: Any) -> None:
+        """Check a step, and report it with the params that the run may pull during the next one.
+
+        Parameters
+        ----------
+        loss, tokens
+            Those of this rank. The reply has the mean loss and the sum of the tokens.
+        metrics
+            Further numbers for the tape.
+        batch
+            The step's input; None for the last batch of `Learner.batches`.
+        """
+        progress = self.progress
+        if self._ranks is not None:
+            loss_sum, token_sum = self._ranks.all_sum([loss, tokens])
+            loss = loss_sum / self._world_size
+            tokens = round(token_sum)
+        learning_rate = self._observe_step()
+        if learning_rate is not None:
+            metrics = {"learning_rate": learning_rate, **metrics}
         head: MessageHead = {"kind": "stepped", "loss": loss, "tokens": tokens}
-        _add_metrics(head, measures)
-        head["batch_digest"] = self._batch_digest(batch) if progress.steps_made < DIGESTED_STEPS else None
+        _add_metrics(head, metrics)
+        head["batch_digest"] = self._compute_batch_digest(batch)
+
         if not progress.steps_made:
-            self._carried.require_dealt_loaders()
+            self.carried.require_loaders_read_through_batches()
             announce_trackers()
         progress.end_step()
         if not self.plan.is_trial and is_check_due(progress.steps_made):
-            self._local.check()
-        self._lost.end_step(progress.steps_made, has_rate="learning_rate" in measures)
+            self._local_tensors.require_unchanged()
+        self._lost_state.end_step(progress.steps_made, has_learning_rate="learning_rate" in metrics)
         self._reply_to_step(head)
 
-    def stop(self) -> None:
+    def undo_catch_up_step(self) -> None:
+        """End the step of a missed epoch without reporting it. The run's order stays open for the next step."""
+        assert self.catch_up_backup is not None
+        self._observe_step()
+        self.progress.end_step()
+        self.catch_up_backup.restore()
+        self.catch_up_backup = None
+
+    def stop_run(self) -> None:
         """Tell the run that the script has left its loop; return when the model has the final weights."""
         if not self.plan.observes:
             raise LoopRefusal("other_version", "this run began under a workbench that is too old for learner.stop")
-        if self.rehearsal is not None:
-            self.rehearsal.undo()
+        if self.catch_up_backup is not None:
+            self.catch_up_backup.restore()
         if self._is_catching_up:
             warn(
                 "stopped_in_missed_epoch",
@@ -191,279 +342,258 @@ class RunSession:
         self.progress.stopped_at = self.progress.global_step
         while not self.is_over:
             self._reply_to_step({"kind": "stopped"})
-            self.next_step()
+            self.wait_for_step()
 
     def _reply_to_step(self, head: MessageHead) -> None:
-        if self._step_order.get("read"):
+        names = self._step_order.get("read", ())
+        if names:
             head["slot"] = self._step_order.get("reply_slot", 0)
-        self._reply(head, self._read(self._step_order.get("read", ())))
+        self._reply(head, self._read_params(names))
 
     def _observe_step(self) -> float | None:
         """Check the step that has ended, and return its learning rate if that can be seen."""
         if not self.plan.observes:
             return None
         learning_rate = self.state.observe_step(self.progress)
-        return self._rates.learning_rate() if learning_rate is None else learning_rate
+        if learning_rate is None:
+            return self._rates.get_learning_rate()
+        return learning_rate
 
-    def drop_step(self) -> None:
-        """End a rehearsal. The run's order stays open for the next step."""
-        assert self.rehearsal is not None
-        self._observe_step()
-        self.progress.end_step()
-        self.rehearsal.undo()
-        self.rehearsal = None
-
-    def _batch_digest(self, batch: Any) -> str | None:
+    def _compute_batch_digest(self, batch: Any) -> str | None:
+        """Return the digest of a step's input, if this is one of the first steps and the input is known."""
+        if self.progress.steps_made >= DIGESTED_STEPS:
+            return None
         if batch is not None:
-            return provenance.batch_digest(batch)
-        with suppress(ValueError, TypeError, RuntimeError):  # a loader's batch may be any object
-            if self.progress.batch is not None:
-                return provenance.batch_digest(self.progress.batch)
+            return provenance.compute_batch_digest(batch)
+        if self.progress.batch is not None:
+            with suppress(ValueError, TypeError, RuntimeError):  # a loader's batch may be any object
+                return provenance.compute_batch_digest(self.progress.batch)
         return None
 
-    def next_step(self) -> MessageHead | None:
-        """Answer orders; return that of the next step with this rank's seed, or None if the run is over."""
-        while True:
-            order = self._receive()
-            head = order.head
-            self._write(order.params)
-            if head["kind"] == "step":
-                self.start.before_step()
-                self._step_order = head
-                self.progress.own_step = head["n"]
-                self._begin_copies(head)
-                order_seed = head.get("order_seed", head["run_seed"])
-                # No share is left for an added learner, so it reads in another order.
-                self.data_seeds.run_seed = order_seed + head["learner"] // head["learners"]
-                self.data_seeds.fresh_seed = None if order_seed == head["run_seed"] else head["run_seed"]
-                self.data_seeds.fresh_step = self.progress.loop.steps_read + head.get("fresh_step", 1)
-                self.progress.global_step = head["global_step"]
-                self.progress.rate_scale = head["rate_scale"]
-                self.state.move_schedules(self.progress)
-                if self.progress.steps_made:
-                    self._carried.note_boundary()
-                return {**head, "seed": self.seed_step()}
-            self._answer(order)
-            if head["kind"] == "finish":
-                self.is_over = True
-                return None
+    # Loops and epochs
 
-    def _begin_copies(self, order: MessageHead) -> None:
-        """Send the params that the run may pull during this step, while it is computed."""
-        if (channel := self._channel) is None or not order.get("read_before"):
-            return
-        transfers = {name: overlap.begin_transfer(self.state, name) for name in order["read_before"]}
-        head: MessageHead = {"kind": "copied", "slot": order["reply_slot"]}
-        self._sender.send(channel, head, transfers)
-
-    def seed_step(self) -> int:
-        """Give all generators this rank's seed of the present step, and return it."""
-        seed = self._seed(self._step_order.get("seed", 0))
-        self.state.seed(seed)
-        return seed
-
-    def epochs(self) -> Iterator[int]:
-        """Begin and yield epochs until the run is over. A script with state of its own skips the end of none."""
-        progress = self.progress
-        next_epoch = progress.state_epoch
-        restored_epoch = progress.state_epoch
-        if next_epoch is None:  # nobody had a state to give
-            next_epoch = 0 if self.plan.sets_rates else progress.due_epoch
-        while not self.is_over:
-            is_missed = (self.plan.sets_rates or self._carries) and next_epoch < progress.due_epoch
-            epoch = self.enter_epoch(next_epoch if is_missed else None)
-            self._is_epoch_missed = self._is_catching_up = is_missed
-            # A restored state has been through the code before its epoch's first batch, which must not act twice.
-            if epoch == restored_epoch and (self.plan.sets_rates or self._carries):
-                self._restored_state = self._carried.copy()
-            yield epoch
-            if not self.is_over:
-                progress.leave_epoch()
-            self._lost.check()
-            next_epoch = epoch + 1
-            restored_epoch = None
-
-    def end_body(self) -> None:
-        """Note that the script has come to the end of its loop's body."""
-        self._carried.check_boundary()
-
-    def begin_batches(self) -> None:
-        """Note that the script has come to the batches of its epoch."""
-        if self._restored_state is not None:
-            self._carried.restore(*self._restored_state)
-        elif self.plan.sets_rates and self._has_loop:
-            self._carried.follow_epoch_rates()
-        if self._is_epoch_missed:
-            self.rehearsal = Rehearsal(self.state, self._carried)
-        self._restored_state = None
-        self._is_epoch_missed = False
-        self.seed_step()
-
-    def enter_epoch(self, epoch: int | None = None) -> int:
-        """Begin an epoch, by default the due one, and return it. Up to its first batch all learners draw alike."""
-        self.progress.enter_epoch(self.progress.due_epoch if epoch is None else epoch)
-        self.state.move_schedules(self.progress)
-        seed_globals(self.data_seeds.seed("epoch", self.progress.epoch))
-        return self.progress.epoch
-
-    def bind_rates(self) -> None:
-        """Give the script's variables the rates of the restored state, unless its loop has begun."""
-        if not self._has_loop:
+    def bind_script_variables(self) -> None:
+        """Find the script's variables and restore its learning rates in them, unless its loop has begun."""
+        if not self._has_begun_loop:
             self._rates.bind()
-            self._lost.bind()
+            self._lost_state.bind()
 
     def begin_loop(self) -> None:
         """Note a loop of the client. One after that which gave the run its length is refused: it would be skipped."""
-        self.bind_rates()  # again, since the script may set its first rate after join
-        self._has_loop = True
+        self.bind_script_variables()  # again, since the script may set its first rate after join
+        self._has_begun_loop = True
         if self.is_over and (self.plan.ends_with_script or self.progress.stopped_at is not None):
             message = (
                 "the run ended with the script's first loop; write one learner.steps(n) or learner.epochs(n) for all"
             )
-            self.refuse(LoopRefusal("second_loop", message))
+            self.refuse_and_exit(LoopRefusal("second_loop", message))
 
-    def _answer(self, order: wire.WireMessage) -> None:
-        kind = order.head["kind"]
+    def iterate_epochs(self) -> Iterator[int]:
+        """Begin and yield epochs until the run is over. A script with state of its own catches up on missed ones."""
+        progress = self.progress
+        has_own_state = self.plan.sets_rates or self._has_carry
+        restored_epoch = progress.state_epoch
+        if restored_epoch is not None:
+            epoch = restored_epoch
+        elif self.plan.sets_rates:  # nobody had a state to give, so the rates are those of the first epoch
+            epoch = 0
+        else:
+            epoch = progress.due_epoch
+
+        while not self.is_over:
+            self._is_catching_up = has_own_state and epoch < progress.due_epoch
+            self._needs_catch_up_step = self._is_catching_up
+            if not self._is_catching_up:
+                epoch = progress.due_epoch
+            self.enter_epoch(epoch)
+            # A restored state has been through the code before its epoch's first batch, which must not act twice.
+            if has_own_state and epoch == restored_epoch:
+                self._state_for_first_batch = copy_flat_state(*self.carried.flatten())
+            yield epoch
+            if not self.is_over:
+                progress.require_whole_epoch()
+            self._lost_state.warn_of_lost_state()
+            epoch += 1
+            restored_epoch = None
+
+    def enter_epoch(self, epoch: int) -> None:
+        """Begin an epoch. Up to its first batch, all learners draw the same random numbers."""
+        self.progress.enter_epoch(epoch)
+        self.state.move_schedules(self.progress)
+        seed_global_generators(self.data_seeds.derive_seed("epoch", epoch))
+
+    def begin_batches(self) -> None:
+        """Prepare the state for the first batch of an epoch."""
+        if self._state_for_first_batch is not None:
+            self.carried.restore(*self._state_for_first_batch)
+        elif self.plan.sets_rates and self._has_begun_loop:
+            self.carried.sync_epoch_rates()
+        if self._needs_catch_up_step:
+            self.catch_up_backup = StateBackup(self.state, self.carried)
+        self._state_for_first_batch = None
+        self._needs_catch_up_step = False
+        self._seed_step()
+
+    # Other orders
+
+    def _answer_order(self, order: wire.WireMessage) -> None:
+        head = order.head
+        kind = head["kind"]
         done: MessageHead = {"kind": "done"}
         if kind == "read":
-            self._reply({**done, "slot": order.head.get("reply_slot", 0)}, self._read(order.head["read"]))
+            self._reply({**done, "slot": head.get("reply_slot", 0)}, self._read_params(head["read"]))
         elif kind == "read_local":
-            self._reply(done, {name: read_local(self.state, name) for name in self.state.listing.local})
+            self._reply(done, {name: read_local_tensor(self.state, name) for name in self.state.listing.local})
         elif kind == "get_opt_state":
-            self._reply(done, opt_state=self._packed_state())
+            self._reply(done, opt_state=self._gather_opt_state())
         elif kind == "set_opt_state":
-            self._restore_state(order.opt_state)
+            self._restore_opt_state(order.opt_state)
             self._reply(done)
         elif kind == "evaluate":
-            self._reply({"kind": "evaluated", **self._scores(order.head["seed"])})
+            self._reply(self._run_evaluation(head["seed"]))
         elif kind == "report":
-            if self._ranks is not None:
-                warn_of_unequal_params(self._ranks, self.state)
-            done["device"], done["deterministic"] = self.state.device()
-            done["shape"] = asdict(self.progress.shape)
-            done["cadences"] = self.state.cadences()
-            done["sets_rates"] = bool(self._rates) or provenance.mentions(self._sources, provenance.SETS_GROUP_RATE)
-            done["is_recurrent"] = getattr(self.state, "is_recurrent", False)
-            done["loop"] = asdict(self.progress.loop)
-            done["follows_run"] = self._follows_run()
-            self._reply({**done, "changed": self._local.changed()})
+            self._reply(self._describe_trial())
         elif kind == "finish":
-            self._local.check()
-            self._lost.check()
-            if "began_s" in order.head:
-                watch_reloads(order.head["began_s"])
+            self._local_tensors.require_unchanged()
+            self._lost_state.warn_of_lost_state()
+            if "began_s" in head:
+                watch_checkpoint_reloads(head["began_s"])
             self._reply(done)
         else:
             raise LoopRefusal("other_version", f"this copy of workbench_loop is too old for the order {kind!r}")
 
-    def _packed_state(self) -> list[np.ndarray]:
-        """Return on rank 0 the opt_state and the carried state of all ranks."""
-        description, leaves = self._carried.describe()
+    def _gather_opt_state(self) -> Leaves:
+        """Return on rank 0 the packed opt_state and carried state of all ranks."""
+        flat_state = self.carried.flatten()
         if self._ranks is not None and self.plan.keeps_rank_states:
-            description, leaves = gather_states(self._ranks, description, leaves)
-        return pack_opt_state(description, leaves)
+            flat_state = gather_states(self._ranks, *flat_state)
+        return pack_opt_state(*flat_state)
 
-    def _restore_state(self, arrays: Sequence[np.ndarray]) -> None:
+    def _restore_opt_state(self, arrays: Leaves) -> None:
         description, leaves = unpack_opt_state(arrays)
-        self.start.has_own_state = description is None
-        require_rank_count(description, self._rank_count)
-        self._carried.restore(*state_of_rank(description, leaves, self._rank))
+        self.start_check.has_own_state = description is None
+        require_rank_count(description, self._world_size)
+        self.carried.restore(*state_of_rank(description, leaves, self._rank))
 
-    def _follows_run(self) -> bool:
-        """Return False for a loop that is known to end only by itself, such as one over a plain range."""
-        if self._has_loop or self.progress.shape.steps or self.progress.shape.share:
-            return True
-        source = provenance.source_of_caller()
-        sources = {**self._sources, "caller": source}
-        if not source or provenance.mentions(sources, provenance.READS_OVER):
-            return True
-        if stops := provenance.mentions(sources, provenance.CALLS_STOP):
-            warn(
-                "over_not_read",
-                "the loop never reads learner.over, so it fails at the end if the run's length or another learner "
-                "ends the run; write `while not learner.over`, or loop over learner.steps(n)",
-            )
-        return stops
-
-    def _scores(self, seed: int) -> MessageHead:
+    def _run_evaluation(self, seed: int) -> MessageHead:
+        """Call the script's ``evaluate``, and return the reply with the means over the ranks."""
         if self._evaluate is None:
             raise LoopRefusal("no_evaluate", "the run needs a validation loss; call join with evaluate=")
-        result = self.state.evaluate(self._evaluate, self._seed(seed))
-        scores = dict(result) if isinstance(result, Mapping) else {"loss": result}
-        scores.setdefault("loss", None)
+        result = self.state.evaluate(self._evaluate, self._seed_rank(seed))
+        if not isinstance(result, Mapping):
+            result = {"loss": result}
+        scores = {"loss": None, **result}  # a missing loss is refused as one that is no number
         names = sorted(scores)
-        values = [as_number(scores[name], f"the {name} that evaluate returns") for name in names]
+        values = [require_number(scores[name], f"the {name} that evaluate returns") for name in names]
         if self._ranks is not None:
-            values = [total / self._rank_count for total in self._ranks.sum(values)]
+            values = [total / self._world_size for total in self._ranks.all_sum(values)]
         means = dict(zip(names, values))
-        head: MessageHead = {"loss": means.pop("loss")}
+        head: MessageHead = {"kind": "evaluated", "loss": means.pop("loss")}
         _add_metrics(head, means)
         return head
 
-    def _seed(self, seed: int) -> int:
-        """Seed the global generators, since most scripts fix one seed and all copies would read the same data."""
-        if self._rank:
-            seed = sub_seed(seed, "rank", self._rank) % (1 << 32)
-        seed_globals(seed)
-        return seed
+    def _describe_trial(self) -> MessageHead:
+        """Return what the steps so far have shown of the script, from which the run makes the plan of its copies."""
+        if self._ranks is not None:
+            warn_of_unequal_params(self._ranks, self.state)
+        device, is_deterministic = self.state.describe_device()
+        return {
+            "kind": "done",
+            "device": device,
+            "deterministic": is_deterministic,
+            "shape": asdict(self.progress.shape),
+            "cadences": self.state.get_cadences(),
+            "sets_rates": bool(self._rates) or provenance.has_match(self._sources, provenance.SETS_GROUP_RATE),
+            "is_recurrent": getattr(self.state, "is_recurrent", False),
+            "loop": asdict(self.progress.loop),
+            "follows_run": self._can_loop_end_with_run(),
+            "changed": self._local_tensors.find_changed(),
+        }
 
-    def _read(self, names: Sequence[str]) -> dict[str, np.ndarray]:
-        return {name: self.state.read(*split_rows(name)).astype(np.float32, copy=False) for name in names}
+    def _can_loop_end_with_run(self) -> bool:
+        """Return False for a loop that is known to end only by itself, such as one over a plain range."""
+        if self._has_begun_loop or self.progress.shape.steps or self.progress.shape.share:
+            return True
+        caller_source = provenance.read_caller_source()
+        if not caller_source:
+            return True
+        sources = {**self._sources, "caller": caller_source}
+        if provenance.has_match(sources, provenance.READS_OVER):
+            return True
+        if not provenance.has_match(sources, provenance.CALLS_STOP):
+            return False
+        warn(
+            "over_not_read",
+            "the loop never reads learner.over, so it fails at the end if the run's length or another learner "
+            "ends the run; write `while not learner.over`, or loop over learner.steps(n)",
+        )
+        return True
 
-    def _write(self, params: Mapping[str, np.ndarray]) -> None:
+    # Messages
+
+    def _read_params(self, names: Sequence[str]) -> wire.NamedArrays:
+        """Return tensors or blocks of their rows as float32."""
+        return {name: self.state.read_tensor(*split_rows(name)).astype(np.float32, copy=False) for name in names}
+
+    def _write_params(self, params: wire.NamedArrays) -> None:
         for name, values in params.items():
             tensor, rows = split_rows(name)
             shape = self.state.listing.shapes.get(tensor)
             if shape is not None and rows is not ALL_ROWS:
-                shape = [len(range(shape[0])[rows]), *shape[1:]]
+                row_count = len(range(shape[0])[rows])
+                shape = [row_count, *shape[1:]]
             if shape != list(values.shape):
                 message = f"the run has {name} of shape {list(values.shape)}, and the script {shape or 'has none'}"
                 raise LoopRefusal("other_tensors", message)
-            self.state.write(tensor, rows, values)
+            self.state.write_tensor(tensor, rows, values)
 
-    def _receive(self) -> wire.WireMessage:
+    def _receive_order(self) -> wire.WireMessage:
+        """Wait for the next order. If the run has closed the socket, end the process."""
         if self._channel is None:
-            order = self._ranks.receive()
+            order = self._ranks.receive_order()
         else:
             try:
                 order = self._channel.receive()
             except EOFError:
-                order = wire.WireMessage({"kind": "exit"}, {}, [])
+                order = wire.WireMessage(head={"kind": "exit"}, params={}, opt_state=[])
             if self._ranks is not None:
-                self._ranks.send(order)
+                self._ranks.broadcast_order(order)
+
         if order.head["kind"] == "exit":
             finish_outputs()
             if self._ranks is not None:
                 with suppress(RuntimeError):  # a rank has left already
-                    self._ranks.sum([0.0])  # all are killed once rank 0 has ended
+                    self._ranks.all_sum([0.0])  # a barrier, since all are killed once rank 0 has ended
             os._exit(0)  # a copy that is no longer needed must not go on to save its model
         return order
 
     def _reply(
-        self,
-        head: MessageHead,
-        params: Mapping[str, np.ndarray] | None = None,
-        opt_state: Sequence[np.ndarray] = (),
+        self, head: MessageHead, params: wire.NamedArrays | None = None, opt_state: Sequence[np.ndarray] = ()
     ) -> None:
         if self._channel is not None:
-            with suppress(ConnectionError):  # the next `_receive` ends all ranks
+            with suppress(ConnectionError):  # the next `_receive_order` ends all ranks
                 self._sender.wait()
                 self._channel.send(head, params, opt_state)
 
 
-def as_number(value: Any, what: str) -> float:
-    """Return a number, or a tensor with one element, as a float."""
+def require_number(value: Any, name: str) -> float:
+    """Return a number, or a tensor with one element, as a float; refuse anything else under its ``name``."""
     try:
         if isinstance(value, (str, bytes)):
             raise TypeError
-        return float(value.item() if hasattr(value, "item") else value)
+        if hasattr(value, "item"):
+            return float(value.item())
+        return float(value)
     except (TypeError, ValueError, RuntimeError) as error:
         given = f"shape {tuple(value.shape)}" if hasattr(value, "shape") else f"type {type(value).__name__}"
-        raise LoopRefusal("bad_argument", f"{what} must be one number, and has {given}") from error
+        raise LoopRefusal("bad_argument", f"{name} must be one number, and has {given}") from error
 
 
 def _add_metrics(head: MessageHead, metrics: dict[str, float]) -> None:
     """Put metrics into a reply. NaN and infinity go apart, since ``measures`` enter a record as they are."""
-    head["measures"] = {name: value for name, value in metrics.items() if math.isfinite(value)}
-    if nonfinite := {name: value for name, value in metrics.items() if not math.isfinite(value)}:
-        head["nonfinite"] = nonfinite
+    head["measures"] = {}
+    for name, value in metrics.items():
+        if math.isfinite(value):
+            head["measures"][name] = value
+        else:
+            head.setdefault("nonfinite", {})[name] = value

@@ -13,84 +13,110 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from workbench_loop.carried import CarriedState
-from workbench_loop.loaded_files import differing_files, files_text, loaded_files
+from workbench_loop.loaded_files import differing_files, digest_loaded_checkpoints, files_text
 from workbench_loop.local_tensors import SAMPLED_VALUES
 from workbench_loop.notices import warn
 from workbench_loop.plan import CopyPlan, StartState
-from workbench_loop.rank_states import leaf_digest
-from workbench_loop.state import LoopRefusal, ScriptState
+from workbench_loop.rank_states import compute_leaf_digest
+from workbench_loop.state import Leaves, LoopRefusal, ScriptState
 
 if TYPE_CHECKING:
     from workbench_loop.torch_ranks import TorchRanks
 
 
 class StartCheck:
-    """The state with which this copy has joined, ``own``. All ranks make it together, and come to the same verdicts.
+    """Compares this copy's start with the first copy's. All ranks build it together, and come to the same verdicts.
 
-    ``has_own_state`` is false while the copy has the opt_state of a peer or of one of the run's checkpoints.
+    Parameters
+    ----------
+    plan
+        It has the first copy's start, unless this is the first copy.
+    state, carried
+        The script's state at ``join``.
+    ranks
+        The learner's ranks, if it has several.
+
+    Attributes
+    ----------
+    own
+        The state with which this copy has joined.
+    has_own_state
+        False while the copy has the opt_state of a peer or of one of the run's checkpoints.
     """
 
     def __init__(self, plan: CopyPlan, state: ScriptState, carried: CarriedState, ranks: TorchRanks | None) -> None:
         self._plan = plan
         self.has_own_state = True
-        description, leaves = state.opt_state()
-        objects, object_leaves = carried.describe_objects()
-        of_rank = [_digest(None, leaves), _digest([description, objects], object_leaves), loaded_files()]
-        opt_state_digests, others, files = zip(*([of_rank] if ranks is None else ranks.exchange(of_rank)))
+        description, leaves = state.get_opt_state()
+        objects, object_leaves = carried.flatten_objects()
+        rank_start = [
+            _compute_digest(None, leaves),
+            _compute_digest([description, objects], object_leaves),
+            digest_loaded_checkpoints(),
+        ]
+        rank_starts = [rank_start] if ranks is None else ranks.all_gather(rank_start)
+        opt_state_digests, other_digests, files_by_rank = zip(*rank_starts)
         self.own = StartState(
-            # learners may have different numbers of ranks
-            moments=_digest(sorted(set(opt_state_digests)), []),
-            others=_digest(sorted(set(others)), []),
-            schedules=state.schedule_starts(),
-            files={path: digest for digests in files for path, digest in digests.items()},
+            # These are sets, since learners may have different numbers of ranks.
+            moments=_compute_digest(sorted(set(opt_state_digests)), []),
+            others=_compute_digest(sorted(set(other_digests)), []),
+            schedules=state.get_schedule_starts(),
+            files={path: digest for files in files_by_rank for path, digest in files.items()},
         )
         self._first = plan.start or self.own
-        self._has_loaded_opt_state = plan.is_trial and bool(self.own.files) and _are_trained(leaves)
+        self._has_loaded_opt_state = plan.is_trial and bool(self.own.files) and _has_seen_gradients(leaves)
 
-    def before_step(self) -> None:
+    def require_same_start(self) -> None:
         """Refuse a step that would follow from another past than the run's."""
+        own = self.own
         first = self._first
-        if self.own.schedules != first.schedules:
-            raise self._refusal(f"its schedules begin at {self.own.schedules}, and the run's at {first.schedules}")
-        if not self.has_own_state or (
-            self.own.opt_state_digest == first.opt_state_digest and self.own.others == first.others
-        ):
+        if own.schedules != first.schedules:
+            raise self._other_start_refusal(
+                f"its schedules begin at {own.schedules}, and the run's at {first.schedules}"
+            )
+        has_other_opt_state = own.opt_state_digest != first.opt_state_digest
+        if not self.has_own_state or (not has_other_opt_state and own.others == first.others):
             return
-        if differing_files(first.files, self.own.files):
-            raise self._refusal("it begins with another opt_state or carried state than the run")
-        if self.own.opt_state_digest != first.opt_state_digest:
+        if differing_files(first.files, own.files):
+            raise self._other_start_refusal("it begins with another opt_state or carried state than the run")
+        if has_other_opt_state:
             warn(
                 "unseeded_opt_state",
                 "the script's opt_state at join differs from one start to the next, so its copies begin differently "
                 "and a replay may differ; seed it, or load it from a file that does not change",
             )
 
-    def check_loop(self, alone: float | range, unit: str) -> None:
+    def check_loop_length(self, alone: float | range, unit: str) -> None:
         """Check the argument of `Learner.steps` or `Learner.epochs`; ``unit`` is the name of that method."""
+        if isinstance(alone, range):  # it says where the loop begins
+            return
         # A script that counts what is left adds its own offset, which the run cannot set back.
         length = getattr(self._plan.shape, unit)
-        is_other_count = not isinstance(alone, range) and length not in (0, alone)
-        if is_other_count and differing_files(self._first.files, self.own.files):
-            raise self._refusal(f"its loop has {alone} {unit}, and the run's {length}")
+        files = self.own.files
+        if length not in (0, alone) and differing_files(self._first.files, files):
+            raise self._other_start_refusal(f"its loop has {alone} {unit}, and the run's {length}")
+
         # Some scripts step a new scheduler once before their loop.
         is_resumed = self._has_loaded_opt_state or max(self.own.schedules, default=0) > 1
-        if self._plan.is_trial and is_resumed and not isinstance(alone, range):
-            source = f" (it has read {files_text(self.own.files)})" if self.own.files else ""
+        if self._plan.is_trial and is_resumed:
+            source = f" (it has read {files_text(files)})" if files else ""
             warn(
                 "counts_from_zero",
                 f"the script has resumed{source}, but learner.{unit}({alone}) counts from 0 again; to go on where it "
                 f"stopped, write learner.{unit}(range(done, {alone})), and to begin anew, range(0, {alone})",
             )
 
-    def _refusal(self, difference: str) -> LoopRefusal:
+    def _other_start_refusal(self, difference: str) -> LoopRefusal:
         return LoopRefusal("other_start", f"{difference}; {start_advice(self._first, self.own)}")
 
 
-def nothing_left(loop: str) -> LoopRefusal:
+def empty_loop_refusal(loop_name: str) -> LoopRefusal:
     """Return the refusal of an empty loop, as a script has that resumes from its final checkpoint."""
-    files = loaded_files()
-    advice = f", or move {files_text(files)} away to begin anew" if files else ""
-    return LoopRefusal("bad_argument", f"{loop} has nothing left to train; make it longer{advice}")
+    message = f"{loop_name} has nothing left to train; make it longer"
+    files = digest_loaded_checkpoints()
+    if files:
+        message += f", or move {files_text(files)} away to begin anew"
+    return LoopRefusal("bad_argument", message)
 
 
 def start_advice(first: StartState, other: StartState) -> str:
@@ -103,14 +129,14 @@ def start_advice(first: StartState, other: StartState) -> str:
     return f"it has not found {files_text(paths)} as the first copy did; put back what that copy loaded"
 
 
-def _digest(description: Any, leaves: list[np.ndarray]) -> str:
-    text = json.dumps([description, [leaf_digest(leaf) for leaf in leaves]], sort_keys=True)
+def _compute_digest(description: Any, leaves: Leaves) -> str:
+    text = json.dumps([description, [compute_leaf_digest(leaf) for leaf in leaves]], sort_keys=True)
     return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
-def _are_trained(leaves: list[np.ndarray]) -> bool:
-    """Return whether an opt_state has seen gradients. New moments are constants or identities, and new counts 0."""
-    counts = [leaf for leaf in leaves if leaf.dtype.kind == "i" and not leaf.ndim]
+def _has_seen_gradients(leaves: Leaves) -> bool:
+    """Return whether an opt_state was trained. New moments are constants or identities, and new counts are 0."""
+    counts = [leaf for leaf in leaves if leaf.dtype.kind == "i" and leaf.ndim == 0]
     if counts and not any(counts):
         return False
     return any(len(np.unique(leaf.flat[:SAMPLED_VALUES])) > 2 for leaf in leaves if leaf.dtype.kind not in "biu")

@@ -1,85 +1,98 @@
-"""State of PyTorch optimisers and a GradScaler, as named arrays."""
+"""The state of PyTorch optimisers and a GradScaler, as a `FlatState`.
+
+Its description has the ``scaler``'s state, and an entry in ``optimizers`` for each optimiser:
+
+==========  =================================================================================
+``class``   the name of its class
+``state``   the state of each parameter by its name, with an index into the leaves for a tensor
+``groups``  the numbers in each param group that have changed since ``join``
+==========  =================================================================================
+"""
 
 from __future__ import annotations
 
 import copy
+from collections.abc import Iterable
 from typing import Any
 
-import numpy as np
 import torch
 
-from workbench_loop.state import LoopRefusal, refuse_opt_state
-from workbench_loop.torch_tensors import dtype_name, from_host, is_sharded, sharded_like, to_host
+from workbench_loop.state import (
+    JSON_SCALARS,
+    FlatState,
+    Leaves,
+    LoopRefusal,
+    as_list,
+    copy_flat_state,
+    opt_state_refusal,
+)
+from workbench_loop.torch_tensors import from_host, get_dtype_name, is_sharded, shard_like, to_host
 
-SCHEDULED = ("lr", "momentum", "betas")
+SCHEDULED_KEYS = ("lr", "momentum", "betas")
 """Keys of a param group that a scheduler sets; they are copied from a peer only if there is none."""
-_PLAIN = (bool, int, float, str, type(None))
 
 
 class TorchOptimizers:
-    """Optimisers of the parameters in ``names``, which are keyed by `id`.
+    """Reads and restores the state of a script's optimisers.
 
     An optimiser makes its moments at its first step, so a new process learns from the description which there are.
+
+    Parameters
+    ----------
+    optimizers
+        The optimisers, without Accelerate's wrappers.
+    scaler
+        The ``GradScaler``, or None.
+    names
+        The name of each tensor of the model, by its `id`.
     """
 
     def __init__(self, optimizers: list[Any], scaler: Any, names: dict[int, str]) -> None:
         self._optimizers = optimizers
         self._scaler = scaler
-        self._parameters: list[dict[str, Any]] = []
-        for optimizer in optimizers:
-            _check(optimizer, names)
-            parameters = [parameter for group in optimizer.param_groups for parameter in group["params"]]
-            self._parameters.append({names[id(parameter)]: parameter for parameter in parameters})
-        self._first_groups = [[_group_numbers(group) for group in each.param_groups] for each in optimizers]
-        description, leaves = self.describe()  # Adagrad, for one, has a state before its first step
-        self._fresh = copy.deepcopy(description), [np.array(leaf) for leaf in leaves]
+        self._parameters = [_name_parameters(optimizer, names) for optimizer in optimizers]
+        self._first_groups = [[_get_group_numbers(group) for group in each.param_groups] for each in optimizers]
+        description, leaves = self.flatten()  # Adagrad, for one, has a state before its first step
+        self._at_join = copy_flat_state(copy.deepcopy(description), leaves)
 
-    def describe(self) -> tuple[Any, list[np.ndarray]]:
+    def flatten(self) -> FlatState:
         """Return the arguments of `restore`."""
-        leaves: list[np.ndarray] = []
-        described = []
+        leaves: Leaves = []
+        entries = []
         for optimizer, parameters, first_groups in zip(self._optimizers, self._parameters, self._first_groups):
-            state = {
-                name: _encode(optimizer.state[parameter], name, parameter, leaves)
-                for name, parameter in sorted(parameters.items())
-                if optimizer.state.get(parameter)
-            }
-            # Some optimisers, such as Prodigy, count in their groups.
-            groups = [
-                {key: value for key, value in _group_numbers(group).items() if first.get(key) != value}
-                for group, first in zip(optimizer.param_groups, first_groups)
-            ]
-            described.append({"class": type(optimizer).__name__, "state": state, "groups": groups})
-        return {"optimizers": described, "scaler": self._scaler.state_dict() if self._scaler else {}}, leaves
+            state = {}
+            for name, parameter in sorted(parameters.items()):
+                if optimizer.state.get(parameter):
+                    state[name] = _encode(optimizer.state[parameter], name, parameter, leaves)
+            groups = []  # some optimisers, such as Prodigy, count in their groups
+            for group, first_numbers in zip(optimizer.param_groups, first_groups):
+                numbers = _get_group_numbers(group)
+                groups.append({key: value for key, value in numbers.items() if first_numbers.get(key) != value})
+            entries.append({"class": type(optimizer).__name__, "state": state, "groups": groups})
+        scaler_state = self._scaler.state_dict() if self._scaler else {}
+        return {"optimizers": entries, "scaler": scaler_state}, leaves
 
-    def restore(self, description: Any, leaves: list[np.ndarray]) -> None:
-        """Copy a described state; without a description, that of the time of ``join``."""
+    def restore(self, description: Any, leaves: Leaves) -> None:
+        """Load a result of `flatten`; without a description, the state of the time of ``join``."""
         if description is None:
-            description, leaves = self._fresh
-        theirs = [entry["class"] for entry in description["optimizers"]]
-        ours = [type(optimizer).__name__ for optimizer in self._optimizers]
-        if theirs != ours:
-            raise refuse_opt_state(f"it is of {', '.join(theirs)}, and the script has {', '.join(ours)}")
-        for index, entry in enumerate(description["optimizers"]):
-            optimizer = self._optimizers[index]
-            parameters = self._parameters[index]
-            present = dict(optimizer.state)
-            counting_on_device = _counting_on_device(optimizer)
-            optimizer.state.clear()
-            for name, state in entry["state"].items():
-                if name not in parameters:
-                    raise refuse_opt_state(f"it has moments of {name}, which this optimiser does not train")
-                parameter = parameters[name]
-                decoded = _decode(state, parameter, leaves, id(parameter) in counting_on_device)
-                optimizer.state[parameter] = _in_place(present.pop(parameter, None), decoded)
-            for group, first, changed in zip(optimizer.param_groups, self._first_groups[index], entry["groups"]):
-                group.update({**first, **changed})
+            description, leaves = self._at_join
+        entries = description["optimizers"]
+        saved_classes = [entry["class"] for entry in entries]
+        own_classes = [type(optimizer).__name__ for optimizer in self._optimizers]
+        if saved_classes != own_classes:
+            raise opt_state_refusal(f"it is of {', '.join(saved_classes)}, and the script has {', '.join(own_classes)}")
+        for entry, optimizer, parameters, first_groups in zip(
+            entries, self._optimizers, self._parameters, self._first_groups
+        ):
+            _restore_parameter_states(optimizer, parameters, entry["state"], leaves)
+            for group, first_numbers, changed_numbers in zip(optimizer.param_groups, first_groups, entry["groups"]):
+                group.update({**first_numbers, **changed_numbers})
         if self._scaler and description["scaler"]:
             self._scaler.load_state_dict(description["scaler"])
 
     def require_visible_state(self) -> None:
         """Refuse an optimiser that has made an inner one since ``join``: a new process could not take its state."""
-        for inner in with_inner_optimizers(self._optimizers)[len(self._optimizers) :]:
+        for inner in add_inner_optimizers(self._optimizers)[len(self._optimizers) :]:
             if inner.state:
                 raise LoopRefusal(
                     "optimizer_type",
@@ -88,16 +101,17 @@ class TorchOptimizers:
                 )
 
 
-def with_inner_optimizers(optimizers: list[Any]) -> list[Any]:
+def add_inner_optimizers(optimizers: list[Any]) -> list[Any]:
     """Return the optimisers, and then those in their attributes that have a state of their own, as ZeRO's has."""
-    holders = list(optimizers)
-    for holder in holders:  # it grows
-        for attribute in getattr(holder, "__dict__", {}).values():
-            members = list(attribute.values()) if isinstance(attribute, dict) else attribute
-            for inner in members if isinstance(members, (list, tuple)) else [members]:
-                if _is_optimizer(inner) and all(inner.state is not getattr(each, "state", None) for each in holders):
-                    holders.append(inner)
-    return holders
+    result = list(optimizers)
+    for optimizer in result:  # it grows
+        for attribute in getattr(optimizer, "__dict__", {}).values():
+            if isinstance(attribute, dict):
+                attribute = list(attribute.values())
+            for inner in as_list(attribute):
+                if _is_optimizer(inner) and all(inner.state is not getattr(each, "state", None) for each in result):
+                    result.append(inner)
+    return result
 
 
 def _is_optimizer(value: Any) -> bool:
@@ -106,14 +120,21 @@ def _is_optimizer(value: Any) -> bool:
     return has_params and isinstance(getattr(value, "state", None), dict)
 
 
-def group_rates(optimizer: Any) -> list[dict[str, Any]]:
-    """Return the `SCHEDULED` values of each param group, for JSON."""
+# Param groups
+
+
+def list_parameters(param_groups: Iterable[Any]) -> list[Any]:
+    return [parameter for group in param_groups for parameter in group["params"]]
+
+
+def get_group_rates(optimizer: Any) -> list[dict[str, Any]]:
+    """Return the values of the `SCHEDULED_KEYS` in each param group, for JSON."""
     groups = optimizer.param_groups
-    return [{key: _as_floats(group[key]) for key in SCHEDULED if group.get(key) is not None} for group in groups]
+    return [{key: _as_floats(group[key]) for key in SCHEDULED_KEYS if group.get(key) is not None} for group in groups]
 
 
 def set_group_rates(optimizer: Any, rates: list[dict[str, Any]]) -> None:
-    """Copy a result of `group_rates`."""
+    """Load a result of `get_group_rates`."""
     for group, values in zip(optimizer.param_groups, rates):
         for key, value in values.items():
             if torch.is_tensor(group[key]):  # a compiled step holds this tensor
@@ -125,30 +146,38 @@ def set_group_rates(optimizer: Any, rates: list[dict[str, Any]]) -> None:
 def _as_floats(value: Any) -> Any:
     if isinstance(value, (list, tuple)):
         return [_as_floats(part) for part in value]
-    return float(value) if hasattr(value, "__float__") else None
+    if hasattr(value, "__float__"):
+        return float(value)
+    return None
 
 
-def _check(optimizer: Any, names: dict[int, str]) -> None:
+def _get_group_numbers(group: dict[str, Any]) -> dict[str, Any]:
+    return {key: value for key, value in group.items() if key not in SCHEDULED_KEYS and isinstance(value, (int, float))}
+
+
+def _name_parameters(optimizer: Any, names: dict[int, str]) -> dict[str, Any]:
+    """Return an optimiser's parameters by their names; refuse one that trains other tensors than the model's."""
     kind = type(optimizer).__name__
     if not hasattr(optimizer, "param_groups"):
         raise LoopRefusal("optimizer_type", f"join needs the model's optimiser, or a list of them, and got a {kind}")
-    for group in optimizer.param_groups:
-        for parameter in group["params"]:
-            if id(parameter) not in names:
-                raise LoopRefusal(
-                    "master_copies",
-                    f"{kind} trains a tensor of shape {tuple(parameter.shape)} that is not the model's; master copies "
-                    "(DeepSpeed, Megatron, offload) would undo each merge, so give join the module that holds them all",
-                )
+    parameters = {}
+    for parameter in list_parameters(optimizer.param_groups):
+        if id(parameter) not in names:
+            raise LoopRefusal(
+                "master_copies",
+                f"{kind} trains a tensor of shape {tuple(parameter.shape)} that is not the model's; master copies "
+                "(DeepSpeed, Megatron, offload) would undo each merge, so give join the module that holds them all",
+            )
+        parameters[names[id(parameter)]] = parameter
+    return parameters
 
 
-def _group_numbers(group: dict[str, Any]) -> dict[str, Any]:
-    return {key: value for key, value in group.items() if key not in SCHEDULED and isinstance(value, (int, float))}
+# The state of a parameter
 
 
-def _encode(value: Any, name: str, parameter: Any, leaves: list[np.ndarray]) -> Any:
+def _encode(value: Any, name: str, parameter: Any, leaves: Leaves) -> Any:
     """Return a part of a parameter's state for JSON, and append its tensors to ``leaves``."""
-    if isinstance(value, _PLAIN):
+    if isinstance(value, JSON_SCALARS):
         return value
     if isinstance(value, (list, tuple)):
         kind = "tuple" if isinstance(value, tuple) else "list"
@@ -158,31 +187,33 @@ def _encode(value: Any, name: str, parameter: Any, leaves: list[np.ndarray]) -> 
     is_plain_tensor = type(value) in (torch.Tensor, torch.nn.Parameter) and not value.is_sparse
     if is_plain_tensor or (is_sharded(value) and value.placements == getattr(parameter, "placements", None)):
         leaves.append(to_host(value))
-        on_cpu = value.device.type == "cpu" and value.ndim == 0  # counters of steps stay there
-        return {"leaf": len(leaves) - 1, "dtype": dtype_name(value), "on_cpu": on_cpu, "sharded": is_sharded(value)}
+        return {
+            "leaf": len(leaves) - 1,
+            "dtype": get_dtype_name(value),
+            "on_cpu": value.device.type == "cpu" and value.ndim == 0,  # counters of steps stay there
+            "sharded": is_sharded(value),
+        }
     message = f"the optimiser's state of {name} holds a {type(value).__name__}, which cannot travel to a peer"
     raise LoopRefusal("opt_state_type", message)
 
 
-def _in_place(old: Any, new: Any) -> Any:
-    """Return ``new`` in the tensors of ``old`` where they fit: a captured CUDA graph holds their addresses."""
-    if isinstance(old, dict) and isinstance(new, dict):
-        return {key: _in_place(old.get(key), part) for key, part in new.items()}
-    if isinstance(old, (list, tuple)) and isinstance(new, (list, tuple)) and len(old) == len(new):
-        return type(new)(map(_in_place, old, new))
-    if torch.is_tensor(old) and type(old) is type(new) and (old.shape, old.dtype) == (new.shape, new.dtype):
-        old.detach().copy_(new)
-        return old
-    return new
+def _restore_parameter_states(optimizer: Any, parameters: dict[str, Any], states: Any, leaves: Leaves) -> None:
+    """Replace ``optimizer.state`` by the encoded ``states``, which are by name as the ``parameters`` are."""
+    old_states = dict(optimizer.state)
+    # In these groups a step count must be on its parameter's device, also if it was saved on a CPU.
+    device_groups = [group for group in optimizer.param_groups if group.get("fused") or group.get("capturable")]
+    counting_on_device = set(map(id, list_parameters(device_groups)))
+    optimizer.state.clear()
+    for name, state in states.items():
+        if name not in parameters:
+            raise opt_state_refusal(f"it has moments of {name}, which this optimiser does not train")
+        parameter = parameters[name]
+        decoded = _decode(state, parameter, leaves, counts_on_device=id(parameter) in counting_on_device)
+        optimizer.state[parameter] = _copy_in_place(old_states.pop(parameter, None), decoded)
 
 
-def _counting_on_device(optimizer: Any) -> set[int]:
-    """Return the `id` of each parameter whose step count must be on its device, also if it was saved on a CPU."""
-    groups = [group for group in optimizer.param_groups if group.get("fused") or group.get("capturable")]
-    return {id(parameter) for group in groups for parameter in group["params"]}
-
-
-def _decode(value: Any, parameter: Any, leaves: list[np.ndarray], counts_on_device: bool) -> Any:
+def _decode(value: Any, parameter: Any, leaves: Leaves, counts_on_device: bool) -> Any:
+    """Return the value that `_encode` was given, with each tensor where the parameter's optimiser needs it."""
     if not isinstance(value, dict):
         return value
     if "list" in value:
@@ -191,12 +222,26 @@ def _decode(value: Any, parameter: Any, leaves: list[np.ndarray], counts_on_devi
         return tuple(_decode(part, parameter, leaves, counts_on_device) for part in value["tuple"])
     if "dict" in value:
         return {key: _decode(part, parameter, leaves, counts_on_device) for key, part in value["dict"].items()}
+
     tensor = from_host(leaves[value["leaf"]], value["dtype"])
+    has_parameter_shape = tensor.shape == parameter.shape
     # A peer may have another number of ranks, or none.
-    if is_sharded(parameter) and (value["sharded"] or (tensor.ndim > 0 and tensor.shape == parameter.shape)):
-        return sharded_like(parameter, tensor)
+    if is_sharded(parameter) and (value["sharded"] or (tensor.ndim > 0 and has_parameter_shape)):
+        return shard_like(parameter, tensor)
     if value["on_cpu"] and not counts_on_device:
         return tensor
-    if tensor.shape == parameter.shape:  # fused optimisers need the parameter's strides
+    if has_parameter_shape:  # fused optimisers need the parameter's strides
         return torch.empty_like(parameter, dtype=tensor.dtype).copy_(tensor)
     return tensor.to(parameter.device)
+
+
+def _copy_in_place(old: Any, new: Any) -> Any:
+    """Return ``new`` in the tensors of ``old`` where they fit: a captured CUDA graph holds their addresses."""
+    if isinstance(old, dict) and isinstance(new, dict):
+        return {key: _copy_in_place(old.get(key), part) for key, part in new.items()}
+    if isinstance(old, (list, tuple)) and isinstance(new, (list, tuple)) and len(old) == len(new):
+        return type(new)(map(_copy_in_place, old, new))
+    if torch.is_tensor(old) and type(old) is type(new) and old.shape == new.shape and old.dtype == new.dtype:
+        old.detach().copy_(new)
+        return old
+    return new

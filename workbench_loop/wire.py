@@ -44,11 +44,16 @@ import struct
 import tempfile
 import weakref
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Dict, NamedTuple
 
 import numpy as np
 
 from workbench_loop.heads import MessageHead
+from workbench_loop.plan import ceil_div
+from workbench_loop.state import Leaves
+
+NamedArrays = Dict[str, np.ndarray]
+"""Tensors on the host, or blocks of their rows, by the names that `workbench_loop.state.split_rows` reads."""
 
 VERSION = 1
 ADDRESS_VARIABLE = "WORKBENCH_LOOP"
@@ -71,24 +76,44 @@ _MFD_CLOEXEC = 1
 
 
 class WireMessage(NamedTuple):
-    """An order or a reply. Its arrays are read-only views, valid until the next message in their slot."""
+    """An order or a reply. Its arrays are read-only views, valid until the next message in their slot.
+
+    Attributes
+    ----------
+    head
+        Its kind and its other keys.
+    params
+        The tensors that it carries.
+    opt_state
+        A result of `workbench_loop.state.pack_opt_state`, or no arrays.
+    """
 
     head: MessageHead
-    params: dict[str, np.ndarray]
-    opt_state: list[np.ndarray]
+    params: NamedArrays
+    opt_state: Leaves
+
+    @classmethod
+    def from_arrays(cls, head: MessageHead, names: Sequence[str], arrays: Leaves) -> WireMessage:
+        """Return the message whose first arrays are the params with these ``names``, and the rest its opt_state."""
+        return cls(head=head, params=dict(zip(names, arrays)), opt_state=arrays[len(names) :])
 
 
 class ScriptChannel:
-    """One end of a connected Unix socket, with the shared memory of both directions."""
+    """One end of a connected Unix socket, with the shared memory of both directions.
+
+    A direction has several memories, each under a number that is called its *slot*. A message uses slot 0, unless its
+    head names another.
+    """
 
     def __init__(self, connection: socket.socket) -> None:
         self.connection = connection
-        self._outgoing: dict[int, mmap.mmap] = {}  # all by slot
+        # All dicts are by slot.
+        self._outgoing: dict[int, mmap.mmap] = {}
+        self._unsent_descriptors: dict[int, int] = {}  # of new outgoing memories
+        self._small_messages: dict[int, int] = {}  # in a row that have used under half of a memory
         self._incoming: dict[int, mmap.mmap] = {}
-        self._small_messages: dict[int, int] = {}
         self._viewed: weakref.WeakValueDictionary[int, np.ndarray] = weakref.WeakValueDictionary()
-        self._new_memory: mmap.mmap | None = None
-        self._unsent_memories: dict[int, int] = {}  # descriptors, by slot
+        self._new_memory: mmap.mmap | None = None  # it has come with the message that is being read
         self._staged: np.ndarray | None = None
         self._staging_slot = STAGING_SLOTS[0]
 
@@ -101,7 +126,10 @@ class ScriptChannel:
 
     def free_slot(self) -> int:
         """Return one of `KEPT_SLOTS` of which no received array is left, else 0."""
-        return next((slot for slot in KEPT_SLOTS if slot not in self._viewed), 0)
+        for slot in KEPT_SLOTS:
+            if slot not in self._viewed:
+                return slot
+        return 0
 
     def send(
         self,
@@ -109,44 +137,69 @@ class ScriptChannel:
         params: Mapping[str, np.ndarray] | None = None,
         opt_state: Sequence[np.ndarray] = (),
     ) -> None:
-        """Copy the arrays to shared memory and send the head; `OSError` if the other side has ended."""
+        """Copy the arrays to shared memory and send the head; `OSError` if the other side has ended.
+
+        Parameters
+        ----------
+        head, params, opt_state
+            The fields of the `WireMessage` that the other side receives.
+        """
         params = params or {}
         arrays = [np.asarray(values) for values in (*params.values(), *opt_state)]
-        if self._staged is not None and (places := _places_within(self._staged, arrays)):
+        layout = self._locate_in_staged(arrays)
+        if layout:
             slot = self._staging_slot
             head = {**head, "slot": slot}
-            # The other side may read this one until it has answered.
+            # The other side may read this slot until it has answered, so the next array is staged in the other one.
             self._staged = None
             self._staging_slot = sum(STAGING_SLOTS) - slot
         else:
-            places, nbytes = places_of(arrays)
+            layout, nbytes = lay_out_arrays(arrays)
             slot = head.get("slot", 0)
             self._make_room(nbytes, slot)
-            for values, view in zip(arrays, views_of(self._outgoing.get(slot), places)):
+            for values, view in zip(arrays, view_arrays(self._outgoing.get(slot), layout)):
                 np.copyto(view, values)
-        descriptor = self._unsent_memories.pop(slot, None)
+        self._send_envelope({"head": head, "names": list(params), "places": layout}, slot)
+
+    def _locate_in_staged(self, arrays: Leaves) -> list[Any] | None:
+        """Return the layout of arrays within the staged one; None unless all are views of it."""
+        flat = self._staged
+        if flat is None:
+            return None
+        layout = []
+        for values in arrays:
+            offset = values.ctypes.data - flat.ctypes.data
+            if not (values.flags.c_contiguous and 0 <= offset <= flat.nbytes - values.nbytes):
+                return None
+            layout.append([values.dtype.str, values.shape, offset])
+        return layout
+
+    def _send_envelope(self, envelope: object, slot: int) -> None:
+        """Send JSON after its length, with the descriptor of the slot's memory if the other side lacks it."""
+        descriptor = self._unsent_descriptors.pop(slot, None)
         try:
-            text = json.dumps({"head": head, "names": list(params), "places": places}).encode()
+            text = json.dumps(envelope).encode()
             rights = []
             if descriptor is not None:
                 rights.append((socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", [descriptor])))
             data = _LENGTH.pack(len(text)) + text
-            sent = self.connection.sendmsg([data], rights)
-            if sent < len(data):
-                self.connection.sendall(data[sent:])
+            sent_bytes = self.connection.sendmsg([data], rights)
+            if sent_bytes < len(data):
+                self.connection.sendall(data[sent_bytes:])
         finally:
             if descriptor is not None:
                 os.close(descriptor)
 
     def receive(self) -> WireMessage:
         """Wait for a message; `EOFError` if the other side has ended, `ValueError` for bytes that are no message."""
-        (length,) = _LENGTH.unpack(self._read(_LENGTH.size))
+        (length,) = _LENGTH.unpack(self._read_bytes(_LENGTH.size))
         if length > HEAD_BYTES_MAX:
             raise ValueError(f"a head of {length} bytes is no message of workbench_loop")
         try:
-            envelope = json.loads(self._read(length))
-            memory = self._memory_of(envelope["head"].get("slot", 0))
-            return message_of(envelope["head"], envelope["names"], views_of(memory, envelope["places"]))
+            envelope = json.loads(self._read_bytes(length))
+            memory = self._view_incoming(envelope["head"].get("slot", 0))
+            arrays = view_arrays(memory, envelope["places"])
+            return WireMessage.from_arrays(envelope["head"], envelope["names"], arrays)
         except (AttributeError, KeyError, TypeError) as error:
             raise ValueError(f"no message of workbench_loop: {error!r}") from error
 
@@ -155,20 +208,23 @@ class ScriptChannel:
         # The buffers are unmapped with their last view.
         self._outgoing = {}
         self._incoming = {}
-        while self._unsent_memories:
-            os.close(self._unsent_memories.popitem()[1])
+        while self._unsent_descriptors:
+            _, descriptor = self._unsent_descriptors.popitem()
+            os.close(descriptor)
 
-    def _memory_of(self, slot: int) -> np.ndarray | None:
+    def _view_incoming(self, slot: int) -> np.ndarray | None:
         """Return the bytes of a slot as an array that lives as long as any view of this message."""
         if self._new_memory is not None:
             self._incoming[slot] = self._new_memory
             self._new_memory = None
         if slot not in self._incoming:
             return None
-        self._viewed[slot] = memory = np.frombuffer(self._incoming[slot], np.uint8)
+        memory = np.frombuffer(self._incoming[slot], np.uint8)
+        self._viewed[slot] = memory
         return memory
 
-    def _read(self, nbytes: int) -> bytes:
+    def _read_bytes(self, nbytes: int) -> bytes:
+        """Read exactly so many bytes, and map the memory whose descriptor comes with them."""
         parts = []
         while nbytes:
             try:
@@ -191,13 +247,18 @@ class ScriptChannel:
         """Make new outgoing memory, unless the present one serves."""
         if not nbytes:
             return
-        capacity = len(self._outgoing.get(slot, b""))
-        self._small_messages[slot] = self._small_messages[slot] + 1 if 2 * nbytes < capacity else 0
-        if nbytes <= capacity and self._small_messages[slot] < SHRINK_AFTER_MESSAGES:
+        capacity_bytes = len(self._outgoing.get(slot, b""))
+        if 2 * nbytes < capacity_bytes:
+            self._small_messages[slot] += 1
+        else:
+            self._small_messages[slot] = 0
+        if nbytes <= capacity_bytes and self._small_messages[slot] < SHRINK_AFTER_MESSAGES:
             return
-        if slot in self._unsent_memories:
-            os.close(self._unsent_memories[slot])
-        self._unsent_memories[slot] = descriptor = _anonymous_file()
+
+        if slot in self._unsent_descriptors:
+            os.close(self._unsent_descriptors[slot])
+        descriptor = _create_anonymous_file()
+        self._unsent_descriptors[slot] = descriptor
         os.ftruncate(descriptor, nbytes)
         self._outgoing[slot] = mmap.mmap(descriptor, nbytes)
         self._small_messages[slot] = 0
@@ -214,46 +275,38 @@ def connect(address: str) -> ScriptChannel:
     return ScriptChannel(connection)
 
 
-def places_of(arrays: Sequence[np.ndarray]) -> tuple[list[Any], int]:
-    """Return type, shape and offset [bytes] of arrays that lie one after the other, and the bytes of all."""
-    places = []
+def lay_out_arrays(arrays: Leaves) -> tuple[list[Any], int]:
+    """Place arrays one after the other in a buffer.
+
+    Returns
+    -------
+    layout : list
+        The dtype, the shape and the offset [bytes] of each array. Messages call it ``places``.
+    nbytes : int
+        The size of the buffer.
+    """
+    layout = []
     offset = 0
     for values in arrays:
-        places.append([values.dtype.str, values.shape, offset])
-        offset += -(-values.nbytes // ALIGNMENT_BYTES) * ALIGNMENT_BYTES
-    return places, offset
+        layout.append([values.dtype.str, values.shape, offset])
+        offset += ceil_div(values.nbytes, ALIGNMENT_BYTES) * ALIGNMENT_BYTES
+    return layout, offset
 
 
-def _places_within(flat: np.ndarray, arrays: Sequence[np.ndarray]) -> list[Any]:
-    """Return the places of arrays in ``flat``, as `places_of` does; none unless all are views of it."""
-    places = []
-    for values in arrays:
-        offset = values.ctypes.data - flat.ctypes.data
-        if not (values.flags.c_contiguous and 0 <= offset <= flat.nbytes - values.nbytes):
-            return []
-        places.append([values.dtype.str, values.shape, offset])
-    return places
-
-
-def views_of(memory: Any, places: Sequence[Any]) -> list[np.ndarray]:
-    """Return the arrays at these places of a buffer."""
+def view_arrays(memory: Any, layout: Sequence[Any]) -> Leaves:
+    """Return the arrays in a buffer, given their layout from `lay_out_arrays`."""
     views = []
-    for type_code, shape, offset in places:
+    for type_code, shape, offset in layout:
         dtype = np.dtype(type_code)
         if dtype.kind not in "biuf":
             raise ValueError(f"an array of type {dtype} cannot travel")
         count = math.prod(shape)
-        flat = np.frombuffer(memory, dtype, count, offset) if count else np.empty(0, dtype)
+        flat = np.frombuffer(memory, dtype, count, offset) if count else np.empty(0, dtype)  # memory may be None
         views.append(flat.reshape(shape))
     return views
 
 
-def message_of(head: MessageHead, names: Sequence[str], arrays: list[np.ndarray]) -> WireMessage:
-    """Return the message whose first arrays are the named params."""
-    return WireMessage(head, dict(zip(names, arrays)), arrays[len(names) :])
-
-
-def _anonymous_file() -> int:
+def _create_anonymous_file() -> int:
     """Return the descriptor of an empty file without a name, in memory if the system has such files.
 
     Unlike /dev/shm, these are not limited to 64 MB in a container. The pages of a temporary file are written to the
@@ -261,7 +314,9 @@ def _anonymous_file() -> int:
     """
     # A Python that was built for an old glibc, as conda's is, lacks os.memfd_create.
     memfd_create = getattr(ctypes.CDLL(None), "memfd_create", None)
-    if memfd_create is not None and (descriptor := memfd_create(b"workbench_loop", _MFD_CLOEXEC)) >= 0:
-        return descriptor
+    if memfd_create is not None:
+        descriptor = memfd_create(b"workbench_loop", _MFD_CLOEXEC)
+        if descriptor >= 0:
+            return descriptor
     with tempfile.TemporaryFile() as file:
         return os.dup(file.fileno())

@@ -14,8 +14,7 @@ from flax.training.train_state import TrainState
 import workbench as wb
 from tests.loop_client.fake_run import LOOPS, assert_a_joiner_goes_on_as_its_peer, started, write_script
 from workbench.tape.checkpoints.weights import stored_weights
-from workbench_loop.jax_state import PytreeState
-from workbench_loop.jax_train_state import SplitTrainState
+from workbench_loop.jax_state import PytreeState, SplitTrainState
 from workbench_loop.nnx_state import NnxState
 from workbench_loop.plan import CopyPlan
 from workbench_loop.progress import LoopProgress
@@ -47,14 +46,14 @@ def test_leaves_are_named_by_their_paths():
 def test_a_write_is_a_copy_that_may_be_donated():
     state = PytreeState({"w": ones(4, 2), "b": jax.device_put(ones(2), jax.devices()[0])}, ())
     shared_memory = np.full((2, 2), 5, np.float32)
-    state.write("w", slice(1, 3), shared_memory)
-    state.write("b", ALL_ROWS, shared_memory[0])
+    state.write_tensor("w", slice(1, 3), shared_memory)
+    state.write_tensor("b", ALL_ROWS, shared_memory[0])
     shared_memory[:] = 0
-    params, _ = state.current()
+    params, _ = state.get_state()
     assert (params["w"].committed, params["b"].committed) == (False, True)
-    state.take((jax.jit(lambda params: jax.tree.map(jnp.negative, params), donate_argnums=0)(params), ()))
-    assert state.read("w", slice(2, 4)).tolist() == [[-5, -5], [-1, -1]]
-    assert state.read("b", ALL_ROWS).tolist() == [-5, -5]
+    state.accept_state((jax.jit(lambda params: jax.tree.map(jnp.negative, params), donate_argnums=0)(params), ()))
+    assert state.read_tensor("w", slice(2, 4)).tolist() == [[-5, -5], [-1, -1]]
+    assert state.read_tensor("b", ALL_ROWS).tolist() == [-5, -5]
 
 
 def test_opt_state_of_any_type_travels_and_starts_afresh_after_donation():
@@ -71,10 +70,10 @@ def test_opt_state_of_any_type_travels_and_starts_afresh_after_donation():
     first = opt_state(0)
     joiner = PytreeState({"w": ones(2)}, first)
     first["mu"].delete()
-    joiner.set_opt_state(*unpack_opt_state(pack_opt_state(*PytreeState({"w": ones(2)}, opt_state(7)).opt_state())))
-    assert plain(joiner.current()[1]) == plain(opt_state(7))
+    joiner.set_opt_state(*unpack_opt_state(pack_opt_state(*PytreeState({"w": ones(2)}, opt_state(7)).get_opt_state())))
+    assert plain(joiner.get_state()[1]) == plain(opt_state(7))
     joiner.set_opt_state(None, [])
-    assert plain(joiner.current()[1]) == plain(opt_state(0))
+    assert plain(joiner.get_state()[1]) == plain(opt_state(0))
 
 
 def test_refusals_of_pytrees(monkeypatch):
@@ -82,12 +81,12 @@ def test_refusals_of_pytrees(monkeypatch):
     assert code_of(PytreeState, {"a.b": ones(2), "a": {"b": ones(2)}}, ()) == "same_name"
     params = {"w": ones(2)}
     state = PytreeState(params, {"mu": ones(2)})
-    assert code_of(state.take, None) == "state_missing"
-    assert code_of(state.take, ({"v": ones(2)}, {"mu": ones(2)})) == "params_changed"
+    assert code_of(state.accept_state, None) == "state_missing"
+    assert code_of(state.accept_state, ({"v": ones(2)}, {"mu": ones(2)})) == "params_changed"
     for other in ({"nu": ones(2)}, {"mu": ones(3)}):
-        assert code_of(state.set_opt_state, *PytreeState(params, other).opt_state()) == "other_optimizer"
+        assert code_of(state.set_opt_state, *PytreeState(params, other).get_opt_state()) == "other_optimizer"
     params["w"].delete()
-    assert code_of(state.take, (params, {"mu": ones(2)})) == "donated"
+    assert code_of(state.accept_state, (params, {"mu": ones(2)})) == "donated"
     monkeypatch.setattr(jax, "process_count", lambda: 2)
     assert code_of(PytreeState, {"w": ones(2)}, ()) == "several_hosts"
 
@@ -117,9 +116,9 @@ def test_a_train_state_is_split_and_its_schedule_follows_the_global_step():
     assert state.listing == ({"batch_stats.mean": [2], "params.w": [2]}, ["batch_stats.mean"], {}, {})
     for progress in map(at_global_step, (0, 7)):
         state.move_schedules(progress)
-        state.take((state.current()[0].apply_gradients(grads={"w": ones(2)}), None))
+        state.accept_state((state.get_state()[0].apply_gradients(grads={"w": ones(2)}), None))
         rates.append(state.observe_step(progress))
-    train_state = state.current()[0]
+    train_state = state.get_state()[0]
     assert (rates, train_state.step, train_state.opt_state.inner_state[0].count) == ([1, 1 / 8], 8, 2)
 
 
@@ -169,12 +168,12 @@ def test_an_nnx_module_merges_what_its_optimizer_trains():
     state = NnxState(model, nnx.Optimizer(model, optax.sgd(0.1), wrt=nnx.LoRAParam))
     assert state.listing == ({"adapter": [2], "mean": [2]}, ["mean"], {}, {"frozen": ([2], "float32")})
     assert set(nnx.state(model, nnx.Param)) == {"adapter", "frozen"}
-    state.write("adapter", ALL_ROWS, np.zeros(2, np.float32))
+    state.write_tensor("adapter", ALL_ROWS, np.zeros(2, np.float32))
     assert model.tied[...].tolist() == [0, 0]
 
     masks = []
     for seed in (1, 2, 1):
-        state.seed(seed)
+        state.set_seed(seed)
         masks.append(jax.random.key_data(model.dropout.rngs()).tolist())
     assert masks[0] == masks[2] != masks[1]
     assert (state.evaluate(lambda model: model.dropout.deterministic, 0), model.dropout.deterministic) == (True, False)

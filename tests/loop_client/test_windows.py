@@ -6,11 +6,11 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from workbench_loop import windows
-from workbench_loop.dealing import BatchDealer
+from workbench_loop import stream_shuffle
+from workbench_loop.batch_reader import BatchReader
+from workbench_loop.batch_share import BatchShare
 from workbench_loop.generators import DataSeeds
 from workbench_loop.plan import CopyPlan
-from workbench_loop.shares import BatchShare
 from workbench_loop.state import LoopRefusal
 
 FRESH_STEP = 5
@@ -26,15 +26,15 @@ class OneBuffer:
 
 @pytest.fixture(autouse=True)
 def short_windows(monkeypatch):
-    monkeypatch.setattr(windows, "WINDOW_STEPS", 16)
-    monkeypatch.setattr(windows, "WINDOW_STEPS_MIN", 8)
+    monkeypatch.setattr(stream_shuffle, "WINDOW_STEPS", 16)
+    monkeypatch.setattr(stream_shuffle, "WINDOW_STEPS_MIN", 8)
 
 
-def dealer_of(loader, fresh_seed=None, length=None, **plan):
+def build_reader(loader, fresh_seed=None, length=None, **plan):
     seeds = DataSeeds(0)
     seeds.fresh_seed = fresh_seed
     seeds.fresh_step = FRESH_STEP
-    return BatchDealer(loader, length, BatchShare(1, 2), seeds, 0, CopyPlan(**plan)), seeds
+    return BatchReader(loader, length, BatchShare(1, 2), seeds, 0, CopyPlan(**plan)), seeds
 
 
 def read(batches, count):
@@ -42,7 +42,7 @@ def read(batches, count):
 
 
 def test_each_seed_reads_each_unread_batch_of_a_pass_once():
-    orders = [read(dealer_of(OneBuffer(), seed)[0].stream(0), 60) for seed in (None, 1, 2)]
+    orders = [read(build_reader(OneBuffer(), seed)[0].stream(0), 60) for seed in (None, 1, 2)]
     assert len(set(map(tuple, orders))) == 3
     for order in orders:
         assert order[:FRESH_STEP] == orders[0][:FRESH_STEP]
@@ -51,17 +51,17 @@ def test_each_seed_reads_each_unread_batch_of_a_pass_once():
 
 @pytest.mark.parametrize("prefetched", [0, 1])
 def test_a_joiner_reads_what_the_copy_before_it_would_have(prefetched):
-    dealer, seeds = dealer_of(OneBuffer())
-    batches = dealer.stream(0)
+    reader, seeds = build_reader(OneBuffer())
+    batches = reader.stream(0)
     order = read(batches, FRESH_STEP - 1 + prefetched)
     seeds.fresh_seed = 1
     order += read(batches, 40)
     for position in (4, 9, 25, 33):
-        assert read(dealer_of(OneBuffer(), 1)[0].stream(position), 8) == order[position : position + 8]
+        assert read(build_reader(OneBuffer(), 1)[0].stream(position), 8) == order[position : position + 8]
 
 
 def test_an_iterator_is_exhausted_only_after_its_last_batch():
-    batches = dealer_of(iter(OneBuffer()), 1)[0].stream(0)
+    batches = build_reader(iter(OneBuffer()), 1)[0].stream(0)
     assert len(set(read(batches, 30))) == 30
     with pytest.raises(LoopRefusal) as refusal:
         next(batches)
@@ -69,8 +69,8 @@ def test_an_iterator_is_exhausted_only_after_its_last_batch():
 
 
 def test_an_iterator_with_a_length_shuffles_the_rest_of_its_pass():
-    dealer, seeds = dealer_of(iter(OneBuffer()), length=60)
-    batches = dealer.stream(0)
+    reader, seeds = build_reader(iter(OneBuffer()), length=60)
+    batches = reader.stream(0)
     order = read(batches, 4)
     seeds.fresh_seed = 1
     order += read(batches, 26)
@@ -78,8 +78,8 @@ def test_an_iterator_with_a_length_shuffles_the_rest_of_its_pass():
 
 
 def test_large_batches_shorten_the_window(monkeypatch):
-    monkeypatch.setattr(windows, "WINDOW_BYTES_MAX", 80)
-    assert sorted(read(dealer_of(OneBuffer(), 1)[0].stream(FRESH_STEP), 10)) == list(range(11, 31, 2))
+    monkeypatch.setattr(stream_shuffle, "WINDOW_BYTES_MAX", 80)
+    assert sorted(read(build_reader(OneBuffer(), 1)[0].stream(FRESH_STEP), 10)) == list(range(11, 31, 2))
 
 
 @pytest.mark.parametrize(
@@ -88,7 +88,7 @@ def test_large_batches_shorten_the_window(monkeypatch):
     ids=["large", "no copy", "recurrent"],
 )
 def test_batches_that_cannot_be_shuffled_are_refused(monkeypatch, batch, plan):
-    monkeypatch.setattr(windows, "WINDOW_BYTES_MAX", 10_000)
+    monkeypatch.setattr(stream_shuffle, "WINDOW_BYTES_MAX", 10_000)
     with pytest.raises(LoopRefusal) as refusal:
-        next(dealer_of(itertools.repeat(batch), 1, **plan)[0].stream(FRESH_STEP))
+        next(build_reader(itertools.repeat(batch), 1, **plan)[0].stream(FRESH_STEP))
     assert refusal.value.code == "fixed_order"

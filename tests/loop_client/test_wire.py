@@ -36,7 +36,7 @@ def test_arrays_of_any_shape_and_order_arrive(channels, monkeypatch, has_memfd):
 @pytest.mark.skipif(sys.platform != "linux", reason="reads Linux's /proc")
 def test_the_shared_memory_is_no_file_on_a_disk_in_a_python_without_memfd_create(monkeypatch):
     monkeypatch.delattr(os, "memfd_create", raising=False)
-    with open(wire._anonymous_file(), "rb") as file:
+    with open(wire._create_anonymous_file(), "rb") as file:
         assert os.readlink(f"/proc/self/fd/{file.fileno()}").startswith("/memfd:")
         assert not os.get_inheritable(file.fileno())
 

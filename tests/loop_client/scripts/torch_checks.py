@@ -15,16 +15,16 @@ from torch.optim import lr_scheduler
 from torch.utils.data import DataLoader, RandomSampler
 
 from workbench_loop import torch_schedule
-from workbench_loop.dealing import BatchDealer
+from workbench_loop.batch_reader import BatchReader
+from workbench_loop.batch_share import BatchShare
 from workbench_loop.generators import DataSeeds
 from workbench_loop.plan import FIRST_REVISION, CopyPlan
 from workbench_loop.progress import LoopProgress
-from workbench_loop.shares import BatchShare
 from workbench_loop.state import ALL_ROWS, TRAVELLING_DTYPES, LoopRefusal, pack_opt_state, unpack_opt_state
+from workbench_loop.stream_shuffle import BufferedBatch
 from workbench_loop.torch_loaders import CHUNK_BATCHES
 from workbench_loop.torch_optimizers import TorchOptimizers
 from workbench_loop.torch_state import TorchState
-from workbench_loop.windows import HeldBatch
 
 SCHEDULERS = (
     lambda optimizer: lr_scheduler.CosineAnnealingLR(optimizer, 40),
@@ -95,11 +95,11 @@ def check_writes_are_in_place():
     expected = model[0].weight.detach().clone()
     address = model[0].weight.data_ptr()
     expected[2:5] = 7
-    state.write("0.weight", slice(2, 5), np.full((3, 4), 7, np.float32))
-    state.write("temperature", ALL_ROWS, np.array(3, np.float32))
+    state.write_tensor("0.weight", slice(2, 5), np.full((3, 4), 7, np.float32))
+    state.write_tensor("temperature", ALL_ROWS, np.array(3, np.float32))
     assert torch.equal(model[2].weight, expected) and model[2].weight.data_ptr() == address
-    assert state.read("0.weight", slice(4, 6)).tolist() == expected[4:6].tolist()
-    assert state.read("temperature", ALL_ROWS) == model.temperature.item() == 3
+    assert state.read_tensor("0.weight", slice(4, 6)).tolist() == expected[4:6].tolist()
+    assert state.read_tensor("temperature", ALL_ROWS) == model.temperature.item() == 3
 
 
 class UnusualOptimizer(torch.optim.Optimizer):
@@ -138,7 +138,7 @@ def check_a_new_optimizer_goes_on_as_its_peer():
         peer_state, joiner_state = (TorchState(model, optimizers[model], None, None) for model in (peer, joiner))
         for _ in range(3):
             train_step(peer, *optimizers[peer])
-        arrays = [np.array(leaf) for leaf in pack_opt_state(*peer_state.opt_state())]
+        arrays = [np.array(leaf) for leaf in pack_opt_state(*peer_state.get_opt_state())]
         assert {leaf.dtype.name for leaf in arrays} <= set(TRAVELLING_DTYPES)
         for source, opt_state in ((peer, arrays), (untouched, [])):
             joiner.load_state_dict(source.state_dict())
@@ -159,7 +159,7 @@ def check_step_counts_from_a_cpu_go_where_pytorchs_loader_puts_them():
     saved.step()
     for options, device in (({}, "cpu"), ({"fused": True}, "meta"), ({"capturable": True}, "meta")):
         optimizer, state = adamw_on("meta", **options)
-        state.restore(*saved_state.describe())
+        state.restore(*saved_state.flatten())
         (moments,) = optimizer.state.values()
         assert (moments["step"].device.type, moments["exp_avg"].device.type) == (device, "meta"), options
 
@@ -230,9 +230,9 @@ def check_a_share_of_an_endless_sampler_loads_only_its_own_batches():
     sampler = RandomSampler(range(1000), replacement=True, num_samples=10**10)
     loader = DataLoader(range(1000), 2, sampler=sampler, collate_fn=lambda rows: loaded.append(rows) or rows)
     torch.manual_seed(0)
-    dealer = BatchDealer(loader, len(loader), BatchShare(1, 2), DataSeeds(0), 0)
+    reader = BatchReader(loader, len(loader), BatchShare(1, 2), DataSeeds(0), 0)
     positions = (0, 1, 2 * CHUNK_BATCHES - 1, 2 * CHUNK_BATCHES, 0)
-    dealt = [dealer.take(0, position) for position in positions]
+    dealt = [reader.read_batch(0, position) for position in positions]
     assert loaded == dealt
     alone = list(itertools.islice(loader, 4 * CHUNK_BATCHES + 2))
     assert dealt == [alone[2 * position + 1] for position in positions]
@@ -241,19 +241,19 @@ def check_a_share_of_an_endless_sampler_loads_only_its_own_batches():
 def check_fresh_data_has_another_order_for_each_seed_and_the_same_in_a_joiner():
     def read(fresh_seed, has_begun):
         seeds = DataSeeds(0)
-        dealer = BatchDealer(DataLoader(range(40), collate_fn=sum), 40, BatchShare(1, 2), seeds, 0)
-        assert not has_begun or dealer.take(0, 0) == 1
+        reader = BatchReader(DataLoader(range(40), collate_fn=sum), 40, BatchShare(1, 2), seeds, 0)
+        assert not has_begun or reader.read_batch(0, 0) == 1
         seeds.fresh_seed = fresh_seed
-        return tuple(dealer.take(0, position) for position in range(1, 20))
+        return tuple(reader.read_batch(0, position) for position in range(1, 20))
 
     assert read(1, True) == read(1, False) and set(read(1, True)) < set(range(1, 40, 2))
     assert len({read(seed, True) for seed in (None, 1, 2)}) == 3
 
     # A stream's batch outlasts its buffer, and takes only its own slice along.
     buffer = torch.arange(1000)
-    held = HeldBatch((buffer[:2], {"targets": buffer[2:4]}))
+    held = BufferedBatch((buffer[:2], {"targets": buffer[2:4]}))
     buffer.zero_()
-    inputs, others = held.release()
+    inputs, others = held.restore()
     assert (inputs.tolist(), others["targets"].tolist()) == ([0, 1], [2, 3])
     assert held.nbytes == 2 * inputs.untyped_storage().nbytes() == 32
 
@@ -280,7 +280,7 @@ def check_a_scheduler_that_waits_out_an_overflow_has_its_rates_alone_also_in_a_j
         progress.global_step += 1
         state.move_schedules(progress)
     joiner, joiners_scheduler, _ = joined()
-    joiner.set_opt_state(*state.opt_state())
+    joiner.set_opt_state(*state.get_opt_state())
     begin_step(joiner, 5, 1)
     assert scheduler.get_last_lr() == joiners_scheduler.get_last_lr() == [0.25]
 
@@ -307,11 +307,11 @@ def check_refusals():
     assert joined(model, optimizer, lr_scheduler.ReduceLROnPlateau(optimizer)) == "scheduler_type"
     state = TorchState(model, optimizer, None, None)
     other = TorchState(model, torch.optim.SGD(model.parameters()), None, None)
-    assert refusal_of(state.set_opt_state, *other.opt_state()) == "other_optimizer"
+    assert refusal_of(state.set_opt_state, *other.get_opt_state()) == "other_optimizer"
     schedulers = [lr_scheduler.StepLR(optimizer, 1), lr_scheduler.StepLR(optimizer, 2)]
     assert (joined(model, optimizer), joined(model, optimizer, schedulers)) == ("scheduler_missing", "scheduler_type")
     model.requires_grad_(True)
-    assert refusal_of(state.take, None) == "params_changed"
+    assert refusal_of(state.accept_state, None) == "params_changed"
 
 
 def check_refusals_of_sharding():

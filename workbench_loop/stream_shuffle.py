@@ -36,14 +36,14 @@ class _HostTensor:
         return self._values.to(self._device).requires_grad_(self._requires_grad)
 
 
-class HeldBatch:
+class BufferedBatch:
     """A copy of a batch, of about ``nbytes``. A loader may write its next batch into the same buffer."""
 
     def __init__(self, batch: Any) -> None:
         torch = sys.modules.get("torch")
         tensors = {}
         self.nbytes = 0
-        for leaf in _leaves(batch, set()):
+        for leaf in _walk_leaves(batch, set()):
             if torch is not None and isinstance(leaf, torch.Tensor):
                 tensors[id(leaf)] = _HostTensor(leaf)
                 self.nbytes += leaf.numel() * leaf.element_size()
@@ -56,28 +56,35 @@ class HeldBatch:
             message = f"an effect shuffles copies of a stream's batches, and one cannot be copied ({error})"
             raise LoopRefusal("fixed_order", f"{message}; let the loader yield arrays, numbers and text") from error
 
-    def release(self) -> Any:
+    def restore(self) -> Any:
         """Return the batch as the loader gave it."""
         return copy.deepcopy(self._batch) if self._has_tensors else self._batch
 
 
-def shuffled_in_windows(
-    batches: Iterable[Any], accumulation: int, order: Callable[[int, int], list[int]]
+def shuffle_in_windows(
+    batches: Iterable[Any], accumulation: int, draw_order: Callable[[int, int], list[int]]
 ) -> Iterator[Any]:
     """Yield each batch once, in another order.
 
-    A step takes ``accumulation`` batches. ``order`` returns a permutation, given a window's length and its number.
+    Parameters
+    ----------
+    batches
+        The batches in the loader's order.
+    accumulation
+        Batches that a step takes.
+    draw_order
+        Returns a permutation, given a window's length and its number.
     """
-    for number, window in enumerate(_windows(batches, accumulation)):
-        for index in order(len(window), number):
-            yield window[index].release()
+    for number, window in enumerate(_read_windows(batches, accumulation)):
+        for index in draw_order(len(window), number):
+            yield window[index].restore()
         window.clear()  # before the next one is read
 
 
-def _windows(batches: Iterable[Any], accumulation: int) -> Iterator[list[HeldBatch]]:
-    window: list[HeldBatch] = []
+def _read_windows(batches: Iterable[Any], accumulation: int) -> Iterator[list[BufferedBatch]]:
+    window: list[BufferedBatch] = []
     nbytes = 0
-    for batch in map(HeldBatch, batches):
+    for batch in map(BufferedBatch, batches):
         if len(window) == WINDOW_STEPS * accumulation or nbytes + batch.nbytes > WINDOW_BYTES_MAX:
             if len(window) < WINDOW_STEPS_MIN * accumulation:
                 raise LoopRefusal(
@@ -94,9 +101,9 @@ def _windows(batches: Iterable[Any], accumulation: int) -> Iterator[list[HeldBat
     yield window
 
 
-def _leaves(value: Any, seen: set[int]) -> Iterator[Any]:
+def _walk_leaves(value: Any, seen_ids: set[int]) -> Iterator[Any]:
     """Yield the arrays and other values in any nesting of containers and attributes."""
-    if id(value) in seen:
+    if id(value) in seen_ids:
         return
     if isinstance(value, Mapping):
         parts: Iterable[Any] = value.values()
@@ -107,6 +114,6 @@ def _leaves(value: Any, seen: set[int]) -> Iterator[Any]:
     else:
         yield value
         return
-    seen.add(id(value))
+    seen_ids.add(id(value))
     for part in parts:
-        yield from _leaves(part, seen)
+        yield from _walk_leaves(part, seen_ids)

@@ -30,10 +30,22 @@ class BackgroundSender:
         self._sending: Future[None] | None = None
 
     def send(self, channel: ScriptChannel, head: MessageHead, transfers: dict[str, Transfer]) -> None:
-        """Send device copies once they are on the host. The channel is this thread's until `wait` returns."""
-        self._sending = self._executor.submit(
-            lambda: channel.send(head, {name: transfers[name]() for name in transfers})
-        )
+        """Send device copies once they are on the host.
+
+        Parameters
+        ----------
+        channel
+            The connection to the run. Only the thread may use it until `wait` returns.
+        head
+            Head of the message.
+        transfers
+            Results of `begin_transfer`, by the names of the message's params.
+        """
+
+        def wait_and_send() -> None:
+            channel.send(head, {name: wait() for name, wait in transfers.items()})
+
+        self._sending = self._executor.submit(wait_and_send)
 
     def wait(self) -> None:
         if self._sending is not None:
@@ -42,25 +54,28 @@ class BackgroundSender:
 
 def can_overlap(state: Any) -> bool:
     """Return whether all params are whole on one accelerator. On a CPU a device copy costs as much as the transfer."""
-    if not hasattr(state, "leaf"):
+    if not hasattr(state, "get_tensor"):  # only the adapters of PyTorch and of JAX pytrees have it
         return False
-    leaves = map(state.leaf, state.listing.shapes)
+    tensors = map(state.get_tensor, state.listing.shapes)
     if state.framework == "torch":
         from workbench_loop.torch_tensors import is_sharded
 
-        return all(leaf.is_cuda and not is_sharded(leaf) for leaf in leaves)
+        return all(tensor.is_cuda and not is_sharded(tensor) for tensor in tensors)
     from workbench_loop.jax_state import is_on_one_accelerator
 
-    return all(map(is_on_one_accelerator, leaves))
+    return all(map(is_on_one_accelerator, tensors))
 
 
 def begin_transfer(state: Any, name: str) -> Transfer:
     """Take a device copy of a tensor or a block of its rows, which the step may then change or donate."""
-    tensor, rows = split_rows(name)
+    tensor_name, rows = split_rows(name)
+    tensor = state.get_tensor(tensor_name)
     if state.framework == "torch":
         from workbench_loop.torch_tensors import begin_to_host
 
-        return begin_to_host(state.leaf(tensor), rows)
-    device_copy = (state.leaf(tensor) if rows is ALL_ROWS else state.leaf(tensor)[rows]).copy()
+        return begin_to_host(tensor, rows)
+    if rows is not ALL_ROWS:
+        tensor = tensor[rows]
+    device_copy = tensor.copy()
     device_copy.copy_to_host_async()
     return lambda: np.asarray(device_copy).astype(np.float32, copy=False)
