@@ -14,7 +14,7 @@ from workbench.config import preset
 from workbench.datasets.sampling import EpochSampler
 from workbench_loop.sampling import batch_indices
 
-FRAMEWORKS = {"torch": {"torch"}, "jax": {"jax"}, "nnx": {"jax", "flax"}, "trainer": {"transformers"}}
+FRAMEWORKS = {"torch": {"torch"}, "jax": {"jax"}, "nnx": {"jax", "flax"}, "hugging": {"transformers"}}
 """Further imports, by the first word of a module's name."""
 
 
@@ -74,6 +74,6 @@ def test_the_client_is_alone_on_its_path_and_needs_only_numpy():
         modules = [node.module for node in nodes if isinstance(node, ast.ImportFrom)]
         modules += [alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names]
         packages = {module.partition(".")[0] for module in modules}
-        if path.stem == "overlap":  # its thread runs only beside an accelerator
+        if path.stem == "background_transfer":  # its thread runs only beside an accelerator
             packages.remove("concurrent")
         assert packages - allowed <= FRAMEWORKS.get(path.stem.partition("_")[0], set()), path.name

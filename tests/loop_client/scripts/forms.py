@@ -260,7 +260,7 @@ def train(rank=0, store=None):
 
 
 if "overlap" in WORDS:  # as on an accelerator
-    wl.overlap.can_overlap = lambda state: True
+    wl.background_transfer.can_overlap = lambda state: True
 torch.manual_seed(0)
 model = Model().to(torch.bfloat16 if "bfloat16" in WORDS else torch.float32)
 if FORM != "by_hand":
