@@ -140,7 +140,7 @@ def test_a_loop_whose_length_would_be_wrong_is_refused(tmp_path, monkeypatch, lo
 
 @pytest.mark.slow
 def test_an_audit_does_not_accuse_a_device_whose_kernels_are_not_deterministic(tmp_path):
-    on_gpu = '\n    wl.numpy_state.NumpyState.device = lambda state: ("NVIDIA H100", False)'
+    on_gpu = '\n    wl.numpy_state.NumpyState.describe_device = lambda state: ("NVIDIA H100", False)'
     loop = "    for _ in learner.steps(4): update(np.random.default_rng().random())"
     run = wb.train_virtual(out=tmp_path / "run", script=script_of(tmp_path, on_gpu + JOIN + loop), **LOCAL_SGD)
     report = audit(run.path)
