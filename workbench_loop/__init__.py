@@ -14,21 +14,21 @@ that it gets is said to *travel*.
 
 The calls of a script
     - ``learner``: `join` and `Learner`.
-    - ``trainers``: `join_trainer`, with ``hugging_face_callback`` and ``lightning_callback``.
+    - ``trainers``: `join_trainer`, with ``trainer_callback`` and ``lightning_callback``.
     - ``bytecode``: whether the loop was left by ``break``, or ignores the result of a call.
 
 The connection to the run
     - ``session``: answers the run's orders. Read it after ``learner``.
-    - ``wire`` and ``heads``: the messages, and the keys of their heads.
+    - ``wire`` and ``message_heads``: the messages, and the keys of their heads.
     - ``plan`` and ``progress``: what a copy is told in advance, and its place in the loop.
     - ``background_transfer``: copies from an accelerator during a step.
-    - ``codes`` and ``notices``: the codes of refusals and warnings, and the file of a copy's warnings.
-    - ``preemption`` and ``outputs``: signals to a copy, and the end of its files and experiment trackers.
+    - ``codes`` and ``script_warnings``: the codes of refusals and warnings, and the file of a copy's warnings.
+    - ``preemption`` and ``trackers``: signals to a copy, and the end of its files and experiment trackers.
 
 Params and opt_state
     - ``state``: the interface, with the adapters ``torch_state``, ``jax_state``, ``nnx_state`` and ``numpy_state``.
     - ``torch_tensors``, ``torch_optimizers``, ``torch_schedule`` and ``torch_ranks``: the parts for PyTorch.
-    - ``carried`` and ``rate_variables``: what travels with the opt_state.
+    - ``carried_state`` and ``rate_variables``: what travels with the opt_state.
     - ``rank_states``: an opt_state that differs between ranks.
 
 Data
@@ -36,18 +36,18 @@ Data
     - ``batch_share``: which batches belong to which learner.
     - ``batch_reader`` and ``torch_loaders``: reading them from any position.
     - ``stream_shuffle``: another order of a stream, for an effect.
-    - ``generators`` and ``sampling``: seeds, and the examples of `Learner.indices`.
+    - ``data_seeds`` and ``sampling``: seeds, and the examples of `Learner.indices`.
 
 Checks of the script
     - ``start_check`` and ``loaded_files``: whether all copies begin alike, and the checkpoints that they read.
     - ``local_tensors`` and ``torch_detectors``: state that no merge reaches.
     - ``lost_state``: state that a restart loses, found through ``source_analysis`` and ``object_numbers``.
-    - ``provenance``, ``reads`` and ``file_view``: the sources, libraries and files on which a result depends.
+    - ``provenance``, ``file_reads`` and ``file_view``: the sources, libraries and files on which a result depends.
 """
 
+from workbench_loop.file_reads import log_reads as _log_reads
 from workbench_loop.file_view import install_view as _install_view
 from workbench_loop.learner import Learner, folder, join
-from workbench_loop.reads import log_reads as _log_reads
 from workbench_loop.trainers import join_trainer
 
 __all__ = ["Learner", "folder", "join", "join_trainer"]

@@ -14,7 +14,7 @@ from typing import Any
 
 import numpy as np
 
-from workbench_loop.heads import MessageHead
+from workbench_loop.message_heads import MessageHead
 from workbench_loop.state import ALL_ROWS, split_rows
 from workbench_loop.wire import ScriptChannel
 

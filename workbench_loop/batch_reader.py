@@ -16,7 +16,7 @@ from typing import Any
 import numpy as np
 
 from workbench_loop.batch_share import BatchShare
-from workbench_loop.generators import DataSeeds, SharedGenerators
+from workbench_loop.data_seeds import DataSeeds, SharedGenerators
 from workbench_loop.plan import DEFAULT_PLAN, CopyPlan
 from workbench_loop.state import LoopRefusal
 from workbench_loop.stream_shuffle import shuffle_in_windows

@@ -90,4 +90,4 @@ WARNINGS = {
     "reloads_checkpoint": "The code after the loop opens a checkpoint that one learner saved inside it. Skip that if "
     "`learner.over` is true. A read without Python's `open`, as by safetensors, is not detected.",
 }
-"""Meaning of each code of `workbench_loop.notices.warn`."""
+"""Meaning of each code of `workbench_loop.script_warnings.warn`."""

@@ -13,10 +13,10 @@ from functools import partial
 from typing import Any, NoReturn
 
 from workbench_loop.batches import STEPS, LearnerLoader
-from workbench_loop.carried import warn_unless_carried
+from workbench_loop.carried_state import warn_unless_carried
 from workbench_loop.learner import Learner, folder, join
-from workbench_loop.notices import warn
 from workbench_loop.plan import LoopStart, load_plan
+from workbench_loop.script_warnings import warn
 from workbench_loop.session import get_session
 from workbench_loop.start_check import empty_loop_refusal
 from workbench_loop.state import LoopRefusal

@@ -16,9 +16,9 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
+from workbench_loop.file_reads import is_tracked
 from workbench_loop.file_view import is_view_busy, list_loaded_paths
-from workbench_loop.notices import warn
-from workbench_loop.reads import is_tracked
+from workbench_loop.script_warnings import warn
 
 CHECKPOINT_SUFFIXES = (".pt", ".pth", ".ckpt", ".bin", ".tar", ".npz", ".pkl", ".msgpack", ".eqx", ".safetensors")
 FILES_MAX = 64
@@ -40,12 +40,12 @@ def digest_loaded_checkpoints() -> dict[str, str]:
     return {path: digest for digest, path in path_by_digest.items()}
 
 
-def differing_files(first: Mapping[str, str], other: Mapping[str, str]) -> list[str]:
+def find_differing_files(first: Mapping[str, str], other: Mapping[str, str]) -> list[str]:
     """Return the paths whose content only one of two copies has read; two machines may have it under two paths.
 
     Both arguments have digests by path.
 
-    >>> differing_files({"/a/base.pt": "1"}, {"/b/base.pt": "1", "/b/last.pt": "2"})
+    >>> find_differing_files({"/a/base.pt": "1"}, {"/b/base.pt": "1", "/b/last.pt": "2"})
     ['/b/last.pt']
     """
     shared = set(first.values()) & set(other.values())
@@ -53,7 +53,7 @@ def differing_files(first: Mapping[str, str], other: Mapping[str, str]) -> list[
     return list(dict.fromkeys(paths))
 
 
-def files_text(paths: Iterable[str]) -> str:
+def format_paths(paths: Iterable[str]) -> str:
     """Return the first few paths for a message, and the number of the others."""
     paths = sorted(paths, key=lambda path: path.endswith((".bin", ".pkl", ".tar")))  # these are often data
     text = ", ".join(paths[:NAMED_MAX])

@@ -18,10 +18,10 @@ from types import FrameType
 from typing import Any
 
 from workbench_loop.local_tensors import is_check_due
-from workbench_loop.notices import warn
 from workbench_loop.object_numbers import find_numbers, is_skipped, walk_object
 from workbench_loop.provenance import Sources, find_script_frames, has_match
 from workbench_loop.rate_variables import RateVariables, ScriptVariable
+from workbench_loop.script_warnings import warn
 from workbench_loop.source_analysis import Assignment, VariablePath, find_assignments, find_decisions
 
 RATE_PATH = re.compile(r"(?i)(\b|_)(lrs?|learning_?rates?|step_?sizes?|schedul[a-z]*)(\b|_)|[.']_?rate\b")

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from workbench_loop.carried import extract_opt_state
-from workbench_loop.notices import warn
+from workbench_loop.carried_state import extract_opt_state
+from workbench_loop.script_warnings import warn
 from workbench_loop.state import FlatState, Leaves, ScriptState, opt_state_refusal
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ def gather_states(ranks: TorchRanks, description: Any, leaves: Leaves) -> FlatSt
     return {"ranks": entries}, gathered
 
 
-def state_of_rank(description: Any, leaves: Leaves, rank: int = 0) -> FlatState:
+def select_rank_state(description: Any, leaves: Leaves, rank: int = 0) -> FlatState:
     """Return one rank's state.
 
     Parameters

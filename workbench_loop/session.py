@@ -29,19 +29,18 @@ from typing import Any, NoReturn
 import numpy as np
 
 from workbench_loop import background_transfer, preemption, provenance, wire
-from workbench_loop.carried import CarriedState, StateBackup
-from workbench_loop.generators import SEEDS, DataSeeds, seed_global_generators
-from workbench_loop.heads import MessageHead
+from workbench_loop.carried_state import CarriedState, StateBackup
+from workbench_loop.data_seeds import SEEDS, DataSeeds, seed_global_generators
 from workbench_loop.loaded_files import watch_checkpoint_reloads
 from workbench_loop.local_tensors import LocalTensors, frozen_digest, is_check_due, read_local_tensor
 from workbench_loop.lost_state import LostStateDetector
-from workbench_loop.notices import warn
-from workbench_loop.outputs import announce_trackers, finish_outputs
+from workbench_loop.message_heads import MessageHead
 from workbench_loop.plan import REVISION, load_plan
 from workbench_loop.progress import LoopProgress
-from workbench_loop.rank_states import gather_states, require_rank_count, state_of_rank, warn_of_unequal_params
+from workbench_loop.rank_states import gather_states, require_rank_count, select_rank_state, warn_of_unequal_params
 from workbench_loop.rate_variables import RateVariables
 from workbench_loop.sampling import sub_seed
+from workbench_loop.script_warnings import warn
 from workbench_loop.start_check import StartCheck
 from workbench_loop.state import (
     ALL_ROWS,
@@ -54,6 +53,7 @@ from workbench_loop.state import (
     split_rows,
     unpack_opt_state,
 )
+from workbench_loop.trackers import announce_trackers, finish_outputs
 
 logger = logging.getLogger(__name__)
 
@@ -200,7 +200,7 @@ class RunSession:
             raise LoopRefusal("no_process_group", "under torchrun, call init_process_group before join")
 
     def _describe_script(self, has_scheduler: bool) -> MessageHead:
-        """Return the message ``joined``; `workbench_loop.heads.JoinedKeys` explains its keys."""
+        """Return the message ``joined``; `workbench_loop.message_heads.JoinedKeys` explains its keys."""
         state = self.state
         listing = state.listing
         local_digest = frozen_digest(read_local_tensor(state, name) for name in sorted(listing.local))
@@ -473,7 +473,7 @@ class RunSession:
         description, leaves = unpack_opt_state(arrays)
         self.start_check.has_own_state = description is None
         require_rank_count(description, self._world_size)
-        self.carried.restore(*state_of_rank(description, leaves, self._rank))
+        self.carried.restore(*select_rank_state(description, leaves, self._rank))
 
     def _run_evaluation(self, seed: int) -> MessageHead:
         """Call the script's ``evaluate``, and return the reply with the means over the ranks."""
@@ -597,3 +597,8 @@ def _add_metrics(head: MessageHead, metrics: dict[str, float]) -> None:
             head["measures"][name] = value
         else:
             head.setdefault("nonfinite", {})[name] = value
+
+
+# Released names, which a script may import.
+as_number = require_number
+rank_and_ranks = get_rank_and_world_size

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from workbench_loop.carried import CarriedState
-from workbench_loop.loaded_files import differing_files, digest_loaded_checkpoints, files_text
+from workbench_loop.carried_state import CarriedState
+from workbench_loop.loaded_files import digest_loaded_checkpoints, find_differing_files, format_paths
 from workbench_loop.local_tensors import SAMPLED_VALUES
-from workbench_loop.notices import warn
 from workbench_loop.plan import CopyPlan, StartState
 from workbench_loop.rank_states import compute_leaf_digest
+from workbench_loop.script_warnings import warn
 from workbench_loop.state import Leaves, LoopRefusal, ScriptState
 
 if TYPE_CHECKING:
@@ -77,7 +77,7 @@ class StartCheck:
         has_other_opt_state = own.opt_state_digest != first.opt_state_digest
         if not self.has_own_state or (not has_other_opt_state and own.others == first.others):
             return
-        if differing_files(first.files, own.files):
+        if find_differing_files(first.files, own.files):
             raise self._other_start_refusal("it begins with another opt_state or carried state than the run")
         if has_other_opt_state:
             warn(
@@ -93,13 +93,13 @@ class StartCheck:
         # A script that counts what is left adds its own offset, which the run cannot set back.
         length = getattr(self._plan.shape, unit)
         files = self.own.files
-        if length not in (0, alone) and differing_files(self._first.files, files):
+        if length not in (0, alone) and find_differing_files(self._first.files, files):
             raise self._other_start_refusal(f"its loop has {alone} {unit}, and the run's {length}")
 
         # Some scripts step a new scheduler once before their loop.
         is_resumed = self._has_loaded_opt_state or max(self.own.schedules, default=0) > 1
         if self._plan.is_trial and is_resumed:
-            source = f" (it has read {files_text(files)})" if files else ""
+            source = f" (it has read {format_paths(files)})" if files else ""
             warn(
                 "counts_from_zero",
                 f"the script has resumed{source}, but learner.{unit}({alone}) counts from 0 again; to go on where it "
@@ -107,7 +107,7 @@ class StartCheck:
             )
 
     def _other_start_refusal(self, difference: str) -> LoopRefusal:
-        return LoopRefusal("other_start", f"{difference}; {start_advice(self._first, self.own)}")
+        return LoopRefusal("other_start", f"{difference}; {format_start_advice(self._first, self.own)}")
 
 
 def empty_loop_refusal(loop_name: str) -> LoopRefusal:
@@ -115,18 +115,18 @@ def empty_loop_refusal(loop_name: str) -> LoopRefusal:
     message = f"{loop_name} has nothing left to train; make it longer"
     files = digest_loaded_checkpoints()
     if files:
-        message += f", or move {files_text(files)} away to begin anew"
+        message += f", or move {format_paths(files)} away to begin anew"
     return LoopRefusal("bad_argument", message)
 
 
-def start_advice(first: StartState, other: StartState) -> str:
+def format_start_advice(first: StartState, other: StartState) -> str:
     """Return what to do about a copy that begins elsewhere than the first, with the files that differ."""
-    paths = differing_files(first.files, other.files)
+    paths = find_differing_files(first.files, other.files)
     if not paths:
         return "give it the flags and the checkpoint that the first copy had, or none if that had none"
     if set(first.files).isdisjoint(paths):
-        return f"it has loaded {files_text(paths)}, which the first copy did not; move that away"
-    return f"it has not found {files_text(paths)} as the first copy did; put back what that copy loaded"
+        return f"it has loaded {format_paths(paths)}, which the first copy did not; move that away"
+    return f"it has not found {format_paths(paths)} as the first copy did; put back what that copy loaded"
 
 
 def _compute_digest(description: Any, leaves: Leaves) -> str:

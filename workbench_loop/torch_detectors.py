@@ -16,7 +16,7 @@ import torch
 from torch.utils.data import Subset, SubsetRandomSampler
 
 from workbench_loop.local_tensors import SAMPLED_VALUES
-from workbench_loop.notices import warn
+from workbench_loop.script_warnings import warn
 from workbench_loop.state import weight_copies_refusal
 from workbench_loop.torch_optimizers import list_parameters
 from workbench_loop.torch_tensors import gather_tensor, is_instance_named, is_sharded, to_host

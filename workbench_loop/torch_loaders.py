@@ -17,7 +17,7 @@ import torch
 from torch.utils.data import DataLoader, IterableDataset
 
 from workbench_loop.batch_share import BatchShare
-from workbench_loop.generators import DataSeeds
+from workbench_loop.data_seeds import DataSeeds
 from workbench_loop.torch_tensors import is_instance_named
 
 CHUNK_BATCHES = 2048

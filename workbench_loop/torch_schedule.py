@@ -16,9 +16,9 @@ from typing import Any
 
 import torch
 
-from workbench_loop.notices import warn
 from workbench_loop.plan import NEVER_STEPPED
 from workbench_loop.progress import LoopProgress
+from workbench_loop.script_warnings import warn
 from workbench_loop.state import LoopRefusal
 from workbench_loop.torch_optimizers import SCHEDULED_KEYS
 from workbench_loop.torch_tensors import is_instance_named

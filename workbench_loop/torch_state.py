@@ -12,9 +12,9 @@ import numpy as np
 import torch
 
 from workbench_loop.local_tensors import is_check_due
-from workbench_loop.notices import warn
 from workbench_loop.plan import DEFAULT_PLAN, CopyPlan
 from workbench_loop.progress import LoopProgress
+from workbench_loop.script_warnings import warn
 from workbench_loop.state import (
     ALL_ROWS,
     FlatState,

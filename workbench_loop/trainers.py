@@ -41,7 +41,7 @@ def join_trainer(trainer: Any, *, carry: Sequence[Any] = (), statistics: Sequenc
         if hasattr(trainer, "fit_loop"):
             from workbench_loop.lightning_callback import attach_callback
         elif hasattr(trainer, "callback_handler"):
-            from workbench_loop.hugging_face_callback import attach_callback
+            from workbench_loop.trainer_callback import attach_callback
         else:
             message = f"join_trainer needs a Trainer of transformers or Lightning, and got a {type(trainer).__name__}"
             raise LoopRefusal("bad_argument", message)

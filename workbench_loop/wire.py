@@ -48,7 +48,7 @@ from typing import Any, Dict, NamedTuple
 
 import numpy as np
 
-from workbench_loop.heads import MessageHead
+from workbench_loop.message_heads import MessageHead
 from workbench_loop.plan import ceil_div
 from workbench_loop.state import Leaves
 
@@ -124,7 +124,7 @@ class ScriptChannel:
             np.copyto(np.frombuffer(self._outgoing[self._staging_slot], flat.dtype, flat.size), flat)
             self._staged = flat
 
-    def free_slot(self) -> int:
+    def find_free_slot(self) -> int:
         """Return one of `KEPT_SLOTS` of which no received array is left, else 0."""
         for slot in KEPT_SLOTS:
             if slot not in self._viewed:
@@ -320,3 +320,9 @@ def _create_anonymous_file() -> int:
             return descriptor
     with tempfile.TemporaryFile() as file:
         return os.dup(file.fileno())
+
+
+# Released names, which a script may import.
+message_of = WireMessage.from_arrays
+places_of = lay_out_arrays
+views_of = view_arrays

@@ -83,13 +83,13 @@ def test_other_bytes_are_no_message(channels, text):
 def test_a_slot_is_not_written_while_any_view_of_it_is_held(channels):
     sender, receiver = channels
     held = []
-    while slot := receiver.free_slot():
+    while slot := receiver.find_free_slot():
         sender.send({"kind": "done", "slot": slot}, {"w": np.full((2, 2), slot, "f4")})
         held.append(receiver.receive().params["w"].reshape(-1)[1:2])
         assert len(held) <= len(wire.KEPT_SLOTS)
     assert tuple(np.concatenate(held)) == wire.KEPT_SLOTS
     del held[1]
-    assert receiver.free_slot() == wire.KEPT_SLOTS[1]
+    assert receiver.find_free_slot() == wire.KEPT_SLOTS[1]
 
 
 def test_views_of_a_staged_array_are_sent_from_its_copy_which_the_next_leaves_alone(channels):

@@ -30,8 +30,8 @@ from workbench.training.script.file_view.copy_files import CopyFiles, scratch_fo
 from workbench.training.script.file_view.unguarded import FolderWatch
 from workbench.training.script.run_warnings import final_warnings
 from workbench.training.script.startup.workbench_files import trackers, views
-from workbench_loop import outputs
-from workbench_loop.reads import LOG_VARIABLE
+from workbench_loop import trackers as client_trackers
+from workbench_loop.file_reads import LOG_VARIABLE
 
 FORMS = Path(__file__).with_name("file_forms.py")
 RESUMES = """
@@ -455,8 +455,8 @@ def test_a_copy_that_exits_finishes_all_trackers_even_if_one_fails(monkeypatch):
     writer = type("SummaryWriter", (), {"close": Mock(side_effect=RuntimeError)})()
     monkeypatch.setitem(sys.modules, "wandb", wandb)
     monkeypatch.setitem(sys.modules, "mlflow", mlflow)
-    monkeypatch.setattr(outputs, "gc", SimpleNamespace(get_objects=lambda: [writer]))
-    outputs.finish_outputs()
+    monkeypatch.setattr(client_trackers, "gc", SimpleNamespace(get_objects=lambda: [writer]))
+    client_trackers.finish_outputs()
     writer.close.assert_called_once()
     wandb.finish.assert_called_once_with(exit_code=0)
     assert mlflow.end_run.call_count == 2

@@ -26,7 +26,7 @@ from workbench.training.script.process import CopyPlace, ScriptProcess
 from workbench.training.script.trainer import step_order
 from workbench.virtual.train import prepare_program
 from workbench_loop.plan import SECOND_REVISION, CopyPlan, LoopShape, LoopStart, StartState
-from workbench_loop.rank_states import require_rank_count, state_of_rank
+from workbench_loop.rank_states import require_rank_count, select_rank_state
 from workbench_loop.state import LoopRefusal
 
 SCRIPT = Path(__file__).with_name("resuming.py")
@@ -163,7 +163,7 @@ def test_only_a_divided_optimiser_needs_the_same_number_of_ranks():
     own = {"optimizer": {}, "leaves": 1, "carried": {}}
     carried_apart = {"ranks": [[own, [0, 1]], [own, [0, 2]]]}
     require_rank_count(carried_apart, 3)
-    assert [state_of_rank(carried_apart, [7, 8, 9], rank)[1] for rank in range(3)] == [[7, 8], [7, 9], [7, 8]]
+    assert [select_rank_state(carried_apart, [7, 8, 9], rank)[1] for rank in range(3)] == [[7, 8], [7, 9], [7, 8]]
     with pytest.raises(LoopRefusal) as refusal:
         require_rank_count({"ranks": [[own, [0, 1]], [own, [2, 1]]]}, 3)
     assert refusal.value.code == "other_optimizer"

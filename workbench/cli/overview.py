@@ -15,6 +15,7 @@ from workbench.cli.charts import draw_sparkline
 from workbench.cli.output import REST, bold, dim, draw_pairs, draw_records, draw_table, limit_rows
 from workbench.cli.tables import draw_balance, draw_fates
 from workbench.config.idle_settings import idle_beside
+from workbench.config.stored_keys import OUTER_LEARNING_RATE
 from workbench.protocol.divergence import FAILED
 from workbench.utils.formatting import compact, count, median_p95_max, percent, plural, printable, seconds
 from workbench.views import tape_text
@@ -189,7 +190,7 @@ def _describe_outer_optimizer(config: Report) -> str:
         return "gradients to one optimiser"
 
     hyperparameters = []
-    for key, name in (("outer_rate", "lr"), ("outer_momentum", "momentum")):
+    for key, name in ((OUTER_LEARNING_RATE, "lr"), ("outer_momentum", "momentum")):
         is_unused = idle_beside(key, config, "")
         if is_unused:
             continue

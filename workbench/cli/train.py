@@ -15,10 +15,11 @@ from workbench.cli.shell import print_note
 from workbench.config import RunConfig, flatten, presets, registry
 from workbench.config.aliases import documented_key
 from workbench.config.capabilities import opens_corpus
-from workbench.config.given_keys import SYNC_INTERVAL, with_adapting
+from workbench.config.given_keys import with_adapting
 from workbench.config.keys import SETTINGS, all_as_typed, allowed
 from workbench.config.length import BUDGET_KEYS, RunLength
 from workbench.config.script_trust import admit_command
+from workbench.config.stored_keys import SYNC_INTERVAL
 from workbench.config.typed_settings import parse_sets
 from workbench.datasets.discovery import check_exists
 from workbench.errors import ConfigError

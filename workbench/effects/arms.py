@@ -37,7 +37,7 @@ from workbench.training.trainer import Program
 from workbench.utils.call_scope import call_scope
 from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.world import World
-from workbench_loop.reads import changed_ns
+from workbench_loop.file_reads import changed_ns
 
 
 class ArmTrainer:

@@ -8,11 +8,12 @@ from typing import Any, NamedTuple, Unpack
 from workbench.config import RunConfig, preset
 from workbench.config.keys import quote_value
 from workbench.config.keywords import RunKeywords
+from workbench.config.stored_keys import INNER_LR_SCHEDULE
 from workbench.errors import ConfigError
 from workbench.faults.scenario import format_scenario
 
 PRESET = "lab-4"
-CONSTANT_RATE = {"inner.schedule": "constant"}
+CONSTANT_RATE = {INNER_LR_SCHEDULE: "constant"}
 """A constant learning rate, so that a late change can matter as much as an early one."""
 CALM = "calm"
 
@@ -160,7 +161,7 @@ def build_situation(name: str, base: RunConfig, settings: Mapping[str, Any] | No
 
 def find_advice(config: RunConfig, scenario: str) -> str | None:
     """Return the advice for a run that began with this config and this text of a scenario; None if none applies."""
-    is_for_playing = config.preset == PRESET and config.inner.schedule == CONSTANT_RATE["inner.schedule"]
+    is_for_playing = config.preset == PRESET and config.inner.lr_schedule == "constant"
     if not scenario and not is_for_playing:  # or else any run without faults would count as calm
         return None
     for recipe in _RECIPES.values():

@@ -36,7 +36,7 @@ from workbench.models.pure_adapter import EQUINOX_RECIPE, PARTITION_ADVICE, from
 from workbench.models.refusals import ModelProblems, model_name, model_refusal
 from workbench.models.variables import check_exact
 from workbench.utils.call_scope import call_setup
-from workbench_loop.generators import SEEDS, SharedGenerators
+from workbench_loop.data_seeds import SEEDS, SharedGenerators
 
 STATISTICS = "statistics"
 """Name, among the metrics of a loss, of the tensors that its forward pass has written."""

@@ -226,7 +226,7 @@ def _find_origin(config: RunConfig, state: StateArrays, fragment: int) -> np.nda
 
 
 class _StartBuilder:
-    """Fills a `CheckpointStart` for `read_programs_from_checkpoint`, and checks that it has all that the programs need."""
+    """Fills a `CheckpointStart` for `read_programs_from_checkpoint`, and checks that it has all that they need."""
 
     def __init__(
         self, tape: xr.DataTree, config: RunConfig, stored: StoredCheckpoints, checkpoint: RecordedCheckpoint

@@ -33,7 +33,7 @@ from workbench.tape.validity import (
 )
 from workbench.training.script.startup.workbench_files.variable_reads import watch_variables
 from workbench.utils.environ import caller_environment
-from workbench_loop.reads import LOG_VARIABLE, changed_ns, is_tracked, watch_files
+from workbench_loop.file_reads import LOG_VARIABLE, changed_ns, is_tracked, watch_files
 
 _CUSTOM_PART = re.compile(r"<\w+@[0-9a-f]{16}>")
 """File name of the code of a custom part (`workbench.config.registry.place_of`)."""

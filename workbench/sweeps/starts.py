@@ -10,7 +10,7 @@ from workbench.analysis.run_sets.sweep_files import RESULT
 from workbench.config import RunConfig
 from workbench.errors import ConfigError
 from workbench.training.script.start import ScriptDescription, description_path, load_description
-from workbench_loop.loaded_files import differing_files, files_text
+from workbench_loop.loaded_files import find_differing_files, format_paths
 
 logger = logging.getLogger(__name__)
 
@@ -36,14 +36,14 @@ class SharedStarts:
         has_same_opt_state = first.start.opt_state_digest == other.start.opt_state_digest
         if not has_moved and has_same_weights and has_same_opt_state:
             return
-        paths = differing_files(first.start.files, other.start.files)
+        paths = find_differing_files(first.start.files, other.start.files)
         if paths or has_moved:
             for folder in (first_run, run):
                 (folder / RESULT).unlink(missing_ok=True)
             raise ConfigError(
                 f"the runs {first_run.name} and {run.name} cannot be compared: their script has resumed from different "
-                f"states of {files_text(paths) or 'its checkpoint'}; let it load a file that nothing writes during the "
-                "sweep, and save to {folder}",
+                f"states of {format_paths(paths) or 'its checkpoint'}; let it load a file that nothing writes during "
+                "the sweep, and save to {folder}",
                 code="conflict",
                 key="script.command",
             )

@@ -346,7 +346,7 @@ def named_finding(comparison: Comparison) -> Finding:
 
 
 def state_finding(comparison: Comparison, names: Sequence[str]) -> str:
-    """Return the finding of a comparison as one paragraph without its caveats, given the result of `name_compared_runs`."""
+    """Return the finding of a comparison as one paragraph without caveats; ``names`` is from `name_compared_runs`."""
     return " ".join(report_with_effect(comparison, names).sentences)
 
 

@@ -107,8 +107,10 @@ def compute_moving_average(values: Array, smooth: float) -> Array:
 
     Examples
     --------
-    >>> compute_moving_average(np.array([2.0, 2.0, 2.0]), 0.9).tolist(), compute_moving_average(np.array([0.0, 3.0]), 0.5).tolist()
-    ([2.0, 2.0, 2.0], [0.0, 2.0])
+    >>> compute_moving_average(np.array([2.0, 2.0, 2.0]), 0.9).tolist()
+    [2.0, 2.0, 2.0]
+    >>> compute_moving_average(np.array([0.0, 3.0]), 0.5).tolist()
+    [0.0, 2.0]
     """
     check_smooth(smooth)
     mean = 0.0

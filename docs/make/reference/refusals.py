@@ -17,7 +17,7 @@ from workbench.errors import ConfigError
 from workbench.training.script import errors, length, placeholder_trials, run_warnings, start_warnings
 from workbench.training.script.file_view import changed_files, protection, unguarded
 from workbench_loop.codes import REFUSALS, WARNINGS
-from workbench_loop.notices import FILE_NAME
+from workbench_loop.script_warnings import FILE_NAME
 
 RUN_WARNINGS = {
     name: function

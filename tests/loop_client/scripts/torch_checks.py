@@ -17,7 +17,7 @@ from torch.utils.data import DataLoader, RandomSampler
 from workbench_loop import torch_schedule
 from workbench_loop.batch_reader import BatchReader
 from workbench_loop.batch_share import BatchShare
-from workbench_loop.generators import DataSeeds
+from workbench_loop.data_seeds import DataSeeds
 from workbench_loop.plan import FIRST_REVISION, CopyPlan
 from workbench_loop.progress import LoopProgress
 from workbench_loop.state import ALL_ROWS, TRAVELLING_DTYPES, LoopRefusal, pack_opt_state, unpack_opt_state

@@ -17,7 +17,7 @@ from typing import Any
 from workbench.config.custom_code.by_value import PLAIN_MODULES
 from workbench.config.custom_code.inspection import class_of
 from workbench.errors import ConfigError
-from workbench_loop.reads import is_tracked
+from workbench_loop.file_reads import is_tracked
 
 DEPTH_MAX = 4
 """Levels of classes, objects and dicts below a module in which constants are looked for."""

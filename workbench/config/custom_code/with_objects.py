@@ -42,7 +42,7 @@ from workbench.config.custom_code.values import (
     unstorable,
 )
 from workbench.errors import ConfigError
-from workbench_loop.reads import is_tracked
+from workbench_loop.file_reads import is_tracked
 
 WRITTEN_MAX = 256
 """Most elements of an array or a container that are written as text."""

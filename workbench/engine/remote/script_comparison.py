@@ -13,9 +13,9 @@ import numpy as np
 
 from workbench.errors import ConfigError
 from workbench.protocol.records import Kind, label_of, learner_of, process_of
-from workbench_loop.loaded_files import differing_files, files_text
+from workbench_loop.loaded_files import find_differing_files, format_paths
 from workbench_loop.plan import LoopShape, LoopStart, StartState
-from workbench_loop.start_check import start_advice
+from workbench_loop.start_check import format_start_advice
 
 if TYPE_CHECKING:
     import xarray as xr
@@ -49,7 +49,7 @@ def require_same_start(syncer: ScriptFacts, learner: ScriptFacts) -> None:
         difference = f"schedules begin at {learner.start.schedules}, and the syncer's at {syncer.start.schedules}"
     else:
         return
-    raise ConfigError(f"the script's {difference}; {start_advice(syncer.start, learner.start)}", code="conflict")
+    raise ConfigError(f"the script's {difference}; {format_start_advice(syncer.start, learner.start)}", code="conflict")
 
 
 def script_differences(syncer: ScriptFacts, learner: ScriptFacts) -> dict[str, str]:
@@ -58,16 +58,16 @@ def script_differences(syncer: ScriptFacts, learner: ScriptFacts) -> dict[str, s
     None is refused, since a machine may need a batch size or a path of its own.
     """
     differences = {}
-    if paths := differing_files(syncer.modules, learner.modules):
-        differences["code"] = f"other code in {files_text(sorted(set(map(os.path.basename, paths))))}"
+    if paths := find_differing_files(syncer.modules, learner.modules):
+        differences["code"] = f"other code in {format_paths(sorted(set(map(os.path.basename, paths))))}"
     if arguments := _differing_arguments(syncer.command[1:], learner.command[1:]):
         differences["arguments"] = arguments
     steps = [facts.shape.total_steps(1) for facts in (learner, syncer)]
     if all(steps) and steps[0] != steps[1]:
         differences["length"] = f"a loop of {steps[0]:,} steps in place of {steps[1]:,}"
     if syncer.start and learner.start and syncer.start.opt_state_digest != learner.start.opt_state_digest:
-        paths = differing_files(syncer.start.files, learner.start.files)
-        differences["opt_state"] = "another first opt_state" + (f" (see {files_text(paths)})" if paths else "")
+        paths = find_differing_files(syncer.start.files, learner.start.files)
+        differences["opt_state"] = "another first opt_state" + (f" (see {format_paths(paths)})" if paths else "")
     return differences
 
 

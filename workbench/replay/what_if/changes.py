@@ -17,6 +17,7 @@ from workbench.config.methods import horizon_of, method_name
 from workbench.config.placeholders import BATCH_SCALE
 from workbench.config.registry import sources_in
 from workbench.config.script_limits import refuse_ignored
+from workbench.config.stored_keys import INNER_BATCH_SIZE, INNER_DECAY_STEPS, SYNC_INTERVAL
 from workbench.errors import ConfigError
 from workbench.protocol.rules import NEWEST
 from workbench.replay.what_if.length import (
@@ -56,7 +57,7 @@ LIVE_KEYS = tuple(key for key in live_keys() if SETTINGS[key].what_if)
 """Keys that can change from a round on."""
 TWIN_KEYS = (
     METHOD,
-    "period",
+    SYNC_INTERVAL,
     "fragments",
     "overlap",
     "fragmentation",
@@ -131,7 +132,7 @@ def resolve_changes(parent: RunConfig, requested: Mapping[str, Any], rules: int 
     values = {key: new for key, (_old, new) in diff(parent, config).items()}
     if config.until.epochs:
         raise ConfigError("what-if cannot change until.epochs: a run stores them as tokens; allowed: until.tokens")
-    if is_twin and values.keys() & {"inner.batch", BATCH_SCALE}:
+    if is_twin and values.keys() & {INNER_BATCH_SIZE, BATCH_SCALE}:
         raise ConfigError(
             "what-if cannot switch to or from data_parallel: the tape has the step times of another batch size, and "
             "one process has no failures of single learners; try elastic_data_parallel",
@@ -142,7 +143,7 @@ def resolve_changes(parent: RunConfig, requested: Mapping[str, Any], rules: int 
     check_answer_length(parent, config, rules)
 
     if "rounds" in requested and "rounds" in values and keeps_parent_schedule(parent, config, rules):
-        config = config.set({"inner.horizon": horizon_of(parent)})
+        config = config.set({INNER_DECAY_STEPS: horizon_of(parent)})
     if is_twin:
         values = {METHOD: method_name(requested[METHOD]), **values}
 

@@ -6,7 +6,7 @@ from collections.abc import Collection
 
 from workbench.algorithms.logged.collector import LogCollector
 from workbench.algorithms.logged.entries import LogEntry
-from workbench_loop.heads import MessageHead
+from workbench_loop.message_heads import MessageHead
 
 
 def logged_by(reply: MessageHead, function: str, without: Collection[str] = ()) -> list[LogEntry]:

@@ -32,7 +32,7 @@ from workbench.training.script.file_view.protection import FileProtection, with_
 from workbench.training.script.program import EVALUATION_SEED, ScriptProgram
 from workbench.training.script.trainer import step_order
 from workbench.training.trainer import Program
-from workbench_loop.heads import MessageHead
+from workbench_loop.message_heads import MessageHead
 from workbench_loop.plan import FIRST_REVISION, LoopShape
 
 TRIAL_STEPS = 3

@@ -33,9 +33,9 @@ from workbench.training.script.file_view.protection import FileProtection, Files
 from workbench.utils.files import private
 from workbench.utils.interpreter import python_command
 from workbench_loop import preemption, wire
-from workbench_loop.heads import MessageHead
-from workbench_loop.outputs import TRACKING_VARIABLE
+from workbench_loop.message_heads import MessageHead
 from workbench_loop.plan import PLAN_VARIABLE, CopyPlan
+from workbench_loop.trackers import TRACKING_VARIABLE
 
 POLL_S = 0.25
 EXIT_LIMIT_S = 30.0
@@ -134,7 +134,7 @@ class ScriptProcess:
         limit: str = "step_limit_s",
     ) -> wire.WireMessage:
         """Return a reply with tensors that never change. They stay in shared memory, unless all of that is held."""
-        reply = self.ask({**order, "read": names, "reply_slot": self._channel.free_slot()}, params, limit=limit)
+        reply = self.ask({**order, "read": names, "reply_slot": self._channel.find_free_slot()}, params, limit=limit)
         if reply.head.get("slot"):
             return reply
         return reply._replace(params={name: values.copy() for name, values in reply.params.items()})

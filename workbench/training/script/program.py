@@ -64,10 +64,10 @@ from workbench.training.script.startup.workbench_files.seeding import SEED_VARIA
 from workbench.training.script.trainer import ScriptTrainer
 from workbench.training.script.trial import after_trial
 from workbench.training.trainer import Trainer, ValidationScores
-from workbench_loop.heads import MessageHead
 from workbench_loop.local_tensors import frozen_digest
-from workbench_loop.notices import store_warning
+from workbench_loop.message_heads import MessageHead
 from workbench_loop.plan import FIRST_REVISION, CopyPlan
+from workbench_loop.script_warnings import store_warning
 
 logger = logging.getLogger(__name__)
 

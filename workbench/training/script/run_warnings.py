@@ -9,7 +9,7 @@ import numpy as np
 
 from workbench.config import from_toml
 from workbench.training.script.file_view.changed_files import shared_files_warning
-from workbench_loop.notices import stored_warnings
+from workbench_loop.script_warnings import read_stored_warnings
 
 if TYPE_CHECKING:
     import xarray as xr
@@ -28,7 +28,9 @@ RATE_ADVICE = (
 
 def copy_warnings(run: Path) -> list[str]:
     """Return the distinct warnings of the copies on this machine."""
-    return list(dict.fromkeys(line for folder in sorted(run.glob("script/*/")) for line in stored_warnings(folder)))
+    return list(
+        dict.fromkeys(line for folder in sorted(run.glob("script/*/")) for line in read_stored_warnings(folder))
+    )
 
 
 def final_warnings(run: Path, tape: xr.DataTree) -> list[str]:

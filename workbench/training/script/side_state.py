@@ -18,8 +18,8 @@ from workbench.training.checkpoints.checkpoint_files import (
     read_part,
 )
 from workbench.utils.files import private
-from workbench_loop.carried import counters_in
-from workbench_loop.rank_states import state_of_rank
+from workbench_loop.carried_state import extract_counters
+from workbench_loop.rank_states import select_rank_state
 from workbench_loop.state import unpack_opt_state
 
 
@@ -66,7 +66,7 @@ def stored_counters(run: Path, weights_digest: str, checkpoint: int | None = Non
 
 
 def _counters_of(opt_state: list[np.ndarray]) -> dict[str, np.ndarray]:
-    return counters_in(*state_of_rank(*unpack_opt_state(opt_state)))
+    return extract_counters(*select_rank_state(*unpack_opt_state(opt_state)))
 
 
 def _counters_path(run: Path, weights_digest: str) -> Path:

@@ -24,10 +24,10 @@ from workbench.training.checkpoints.checkpoint_files import initial_path, load_i
 from workbench.training.checkpoints.frozen_file import load_frozen
 from workbench.utils.files import write_private
 from workbench.utils.stored_versions import check_json_format, check_known
-from workbench_loop.heads import MessageHead
-from workbench_loop.loaded_files import differing_files
+from workbench_loop.loaded_files import find_differing_files
+from workbench_loop.message_heads import MessageHead
 from workbench_loop.plan import FIRST_REVISION, REVISION, CopyPlan, LoopShape, LoopStart, StartState
-from workbench_loop.start_check import start_advice
+from workbench_loop.start_check import format_start_advice
 
 FORMAT = 4
 """The newest format of a description. Only one with ``unsound_at_start`` needs it, so that older releases refuse it."""
@@ -128,8 +128,8 @@ class ScriptDescription(msgspec.Struct, frozen=True):
         if joined["frozen_digest"] != self.frozen_digest:
             names = ", ".join(sorted(joined["local"] or self.local)[:3])
             advice = "load them, or make them from one seed"
-            if self.start and "start" in joined and differing_files(self.start.files, joined["start"]["files"]):
-                advice = start_advice(self.start, StartState(**joined["start"]))
+            if self.start and "start" in joined and find_differing_files(self.start.files, joined["start"]["files"]):
+                advice = format_start_advice(self.start, StartState(**joined["start"]))
             return f"has other frozen tensors or buffers than the run ({names}); {advice}"
         if joined.get("splits", []) != self.splits and learner == 0:  # others may take a subset by their number
             return (

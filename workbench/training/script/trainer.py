@@ -30,8 +30,8 @@ from workbench.training.script.process import ScriptProcess
 from workbench.training.script.rounding import remainders
 from workbench.training.script.run_warnings import first_batch_warning
 from workbench.training.trainer import StepResult
-from workbench_loop.heads import MessageHead
-from workbench_loop.notices import store_warning
+from workbench_loop.message_heads import MessageHead
+from workbench_loop.script_warnings import store_warning
 
 LOCK_POLL_S = 0.01
 REPEATED_STEPS = 2

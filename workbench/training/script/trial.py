@@ -15,9 +15,9 @@ from workbench.training.script.length import awaits_length
 from workbench.training.script.process import LOOPS, ScriptProcess
 from workbench.training.script.start import ScriptDescription
 from workbench.training.script.trainer import step_order
-from workbench_loop.heads import MessageHead
-from workbench_loop.notices import stored_warnings
+from workbench_loop.message_heads import MessageHead
 from workbench_loop.plan import LoopShape, LoopStart
+from workbench_loop.script_warnings import read_stored_warnings
 
 STEPS_MAX = 40
 """A trial has two steps, and goes on while a loss scaler skips the updates, and with them the scheduler."""
@@ -47,7 +47,7 @@ def after_trial(description: ScriptDescription, process: ScriptProcess, config: 
         sets_rates=report["sets_rates"],
         is_recurrent=report["is_recurrent"],
         first_batch=first_step["batch_digest"] if process.place.learner == 0 else None,
-        warnings=stored_warnings(process.folder),
+        warnings=read_stored_warnings(process.folder),
         device=report["device"],
         deterministic=report["deterministic"],
     )

@@ -124,7 +124,8 @@ def count_remaining_learners(learners: Sequence[LearnerProcessStatus]) -> int:
 def list_quarantined_learners(status: RunStatus) -> list[int]:
     """Return the quarantined learners while the quorum is lost. Releasing them may restore it.
 
-    >>> list_quarantined_learners({"quorum_lost": True, "learners": [{"learner": 0}, {"learner": 1, "quarantined": True}]})
+    >>> learners = [{"learner": 0}, {"learner": 1, "quarantined": True}]
+    >>> list_quarantined_learners({"quorum_lost": True, "learners": learners})
     [1]
     """
     if not status.get("quorum_lost"):
@@ -188,7 +189,8 @@ def hang_line(hang: HangStatus) -> str:
 def describe_mirror_lag(status: RunStatus) -> str:
     """Return how far the mirror is behind, and why; "" if it keeps up.
 
-    >>> describe_mirror_lag({"mirror": {"lag_s": 42.2, "error": "the mirror s3://b/run cannot be used: it cannot be reached"}})
+    >>> error = "the mirror s3://b/run cannot be used: it cannot be reached"
+    >>> describe_mirror_lag({"mirror": {"lag_s": 42.2, "error": error}})
     '42 s behind: it cannot be reached'
     """
     mirror = status.get("mirror")
@@ -258,7 +260,8 @@ def describe_troubled_learners(learners: Sequence[LearnerProcessStatus]) -> str:
     """Return the learners that are not training, and then those that lag; "" if there is none.
 
     >>> fine = {"state": "running", "connected": True, "healed": True, "behind": 0.2}
-    >>> describe_troubled_learners([{**fine, "learner": 0}, {**fine, "learner": 1, "behind": 3.0}, {"learner": 2, "state": "failed"}])
+    >>> behind = {**fine, "learner": 1, "behind": 3.0}
+    >>> describe_troubled_learners([{**fine, "learner": 0}, behind, {"learner": 2, "state": "failed"}])
     'L2 failed, L1 is 3.0 versions behind'
     """
     held_up = []

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from workbench.config.stored_keys import CHECKPOINT_EVERY, CHECKPOINT_EVERY_S
 from workbench.faults.kinds import FAULT_KINDS, HANG, LOSING_KINDS, FaultPlan
 from workbench.host.worker_pool import parallel_map
 from workbench.protocol.events import CheckpointRequested, QuarantineRequested, SettingsRequested, StopRequested
@@ -315,8 +316,8 @@ _SIMPLEST_SETTINGS = {
     "fold_at": "receipt",
     "lead": None,
     "recovery": "fresh",
-    "snapshot_every": 0,
-    "snapshot_every_s": 0.0,
+    CHECKPOINT_EVERY: 0,
+    CHECKPOINT_EVERY_S: 0.0,
     "guard_norm": 0.0,
     "guard_cosine": False,
     "quarantine_after": 0,

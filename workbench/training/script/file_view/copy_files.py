@@ -24,7 +24,7 @@ from workbench.training.script.file_view.protection import FileProtection
 from workbench.training.script.file_view.unguarded import FolderWatch
 from workbench.training.script.startup.workbench_files import paths, views
 from workbench.training.script.startup.workbench_files.originals import TRACKED, OriginalFiles
-from workbench_loop.reads import LOG_VARIABLE
+from workbench_loop.file_reads import LOG_VARIABLE
 
 STARTUP_PATH = Path(__file__).resolve().parents[1] / "startup"
 TEMPORARY_PREFIX = "wl-"

@@ -11,7 +11,7 @@ from types import FrameType
 from typing import Any
 
 LOG_VARIABLE = "WORKBENCH_READS"
-"""That of `workbench_loop.reads`. A line about a variable is an object with its ``name``, and its ``reader``'s file."""
+"""That of `workbench_loop.file_reads`. A line about a variable has its ``name``, and its ``reader``'s file."""
 MAIN = "__main__"
 """Stands for the file of a script's code that has none: under ``python -c``, or in ``torch.compile``."""
 _ACCESSOR_MODULES = ("os", "collections.abc", "_collections_abc")

@@ -32,7 +32,7 @@ def store_warning(folder: Path, line: str) -> None:
         file.write(f"{line}\n")
 
 
-def stored_warnings(folder: Path) -> list[str]:
+def read_stored_warnings(folder: Path) -> list[str]:
     """Return the distinct warnings in a copy's folder, without control characters."""
     try:
         text = (folder / FILE_NAME).read_text(encoding="utf-8", errors="replace")

@@ -21,10 +21,10 @@ from typing import Any
 
 import numpy as np
 
-from workbench_loop.notices import warn
 from workbench_loop.progress import LoopProgress
 from workbench_loop.provenance import compute_batch_digest
 from workbench_loop.rate_variables import RateVariables
+from workbench_loop.script_warnings import warn
 from workbench_loop.state import (
     ALL_ROWS,
     JSON_SCALARS,
@@ -219,7 +219,7 @@ def extract_opt_state(description: Any, leaves: Leaves) -> FlatState:
     return description["optimizer"], leaves[: description["leaves"]]
 
 
-def counters_in(description: Any, leaves: Leaves) -> dict[str, np.ndarray]:
+def extract_counters(description: Any, leaves: Leaves) -> dict[str, np.ndarray]:
     """Return the integer buffers in a result of `CarriedState.flatten`, by name."""
     counters, _object_states = description["carried"]["list"]
     return _decode(counters, leaves)

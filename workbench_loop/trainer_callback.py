@@ -14,7 +14,7 @@ from typing import Any
 from transformers import EarlyStoppingCallback, TrainerCallback
 
 from workbench_loop.batches import STEPS, LearnerLoader
-from workbench_loop.carried import warn_unless_carried
+from workbench_loop.carried_state import warn_unless_carried
 from workbench_loop.learner import Learner, folder, join
 from workbench_loop.plan import LoopStart, ceil_div, load_plan
 from workbench_loop.session import get_session

@@ -9,7 +9,7 @@ import pytest
 from workbench_loop import stream_shuffle
 from workbench_loop.batch_reader import BatchReader
 from workbench_loop.batch_share import BatchShare
-from workbench_loop.generators import DataSeeds
+from workbench_loop.data_seeds import DataSeeds
 from workbench_loop.plan import CopyPlan
 from workbench_loop.state import LoopRefusal
 
