@@ -1,4 +1,4 @@
-"""What-ifs: a recorded run, the *parent*, repeated with a change.
+"""A what-if repeats a recorded run, its *parent*, with a change.
 
 The parent's tape has its *schedule*: the order and the times of all events. A what-if keeps as much of that schedule
 as the change allows. There are three ways to answer it, which are called routes.

@@ -44,7 +44,7 @@ ARITHMETIC_KEYS = tuple(_list_keys("exact"))
 SCHEDULE_KEYS = tuple(_list_keys("schedule", "start"))
 """Keys that may change the schedule."""
 START_KEYS = tuple(_list_keys("start"))
-"""Those of `SCHEDULE_KEYS` whose first effect no record shows, so that the answer is simulated from the start."""
+"""The `SCHEDULE_KEYS` whose first effect no record shows, so that the answer is simulated from the start."""
 DECISION_KEYS = (
     "rounds",
     "quorum",

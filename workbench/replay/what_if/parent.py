@@ -102,7 +102,7 @@ class ParentRun:
 
     @property
     def lineage(self) -> Mapping[str, Any]:
-        """What the header says about this run's own parent; empty unless it is itself the answer to a what-if."""
+        """The header's entry on this run's own parent; empty unless it is itself the answer to a what-if."""
         return self.header.get("parent") or {}
 
     @property

@@ -30,7 +30,7 @@ Incident = RecordedFault | RecordedOutage | RecordedChange
 
 @dataclass(frozen=True)
 class IncidentPlan:
-    """What becomes of a parent's incidents in an answer.
+    """The incidents of a parent that an answer keeps or removes, and the faults that it adds.
 
     Attributes
     ----------

@@ -32,7 +32,7 @@ ROUND_KINDS = (Kind.ROUND_OPENED, Kind.MERGED, Kind.ROUND_RESTARTED)
 
 
 class AcceptedChange(NamedTuple):
-    """What the syncer's state machine has made of an inserted change."""
+    """An inserted change as the syncer's state machine has accepted it."""
 
     revision_before: int
     settings: LearnerSettings  # with the change
