@@ -15,7 +15,7 @@ from tests.replay.what_if.real_parent import ARCHIVE
 from workbench.config import VirtualConfig
 from workbench.config.keys import SETTINGS
 from workbench.faults.kinds import FAULTS, Fault, FaultPlan
-from workbench.protocol.records import Kind
+from workbench.protocol.records import Kind, process_of
 from workbench.replay.what_if.assumptions import list_assumptions
 from workbench.replay.what_if.changes import TWIN_KEYS, resolve_changes
 from workbench.replay.what_if.incidents.selection import plan_incidents
@@ -133,6 +133,19 @@ def test_links_are_measured_without_the_settings_of_virtual_time(compressed):
     latencies_ns = 1_000_000, 51_000_000, 301_000_000
     expected = {(learner, direction): (latencies_ns[learner], 6e4) for learner in range(3) for direction in range(2)}
     assert {name: link[:2] for name, link in links.items()} == expected
+
+
+def test_a_step_that_a_kill_repeats_does_not_pass_for_another_clock(corpus_path, tmp_path):
+    settings = {"quorum": 2, "virtual": VirtualConfig(bandwidth=1e6)}
+    calm = train_parent(corpus_path, tmp_path / "calm", **settings).run.records
+    step = next(r for r in calm if r.kind == Kind.STEP_ENDED and r.process == process_of(1) and r.step == 8)
+    kill = Fault("kill", step.time_ns + 1, learner=1, for_ns=SECOND // 2)  # its METADATA is still on its way
+    parent = train_parent(corpus_path, tmp_path / "run", [kill], **settings)
+
+    assert not any(measure_run(read_parent(parent.tape)).by_epoch[0].offsets_ns.values())
+    answer = wb.what_if(parent.tape, resimulate=True, out=tmp_path / "again")
+    assert answer.calibration.same_set == 1.0
+    assert answer.children[0]["time_s"] == pytest.approx(answer.parent["time_s"], rel=0.01)
 
 
 def tail_of(parent, first_input):

@@ -18,7 +18,7 @@ from workbench.protocol import messages as msg
 from workbench.protocol.actions import Action, Send
 from workbench.protocol.events import Received, UpdateHandedOff
 from workbench.protocol.messages import BULK, CONTROL
-from workbench.protocol.records import Kind, learner_of
+from workbench.protocol.records import Kind, Record, learner_of
 from workbench.protocol.settings import SECOND
 from workbench.replay.machines import SyncerRerun
 from workbench.replay.what_if.parent import ParentRun
@@ -74,8 +74,6 @@ class MessageTimes:
 
     Attributes
     ----------
-    metadata_ns : dict
-        By (learner, local step): the arrival of the METADATA that reports the step.
     hand_offs_ns : dict
         By (learner, fragment, version): each time that the transport had taken that UPDATE.
     last_parts_ns : dict
@@ -83,7 +81,8 @@ class MessageTimes:
     """
 
     def __init__(self, parent: ParentRun) -> None:
-        self.metadata_ns: dict[tuple[int, int], int] = {}
+        # By learner and local step: the incarnation and the arrival of each METADATA that reports the step.
+        self._reports: dict[tuple[int, int], list[tuple[int, int]]] = defaultdict(list)
         self.hand_offs_ns: dict[tuple[int, int, int], list[int]] = defaultdict(list)
         self.last_parts_ns: dict[int, int] = {}
         learners: dict[int, int] = {}  # by connection
@@ -99,11 +98,20 @@ class MessageTimes:
     def _note_arrival(self, message: Any, time_ns: int) -> None:
         match message:
             case msg.Metadata(waiting=False, awaiting=False):
-                self.metadata_ns.setdefault((message.learner, message.n), time_ns)
+                self._reports[message.learner, message.n].append((message.incarnation, time_ns))
             case msg.Mark():
                 self.last_parts_ns[message.checkpoint] = time_ns
             case msg.StateCopy(is_checkpoint=True):
                 self.last_parts_ns[message.number] = time_ns
+
+    def find_report_ns(self, step: Record) -> int | None:
+        """Return when the METADATA on a step arrived; None if it never did.
+
+        A step that a killed process reported too late is made again by the next one, so earlier incarnations do not
+        count. Their message would seem to arrive before it was sent, as if the learner had another clock.
+        """
+        reports = self._reports[learner_of(step.process), step.step]
+        return next((time_ns for incarnation, time_ns in reports if incarnation >= step.incarnation), None)
 
 
 def count_fragment_bytes(parent: ParentRun) -> Counter[int]:
@@ -119,13 +127,12 @@ def time_recorded_messages(parent: ParentRun, times: MessageTimes) -> Iterator[T
     has_real_clock = parent.has_real_clock
     for record in parent.records:
         if record.kind == Kind.STEP_ENDED:
-            learner = learner_of(record.process)
             yield TimedMessage(
-                learner,
+                learner_of(record.process),
                 TO_SYNCER,
                 CONTROL,
                 sent_ns=record.time_ns,
-                arrived_ns=times.metadata_ns.get((learner, record.step)),
+                arrived_ns=times.find_report_ns(record),
                 kind="meta",
                 key=record.step,
                 nbytes=count_control_bytes([record]),
