@@ -99,7 +99,7 @@ class CarriedState:
     def restore(self, description: Any, leaves: Leaves) -> None:
         """Load a result of `flatten`; without a description, the state of the time of ``join``."""
         if description is None:
-            self._state.set_opt_state(None, [])
+            self._state.set_opt_state(description=None, leaves=[])
             self._restore_carried(*self._at_join)
         elif "carried" in description:
             self._state.set_opt_state(*extract_opt_state(description, leaves))

@@ -28,7 +28,7 @@ class NnxState(ScriptState):
         if not all(isinstance(each, nnx.Optimizer) for each in optimizers):
             raise LoopRefusal("optimizer_type", "join needs the nnx.Optimizer of an NNX module, or a list of them")
         if plan.observes:
-            require_separate_state(None, [each.opt_state for each in optimizers])
+            require_separate_state(params=None, opt_state=[each.opt_state for each in optimizers])
         self._model = model
         self._optimizer = optimizer
 

@@ -186,7 +186,9 @@ def _begins_as_rate(frame: FrameType, path: VariablePath) -> bool:
 
 
 def _get_member(owner: Any, name: str) -> Any:
-    if type(owner).__module__.startswith("workbench_loop"):  # a peer's learner.n is not this learner's
+    """Return a key or an attribute of ``owner``; `_MISSING` if it has none."""
+    # What is found here is copied to a peer that restarts. The client's own counters, such as learner.n, must not be.
+    if type(owner).__module__.startswith("workbench_loop"):
         return _MISSING
     if isinstance(owner, Mapping) or type(owner).__name__ == "FrameLocalsProxy":
         return owner.get(name, _MISSING)

@@ -50,7 +50,7 @@ class StartCheck:
         description, leaves = state.get_opt_state()
         objects, object_leaves = carried.flatten_objects()
         rank_start = [
-            _compute_digest(None, leaves),
+            _compute_digest(description=None, leaves=leaves),
             _compute_digest([description, objects], object_leaves),
             digest_loaded_checkpoints(),
         ]

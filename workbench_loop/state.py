@@ -141,7 +141,7 @@ class ScriptState(Protocol):
 
 
 def split_rows(name: str) -> tuple[str, Any]:
-    """Return the tensor and the rows that a name in an order stands for.
+    """Split the name of a tensor, or of a block of its rows, into the tensor's name and an index of those rows.
 
     >>> split_rows("embedding[0000:4096]"), split_rows("head")
     (('embedding', slice(0, 4096, None)), ('head', Ellipsis))

@@ -253,7 +253,7 @@ def read_fault_flags(arguments: argparse.Namespace, config: RunConfig) -> FaultP
         return plan
     if arguments.clock == "virtual":
         return plan + draw_virtual_chaos(arguments.chaos, config, estimate_seconds(config))
-    return plan + parse_chaos(arguments.chaos, config, None)
+    return plan + parse_chaos(arguments.chaos, config, horizon_s=None)
 
 
 def read_mirror_flags(arguments: argparse.Namespace) -> dict[str, Any]:

@@ -29,7 +29,7 @@ from workbench.utils import formatting
 from workbench.utils.files import typed
 from workbench.utils.formatting import printable
 
-REST = " (--json has all)"
+MORE_ROWS_HINT = " (--json has all)"
 """End of a line that counts the rows which a report leaves out."""
 
 PLAIN = {
@@ -210,7 +210,7 @@ def draw_records(title: str, rows: Sequence[Any], columns: ColumnSpecs, most: in
 
 def limit_rows(rows: Sequence[Any], most: int) -> tuple[Sequence[Any], str]:
     """Return the first ``most`` rows, and a line with the number of hidden ones ("" if none)."""
-    return formatting.some(rows, most, REST)
+    return formatting.some(rows, most, MORE_ROWS_HINT)
 
 
 def spread_indices(every: int, most: int) -> Sequence[int]:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from rich.text import Text
 
 from workbench.cli.charts import draw_sparkline
-from workbench.cli.output import REST, bold, dim, draw_pairs, draw_records, draw_table, limit_rows
+from workbench.cli.output import MORE_ROWS_HINT, bold, dim, draw_pairs, draw_records, draw_table, limit_rows
 from workbench.cli.tables import draw_balance, draw_fates
 from workbench.config.idle_settings import idle_beside
 from workbench.config.stored_keys import OUTER_LEARNING_RATE
@@ -94,7 +94,7 @@ def describe_state(run: Report) -> tuple[str, str]:
 
 def render_failures(report: OverviewReport) -> Iterator[Text]:
     """Yield a line on a last loss that is not finite, on skipped merges, and on each part that failed."""
-    for name, line in label_failures(report["failures"], REST):
+    for name, line in label_failures(report["failures"], MORE_ROWS_HINT):
         if name:
             line = f"{name}: {line}"
         yield Text(printable(line), style="bold red")
@@ -237,7 +237,7 @@ def render_incidents(report: OverviewReport) -> Iterator[Any]:
     if uninjected := report["faults_unstruck"]:
         yield ""
         yield draw_pairs("", [("never injected", uninjected_text(uninjected))])
-    if events := list(label_incidents(report["incidents"], REST)):
+    if events := list(label_incidents(report["incidents"], MORE_ROWS_HINT)):
         yield ""
         yield draw_pairs("other events", events)
 

@@ -100,7 +100,7 @@ def _resume_in_folder(arguments: argparse.Namespace, settings: dict[str, Any]) -
     keeps_faults = not arguments.no_faults
     stored = with_corpus_at(resumable(path, checkpoint), arguments.data)
     if keeps_faults:
-        _print_unless_empty(describe_remaining_plan(rest_for(stored, True)))
+        _print_unless_empty(describe_remaining_plan(rest_for(stored)))
 
     if stored.header.get("clock") == "real":
         request = ResumeRequest(checkpoint, keeps_faults)

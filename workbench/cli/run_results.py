@@ -107,7 +107,7 @@ def print_summary(out: Path, code: int, more: dict[str, Any], as_json: bool, str
     out
         Folder of the run.
     code, more
-        Its exit code and the results that its tape lacks, from `watch_virtual_run` or `see_through`. Without such
+        Its exit code and the results that its tape lacks, from `watch_virtual_run` or `watch_until_ended`. Without such
         results the run has no tape, and nothing is printed.
     as_json
         Whether to print JSON.

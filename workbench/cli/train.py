@@ -161,7 +161,7 @@ def _build_baseline_config(arguments: argparse.Namespace) -> tuple[RunConfig, Ru
     # As with --method data_parallel, real processes may merge less often than after each step.
     config = with_adapting(baseline(tape), [SYNC_INTERVAL]).set(parse_sets(arguments.sets))
     if arguments.trust:  # without it, --set may still replace the stored parts
-        admit_parts(tape, True)
+        admit_parts(tape, trust=True)
     return config, config_of(tape), tape.attrs.get("faults", {}).get("under", "")
 
 

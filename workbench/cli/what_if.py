@@ -203,7 +203,7 @@ def render_answer(answer: WhatIf, run: str, has_script: bool = False) -> Iterato
     yield draw_pairs(f"what if: {run}", _list_facts(answer))
     yield dim("times count from the start of training")
     yield _draw_numbers(answer)
-    if answer.finding is None:
+    if answer.finding is None:  # a finding has the caveats itself
         for caveat in answer.caveats:
             yield Text(f"caveat: {caveat.text}", style="yellow")
     if answer.kind == "schedule" and answer.calibration is None:

@@ -47,7 +47,7 @@ class FaultInjector:
 
     Attributes
     ----------
-    acting
+    active_faults
         The faults in progress on the learners' links and steps.
     waiting
         The faults that wait for a round, a number of merges, or a state of a round.
@@ -55,7 +55,7 @@ class FaultInjector:
         The fault ``late`` of each learner that is to start after the others.
     injections
         The number of the last fault. Faults are numbered from 1 in the order of their records.
-    effect
+    had_effect
         Whether the last injected fault has found its target.
     skipped
         A description of each fault that came due while nothing ran.
@@ -161,7 +161,7 @@ class FaultInjector:
             if is_due:
                 self.waiting.remove(fault)
                 self.inject(fault)
-                self._core.wake_at(None, ev.SyncerProgressed(merges, round_, states))
+                self._core.wake_at(at_ns=None, event=ev.SyncerProgressed(merges, round_, states))
                 return
 
     def start_with_run(self, managed: ManagedProcess) -> None:

@@ -117,7 +117,7 @@ class _WorkerPeers:
 
     def __init__(self, connection: Connection, programs: Programs) -> None:
         self.connection = connection
-        self.first_event = programs.first_event
+        self.first_event = programs.first_event  # of the tape, at which the replay begins; 0 unless at a checkpoint
         self.states: StateStore = _WorkerStateStore(self, programs)
         self.step_input: Any = None  # what the batch has brought for the current step
 

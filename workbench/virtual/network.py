@@ -37,7 +37,7 @@ class VirtualConnection:
         Whether it takes new messages.
     free_at : list of list of int
         By direction and channel, the time at which the last queued byte leaves [ns].
-    last_at : list of list of int
+    last_arrival_ns : list of list of int
         By direction and channel, the time at which the last message arrives [ns].
     lanes : list of BackgroundLane
         By direction, the states that are sent in the background.
@@ -70,7 +70,7 @@ class Network:
 
     Parameters
     ----------
-    times : Durations
+    durations : Durations
         Gives the delays, and the bandwidths of single links.
     loss : float
         Probability that a message is lost.
@@ -85,14 +85,14 @@ class Network:
         Open and closed connections by number.
     opened : int
         Number of the latest connection.
-    count : int
+    message_count : int
         Messages so far. The random loss and delay of a message are a function of this count.
-    acting : ActiveFaults
+    active_faults : ActiveFaults
         Lasting faults: those of the links, and those of their learners' steps, such as slow-downs.
     """
 
-    def __init__(self, times: Durations, loss: float, bandwidth: float, seed: int) -> None:
-        self.durations = times
+    def __init__(self, durations: Durations, loss: float, bandwidth: float, seed: int) -> None:
+        self.durations = durations
         self.loss = loss
         self.bandwidth = bandwidth
         self.seed = seed

@@ -82,9 +82,9 @@ class VirtualLearner(VirtualProcess):
         Faults that wait to corrupt its contributions or its own state.
     step : StartStep or None
         Order of the step in progress.
-    step_start, step_end : int
+    step_start_ns, step_end_ns : int
         Times at which that step begins its work, and at which it is due to end [ns].
-    step_left : int
+    step_left_ns : int
         Time that it still needs, while it is suspended or blocked [ns].
     compute_ns, injected_ns : int
         Its length without faults, and the time that slow-downs add [ns].
@@ -92,7 +92,7 @@ class VirtualLearner(VirtualProcess):
         Share of it that is done by its deadline.
     time_factor : float
         Factor by which that deadline and the work policy's slowdown change its length.
-    token : int
+    step_token : int
         Counter that cancels the scheduled end of a step: that end counts only if the token is still the same.
     has_stepped : bool
         Whether this process has ended a step.
@@ -169,7 +169,7 @@ class EvaluationHistory:
     ----------
     process : AuxiliaryProcess
         Makes the evaluator's records.
-    evaluated_at : int
+    evaluated_merges : int
         Number of merges at the last evaluation, or `NOT_YET`.
     last_loss : float or None
         Loss at the last evaluation.

@@ -516,7 +516,7 @@ class UninjectedFault(TypedDict):
 def uninjected_faults(tables: Tables, scenario: str, clock: str) -> list[UninjectedFault]:
     """Return the faults of a scenario (TOML) that were due after the end of the run, in its order.
 
-    Seconds count from the start of training if ``clock`` is ``real``, else from launch (`faults.plan.plan_clock`).
+    Seconds count from the start of training if ``clock`` is ``real``, else from launch (`faults.plan.read_plan_clock`).
     """
     began_ns, ended_ns = tables.span_ns
     origin_ns = began_ns if clock == "real" else 0

@@ -130,7 +130,7 @@ class Planner:
         return result, passed_over
 
     def _plan_from_start(self, question: WhatIfQuestion) -> WhatIfPlan:
-        return _make_plan(question, self._read_parent(None))
+        return _make_plan(question, self._read_parent(checkpoint=None))
 
     def _plan_from_checkpoints(self, question: WhatIfQuestion) -> Iterator[WhatIfPlan]:
         """Yield a plan for each checkpoint that was complete before anything changes, newest first."""

@@ -194,8 +194,8 @@ class WhatIf:
             "start": self.start.to_json(),
             "caveats": [caveat._asdict() for caveat in self.caveats],
             "finding": None if self.finding is None else self.finding.to_json(),
-            "without": list(self.without),
-            "added": list(self.added),
+            "without": list(self.without),  # the incidents that were left out
+            "added": list(self.added),  # faults
             "bit_exact": None if self.unlike is None else self.unlike == 0,
             "records_unlike": self.unlike,
             "calibration": None if self.calibration is None else self.calibration._asdict(),

@@ -467,7 +467,7 @@ class FailoverSimulation:
         self.claim_times_s.append(self.now_s)
 
     def build_outcome(self, failure: str) -> FailoverOutcome:
-        """Return the outcome of the schedule as far as it has run."""
+        """Return the outcome of the schedule as far as it has run. ``failure`` is empty if every invariant held."""
         holders = list(dict.fromkeys(stored.host for stored in self.log))
         overlap_merges = 0
         for holder, replaced_s in zip(holders, self.claim_times_s, strict=False):
@@ -476,7 +476,7 @@ class FailoverSimulation:
                 overlap_merges += sum(merge.time_ns > replaced_s * SECOND for merge in merges)
 
         last = next(holder for holder in reversed(holders) if holder.world is not None)
-        reports = _list_reports(last)
+        reports = _list_reports(last)  # joins in which learners reported steps that the journal lacks
         return FailoverOutcome(
             seed=self.seed,
             failure=failure,

@@ -97,7 +97,7 @@ def _resume_if_lost(world: World, to_checkpoint: bool) -> None:
     if to_checkpoint and cut_of(world.records) is not None:
         resume_run(world, -1)
     else:
-        resume_run(world, None)
+        resume_run(world, checkpoint=None)
 
 
 def release_periodically(world: World, every_ns: int) -> None:
@@ -105,7 +105,7 @@ def release_periodically(world: World, every_ns: int) -> None:
     world.at(world.now + every_ns, release_periodically, (world, every_ns))
     for member in list(world.syncer.machine.state.members.values()):
         if member.quarantined:
-            world.give(world.syncer, QuarantineRequested(member.learner, False, "explorer"))
+            world.give(world.syncer, QuarantineRequested(member.learner, quarantined=False, who="explorer"))
 
 
 def _crash_learner(world: World, learner: int) -> None:

@@ -148,6 +148,7 @@ class RecomputedLearner:
         if record.kind == Kind.STATE_LEFT:  # its ``version`` is the seq of the copy
             columns["digest"] = self._transfers.get_digest((record.process, record.version), default=record.digest)
         if "detail" in columns and record.kind != Kind.UPDATE_FOLDED:  # only a fold returns its whole detail
+            # The values that custom parts logged on the tape are dropped. Other keys stay, unless they are new.
             detail = columns["detail"] = {**without_entries(record.detail), **columns["detail"]}
             if detail.get("measures") == {}:  # all metrics that the step had, such as a fold's error, are gone
                 del detail["measures"]

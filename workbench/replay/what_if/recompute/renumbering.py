@@ -224,7 +224,7 @@ class Renumbering:
         return seq - removed + added
 
     def shift_clock(self, clock: tuple[int, ...]) -> tuple[int, ...]:
-        """Return a vector clock in the new numbers."""
+        """Return a vector clock with the new ``seq`` of each process."""
         if all(map(lt, clock, self._first_shifted_seqs)):
             return clock
         return tuple(self.shift_seq(process, seq) for process, seq in enumerate(clock))
@@ -236,7 +236,7 @@ class Renumbering:
         return self.inserted.shift_revision(record)
 
     def translate_record(self, record: Record) -> Record:
-        """Return a record in the new numbers. It is the same object if none of them changes."""
+        """Return a record with its seq, clock, cause and revision shifted; the same object if none of them is."""
         if not self.removed_ids and self.inserted is None:
             return record
         columns: dict[str, Any] = {
@@ -254,7 +254,7 @@ class Renumbering:
         return record if translated == record else translated
 
     def translate_records(self, records: Iterable[Record]) -> list[Record]:
-        """Return records in the new numbers, without the removed ones and with the added ones."""
+        """Return each record as `translate_record` does, without those of removed faults, and with the added ones."""
         translated = []
         for record in records:
             if get_record_id(record) not in self.removed_ids:
@@ -291,7 +291,7 @@ class Renumbering:
         return (item.process, event.reason, event.detail["seed"]) in self._removed_applications
 
     def translate_message(self, message: Any) -> Any:
-        """Return a learner's message in the new numbers. The records that it carries stay as they are."""
+        """Return a learner's message with its clock, seqs and revision shifted, but not the records in it."""
         process = process_of(message.learner)
         translated = msgspec.structs.replace(message, clock=self.shift_clock(message.clock))
         if hasattr(message, "origin"):

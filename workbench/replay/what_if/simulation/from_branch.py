@@ -69,7 +69,7 @@ def build_world_from_branch(
     world.heap.clear()  # a new world has planned the start of a run, which this one is past
     world.now = branch.time_ns
     syncer = world.syncer = VirtualSyncer(machine.state, replay.incarnation)
-    world.dispatch(ProcessStarted(world.supervisor.syncer, replay.incarnation, None))
+    world.dispatch(ProcessStarted(world.supervisor.syncer, replay.incarnation, detail=None))  # not recorded again
     syncer.machine = machine
     syncer.started = True
     # The messages among the branch's actions are numbered again when the world sends them.

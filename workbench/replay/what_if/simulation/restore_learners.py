@@ -35,7 +35,7 @@ CUTS = ("cut", "cut_down")
 
 
 def restore_learner(context: BranchContext, learner: int) -> None:
-    """Add a learner's last process before the branch. If that is gone, start the next one when the tape did."""
+    """Add a learner's last process before the branch. If that is gone, schedule the start of the next."""
     world = context.world
     incarnation = context.parent.find_incarnation(learner, context.past_ns)
     at_branch = context.learners.get(learner)
@@ -47,12 +47,12 @@ def restore_learner(context: BranchContext, learner: int) -> None:
         return
 
     number = incarnation.number
-    process = VirtualLearner(learner, number, world.fixed, learner_settings_of(world.config), True)
+    process = VirtualLearner(learner, number, world.fixed, learner_settings_of(world.config), journalled=True)
     world.learners[learner] = process
     context.durations.process_numbers[learner] = number
     identity = lifecycle.place_learner(world, learner, context.parent.meshes.find_mesh_of_start(learner, number))
     world.supervisor.expect(learner)
-    world.dispatch(ProcessStarted(world.supervisor.learners[learner], number, None))
+    world.dispatch(ProcessStarted(world.supervisor.learners[learner], number, detail=None))  # not recorded again
 
     if is_gone:
         how = "SIGKILL"
@@ -222,7 +222,7 @@ def _restore_mail(context: BranchContext, process: VirtualLearner, offset_ns: in
         elif message.serial < last_arrived.get(sent.channel, UNSET) or _was_cut(context, process.learner, sent.time_ns):
             continue  # it was lost
         else:  # the tape lacks what came after the last record of a process that was killed
-            hop_ns = context.durations.message_ns(process.learner, TO_LEARNER, message, 0)
+            hop_ns = context.durations.message_ns(process.learner, TO_LEARNER, message, count=0)
             arrival_ns = sent.time_ns + count_hops(world, message) * hop_ns
         if is_state and message.handle not in context.backend.payloads:
             continue

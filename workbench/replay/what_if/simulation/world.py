@@ -179,7 +179,7 @@ def _repeat_resume(world: World, resume: RecordedResume, durations: RecordedDura
         cuts = world.read_recovery_state().cuts
         cut = restart.chosen_cut(cuts, resume.cut["snapshot"]) or restart.chosen_cut(cuts)
     if cut is None:
-        lifecycle.resume_run(world, None)
+        lifecycle.resume_run(world, checkpoint=None)
     else:
         durations.begin_next_epoch()
         world.opt_states.saved.clear()

@@ -295,7 +295,7 @@ class RecordedDurations(Durations):
         if kind in _DIRECTIONS and self._delay_model is not None:
             # The draw is named by the message and not by its count, so that both arms give it the same delay.
             draw = rng.sub_seed(learner, kind, *_spread_key(key)) % 2**63
-            return self._delay_model.message_ns(learner, _DIRECTIONS[kind], None, draw)
+            return self._delay_model.message_ns(learner, _DIRECTIONS[kind], message=None, count=draw)
 
         # If this process was killed in this step, the tape has only the repetition by the next process.
         if (

@@ -149,7 +149,7 @@ class OperationMeter:
         """Return whether a record is of the end of a learner's process in the middle of its work."""
         if record.kind == Kind.FAULT_INJECTED:
             return record.reason in KILLING_KINDS
-        if record.reason in ("ended", "exit 0"):
+        if record.reason in ("ended", "exit 0"):  # its farewell at the end of the run, or a clean exit
             return False
         if record.kind == Kind.LEARNER_LOST:  # only the syncer sees the end of a standalone learner
             return record.peer not in self._supervised

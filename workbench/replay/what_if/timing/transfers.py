@@ -127,7 +127,7 @@ class TransferMeter:
         for learner in learners:
             for direction in (TO_SYNCER, TO_LEARNER):
                 self.measured.links[learner, direction] = LinkEstimate(
-                    latency_ns=model.message_ns(learner, direction, None, 0),
+                    latency_ns=model.message_ns(learner, direction, message=None, count=0),
                     bytes_per_s=virtual.bandwidth,
                     is_steady=not virtual.delay_jitter,
                 )
