@@ -24,7 +24,10 @@ as the change allows. There are three ways to answer it, which are called routes
 `plan.choose_route` picks a route before anything is computed, but the attempt has the last word. ``recompute`` turns
 into ``branch`` if new values change a decision, such as that of a guard. ``branch`` turns into ``recompute`` if no
 decision changes after all. Either one raises `plan.NeedsSimulation` if the tape lacks what it needs, and the question
-is then simulated from the start. On every route, `recompute.past` first checks that this process reproduces the parent.
+is then simulated from the start.
+
+On every route, `recompute.past` first checks that this process reproduces the parent. Only a question without a change
+skips that check, since its answer is the number of records that differ.
 
 The modules, in the order in which a question passes them:
 

@@ -82,7 +82,8 @@ class Changes(NamedTuple):
     kind : str
         `ARITHMETIC` or `SCHEDULE`.
     from_start : bool
-        Whether these settings leave no place at which the answer could branch off the tape.
+        Whether no record shows where these settings first matter. Unless they apply from a round on, the answer is then
+        simulated from the start.
     contribution_shares, update_shares : (float, float)
         Bytes of an encoded contribution or update over those of its fragment in float32: before the change, and after.
     """

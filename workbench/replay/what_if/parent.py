@@ -27,6 +27,7 @@ from workbench.replay.what_if.processes import (
     IncarnationsByLearner,
     RecordedIncarnation,
     RecordedResume,
+    find_standalone_processes,
     read_incarnations,
 )
 from workbench.replay.what_if.records import RecordId, get_record_id, select_records
@@ -320,6 +321,11 @@ class ParentRun:
     def incarnations(self) -> IncarnationsByLearner:
         """All processes of each learner, in order."""
         return read_incarnations(self.records, self.resumes)
+
+    @cached_property
+    def standalone_numbers(self) -> set[int]:
+        """The numbers of the learners' processes that no supervisor started."""
+        return {incarnation.number for incarnation in find_standalone_processes(self.records)}
 
     def find_incarnation(self, learner: int, time_ns: int) -> RecordedIncarnation | None:
         """Return the learner's last process that had started by a time, even if it has ended."""

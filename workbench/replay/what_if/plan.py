@@ -37,7 +37,8 @@ WHO = "what-if"
 """The author under which an answer's tape records the question's change of settings."""
 
 NO_INPUTS = "the tape does not say which messages the learners had received at the fork"
-"""Reason for `SIMULATE` on an old tape, and on the answer to a change of arithmetic from a round on."""
+"""Reason for `SIMULATE` if the parent lacks its learners' inputs: its tape is old, or it is itself the answer to a
+change of arithmetic from a round on. It is also the reason after a resume that learners outlived."""
 SHARED_LINK = "the tape does not say how far the payloads on the syncer's link had got at the fork"
 """Reason for `SIMULATE` under ``virtual.syncer_bandwidth``."""
 

@@ -16,7 +16,6 @@ from workbench.replay.starting_point import FROM_THE_START, StartingPoint
 from workbench.reporting.caveat import Caveat
 from workbench.reporting.finding import Finding
 from workbench.tape import open_tape
-from workbench.utils.formatting import plural
 
 
 class Calibration(NamedTuple):
@@ -216,7 +215,8 @@ class WhatIf:
         kind = self.kind
         if self.branch_event is not None:
             kind += f" from event {self.branch_event}"
-        head = f"WhatIf({kind}, {plural(self.seeds, 'seed')}, {self.path})"
+        noun = "seed" if self.seeds == 1 else "seeds"
+        head = f"WhatIf({kind}, {self.seeds} {noun}, {self.path})"
         if self.finding is not None:
             return f"{self.finding}\n{head}"
         return "\n".join([head, *(f"caveat: {caveat.text}" for caveat in self.caveats)])

@@ -14,7 +14,7 @@ from workbench.faults.incident_name import END, IncidentName
 from workbench.faults.kinds import ENDING_KINDS, FAULTS, Fault
 from workbench.protocol.events import LeaveRequested
 from workbench.protocol.learner.input_log import stored
-from workbench.protocol.records import SYNCER, Kind, label_of, learner_of
+from workbench.protocol.records import SYNCER, label_of, learner_of
 from workbench.protocol.settings import SECOND
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.processes import JOINING_NS, RecordedResume
@@ -169,9 +169,8 @@ def _add_syncer_end(parent: ParentRun, recorded: RecordedOutage) -> RecordedOuta
         return _begin_after_last_input(parent, recorded)
 
     until_ns = outage.until_ns(parent.ended_ns)
-    restarted_ns = next(
-        (start.time_ns for start in parent.select(Kind.SYNCER_STARTED) if start.time_ns >= until_ns), None
-    )
+    starts_ns = (parent.records[event].time_ns for event in parent.syncer_starts)
+    restarted_ns = next((start_ns for start_ns in starts_ns if start_ns >= until_ns), None)
     recorded = recorded._replace(restarted_ns=restarted_ns)
     if RESUMED in outage.seen:
         resume = next((resume for resume in parent.resumes if resume.resumed_ns == restarted_ns), None)

@@ -85,7 +85,7 @@ class IncidentPlan:
 
     @property
     def changes_only_values(self) -> bool:
-        """Whether the only change is the removal of numeric faults, which do not delay anything."""
+        """Whether nothing changes, or at most that numeric faults are removed, which do not delay anything."""
         if self.added_faults or self.removed_outages or self.removed_changes:
             return False
         return all(removed.fault.kind in NUMBER_KINDS for removed in self.removed_faults)

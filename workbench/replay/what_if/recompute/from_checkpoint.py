@@ -8,6 +8,7 @@ All values are those of a recomputation from the start. Wherever that would use 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cached_property
 from typing import Any
 
 import msgspec
@@ -255,12 +256,6 @@ class CheckpointReplay(ScheduleReplay):
         state = self._start.states[process, "snapshot", self._start.number]
         learner = learner_of(process)
         missing = {(p, capture.round, capture.n) for p, captures in state.waiting.items() for capture in captures}
-        # The digest of a contribution does not always show that a fault acted on it.
-        poisoned = {
-            (fault.fragment, fault.detail["round"])
-            for fault in self.parent.select(Kind.FAULT_APPLIED)
-            if fault.process == process
-        }
         for event in range(part_event, -1, -1):
             if not missing:
                 return
@@ -282,11 +277,19 @@ class CheckpointReplay(ScheduleReplay):
                 record.detail.get("time_s"),
                 record.detail.get("elapsed"),
             )
-            if payload is not None and digest(payload) == record.digest and (p, record.round) not in poisoned:
+            if payload is None or digest(payload) != record.digest:
+                continue
+            if (process, p, record.round) not in self._poisoned:
                 contribution = InFlightContribution(
                     p, record.base_version, record.reason, payload, record.digest, learner
                 )
                 self._learners[process].keep_payload(event, contribution)
+
+    @cached_property
+    def _poisoned(self) -> set[tuple[int, int, int]]:
+        """(process, fragment, round) of the contributions on which a fault acted. A digest does not always show it."""
+        faults = self.parent.select(Kind.FAULT_APPLIED)
+        return {(fault.process, fault.fragment, fault.detail["round"]) for fault in faults}
 
     def _is_skipped(self, record_id: RecordId) -> bool:
         """Return whether a learner's record lies before the checkpoint, so that its step is never executed."""

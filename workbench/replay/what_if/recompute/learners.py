@@ -5,6 +5,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Sequence
+from operator import itemgetter
 from typing import Any, NamedTuple
 
 import msgspec
@@ -241,10 +242,10 @@ class RecomputedLearner:
         self._begin_process(record, facts["c_steps"], facts["c_tokens"], facts["total_tokens"])
         self._local_step = facts["n"]
         self._restored_due = due_copies_in(facts)
-        fields = ("round", "step", "base_version", "total_tokens", "decided", "taken")
+        get_fields = itemgetter("round", "step", "base_version", "total_tokens", "decided", "taken")
         no_event = -1
         for p, captures in facts["captures"].items():
-            self.captures[int(p)] = [ReplayedCapture(no_event, *map(capture.get, fields)) for capture in captures]
+            self.captures[int(p)] = [ReplayedCapture(no_event, *get_fields(capture)) for capture in captures]
         self._arithmetic.folds.logged = self._find_entries_of_earlier_folds()
         return {"digest": digest}
 

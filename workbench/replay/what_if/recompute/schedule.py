@@ -55,7 +55,7 @@ class BranchPoint(NamedTuple):
     event: int  # the first of the tape that does not happen as recorded
     time_ns: int  # on the syncer's clock
     input_number: int
-    is_before_input: bool  # it is at a changed fault, and the syncer has not taken the input
+    is_before_input: bool  # it is at a changed incident or an effect's fork, and the syncer has not taken the input
     actions: Sequence[Any] = ()  # the syncer's reaction to the input, which is still to be carried out
 
     @property

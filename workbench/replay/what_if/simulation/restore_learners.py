@@ -14,7 +14,7 @@ from workbench.protocol.learner.input_log import stored
 from workbench.protocol.messages import PeerState, Update
 from workbench.protocol.records import FOREVER, UNSET, Kind
 from workbench.protocol.settings import learner_settings_of
-from workbench.replay.what_if.processes import RecordedIncarnation, find_standalone_processes
+from workbench.replay.what_if.processes import RecordedIncarnation
 from workbench.replay.what_if.recompute.branch_point import LearnerAtBranch
 from workbench.replay.what_if.recompute.schedule import SentMessage
 from workbench.replay.what_if.simulation.branch_context import BranchContext
@@ -62,7 +62,7 @@ def restore_learner(context: BranchContext, learner: int) -> None:
     elif at_branch is not None:
         _restore_running(context, process, at_branch)
     else:
-        if any(standalone.number == number for standalone in find_standalone_processes(context.parent.records)):
+        if number in context.parent.standalone_numbers:
             process.machine.state.identity = identity  # only its JOIN tells the tape its mesh
         _restore_starting(context, process, incarnation)
 

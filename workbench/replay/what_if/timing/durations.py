@@ -109,7 +109,7 @@ class RecordedDurations(Durations):
         self._samples: dict[tuple[int, str, int], list[int]] = {}  # by epoch, kind and learner
 
     def reseed(self, seed: int, model: ConfiguredDurations | None) -> None:
-        """Draw with another seed from now on.
+        """Draw with another seed from now on. A simulation does this at most once.
 
         For a virtual parent, pass its ``model`` of time with that seed. Whatever is random in it is then drawn again,
         even where the tape has the duration.

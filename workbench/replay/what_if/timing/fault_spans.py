@@ -54,7 +54,7 @@ class FaultSpans:
         return self._spans[kinds][learner]
 
     def has_acted(self, kinds: tuple[str, ...], learner: int, start_ns: int, stop_ns: int) -> bool:
-        """Return whether a fault of some ``kinds`` acted on a learner or on the syncer, from one time to the other."""
+        """Return whether a fault of some ``kinds`` acted on a learner or the syncer at any moment of a span."""
         return any(
             since_ns <= stop_ns and start_ns <= until_ns
             for target in (learner, AT_SYNCER)

@@ -1,7 +1,7 @@
 """The messages of a tape: their sizes, and when they were sent and arrived.
 
-Records tell of METADATA, PULLs and the answers to them. The syncer's other messages have no record of their own, so its
-state machine runs again to make them.
+Records tell of METADATA, PULLs and the answers to them. Learners log the syncer's other messages by their serials,
+which records lack, so its state machine runs again to make them.
 """
 
 from __future__ import annotations
