@@ -10,10 +10,11 @@ import pytest
 
 from tests.messages import assert_mentions
 from tests.virtual.worlds import SECOND, config_of
-from workbench.config import ConfigError
+from workbench.cluster_sim.fault_files import read_fault_file
+from workbench.config import ConfigError, load
 from workbench.faults.chaos import CHAOS_KINDS, parse_chaos
 from workbench.faults.kinds import FAULT_KINDS, SYNCER_KINDS, Fault, FaultPlan
-from workbench.faults.scenario import load_faults
+from workbench.faults.scenario import build_fault_plan, load_faults
 
 CONFIG = config_of(learners=4, seed=3)
 
@@ -153,6 +154,22 @@ def test_a_scenario_that_cannot_be_read_is_refused(scenario: Path, tmp_path: Pat
     scenario.write_bytes(b"\xff\xfa")
     with pytest.raises(ConfigError, match="cannot be read"):
         load_faults(scenario, CONFIG)
+
+
+@pytest.mark.parametrize("name", ["storm", "demo-faults"])
+def test_python_takes_a_built_in_scenario_as_the_command_does(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    config = load("storm")
+    plan = build_fault_plan(name, config)
+    assert len(plan.faults) > 1
+    assert plan == FaultPlan() + read_fault_file(Path(name), config)
+
+    Path(name).write_text(fault_toml(at_s=6))
+    assert len(build_fault_plan(name, config).faults) == len(read_fault_file(Path(name), config).faults) == 1
+    with pytest.raises(ConfigError, match="cannot be read"):
+        build_fault_plan(f"./{name}s", config)
 
 
 def test_plans_add_up_in_order_of_time(scenario: Path) -> None:

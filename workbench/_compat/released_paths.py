@@ -621,7 +621,7 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
     },
     "cli.options": {
         "out_of": "_compat.released_files.out_of",
-        "SCENARIOS": "cluster_sim.fault_files.SCENARIOS",
+        "SCENARIOS": "faults.scenario.SCENARIOS",
         "script_of": "read_script_settings",
         "sets_of": "list_assignments",
         "faults_of": "read_fault_flags",

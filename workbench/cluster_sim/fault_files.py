@@ -8,10 +8,7 @@ from workbench.config import RunConfig
 from workbench.config.typed_numbers import seconds_of
 from workbench.errors import ConfigError
 from workbench.faults.kinds import FaultPlan
-from workbench.faults.scenario import is_scenario, load_faults
-
-SCENARIOS = Path(__file__).parents[1] / "scenarios"
-"""Folder of the built-in scenarios."""
+from workbench.faults.scenario import find_fault_file, is_scenario, list_scenarios, load_faults
 
 
 def read_fault_file(path: Path, config: RunConfig, length: str | None = None) -> FaultPlan:
@@ -26,12 +23,10 @@ def read_fault_file(path: Path, config: RunConfig, length: str | None = None) ->
     length
         Duration to which a failure log is scaled, such as ``10m``. The default is the expected length of the run.
     """
+    path = Path(find_fault_file(path))
     if not path.exists():
-        built_in = {file.stem: file for file in SCENARIOS.glob("*.toml")}
-        if str(path) not in built_in:
-            names = ", ".join(sorted(built_in))
-            raise ConfigError(f"--faults {path} cannot be read: no such file; allowed: a file, or {names}")
-        path = built_in[str(path)]
+        names = ", ".join(list_scenarios())
+        raise ConfigError(f"--faults {path} cannot be read: no such file; allowed: a file, or {names}")
 
     if is_scenario(path):
         if length is not None:

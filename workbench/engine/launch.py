@@ -71,8 +71,9 @@ def launch(
     detach : bool
         Whether the run continues when this process ends; otherwise it ends within seconds, its tape closed.
     faults : list of dict, path or FaultPlan, optional
-        Tables of a scenario (`docs/faults/faults.md`), or its file; times count from the start of training [s].
-        By default no fault is planned.
+        Tables of a scenario (`docs/faults/faults.md`), its file, or the name of a built-in one, such as ``"storm"``;
+        times count from the start of training [s]. For a cluster's failure log, which ``--faults`` takes too, pass
+        ``wb.read_failures(path).faults(config)``. By default no fault is planned.
     listening : Listening, optional
         Address to which standalone learners connect. By default the run starts its own learners.
     under : path, optional

@@ -31,7 +31,9 @@ from workbench.utils.logs import log_notes
 logger = logging.getLogger(__name__)
 
 FaultPlanLike = FaultPlan | str | Path | Sequence[Mapping[str, Any]] | Mapping[str, Any] | None
-"""Faults as a caller gives them: a plan, a scenario file, its tables as dictionaries, a single table, or None."""
+"""Faults as a caller gives them: a plan, a scenario's file or built-in name, its tables, a single table, or None."""
+SCENARIOS = Path(__file__).parents[1] / "scenarios"
+"""Folder of the built-in scenarios."""
 LINK = {"delay": ("delay_s", "jitter_s"), "bandwidth": ("bytes_per_s",), "loss": ("share",)}
 """Kinds of fault for the properties of a link, with their keys in a ``[[link]]`` table."""
 _TOML_START = re.compile(r"\[\[?[\w. ]+\]\]?\s*(#|$)|[\w.\"']+\s*=|```")
@@ -49,7 +51,7 @@ def build_fault_plan(asked: FaultPlanLike, config: RunConfig) -> FaultPlan:
     if isinstance(asked, FaultPlan):
         return asked
     if isinstance(asked, str | Path):
-        return load_faults(asked, config)
+        return load_faults(find_fault_file(asked), config)
     tables = _list_entries(asked, LISTED_FAULTS_MAX)
     faults = parse_faults(tables, "faults", config)
     check_fault_counts(faults, config)
@@ -94,6 +96,19 @@ def format_scenario(tables: Sequence[Mapping[str, Any]]) -> str:
 
 
 # Scenario files
+
+
+def list_scenarios() -> dict[str, Path]:
+    """Return the files of the built-in scenarios by name, in alphabetical order."""
+    return {file.stem: file for file in sorted(SCENARIOS.glob("*.toml"))}
+
+
+def find_fault_file(path: str | Path) -> str | Path:
+    """Return the file of the built-in scenario with this name, or else ``path``. An existing file takes precedence."""
+    built_in = list_scenarios().get(str(path))
+    if built_in is None or Path(path).exists():
+        return path
+    return built_in
 
 
 def is_scenario(path: str | Path) -> bool:

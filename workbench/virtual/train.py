@@ -96,7 +96,8 @@ def train_virtual(
     out : path, optional
         Folder of the run, refused if it holds anything; by default a new one under ``runs``.
     faults : list of dict, path or FaultPlan, optional
-        Tables of a scenario (`docs/faults/faults.md`), or its file; times are virtual [s].
+        Tables of a scenario (`docs/faults/faults.md`), its file, or the name of a built-in one, such as ``"storm"``;
+        times are virtual [s]. For a cluster's failure log, pass ``wb.read_failures(path).faults(config)``.
     progress : callable, optional
         Called repeatedly during training, and once at its end. It gets a `TrainingProgress`, which has the ``merges``
         so far, the virtual ``time_s`` and the latest validation ``loss``.
