@@ -12,10 +12,11 @@ import pytest
 import xarray as xr
 import zarr
 
+import workbench as wb
 from tests.messages import assert_mentions
 from tests.systems import SEALED_FOLDER
 from workbench.cli.main import main
-from workbench.replay import environment
+from workbench.replay import checks, environment
 from workbench.replay.starting_point import StartingPoint
 from workbench.tape.store import repository as store
 
@@ -78,7 +79,7 @@ def outcome(stand_in: Callable[..., None], monkeypatch: pytest.MonkeyPatch) -> C
 
         stand_in("workbench.replay.exact", replay=replay)
         monkeypatch.setattr(environment, "check_tape_is_known", lambda tape, where: None)
-        stand_in("workbench.replay.machines", rerun_machines=rerun_machines)
+        monkeypatch.setattr(checks, "rerun_machines", rerun_machines)
         monkeypatch.setattr(
             "workbench.tape.open_tape", lambda run: xr.DataTree(xr.Dataset(attrs={"config": "a run's"}))
         )
@@ -194,6 +195,24 @@ def test_an_invalid_out_path_is_refused_before_the_replay(
     assert_mentions(err, *parts)
     assert err.count("\n") == 1
     assert (tmp_path / "file").read_text(encoding="utf-8") == "kept"
+
+
+def test_python_gets_the_verdict_of_the_command(run_json: Callable[..., dict[str, Any]]) -> None:
+    run = wb.testing.train_tiny(rounds=4)
+    printed = run_json("replay", str(run.path))
+    replayed = wb.replay(run)
+    results = replayed.check_all()
+    assert not results.has_failed
+    assert results.protocol is not None and results.journal is not None
+    assert results.protocol.equal is printed["machines_agree"] is True
+    assert results.journal._asdict() == printed["journal_chain"]
+    assert results.not_checked == printed["not_checked"] == []
+
+    other_head = "0" * 64
+    run_json("replay", str(run.path), "--head", other_head, code=1)
+    assert replayed.bit_exact and replayed.check_all(other_head).has_failed
+    assert replayed.check_all(weights_only=True).not_checked == ["protocol"]
+    assert wb.replay(run, since=0, upto=2).check_all().not_checked == ["before_from", "after_upto", "protocol"]
 
 
 def test_a_deleted_or_altered_input_is_noticed(

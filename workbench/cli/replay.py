@@ -73,9 +73,9 @@ def run_replay(arguments: argparse.Namespace) -> int:
 
 def _replay_and_report(arguments: argparse.Namespace, weights_file: Path | None) -> int:
     """Check the weights, the protocol's decisions and the journal; print the report and return the exit code."""
+    from workbench.replay.checks import complete_checks
     from workbench.replay.environment import check_training
     from workbench.replay.exact import replay
-    from workbench.replay.machines import rerun_machines
     from workbench.tape import config_difference
 
     folder, _ = options.fetch_run(arguments.run)
@@ -94,10 +94,7 @@ def _replay_and_report(arguments: argparse.Namespace, weights_file: Path | None)
             trust=arguments.trust,
             data=arguments.data,
         ).report
-        skip_reason = _find_reason_to_skip_protocol(arguments, result)
-        protocol = None
-        if skip_reason is None:
-            protocol = rerun_machines(tape)
+        checks = complete_checks(tape, result, chain, arguments.since, arguments.upto, arguments.weights_only)
 
     if weights_file is not None:
         _write_npz(weights_file, result.weights())
@@ -111,15 +108,15 @@ def _replay_and_report(arguments: argparse.Namespace, weights_file: Path | None)
 
     data = {
         **result.to_json(),
-        **_summarize_protocol(protocol),
+        **_summarize_protocol(checks.protocol),
         "config_difference": config_warning,
         "journal_chain": chain._asdict() if chain else None,
-        "not_checked": list(_list_unchecked_parts(arguments, protocol)),
+        "not_checked": checks.not_checked,
     }
     weights_name = "final weights" if arguments.upto is None else "weights after it"
     rows = [
         *_list_result_rows(result, arguments.upto, arguments.since, weights_name),
-        *_list_protocol_rows(protocol, skip_reason),
+        *_list_protocol_rows(checks.protocol, arguments),
         *_list_journal_rows(chain),
     ]
     if weights_file is not None:
@@ -128,9 +125,7 @@ def _replay_and_report(arguments: argparse.Namespace, weights_file: Path | None)
     if chain:
         parts.append(f"journal head {chain.head}")  # outside the table, which would break it over two lines
     print_result(arguments.json, data, parts)
-
-    differs = result.bit_exact is False or (protocol and not protocol.equal)
-    return choose_exit_code(has_failed=differs or (chain and chain.is_broken))
+    return choose_exit_code(checks.has_failed)
 
 
 def _write_npz(path: Path, weights: Mapping[str, Any]) -> None:
@@ -142,14 +137,12 @@ def _write_npz(path: Path, weights: Mapping[str, Any]) -> None:
         np.savez(file, allow_pickle=False, **{**weights, **widened})
 
 
-def _find_reason_to_skip_protocol(arguments: argparse.Namespace, result: ReplayReport) -> str | None:
+def _explain_unchecked_protocol(arguments: argparse.Namespace) -> str:
     if arguments.upto is not None:
         return "--upto"
     if arguments.weights_only:
         return "--weights-only"
-    if result.start.checkpoint:
-        return "the replay began at a checkpoint"
-    return None
+    return "the replay began at a checkpoint"
 
 
 def _summarize_protocol(protocol: MachinesReport | None) -> dict[str, Any]:
@@ -160,15 +153,6 @@ def _summarize_protocol(protocol: MachinesReport | None) -> dict[str, Any]:
         "machine_records": protocol.records,
         "machines_first_difference": protocol.first_difference,
     }
-
-
-def _list_unchecked_parts(arguments: argparse.Namespace, protocol: MachinesReport | None) -> Iterator[str]:
-    if arguments.since is not None:
-        yield "before_from"
-    if arguments.upto is not None:
-        yield "after_upto"
-    if protocol is None:
-        yield "protocol"
 
 
 def _list_result_rows(result: ReplayReport, upto: int | None, since: int | None, weights_name: str) -> Iterator[Row]:
@@ -193,9 +177,9 @@ def _list_result_rows(result: ReplayReport, upto: int | None, since: int | None,
         yield "first difference", result.first_difference
 
 
-def _list_protocol_rows(protocol: MachinesReport | None, skip_reason: str | None) -> Iterator[Row]:
+def _list_protocol_rows(protocol: MachinesReport | None, arguments: argparse.Namespace) -> Iterator[Row]:
     if protocol is None:
-        yield "protocol matches", f"not checked ({skip_reason})"
+        yield "protocol matches", f"not checked ({_explain_unchecked_protocol(arguments)})"
     elif not protocol.records:
         yield "protocol matches", "nothing to compare: the tape holds no record"
     else:

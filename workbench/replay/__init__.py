@@ -21,6 +21,7 @@ gives the learners to `worker` processes.
 **The result.** `exact.replay`, which is ``wb.replay``, opens the run and returns a lazy `session.Replayed`. That
 executes only as much as is asked of it. `differences` collects the values that differ from the tape, and `report` draws
 the conclusion. Equal bits need equal software and hardware, so `environment` names what differs here.
+`checks` joins that conclusion with those on the decisions and on the journal's hash chain.
 
 **The audit.** `audit`, which is ``wb.audit``, is a replay that looks for faulty hardware. It names the learner, the
 step and the tensor that the run computed wrongly.

@@ -92,6 +92,7 @@ def replay(
         The lazy replay. ``bit_exact`` says whether all values are equal, ``verdict`` has the conclusion in one line,
         and ``first_difference`` says where the replay first departs from the tape. ``report`` has these and all other
         results, and ``verify()`` raises unless the replay is exact. ``weights(merge)`` returns the model after a merge.
+        ``check_all()`` also checks the protocol's decisions and the journal's hash chain, as ``workbench replay`` does.
 
     Raises
     ------
@@ -114,7 +115,7 @@ def replay(
     such a difference raises ``ReplayDiffers``.
 
     A replay from a checkpoint gives the same bits as one from the start, but checks neither what came before nor the
-    protocol's decisions. The report's ``not_checked`` lists ``before_from``, ``after_upto`` and ``protocol`` where they
+    protocol's decisions. ``check_all().not_checked`` lists ``before_from``, ``after_upto`` and ``protocol`` where they
     apply. Each part of the checkpoint must have the hash that the tape records. Otherwise a warning gives the reason,
     and the replay tries the previous checkpoint, and finally the initial weights. The run of a script is always
     replayed from its initial weights, because a script may keep state that no checkpoint holds.
@@ -151,6 +152,8 @@ def replay(
         kept_bytes=kept_bytes,
         shortcuts=shortcuts,
         is_whole=since is None and upto is None,
+        since=since,
+        upto=upto,
     )
 
 

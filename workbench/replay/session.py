@@ -19,16 +19,18 @@ from workbench.algorithms.flat_tensors import add_frozen_tensors, tensors_by_nam
 from workbench.algorithms.logged.entries import LOGGED, get_entries
 from workbench.errors import ReplayDiffers
 from workbench.replay.approximation import ApproximationCheck
+from workbench.replay.checks import ReplayChecks, complete_checks
 from workbench.replay.differences import DifferenceLog
 from workbench.replay.environment import environment_differences, prepare_replay
 from workbench.replay.evaluations import read_logged_evaluations
 from workbench.replay.execution import Execution, Progress
-from workbench.replay.extent import Extent, Extents, count_steps_in_cut, find_causal_past, resolve_merge
+from workbench.replay.extent import Extent, Extents, Upto, count_steps_in_cut, find_causal_past, resolve_merge
 from workbench.replay.machines import rerun_machines
 from workbench.replay.program import ProgramStep
 from workbench.replay.report import ReplayReport, build_report
 from workbench.replay.starting_point import StartingPoint
 from workbench.replay.version_cache import KEPT_BYTES, KeptVersion, VersionCache
+from workbench.tape.recorded_run import verify_journal
 from workbench.tape.slices.tape import sliced
 from workbench.utils.call_scope import call_scope
 
@@ -114,6 +116,8 @@ class Replayed:
         Given if the run has checkpoints from which a replay can start.
     is_whole : bool
         Whether the report covers the whole tape. It then includes the values that the state machines logged.
+    since, upto : int or Cut, optional
+        The range that was asked for, if it is not the whole tape.
 
     Attributes
     ----------
@@ -143,6 +147,8 @@ class Replayed:
         kept_bytes: int = KEPT_BYTES,
         shortcuts: Shortcuts | None = None,
         is_whole: bool = False,
+        since: Upto | None = None,
+        upto: Upto | None = None,
     ) -> None:
         self._tape = tape
         self._build_execution = build_execution
@@ -151,6 +157,8 @@ class Replayed:
         self._kept_bytes = kept_bytes
         self._shortcuts = shortcuts
         self._is_whole = is_whole
+        self._since = since
+        self._upto = upto
 
         self._main_pass: _Pass | None = None  # covers the range of the report
         self._shortcut_pass: _Pass | None = None  # leads from a checkpoint to weights that were asked for
@@ -180,6 +188,32 @@ class Replayed:
             A value differs, or there was nothing to compare. The message has the verdict and the first difference.
         """
         return self.report.verify()
+
+    @call_scope()
+    def check_all(self, head: str | None = None, weights_only: bool = False) -> ReplayChecks:
+        """Check the weights, the protocol's decisions and the journal's hash chain, as ``workbench replay`` does.
+
+        Parameters
+        ----------
+        head : str, optional
+            A head of the hash chain that you have noted, as ``workbench inspect`` prints it [hex].
+        weights_only : bool
+            Whether to leave out the protocol's decisions.
+
+        Returns
+        -------
+        ReplayChecks
+            ``has_failed`` is True where the command's exit code is 1. ``report``, ``protocol`` and ``journal`` have the
+            result of each check, and ``not_checked`` names what was left out.
+
+        Raises
+        ------
+        ConfigError
+            ``head`` is given, but the tape has no journal beside it.
+        """
+        journal = verify_journal(self._tape, head)
+        prepare_replay(self._tape)
+        return complete_checks(self._tape, self.report, journal, self._since, self._upto, weights_only)
 
     def flat_weights(self, merge: int | None = None) -> list[np.ndarray]:
         """Return the global weights just after a merge, by fragment.
