@@ -7,6 +7,7 @@ import re
 import shutil
 from pathlib import Path
 from typing import Any, ClassVar
+from unittest.mock import MagicMock
 
 import pytest
 import xarray as xr
@@ -15,9 +16,10 @@ from tests.cli.test_interrupted_runs import files_up_to
 from tests.messages import assert_mentions
 from workbench.analysis.compare.comparison import compare
 from workbench.cli.main import main
-from workbench.cli.what_if import _list_later_overrides, parse_moves
+from workbench.cli.what_if import _list_facts, parse_moves
 from workbench.config import ConfigError
 from workbench.replay.what_if.answer_folder import RunWriter
+from workbench.replay.what_if.result import WhatIf
 from workbench.tape import open_tape
 from workbench.tape.run_folder import FileLock
 
@@ -40,9 +42,9 @@ def test_an_arithmetic_question_is_answered_exactly(
     assert "merge mean" in capsys.readouterr().out
 
 
-@pytest.mark.slow
 def test_live_changes_of_what_is_asked_about_are_reported() -> None:
     class FakeAnswer:
+        changed_again = WhatIf.changed_again
         changes: ClassVar = {"merge": "mean"}
         tape: ClassVar = {
             "settings": xr.DataTree(
@@ -56,8 +58,10 @@ def test_live_changes_of_what_is_asked_about_are_reported() -> None:
             )
         }
 
-    result: Any = FakeAnswer
-    assert list(_list_later_overrides(result)) == ["merge = median"]
+    result: Any = FakeAnswer()
+    assert result.changed_again == [("merge", "median")]
+    facts = _list_facts(MagicMock(changes={}, changed_again=result.changed_again))
+    assert next(text for name, text in facts if name == "changed again").endswith(": merge = median")
 
 
 def test_a_page_says_class_branch_and_what_was_drawn(

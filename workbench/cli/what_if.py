@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import json
 import math
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -232,7 +231,7 @@ def _list_facts(answer: WhatIf) -> Iterator[Row]:
     yield "class", _describe_class(answer)
     yield "route", f"{answer.route}, because {answer.reason}"
     yield "changed", _describe_change(answer)
-    if overrides := ", ".join(_list_later_overrides(answer)):
+    if overrides := ", ".join(f"{name} = {value}" for name, value in answer.changed_again):
         yield "changed again", f"during the run, as in the parent: {overrides}"
 
     if answer.unlike:
@@ -280,21 +279,6 @@ def _describe_change(answer: WhatIf) -> str:
     if answer.from_round is not None:
         text += f", from round {answer.from_round} on"
     return text
-
-
-def _list_later_overrides(answer: WhatIf) -> list[str]:
-    """Return the parent's live changes that come after the what-if's own, and set one of the same settings."""
-    from workbench.protocol.records import POLICY_AUTHOR
-    from workbench.replay.what_if.plan import WHO
-
-    settings = answer.tape["settings"].dataset
-    overrides: list[str] = []
-    for key, value, author in zip(*(settings[name].values.tolist() for name in ("key", "value", "who")), strict=True):
-        if author == WHO:  # the what-if's own change
-            overrides = []
-        elif key in answer.changes and author != POLICY_AUTHOR:  # a caveat reports the changes of a policy
-            overrides.append(f"{documented_key(key)} = {json.loads(value)}")
-    return overrides
 
 
 def _list_branch_facts(answer: WhatIf) -> Iterator[Row]:

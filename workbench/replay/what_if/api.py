@@ -139,6 +139,7 @@ def what_if(
     contribution. On another kind of device no answer is exact. The parent is then recomputed too, into the folder
     ``recomputed-parent`` of the answer. The answer is compared with that recomputed run, and has the caveat
     ``other_device``. The parent's later live changes are applied again, even those of the setting that you ask about.
+    ``changed_again`` of the answer lists those. If the parent is still running, the answer covers its merges so far.
 
     A checkpoint is used for ``from_round``, for changed faults, and for changes of ``rounds``, ``quorum``,
     ``eligibility`` and ``grace``. Other changes act from the first merge on, and the route ``simulate`` never uses a

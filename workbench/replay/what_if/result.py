@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from dataclasses import dataclass
 from functools import cached_property
@@ -12,7 +13,10 @@ from typing import Any, NamedTuple
 import xarray as xr
 
 from workbench import display
+from workbench.config.aliases import documented_key
+from workbench.protocol.records import POLICY_AUTHOR
 from workbench.replay.starting_point import FROM_THE_START, StartingPoint
+from workbench.replay.what_if.plan import WHO
 from workbench.reporting.caveat import Caveat
 from workbench.reporting.finding import Finding
 from workbench.tape import open_tape
@@ -151,6 +155,19 @@ class WhatIf:
     def tape(self) -> xr.DataTree:
         """Tape of the first child."""
         return open_tape(self.runs[0])
+
+    @property
+    def changed_again(self) -> list[tuple[str, Any]]:
+        """The parent's later live changes that override `changes` in the first child, as (setting, value) in order."""
+        settings = self.tape["settings"].dataset
+        columns = [settings[name].values.tolist() for name in ("key", "value", "who")]
+        overrides: list[tuple[str, Any]] = []
+        for key, value, author in zip(*columns, strict=True):
+            if author == WHO:  # the what-if's own change
+                overrides = []
+            elif key in self.changes and author != POLICY_AUTHOR:  # a caveat reports the changes of a policy
+                overrides.append((documented_key(key), json.loads(value)))
+        return overrides
 
     @property
     def seeds(self) -> int:
