@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Unpack
 
@@ -10,7 +11,8 @@ from workbench.config.completion import offer_keywords_of
 from workbench.config.keywords import LiveKeywords, collect_live_settings
 from workbench.engine import resume as real
 from workbench.errors import ConfigError
-from workbench.tape.checkpoints.resume_point import resumable, with_corpus_at
+from workbench.faults.plan import describe_remaining_plan
+from workbench.tape.checkpoints.resume_point import ResumableRun, rest_for, resumable, with_corpus_at
 from workbench.tape.mirror.bucket import is_mirror
 from workbench.utils.call_scope import call_scope
 from workbench.utils.paths import PathArgument, path_text
@@ -99,17 +101,43 @@ def resume(
     if is_mirror(run) or out is not None or listening is not None:
         real.refuse_mirror(mirror)
         return real.resume(run, checkpoint, detach, faults, trust, data, out, listening, **changes)
-    stored = resumable(run, checkpoint)
-    is_virtual = stored.header.get("clock") == "virtual"
-    if is_virtual and detach:
-        raise ConfigError("detach goes with real processes; a run in virtual time trains in this process")
-    stored = with_corpus_at(stored, data)
-    if not is_virtual:
+    stored = open_for_resume(run, checkpoint, faults, data, mirror, logger.info)
+    if stored.header.get("clock") != "virtual":
         return real.resume_stored(stored, real.ResumeRequest(checkpoint, faults), detach, trust, changes, mirror=mirror)
-    real.refuse_mirror(mirror)
+    if detach:
+        raise ConfigError("detach goes with real processes; a run in virtual time trains in this process")
     from workbench.virtual.resume import resume_virtual  # loads JAX
     from workbench.virtual.train import report_incidents  # loads JAX
 
     trained = resume_virtual(stored, checkpoint, None, faults, logger.info, trust, changes)
     report_incidents(trained)
     return trained
+
+
+def open_for_resume(
+    folder: str | Path,
+    checkpoint: int | None,
+    faults: bool,
+    data: str | Path | None,
+    mirror: str | Path | None,
+    say: Callable[[str], None],
+) -> ResumableRun:
+    """Read a run of either clock that is to be resumed in its own folder, which stays unchanged.
+
+    Parameters
+    ----------
+    folder : path
+        Folder of the run.
+    checkpoint, faults, data, mirror
+        As for `resume`. A mirror is refused unless the run is one of real processes.
+    say : callable
+        Receives a line about the planned faults that continue, if there are any.
+    """
+    stored = with_corpus_at(resumable(folder, checkpoint), data)
+    if faults:
+        note = describe_remaining_plan(rest_for(stored))
+        if note:
+            say(note)
+    if stored.header.get("clock") != "real":
+        real.refuse_mirror(mirror)
+    return stored

@@ -9,11 +9,13 @@ from typing import Any
 
 import pytest
 
+import workbench as wb
 from tests.messages import assert_mentions
 from tests.replay.runs import Live, config_of, live
 from tests.tape.headers import rewrite_header
 from workbench.analysis.run_summary import facts
 from workbench.analysis.tables import tables_of_records
+from workbench.cli.main import main
 from workbench.config import ConfigError
 from workbench.faults.kinds import NO_FAULTS, Fault, FaultPlan
 from workbench.faults.plan import describe_skipped_faults, encode_plan
@@ -283,6 +285,22 @@ def injections(run: Path) -> list[tuple[int, str, bool]]:
     records = [r for r in open_tape(run).wb.records() if r.kind == Kind.FAULT_INJECTED]
     assert [r.detail["fault"] for r in records] == list(range(1, len(records) + 1))
     return [(r.detail["planned"], r.reason, bool(r.detail["effect"])) for r in records]
+
+
+def test_python_and_the_command_both_name_the_faults_that_continue(
+    faulty_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    mirror = str(tmp_path / "mirror")  # it is refused after the note, so nothing has to train
+    assert main(["resume", str(faulty_run), "--mirror", mirror]) == 2
+    note, _refusal = capsys.readouterr().err.splitlines()
+    assert note.startswith("planned faults continue")
+
+    with pytest.raises(ConfigError, match="real processes"):
+        wb.resume(faulty_run, mirror=mirror)
+    assert note in capsys.readouterr().err
+    with pytest.raises(ConfigError, match="real processes"):
+        wb.resume(faulty_run, faults=False, mirror=mirror)
+    assert not capsys.readouterr().err
 
 
 def test_planned_faults_go_on_where_the_run_was_lost(faulty_run: Path) -> None:

@@ -89,18 +89,15 @@ def _resume_from_mirror(arguments: argparse.Namespace, settings: dict[str, Any])
 
 
 def _resume_in_folder(arguments: argparse.Namespace, settings: dict[str, Any]) -> int:
-    """Resume a run of either clock. `workbench.resume` does the same, but shows no progress and no planned faults."""
+    """Resume a run of either clock. `workbench.resume` does the same, but shows no progress and no summary."""
     from workbench.cli.multihost import watch_to_end
-    from workbench.engine.resume import ResumeRequest, refuse_mirror, resume_stored
-    from workbench.faults.plan import describe_remaining_plan
-    from workbench.tape.checkpoints.resume_point import rest_for, resumable, with_corpus_at
+    from workbench.engine.resume import ResumeRequest, resume_stored
+    from workbench.resuming import open_for_resume
 
     path = Path(arguments.run)
     checkpoint = arguments.checkpoint
     keeps_faults = not arguments.no_faults
-    stored = with_corpus_at(resumable(path, checkpoint), arguments.data)
-    if keeps_faults:
-        _print_unless_empty(describe_remaining_plan(rest_for(stored, True)))
+    stored = open_for_resume(path, checkpoint, keeps_faults, arguments.data, arguments.mirror, print_to_stderr)
 
     if stored.header.get("clock") == "real":
         request = ResumeRequest(checkpoint, keeps_faults)
@@ -109,7 +106,6 @@ def _resume_in_folder(arguments: argparse.Namespace, settings: dict[str, Any]) -
         )
         return watch_to_end(run, path, arguments)
 
-    refuse_mirror(arguments.mirror)
     from workbench.virtual.resume import resume_virtual
 
     code, extra_results = watch_virtual_run(
@@ -119,14 +115,9 @@ def _resume_in_folder(arguments: argparse.Namespace, settings: dict[str, Any]) -
             checkpoint,
             progress,
             keeps_faults,
-            say=_print_unless_empty,
+            say=print_to_stderr,
             trust=arguments.trust,
             settings=settings,
         ),
     )
     return print_summary(path, code, extra_results, arguments.json, arguments.strict)
-
-
-def _print_unless_empty(line: str) -> None:
-    if line:
-        print_to_stderr(line)
