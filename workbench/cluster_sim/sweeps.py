@@ -133,6 +133,11 @@ def simulate(
     ConfigError
         For impossible numbers, or more than an hour of work.
 
+    Notes
+    -----
+    Without ``learners``, the cluster keeps its own number of them. ``workbench simulate`` instead compares those of 1,
+    2, 4, 8 and 16 that divide the chips, unless the only method is ``data_parallel``. Pass that list for the same.
+
     Examples
     --------
     >>> import workbench as wb

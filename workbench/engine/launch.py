@@ -106,6 +106,15 @@ def launch(
     ConfigError
         The folder is not empty, a core is not available, or a setting is invalid.
 
+    Notes
+    -----
+    If ``workbench syncer`` listens for other machines, it chooses the codec ``bf16``, unless you, the method or a
+    stored config have set one. This function keeps the config's codec, whatever the address of ``listening``. Pass
+    ``codec="bf16"`` to train as the command does.
+
+    For the random faults of ``workbench train --chaos SPEC``, pass the result of
+    ``workbench.faults.chaos.parse_chaos(SPEC, config, None)`` as ``faults``.
+
     Examples
     --------
     Two learners train a tiny model for eight merges:

@@ -306,7 +306,8 @@ def export(
         ``perfetto``: a Chrome trace in JSON, which ui.perfetto.dev opens (compressed if the name ends in ``.gz``);
         ``netcdf``: one file with a group for each table, which `xarray.open_datatree` reads back; ``csv``: a folder
         with a file for each table; ``tensorboard``: a folder with an event file. For the model, ``hf``: a folder for
-        transformers; ``safetensors``: one file; ``orbax``: a checkpoint folder.
+        transformers; ``safetensors``: one file; ``orbax``: a checkpoint folder. For the command's formats ``gif`` and
+        ``svg``, call `workbench.views.gif` and `workbench.views.svg`.
     out : path
         The file or folder to write.
     force : bool

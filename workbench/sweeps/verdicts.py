@@ -87,6 +87,11 @@ def verdict(
     as one. For an inconclusive pair, "seeds to decide" estimates how many seeds would resolve it with a power of 80 %,
     up to 1,000. That takes the measured difference and spread as exact, so it is very rough with few seeds.
 
+    ``workbench sweep`` prints this verdict for ``--between``, and for a sweep of two configurations, which it passes as
+    ``between``. For any other sweep it judges every setting that varies, with intervals that hold for the pairs of all
+    settings at once. `workbench.sweeps.verdicts` has the functions for that: ``verdicts_along`` for a sweep along an
+    axis, and else ``verdicts`` and ``findings``.
+
     The table compares each value with the best one. It shows the share of merged tokens if that differs by 5 points or
     more, and the training time if that differs by 5 %. If a caveat such as ``too_short`` or ``confounded`` concerns the
     best two values, ``finding.proviso`` has its code, but ``Verdict.better`` still names the value that is ahead.

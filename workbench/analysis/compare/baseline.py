@@ -33,6 +33,9 @@ def baseline(run: RunLike) -> RunConfig:
     ``learners=1`` alone is not data parallel: it has the batch of one learner, and makes M times as many steps for the
     same tokens.
 
+    In real processes without faults, ``workbench train --baseline`` may merge less often than after each step, which is
+    faster. Pass ``method="data_parallel"`` to `workbench.launch` for the same, as in the example.
+
     Parameters
     ----------
     run : path or xarray.DataTree
