@@ -71,8 +71,9 @@ def launch(
     detach : bool
         Whether the run continues when this process ends; otherwise it ends within seconds, its tape closed.
     faults : list of dict, path or FaultPlan, optional
-        Tables of a scenario (`docs/faults/faults.md`), or its file; times count from the start of training [s].
-        By default no fault is planned.
+        Tables of a scenario (`docs/faults/faults.md`), its file, or the name of a built-in one, such as ``"storm"``;
+        times count from the start of training [s]. For a cluster's failure log, which ``--faults`` takes too, pass
+        ``wb.read_failures(path).faults(config)``. By default no fault is planned.
     listening : Listening, optional
         Address to which standalone learners connect. By default the run starts its own learners.
     under : path, optional
@@ -104,6 +105,15 @@ def launch(
     ------
     ConfigError
         The folder is not empty, a core is not available, or a setting is invalid.
+
+    Notes
+    -----
+    If ``workbench syncer`` listens for other machines, it chooses the codec ``bf16``, unless you, the method or a
+    stored config have set one. This function keeps the config's codec, whatever the address of ``listening``. Pass
+    ``codec="bf16"`` to train as the command does.
+
+    For the random faults of ``workbench train --chaos SPEC``, pass the result of
+    ``workbench.faults.chaos.parse_chaos(SPEC, config, None)`` as ``faults``.
 
     Examples
     --------
