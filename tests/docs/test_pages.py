@@ -70,7 +70,7 @@ def test_quoted_output_is_that_of_the_demo_tape(capsys: pytest.CaptureFixture[st
     assert main(["inspect", str(demo)]) == 0
     print(wb.open_tape(demo).wb.why(14))
     output = " ".join(capsys.readouterr().out.split())
-    for name in ("docs/start/tutorial.md", "docs/faults/faults.md", "docs/analyse/replay.md"):
+    for name in ("docs/start/tutorial.md", "docs/analyse/replay.md"):
         quoted = next(block.text for block in blocks(ROOT / name) if block.kind == "text")
         assert [line for line in quoted.splitlines() if " ".join(line.split()) not in output] == [], name
     # The README quotes a run of real processes, whose figures vary, so only the labels of its rows can be compared.

@@ -38,7 +38,7 @@ H = P = 24. A round is the time from a PULL to its UPDATE.""",
         """Keeping the steps is better in no row, and slightly worse for the larger model with long rounds.
 Overwriting therefore stays the default, and no report advises the other fold for long rounds.
 Reports advise it only for
-[far learners](../analyse/lost-work.md#what-it-costs), which lose most of their steps while the others lose few. These
+[far learners](validation.md#the-advice-on-lost-work), which lose most of their steps while the others lose few. These
 runs are short: the larger model sees about one token per parameter, and the outer momentum was not tuned.""",
     ]
     return Section("Does a delay-corrected fold beat overwriting?", paragraphs)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from typing import Any
 
 import xarray as xr
@@ -14,11 +15,12 @@ from docs.make.findings.section import Section
 ALPHA = 0.05
 METHOD = """Three [maps](../analyse/sweeps.md#maps) show where the grace window, the merge rule and staleness matter.
 **They are smaller than the other studies:** four learners train the preset `lab-4`, a one-layer model of 25,696
-parameters, for 192 steps of 128 tokens each. Losses are in nats per byte of that preset's corpus. Each cell was tuned,
-and has ten seeds. The first
-row of a table has the loss, and the others their paired difference to it. The intervals hold for all pairs of a column
-at once.
+parameters, for 192 steps of 128 tokens each. Losses are in nats per byte of that preset's corpus, 250 kB of English
+from an early version of the manual. Each cell was tuned, and has ten seeds. The first row of a table has the loss, and
+the others their paired difference to it. The intervals hold for all pairs of a column at once.
 `wb.example_map` opens a map, and `data/make_maps.py` trains them again."""
+SCOPE = re.compile(r"^The runs have 192 steps [^.]*\. ")
+"""The first sentence of each map's limits, which `METHOD` says once for all."""
 FURTHER_READING = {"staleness": "Compare the turn [after 768 steps](#how-stale-is-too-stale)."}
 HEADINGS = {"grace": "Grace window", "merge": "Merge rule", "staleness": "Staleness"}
 
@@ -67,7 +69,8 @@ def rules_of_thumb() -> Section:
     paragraphs = [METHOD]
     for name, heading in HEADINGS.items():
         study = wb.example_map(name)
-        rule = "**{advice}** {evidence} {limits}".format_map(study.attrs)
+        limits = SCOPE.sub("", study.attrs["limits"])
+        rule = f"**{study.attrs['advice']}** {study.attrs['evidence']} {limits}"
         text = f"{rule} {FURTHER_READING.get(name, '')}".rstrip()
         paragraphs += [f"### {heading}", text, _tabulate(study)]
     return Section("Rules of thumb", paragraphs)

@@ -83,7 +83,7 @@ def second_size(results: Results, picture: Picture) -> Section:
 model's run, and the tokens between two syncs of a fragment. Doubling H therefore halves the batch size and doubles
 the steps. Its `inner.beta1` is the default, 0.9, and its outer momentum was not tuned.""",
         table(head, [row(larger)]),
-        f"""The larger model has no lead at all, but the two studies differ in more than size.
+        f"""The larger model has no lead, but the two studies differ in more than size.
 It has the time for only
 {decoupled.tokens / params:.0f} tokens per parameter, where the small one has {STEPS * LARGE_BATCH / PARAMS:.0f}, and
 the [gap to data parallel](#does-the-gap-to-data-parallel-close) is widest early in training. To repeat the study, run
