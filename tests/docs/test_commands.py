@@ -19,7 +19,6 @@ import time
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -78,18 +77,12 @@ FEWER_RUNS = {
 }
 """Repetitions in commands and in Python, and those with which they run here."""
 READERS_SCRIPT = {
-    "model": {},
-    "optimizer": None,
-    "validation_loss": lambda model: 1.0,
-    "max_steps": 2,
-    "loss": 1.0,
-    "x": SimpleNamespace(numel=lambda: 8),
     "x_train": np.eye(64, dtype=np.float32),
     "y_train": np.arange(64) % 10,
     "x_test": np.eye(8, 64, dtype=np.float32),
     "y_test": np.arange(8),
 }
-"""Names that the README takes from the reader's script. Its loop runs alone here; tests/loop_client joins runs."""
+"""Names that the README takes from the reader's script."""
 STARTED = 10
 
 
