@@ -1,4 +1,4 @@
-"""A short look can have the wrong sign: the table of docs/analyse/effects.md, which ``pytest -s`` prints."""
+"""A short look can have the wrong sign: a table of docs/results/what-if-errors.md, which ``pytest -s`` prints."""
 
 import pytest
 

@@ -1,4 +1,7 @@
-"""Equivalents against runs that are planned shorter: the table of docs/analyse/effects.md, printed by ``pytest -s``."""
+"""Equivalents against runs that are planned shorter: a table of docs/results/what-if-errors.md.
+
+``pytest -s`` prints it.
+"""
 
 import numpy as np
 import pytest

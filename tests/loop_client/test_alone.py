@@ -14,7 +14,7 @@ from workbench.config import preset
 from workbench.datasets.sampling import EpochSampler
 from workbench_loop.sampling import batch_indices
 
-FRAMEWORKS = {"torch": {"torch"}, "jax": {"jax"}, "nnx": {"jax", "flax"}, "hugging": {"transformers"}}
+FRAMEWORKS = {"torch": {"torch"}, "jax": {"jax"}, "nnx": {"jax", "flax"}, "trainer": {"transformers"}}
 """Further imports, by the first word of a module's name."""
 
 

@@ -47,11 +47,10 @@ class PartContext(TensorContext):
     version: int = 0  # the version of the fragment that this round makes or has made: 1 at its first merge
     # the share of the run's rounds or budget that is used, from 0 to 1. A learner counts its own steps onto what
     # the syncer last told it of a budget, and gets ``None`` in a run without any limit. It is also ``None`` in an
-    # ``update_codec``, and in the merges of a run that began before 0.9.0.
+    # ``update_codec``.
     elapsed: float | None = None
     # the time since the start of training [s], real or virtual, as in the tape's ``time_s``; a replay has the same. In
-    # ``summarize`` it is that of the step's start. A learner has 0 until it hears of the start, within a heartbeat. It
-    # is ``None`` in a run that began before 0.11.0.
+    # ``summarize`` it is that of the step's start. A learner has 0 until it hears of the start, within a heartbeat.
     time_s: float | None = None
 
     @property

@@ -243,9 +243,9 @@ def describe_failures(status: RunStatus) -> dict[tuple[str, int], str]:
     """Return a line for each learner whose process failed with a reason, by its label and the number of that start."""
     lines = {}
     for learner in status["learners"]:
-        label = learner["label"]
         start = learner.get("line_of")
         if start and learner.get("line"):
+            label = learner["label"]
             lines[label, start] = f"{label} failed (start {start}): {learner['line']}; {learner['log']}"
     return lines
 

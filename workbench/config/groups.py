@@ -271,7 +271,7 @@ class DataConfig(DataConfigNames):
     )
     revision: int = setting(
         2,
-        "revision of the rules that find a corpus's files and splits; runs of earlier releases have 1, and keep theirs",
+        "revision of the rules that find a corpus's files and splits; a stored run keeps its own",
         1,
         2,
         acts_with=CUSTOM_DATA,

@@ -679,8 +679,7 @@ class RunKeywords(TypedDict, total=False):
     """shuffle: without replacement, disjoint between learners; random: with replacement; auto: shuffle for
     data.path, random for built-in data"""
     data_revision: SupportsFloat
-    """revision of the rules that find a corpus's files and splits; runs of earlier releases have 1, and keep
-    theirs"""
+    """revision of the rules that find a corpus's files and splits; a stored run keeps its own"""
     inner_optimizer: Literal["adamw", "sgd", "muon"] | Part
     """inner optimiser: adamw; sgd; muon for matrices with nadamw for the rest; any of optax, as lion(b1=0.95); or
     FILE.py:NAME"""

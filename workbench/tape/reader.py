@@ -86,8 +86,7 @@ def open_tape(path: PathArgument) -> Tape:
     These rules apply when you select rows of a tape or a metric:
 
     - A slice includes both ends, and leaves out rows whose coordinate has no value (-1).
-    - Merges, events and contributions are numbered by their row. ``sel`` keeps these numbers, while ``isel`` and
-      ``where`` renumber the rows.
+    - Merges, events and contributions are numbered by their row. Every selection keeps these numbers as labels.
     - Rows of ``steps`` are aligned by position, and get a default index in pandas. After ``sel`` they are aligned by
       local step, which is then also their index in pandas. So use ``sel`` whenever the labels matter.
     - Because ``isel`` slices of ``steps`` are aligned by position, ``xr.align(join="exact")`` accepts any two of the

@@ -95,7 +95,7 @@ the [gap to data parallel](#does-the-gap-to-data-parallel-close) is widest early
         f"loss {difference} with {LARGER_BATCH:,} tokens a step",
         if_lower(difference),
     )
-    return Section("Does the lead hold for a larger model?", paragraphs, (claim,))
+    return Section("Is there a lead with a larger model?", paragraphs, (claim,))
 
 
 def _parity_table(results: Results, models: Mapping[str, Model]) -> str:

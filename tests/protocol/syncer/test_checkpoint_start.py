@@ -1,4 +1,4 @@
-"""Start of a checkpoint (docs/design/protocol.md, "Snapshots and resume")."""
+"""Start of a checkpoint (docs/design/protocol.md, "Checkpoints and resume")."""
 
 from __future__ import annotations
 

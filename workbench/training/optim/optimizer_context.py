@@ -86,7 +86,7 @@ class OptimizerContext:
 
     @property
     def time_s(self) -> jax.Array:
-        """The run's time at the start of the step [s], float32; 0 in ``init``, and NaN in a run from before 0.11.0."""
+        """The run's time at the start of the step [s], float32; 0 in ``init``."""
         return jax.lax.bitcast_convert_type(self._inputs.position[4], jnp.float32)
 
     @property
