@@ -65,8 +65,8 @@ def answer(plan: WhatIfPlan, out: Path, seeds: int, complete_runs: list[Path], p
     # Another device's rounding may move the loss by more than the change does, so the parent is computed here too.
     control = choose_route(plan.without_changes())
     with closing(open_changed_program(control)) as program:
-        _Children(control, program, [], progress).write(out / RECOMPUTED_PARENT, seeds=1)
-    return children.compare(seeds, out / RECOMPUTED_PARENT)
+        _Children(control, program, complete_runs=[], progress=progress).write(out / RECOMPUTED_PARENT, seeds=1)
+    return children.compare(seeds, recomputed_parent=out / RECOMPUTED_PARENT)
 
 
 class _Children:
@@ -88,7 +88,7 @@ class _Children:
         plan = self._plan
         if plan.route == RECOMPUTE:
             clock = plan.parent.header.get("clock", "virtual")
-            self._begin_run(out, clock, seed=0).close(plan.parent.is_closed)
+            self._begin_run(out, clock, seed=0).close(complete=plan.parent.is_closed)
             self._runs.append(out)
             return
 
@@ -102,8 +102,12 @@ class _Children:
             self._runs.append(path)
 
     def _simulate(self, path: Path, seed: int, is_last: bool) -> None:
+        """Simulate one run from the fork to its end, and write it into the folder ``path``.
+
+        With ``is_last`` no other run needs this fork, so its arrays are used and not copied.
+        """
         fork = self._fork
-        writer = self._begin_run(path, "virtual", seed)
+        writer = self._begin_run(path, clock="virtual", seed=seed)
         durations = fork.build_durations(self._plan, seed)
         try:
             world = fork.build_world(self._plan, self._program, durations, writer.append, is_last)
@@ -121,8 +125,8 @@ class _Children:
         plan = self._plan
         parent = plan.parent
         header = build_header(parent, plan.config, self._program, clock, self._describe_lineage(seed))
-        # These two do not enter the run's id.
-        if any(self._side_effects):  # a comparison executes no part, so it could not find them out
+        # These two entries are added only now, so that they do not enter the run's id.
+        if any(self._side_effects):  # a later comparison of tapes executes no custom part, so it cannot find them
             header["parent"]["side_effects"] = self._side_effects._asdict()
         if parent.has_outside_world:
             header["parent"]["outside_world"] = True
@@ -170,7 +174,11 @@ class _Children:
         }
 
     def compare(self, seeds: int, recomputed_parent: Path | None) -> WhatIf:
-        """Return the written runs beside the recorded parent, or beside the one that was recomputed here."""
+        """Return the result, with the figures and caveats of the written runs.
+
+        They are compared with the recorded parent, or with the run in the folder ``recomputed_parent`` if there is one.
+        ``seeds`` is the number of runs that was asked for.
+        """
         plan = self._plan
         parent = plan.parent
         fork = self._fork
@@ -237,7 +245,7 @@ class _Children:
 def _find_fork_event(fork: Fork) -> int | None:
     """Return the tape's own number of the event at which an answer leaves it; None if only values differ throughout.
 
-    For an incident that is left out, it is the event of that incident.
+    For an incident that is left out, it is the event of that incident. It is 0 for a simulation from the start.
     """
     plan = fork.plan
     if plan.route == SIMULATE:
@@ -257,6 +265,7 @@ def _describe_event(record: Record, event: int, began_ns: int) -> str:
     time_s = (record.time_ns - began_ns) / SECOND
     when = f"at {time_s:.2f} s" if time_s >= 0 else "before training began"
     text = Kind(record.kind).name.lower().replace("_", " ")
+    # A column that this kind of record does not use is -1.
     if record.peer >= 0:
         preposition = "into" if record.kind == Kind.FAULT_INJECTED else "of"
         text += f" {preposition} {label_of(record.peer)}"
@@ -268,7 +277,10 @@ def _describe_event(record: Record, event: int, began_ns: int) -> str:
 
 
 def _list_device_caveats(fork: Fork, recomputed_parent: Path | None) -> list[Caveat]:
-    """Return a caveat if this machine does not compute the bits that the run did, or else nothing."""
+    """Return a caveat if this machine does not compute the bits that the run did, or else nothing.
+
+    ``recomputed_parent`` is the folder of the parent as computed here, if the kind of device made that necessary.
+    """
     if recomputed_parent is not None:
         differences = "; ".join(device_differences(fork.plan.parent.tape))
         text = (

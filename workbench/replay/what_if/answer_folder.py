@@ -73,7 +73,7 @@ class RunWriter(TapeWriter):
         super().__init__(self.folder, header, shared_bytes)
 
     def append_recomputed(self, frames: Sequence[tuple[list[Input], list[Record]]]) -> None:
-        """Write the inputs and records of a recomputation."""
+        """Write the inputs and records of a recomputation, which `ScheduleReplay.frames` has in pairs."""
         for inputs, records in frames:
             self._store_parts(records)
             self.journal.append([*inputs, *records])
@@ -92,8 +92,8 @@ class RunWriter(TapeWriter):
 def keep_only_complete_runs(out: Path) -> Iterator[list[Path]]:
     """Remove unfinished runs from ``out`` if Ctrl-C, SIGTERM or a full disk ends a question.
 
-    It yields a list, to which the caller adds each run that is complete. `KeyboardInterrupt` and `StorageFull` name
-    those. Asked again, the question gives the same runs.
+    It yields a list, to which the caller adds each run that is complete. It then raises `KeyboardInterrupt`, or
+    `StorageFull` for a full disk, with a message that names those runs. Any other error passes, and removes nothing.
     """
     existed = out.exists()
     complete_runs: list[Path] = []

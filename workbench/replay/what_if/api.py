@@ -183,6 +183,7 @@ def what_if(
         existed = folder.exists()
 
         def attempt(plan: WhatIfPlan) -> WhatIf:
+            """Answer by one plan. If it turns out not to work, remove all that it wrote and raise again."""
             rounds = plan.changes.config.rounds
             try:
                 return answer(plan, folder, seeds, complete_runs, lambda merges: report_progress(merges, rounds))

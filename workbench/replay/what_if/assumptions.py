@@ -72,7 +72,10 @@ def list_assumptions(
 
 
 def find_policy_caveats(plan: WhatIfPlan) -> Iterator[Caveat]:
-    """Yield a caveat if the run's work policy sets a key that the question changes."""
+    """Yield a caveat if the run's work policy sets a key that the question changes.
+
+    There is none if the question also replaces that policy, which is the setting ``work``.
+    """
     keys = documented_keys(select_steered_keys(plan.parent, plan.changes.values))
     if not keys or "work" in plan.changes.values:
         return
@@ -103,7 +106,7 @@ def _find_lr_schedule_caveats(parent: ParentRun, changes: Changes) -> Iterator[C
     if "rounds" not in changes.values or not has_rounds:
         return
     steps = steps_of_rounds(config)
-    if steps in (kept_steps, steps_of_rounds(parent.config)):
+    if steps in (kept_steps, steps_of_rounds(parent.config)):  # the schedule fits, or the steps are as many as before
         return
     effect = "later merges run at the final learning rate" if steps > kept_steps else "the run ends before it does"
     yield Caveat(
@@ -114,7 +117,10 @@ def _find_lr_schedule_caveats(parent: ParentRun, changes: Changes) -> Iterator[C
 
 
 def _find_unmeasured_learners(measured: MeasuredRun, config: RunConfig, incidents: IncidentPlan) -> Iterator[Caveat]:
-    """Yield a caveat if the answer has learners for which the tape has no step or no link."""
+    """Yield a caveat if the answer has learners for which the tape has no step or no link.
+
+    Learners that a fault adds count too. Those that a kept fault takes away for good do not.
+    """
     faults = [kept.fault for kept in incidents.kept_faults if kept.had_effect] + incidents.added_faults
     learners = config.learners + sum(fault.times for fault in faults if fault.kind == "add")
     with_steps = {learner for epoch in measured.by_epoch for learner, _step in epoch.tables["step"]}
@@ -129,7 +135,7 @@ def _find_unmeasured_learners(measured: MeasuredRun, config: RunConfig, incident
 
 
 def _is_permanent(fault: Fault) -> bool:
-    """Return whether a fault ends a process that no other one follows."""
+    """Return whether a fault ends a process for good: a removal, or an end with no restart (``for_ns`` is 0)."""
     return fault.kind == "remove" or (fault.kind in ENDING_KINDS and not fault.for_ns)
 
 
@@ -144,6 +150,7 @@ def _find_bandwidth_caveats(
     links = {name: link for epoch in measured.by_epoch for name, link in epoch.links.items()}
     changed_bytes = _estimate_changed_bytes(measured, parent, changes)
     unknown = {learner for (learner, _direction), link in links.items() if link.bytes_per_s is None}
+    # A kept ``bandwidth`` fault gives its learner's link a known limit.
     unknown -= {kept.fault.learner for kept in incidents.kept_faults if kept.fault.kind == "bandwidth"}
     if not changed_bytes:  # then a link's own bandwidth matters only where a fault's limit is removed
         unknown &= {removed.fault.learner for removed in incidents.removed_faults if removed.fault.kind == "bandwidth"}
@@ -169,7 +176,10 @@ def _find_bandwidth_caveats(
 
 
 def _estimate_changed_bytes(measured: MeasuredRun, parent: RunConfig, changes: Changes) -> int:
-    """Return about how much the size of a contribution or of an update changes, whichever changes more."""
+    """Return about how many bytes a contribution or an update grows or shrinks by, whichever changes more.
+
+    Under another topology the whole fragment counts as changed.
+    """
     old_fragment_bytes = measured.model_bytes / parent.fragments
     new_fragment_bytes = measured.model_bytes / changes.config.fragments
     if "topology" in changes.values:
@@ -181,6 +191,7 @@ def _estimate_changed_bytes(measured: MeasuredRun, parent: RunConfig, changes: C
 
 
 def _is_noticeable(duration_ns: float, measured: MeasuredRun) -> bool:
+    """Return whether a duration exceeds the share `NOTICEABLE` of the parent's median step."""
     return duration_ns > NOTICEABLE * (find_median_step_ns(measured.by_epoch) or 0)
 
 
@@ -200,7 +211,10 @@ def _find_syncer_link_caveats(measured: MeasuredRun, parent: RunConfig, changes:
 
 
 def _find_chance_caveats(measured: MeasuredRun, parent: RunConfig, time_s: float) -> Iterator[Caveat]:
-    """Yield caveats for random events that the answer cannot repeat: lost messages, and faults after the tape's end."""
+    """Yield caveats for random events that the answer cannot repeat: lost messages, and faults after the tape's end.
+
+    ``time_s`` is the length of the longest answer.
+    """
     if parent.virtual.packet_loss:
         yield Caveat("assumed_packet_loss", "messages are lost at the parent's rate, but not the same ones")
     if measured.has_pending_faults and time_s > (1 + NOTICEABLE) * measured.time_s:
@@ -217,6 +231,7 @@ def _find_hardware_caveats(
     """Yield caveats for what holds in virtual time by definition, but need not hold for real processes."""
     config = changes.config
     keys = changes.values.keys()
+    # The learners share a global batch, so each one's part of it depends on how many are there.
     shifts_work = config.global_batch and (incidents.is_changed or "learners" in keys)
     if keys & WORK_KEYS or shifts_work or config.work != FIXED:
         yield Caveat("assumed_step_time", "step time is assumed to be proportional to batch size")
@@ -236,6 +251,7 @@ def _find_hardware_caveats(
     new_starts = [
         fault for fault in incidents.added_faults if fault.kind in (*ENDING_KINDS, "add") and not _is_permanent(fault)
     ]
+    # The table ``taken`` has the times that restarted learners needed to adopt a peer's state.
     has_measured_recovery = any(epoch.tables["taken"] for epoch in measured.by_epoch)
     if any(fault.kind == "kill_syncer" or not has_measured_recovery for fault in new_starts):
         yield Caveat(

@@ -24,13 +24,17 @@ class ChangePoint(NamedTuple):
 
 
 def find_change_point(parent: ParentRun, from_round: int, values: Mapping[str, Any]) -> ChangePoint:
-    """Return the request of ``values`` before the input that opens ``from_round``, which the tape must reach."""
+    """Return the place at which to request ``values``: before the syncer's input that opens ``from_round``.
+
+    If no round has that number, the next one is meant. The tape must open such a round.
+    """
     event = _find_opening(parent, from_round)
     assert event is not None
     opening = parent.records[event]
     number = max(0, bisect_right(parent.input_positions, event) - 1)
 
     # A syncer that has returned to a checkpoint opens rounds as it starts, before it takes an input.
+    # The request then goes before its first input, since the return would undo an earlier one.
     is_opened_at_start = event >= parent.input_ends[number]
     if is_opened_at_start and opening.epoch > parent.records[parent.input_positions[number]].epoch:
         number = min(number + 1, len(parent.inputs) - 1)
@@ -53,14 +57,14 @@ def list_openings(records: Sequence[Record]) -> dict[int, int]:
             rounds[event] = record.round
         elif record.kind == Kind.CHECKPOINT_RECORDED and record.process == SYNCER:
             checkpoint_rounds[record.value] = record.detail["round"]
-        elif record.kind == Kind.SYNCER_STARTED and record.detail.get("cut"):
+        elif record.kind == Kind.SYNCER_STARTED and record.detail.get("cut"):  # it returns to a checkpoint
             first_repeated = checkpoint_rounds.get(record.detail["cut"]["snapshot"], 0)
             rounds = {opened_at: round_ for opened_at, round_ in rounds.items() if round_ < first_repeated}
     return rounds
 
 
 def _find_opening(parent: ParentRun, from_round: int) -> int | None:
-    """Return the event that opens the first round from ``from_round`` on."""
+    """Return the event that opens ``from_round``, or else the next round; None if the tape ends before that."""
     return next((event for event, round_ in list_openings(parent.records).items() if round_ >= from_round), None)
 
 
@@ -73,6 +77,7 @@ def find_config_in_force(parent: ParentRun, from_round: int | None) -> RunConfig
     if event is None:
         return config
 
+    # The column ``setting`` of the opening is the revision of the settings with which its round began.
     changes = list_setting_changes(parent.records[:event], parent.records[event].setting)
     # A policy may set the same keys at every merge. Only the last of such a series matters.
     for _keys, series in groupby(changes, key=set):

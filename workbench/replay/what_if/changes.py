@@ -124,7 +124,7 @@ def resolve_changes(parent: RunConfig, requested: Mapping[str, Any], rules: int 
         No what-if can make such a change, or this parent's tape does not allow it.
     """
     is_twin = METHOD in requested
-    if not steps_in_process(parent):
+    if not steps_in_process(parent):  # a user's script trains, on which some settings have no effect
         refuse_ignored(requested)
     for name in requested:
         _check_key(name, is_twin)
@@ -143,6 +143,7 @@ def resolve_changes(parent: RunConfig, requested: Mapping[str, Any], rules: int 
     _check_learners(parent, config)
     check_answer_length(parent, config, rules)
 
+    # The learning rate schedule would follow the new rounds, so it is pinned to the parent's length.
     if "rounds" in requested and "rounds" in values and keeps_parent_schedule(parent, config, rules):
         config = config.set({INNER_DECAY_STEPS: horizon_of(parent)})
     if is_twin:
@@ -154,7 +155,7 @@ def resolve_changes(parent: RunConfig, requested: Mapping[str, Any], rules: int 
         or needs_simulation(parent)
         or has_released_token_schedule(parent, rules)
         or refits_schedule(parent, config, rules)
-        or _changes_elapsed(config, values)
+        or _may_change_elapsed(config, values)
     )
     old_share = _measure_share(parent.codec)
     new_share = _measure_share(config.codec)
@@ -173,7 +174,10 @@ def resolve_changes(parent: RunConfig, requested: Mapping[str, Any], rules: int 
 
 
 def _check_key(name: str, is_twin: bool) -> None:
-    """Raise `ConfigError` for a setting, or an option of a part, that is unknown or that no what-if can change."""
+    """Raise `ConfigError` for a setting, or an option of a part, that is unknown or that no what-if can change.
+
+    ``is_twin`` says that the question names a ``method``, which allows the `TWIN_KEYS` too.
+    """
     key = slot_of(name) or name
     if is_twin and key in TWIN_KEYS:
         return
@@ -191,6 +195,7 @@ def _check_key(name: str, is_twin: bool) -> None:
 
 
 def _check_learners(parent: RunConfig, config: RunConfig) -> None:
+    """Raise `ConfigError` for more learners than the parent had, or for fewer if the data is sharded by file."""
     if config.learners > parent.learners:
         raise ConfigError(
             f"what-if cannot make learners = {config.learners}: the tape knows the durations of {parent.learners}; "
@@ -239,7 +244,7 @@ def check_only_settings_change(values: Mapping[str, Any], faults: bool, resimula
         raise ConfigError("from_round without a setting that changes; name one, for example quorum=2 (--set quorum=2)")
 
 
-def _changes_elapsed(config: RunConfig, values: Mapping[str, Any]) -> bool:
+def _may_change_elapsed(config: RunConfig, values: Mapping[str, Any]) -> bool:
     """Return whether the run gets another length, and a custom part may read its progress as ``ctx.elapsed``."""
     has_other_length = any(key == "rounds" or key.startswith("until.") for key in values)
     return has_other_length and any("elapsed" in source for source in sources_in(to_toml(config)))
@@ -253,5 +258,8 @@ def _measure_share(codec: str) -> float:
 
 
 def _measure_update_share(config: RunConfig) -> float:
-    """Return the share of an update. It is at most 1, since the syncer sends the whole fragment if that is smaller."""
+    """Return the bytes of an encoded update over those of its fragment in float32.
+
+    It is at most 1, since the syncer sends the whole fragment if that is smaller.
+    """
     return min(1.0, _measure_share(config.update_codec))

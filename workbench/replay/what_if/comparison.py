@@ -35,6 +35,7 @@ _PROVENANCE: dict[int, tuple[str, ...]] = {Kind.PROCESS_STARTED: ("host", "pid")
 
 
 def read_figures(tape: xr.DataTree) -> dict[str, Any]:
+    """Return the `FIGURES` of a run's summary."""
     summary = tape.wb.summary()
     return {name: summary[name] for name in FIGURES}
 
@@ -66,7 +67,11 @@ def _list_columns(record: Record) -> tuple[Any, ...]:
 
 
 def measure_calibration(parent: Sequence[Record], children: Sequence[xr.DataTree]) -> Calibration:
-    """Compare the merges of each child with those of the parent's records. One that only one side has is different."""
+    """Return how closely the merges of runs that were simulated without a change match the parent's records.
+
+    The n-th merge of a child is compared with the n-th of the parent. A merge that only one of them has counts as one
+    with other learners.
+    """
     recorded = list(select_records(parent, Kind.MERGED))
     merge_counts = [len(recorded)]
     errors = []

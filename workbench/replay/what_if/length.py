@@ -19,7 +19,10 @@ from workbench.protocol.settings import budget_settings_of
 
 
 def apply_changes(parent: RunConfig, requested: Mapping[str, Any]) -> RunConfig:
-    """Return the parent's configuration with new values. Its ``rounds`` stay a limit beside a new budget."""
+    """Return the parent's configuration with new values.
+
+    The parent's ``rounds`` stay a limit beside a new budget, even where `RunConfig.set` would drop them.
+    """
     config = parent.set(requested)
     if is_limit(config.rounds) or not is_limit(parent.rounds):
         return config
@@ -51,15 +54,18 @@ def keeps_parent_schedule(parent: RunConfig, config: RunConfig, rules: int) -> b
 
 
 def has_released_token_schedule(config: RunConfig, rules: int) -> bool:
-    """Return whether the run has a schedule by tokens under old rules, which no recomputation can keep.
+    """Return whether the learning rate follows the tokens, in the way of an older release.
 
-    Under those rules the syncer moves the learning rate schedule by live changes of settings.
+    There the syncer moves the learning rate schedule by live changes of settings, which no recomputation can keep.
     """
     return config.inner.schedule_by == "tokens" and not flags_of(rules).measures_budgets
 
 
 def choose_twin_rules(config: RunConfig, rules: int) -> int:
-    """Return the newest revision of the rules under which a twin spends its budget as the parent did."""
+    """Return the newest revision of the rules under which a twin spends its budget as the parent did.
+
+    A twin is a run of another method on the parent's durations. Budgets changed with the revision `MEASURED_BUDGETS`.
+    """
     if RunLength.of(config).has_budget and not flags_of(rules).measures_budgets:
         return MEASURED_BUDGETS - 1
     return NEWEST

@@ -115,6 +115,7 @@ class ParentRun:
 
     @property
     def has_real_clock(self) -> bool:
+        """Whether the tape has the times of real processes, and not those of virtual time."""
         return self.header.get("clock") == "real"
 
     @property
@@ -132,6 +133,7 @@ class ParentRun:
 
     @property
     def layouts(self) -> list[FragmentLayout]:
+        """The tensors in each fragment."""
         return layouts_of_header(self.tape.attrs, self.config.fragments)
 
     @cached_property
@@ -143,14 +145,14 @@ class ParentRun:
 
     @property
     def first_event(self) -> int:
-        """The first record after the origin."""
+        """Index in ``records`` of the first record after the origin; 0 without an origin."""
         if self.origin is None:
             return 0
         return len(self.origin.milestones)
 
     @property
     def first_input(self) -> int:
-        """The first input after the origin."""
+        """Index in ``inputs`` of the first input after the origin; 0 without an origin."""
         if self.origin is None:
             return 0
         return len(self.origin.requests)
@@ -168,7 +170,11 @@ class ParentRun:
         return self.origin_place.events - self.first_event
 
     def get_stored_learner(self, process: int, number: int) -> StoredLearner | None:
-        """Return a learner's state machine at the origin, if its process of this ``number`` ran there."""
+        """Return a learner's state machine as it was stored at the origin.
+
+        ``process`` names the learner as records do, and ``number`` one of its successive processes. The result is None
+        without an origin, or if that process did not run there.
+        """
         if self.origin is None:
             return None
         learner = self.origin.learners.get(process)
@@ -184,6 +190,7 @@ class ParentRun:
 
     @cached_property
     def events_by_id(self) -> dict[RecordId, int]:
+        """The index in ``records`` of each record, by its process and ``seq``."""
         return {get_record_id(record): event for event, record in enumerate(self.records)}
 
     def find_record(self, record_id: RecordId | None) -> Record | None:
@@ -222,9 +229,12 @@ class ParentRun:
 
     @cached_property
     def outages(self) -> list[Outage]:
-        """The table of outages, also of those before the origin. Their events are the tape's own numbers."""
+        """The table of outages, also of those before the origin. Their events are the tape's own numbers.
+
+        Of a purely virtual run it has only those that a fault caused, or in which a process ended.
+        """
         events = None
-        if not self.is_closed:
+        if not self.is_closed:  # the tape may have more events than were read
             events = self.omitted_events + len(self.records)
         outages = outages_of_tape(self.tape, self.config, events)
         if self.has_outside_world:
@@ -235,7 +245,10 @@ class ParentRun:
     # Inputs
 
     def decode_input(self, number: int) -> Any:
-        """Return an input of the syncer as its event; `TapeError` if this version cannot read it."""
+        """Return an input of the syncer as an object of `workbench.protocol.events`.
+
+        It raises `TapeError` if this version cannot read it.
+        """
         return decode_syncer_input(self.inputs[number], number, "ask")
 
     @cached_property
@@ -261,12 +274,15 @@ class ParentRun:
         return by_process
 
     def list_learner_inputs(self, process: int, number: int) -> list[Input]:
-        """Return the inputs that a learner took in its process of this ``number``. Old tapes have none."""
+        """Return the inputs that a learner's state machine took in one of its processes. Old tapes have none.
+
+        ``process`` names the learner as records do, and ``number`` one of its successive processes.
+        """
         inputs = []
         is_running = self.get_stored_learner(process, number) is not None
         for item in self._learner_inputs_by_process[process]:
             event = stored(item.data)
-            if isinstance(event, Begun):
+            if isinstance(event, Begun):  # the first input of every process
                 is_running = event.number == number
             if is_running:
                 inputs.append(item)
@@ -291,6 +307,7 @@ class ParentRun:
 
     @cached_property
     def resumes(self) -> list[RecordedResume]:
+        """The resumes of the run, in order. A mere restart of the syncer is none."""
         resumes = []
         for event in self.syncer_starts:
             start = self.records[event]
@@ -308,10 +325,13 @@ class ParentRun:
 
     @cached_property
     def outlived_resume(self) -> RecordedResume | None:
-        """The first resume that a learner's process outlived. Its clock ran on, while that of the run stood still."""
+        """The first resume after which a learner's earlier process joined again; None if there is no such resume.
+
+        That learner's clock ran on, while that of the run stood still.
+        """
         for resume in self.resumes:
             earlier_joins = select_records(self.records[: resume.event], Kind.LEARNER_JOINED)
-            earlier_processes = {(join.peer, join.value) for join in earlier_joins}
+            earlier_processes = {(join.peer, join.value) for join in earlier_joins}  # the value is a process number
             for join in select_records(self.records[resume.event :], Kind.LEARNER_JOINED):
                 if join.reason == "rejoin" and (join.peer, join.value) in earlier_processes:
                     return resume
@@ -350,6 +370,7 @@ class ParentRun:
         return [self._select_epoch(epoch) for epoch in range(last_epoch + 1)]
 
     def _select_epoch(self, epoch: int) -> ParentRun:
+        """Return a parent with only the records and inputs of one epoch, and without an origin."""
         events = [event for event, record in enumerate(self.records) if record.epoch == epoch]
         numbers = []
         for number, item in enumerate(self.inputs):
@@ -449,7 +470,10 @@ def read_parent(
 
 
 def _find_origin(tape: xr.DataTree, config: RunConfig, merges: int, events: int | None) -> MachineStates | None:
-    """Return the machines' states after some merges, if some of the first ``events`` still follow them."""
+    """Return the machines' states after some merges, as the place from which to read the tape.
+
+    It is None if the run's folder does not yield them, or if none of the first ``events`` follows them.
+    """
     folder = folder_of(tape)
     if not folder:
         return None
@@ -464,5 +488,6 @@ def _continues_origin(records: Sequence[Record], origin: MachineStates) -> bool:
     first_seqs = {record.process: record.seq for record in reversed(records)}
     if any(seq != origin.last_seqs.get(process, 0) + 1 for process, seq in first_seqs.items()):
         return False
+    # A start has a ``cut`` if it returns to a checkpoint, whose number is the ``snapshot``.
     cuts = (start.detail.get("cut") for start in select_records(records, Kind.SYNCER_STARTED))
     return all(cut["snapshot"] > origin.syncer.checkpoint_serial for cut in cuts if cut)

@@ -128,7 +128,7 @@ class WhatIfPlan:
 
     @property
     def fork_ns(self) -> int:
-        """Time from which the change acts, on the syncer's clock; 0 if it holds for the whole run."""
+        """Time from which the change acts, on the syncer's clock; 0 if it holds for the whole run, or never acts."""
         if self.change_point is not None:
             return self.change_point.time_ns
         if self.changes.values:
@@ -139,11 +139,14 @@ class WhatIfPlan:
         return replace(self, route=route, reason=reason)
 
     def without_changes(self) -> WhatIfPlan:
-        """Return the plan for the run as it was, by the same route and from the same checkpoint."""
+        """Return the plan for the run as it was, by the same route and from the same checkpoint.
+
+        Only an effect's calibration still leaves its incidents out, since it does so in both arms.
+        """
         return replace(
             self,
             question=WhatIfQuestion(paired=self.question.paired),
-            changes=resolve_changes(self.parent.config, {}, self.parent.rules),
+            changes=resolve_changes(self.parent.config, requested={}, rules=self.parent.rules),
             incidents=self.incidents if self.question.calibrates else plan_incidents(self.parent),
         )
 
@@ -154,7 +157,7 @@ def choose_route(plan: WhatIfPlan) -> WhatIfPlan:
     if reason is not None:
         return plan.with_route(SIMULATE, reason)
 
-    if plan.question.paired:
+    if plan.question.paired:  # an effect asks
         reason = "both arms go on from the recorded state"
     elif plan.kind == SCHEDULE:
         reason = "the change can alter who is merged, and when"

@@ -76,7 +76,10 @@ class Planner:
 
     @cached_property
     def outline(self) -> ParentRun:
-        """The shortest useful reading of the tape. It has all milestones, and so all faults and live changes."""
+        """The shortest useful reading of the tape. It has all milestones, and so all faults and live changes.
+
+        It begins shortly before the expected checkpoint, or else the newest. Without any on disk it is the whole tape.
+        """
         on_disk = self._checkpoints.list_on_disk()
         for checkpoint in on_disk:
             if checkpoint.number == self._expected_checkpoint:
@@ -111,6 +114,7 @@ class Planner:
         pending: dict[int, WhatIfPlan] = {}  # by checkpoint
 
         def offer_checkpoints() -> Iterator[RecordedCheckpoint]:
+            """Yield each plan's checkpoint, and leave the plan in ``pending`` for the attempt."""
             if from_start:
                 return
             for plan in self._plan_from_checkpoints(question):
@@ -133,7 +137,10 @@ class Planner:
         return _make_plan(question, self._read_parent(checkpoint=None))
 
     def _plan_from_checkpoints(self, question: WhatIfQuestion) -> Iterator[WhatIfPlan]:
-        """Yield a plan for each checkpoint that was complete before anything changes, newest first."""
+        """Yield a plan for each checkpoint that was complete before anything changes, newest first.
+
+        It ends at a plan with the route `SIMULATE`, which uses no checkpoint.
+        """
         if not checkpoints_all_state(self._config) and not question.paired:
             return  # a checkpoint lacks some state of a script, and only an effect checks whether that matters
 
@@ -159,7 +166,8 @@ class Planner:
         """Return the parent from the stored machine states shortly before a checkpoint on; for None, all of it."""
         merges = 0
         if checkpoint is not None:
-            merges = merges_at_states(self._config, sum(checkpoint.parts[SYNCER].versions))
+            # Each merge makes one version of one fragment.
+            merges = merges_at_states(self._config, checkpoint_merges=sum(checkpoint.parts[SYNCER].versions))
         if merges not in self._last_reading:
             self._last_reading = {merges: read_parent(self.tape, self.path, merges, self.events)}
         return self._last_reading[merges]
@@ -189,7 +197,7 @@ def _make_plan(question: WhatIfQuestion, parent: ParentRun) -> WhatIfPlan:
         refuse_inherited_state(config.outer, changes.values, parent.rules)
         check_live_rate(fixed_settings_of(config), config.outer, question.values, parent.header)
         if changes.values or incidents.is_changed or not question.paired:  # an effect may compare equal arms
-            check_only_settings_change(changes.values, incidents.is_changed, question.resimulate)
+            check_only_settings_change(changes.values, faults=incidents.is_changed, resimulate=question.resimulate)
 
     if incidents.added_faults and not changes.values and (incidents.first_change_ns or 0) >= parent.ended_ns:
         raise ConfigError(
@@ -216,10 +224,11 @@ def _precedes_change(cut: Record, from_round: int | None, incidents: IncidentPla
     """Return whether the syncer's record of a checkpoint comes before everything that a question changes."""
     if from_round is not None:
         return bool(cut.detail["round"] < from_round)
-    for fault in incidents.added_faults:  # an outline may lack the round or merge, and so the time, of a tied fault
+    # A fault may be due at a round or a merge (-1 if not). A partial reading of the tape may lack the time of that.
+    for fault in incidents.added_faults:
         if 0 <= fault.at_round <= cut.detail["round"] or 0 <= fault.at_merge <= cut.detail["merges"]:
             return False
-    if incidents.first_change_ns is None:
+    if incidents.first_change_ns is None:  # a question that changes nothing at all begins at the start
         return incidents.is_changed
     return cut.time_ns < incidents.first_change_ns
 

@@ -71,6 +71,7 @@ def read_incarnations(records: Sequence[Record], resumes: Sequence[RecordedResum
 def _read_between_resumes(records: Sequence[Record]) -> IncarnationsByLearner:
     """Return the processes that started within some records, which have no resume after their first."""
     by_learner: IncarnationsByLearner = defaultdict(list)
+    # In the record of a process's start or end, ``peer`` is the learner and ``value`` the number of the process.
     for record in sorted(records, key=lambda record: record.time_ns):
         learner = learner_of(record.peer)
         if record.kind == Kind.PROCESS_STARTED and learner >= 0:
@@ -90,6 +91,7 @@ def _read_between_resumes(records: Sequence[Record]) -> IncarnationsByLearner:
 
 
 def _is_kill(record: Record) -> bool:
+    """Return whether a record is of a fault that ended a learner's process at once, and found one to end."""
     return (
         record.kind == Kind.FAULT_INJECTED and record.reason in ("kill", "exit") and bool(record.detail.get("effect"))
     )
@@ -99,16 +101,17 @@ def find_standalone_processes(records: Sequence[Record]) -> list[RecordedIncarna
     """Return the processes that joined although no supervisor had started them, in order.
 
     Only the syncer saw them. Each is taken to start `JOINING_NS` before its first join, and to end at its last loss.
+    A loss with the reason ``ended`` does not count, since that learner left because the run was over.
     """
     supervised = {(start.peer, start.value) for start in select_records(records, Kind.PROCESS_STARTED)}
     incarnations: dict[tuple[int, float], RecordedIncarnation] = {}  # by peer and process number
     latest: dict[int, RecordedIncarnation] = {}  # by peer
     for record in records:
-        name = record.peer, record.value
-        if record.kind == Kind.LEARNER_JOINED and name not in supervised:
+        peer_and_number = record.peer, record.value  # in a join, the value is the number of the process
+        if record.kind == Kind.LEARNER_JOINED and peer_and_number not in supervised:
             started_ns = max(0, record.time_ns - JOINING_NS)
             joiner = incarnations.setdefault(
-                name, RecordedIncarnation(learner_of(record.peer), int(record.value), started_ns)
+                peer_and_number, RecordedIncarnation(learner_of(record.peer), int(record.value), started_ns)
             )
             joiner.ended_ns = joiner.noticed_ns = None  # if it was lost before, it had only been out of reach
             latest[record.peer] = joiner

@@ -55,7 +55,10 @@ def has_other_schedule(recorded: Record, recomputed: Record) -> bool:
 
 
 def _read_schedule(record: Record, column: str) -> Any:
-    """Return a column. A ``detail`` comes without what custom parts have logged, and the time that they were told."""
+    """Return the value of a record's column, as far as it belongs to the schedule.
+
+    A ``detail`` comes without the values that custom parts have logged, and without the ``time_s`` that they were told.
+    """
     if column != "detail":
         return getattr(record, column)
     return {key: value for key, value in without_entries(record.detail).items() if key != "time_s"}

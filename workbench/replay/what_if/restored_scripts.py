@@ -26,8 +26,9 @@ from workbench.training.script.trainer import ScriptTrainer
 
 
 def check_restored_copies(fork: Fork, horizon_ns: int) -> None:
-    """Raise `ReplayDiffers` unless copies restored from a suspended fork reproduce the tape up to a time.
+    """Raise `ReplayDiffers` unless copies of a script that are restored at a fork reproduce the tape up to a time.
 
+    The fork's own copies must have been suspended, so that copying the fork starts new ones from their states.
     A few steps would not do: a counter that a copy lacks may act only much later.
     """
     assert fork.replay is not None
@@ -36,7 +37,7 @@ def check_restored_copies(fork: Fork, horizon_ns: int) -> None:
     end = find_end_of_work(parent.records, len(fork.replay.records), steps_needed, merges=1)
     last_ns = max(horizon_ns, parent.records[end - 1].time_ns)
 
-    past = PastCheck(parent, len(parent.records), is_restored=True)
+    past = PastCheck(parent, unchanged_events=len(parent.records), is_restored=True)
     replay = fork.replay.copy(past)
     # Learners that restart later get other trainers, which were not restored.
     trainers = [learner.trainer for learner in replay.backend.learners.values()]

@@ -42,7 +42,8 @@ def open_changed_program(plan: WhatIfPlan) -> Program:
     check_data(parent.tape, corpus)
     program = open_program(plan.config, corpus, source=folder)
     check_frozen(program.frozen, parent.header)
-    if "global_batch" in plan.changes.values:  # a script has refused it already, so nothing is left open
+    # For a script this key was refused earlier, so an error here leaves none of its processes running.
+    if "global_batch" in plan.changes.values:
         check_global_batch(plan.config)
     return program
 
@@ -162,7 +163,7 @@ def reach_fork(
     """
     unchanged_events = 0 if plan.route == SIMULATE else plan.unchanged_events
     past = PastCheck(plan.parent, unchanged_events, is_restored=plan.checkpoint is not None)
-    # Any other question only repeats the run, and its answer is how many records differ.
+    # A question that merely repeats the run is not checked: its answer is how many records differ.
     if checks_beyond and (plan.is_changed or plan.question.paired or plan.question.resimulate):
         past.replay_beyond_fork(program, plan.checkpoint)
 
@@ -198,15 +199,16 @@ def _recompute(
         # A decision differs after all. No world can go on from renumbered records, so branch at the change instead.
 
     replay = _create_replay(plan, program, past)
-    if plan.question.paired:
+    if plan.question.paired:  # both arms of an effect go on from this fork, so the change is not made yet
         return replay, replay.run(progress, stop_ns=plan.fork_ns)
     return replay, replay.run(progress, stop_ns=_choose_stop_ns(plan), change=plan.change_point)
 
 
 def _choose_stop_ns(plan: WhatIfPlan) -> int | None:
-    """Return the time of the first changed incident; within a pause of the syncer, the start of that pause.
+    """Return the time at which to branch at the latest: that of the first changed incident, or None without one.
 
-    Learners connect anew to a syncer that stands still, and a branch cannot restore the order of their waiting joins.
+    If the syncer is paused then, it is the start of that pause. Learners connect anew to a syncer that stands still,
+    and a branch cannot restore the order of their waiting joins.
     """
     change_ns = plan.incidents.first_change_ns
     if change_ns is None:
@@ -218,6 +220,7 @@ def _choose_stop_ns(plan: WhatIfPlan) -> int | None:
 def _create_replay(
     plan: WhatIfPlan, program: Program, past: PastCheck, renumbering: Renumbering | None = None
 ) -> ScheduleReplay:
+    """Return a recomputation that has not run yet. It begins at the plan's checkpoint, or at the initial weights."""
     if plan.checkpoint is None:
         return ScheduleReplay(plan.parent, plan.config, _create_backend(plan, program), past, renumbering)
     return CheckpointReplay(plan, program, past, renumbering)

@@ -63,7 +63,10 @@ def changes_merge_rule(plan: WhatIfPlan) -> bool:
 
 
 def side_effect_caveats(plan: WhatIfPlan) -> Iterator[Caveat]:
-    """Yield a caveat for each side effect, which says how to avoid it, and for folds that count work otherwise."""
+    """Yield a caveat for each side effect, which says how to avoid it.
+
+    Also yield one if a custom fold replaces a built-in one that counts a learner's steps differently, or vice versa.
+    """
     yield from find_side_effects(plan).caveats()
     for switch in _find_switches(plan):
         for fold, other_fold in permutations([switch.before["fold"], switch.after["fold"]]):
@@ -71,11 +74,15 @@ def side_effect_caveats(plan: WhatIfPlan) -> Iterator[Caveat]:
 
 
 def _counts_kept_steps(parent: ParentRun, fold: str) -> bool:
-    """Return whether the steps that a custom fold keeps since a contribution count as work in this parent."""
+    """Return whether a custom fold keeps the steps made since a contribution, and the parent's rules count them.
+
+    It is False if this process lacks the fold's source, and so cannot try it.
+    """
     return flags_of(parent.rules).counts_kept_steps and has_sources(fold) and find_kept_steps(fold).since_sent
 
 
 def _find_switches(plan: WhatIfPlan) -> Iterator[_Switch]:
+    """Yield the question's own change of settings, if any, and then each live change that it leaves out."""
     parent = plan.parent
     if plan.changes.values:
         event = 0 if plan.change_point is None else plan.change_point.event
@@ -109,6 +116,7 @@ def _resets_state(key: str, switch: _Switch) -> bool:
     before = switch.before
     if key == "outer":
         has_idle_momentum = before["outer"] in OUTER_OPTIMIZERS and not before["outer_momentum"]
+        # A momentum of 0 has no effect, and a method that sends gradients has no outer optimiser.
         if has_idle_momentum or before["inner.payload"] == "gradient":
             return False
     return is_another_part(before[key], switch.after[key]) and keeps_state(key, before[key])

@@ -51,7 +51,11 @@ def _describe_remaining(name: IncidentName) -> str:
 
 
 def _check_faults(plan: WhatIfPlan, records: Sequence[Record], fork_ns: int | None) -> Iterator[str]:
-    """Compare the injections of each kind and target with the plan. They are counted, since their times may move."""
+    """Yield a sentence for each fault that the simulation had or lacked against its plan.
+
+    The injections of each kind and target are counted, since their times may move. See `check_incidents` for the
+    arguments.
+    """
     injections = list(select_records(records, Kind.FAULT_INJECTED))
     counts = Counter((record.reason, record.peer) for record in injections)
 
@@ -69,12 +73,13 @@ def _check_faults(plan: WhatIfPlan, records: Sequence[Record], fork_ns: int | No
     for recorded in plan.incidents.kept_faults:
         if recorded.was_skipped or recorded.fault.learner >= plan.config.learners:
             continue
+        # A fault that is due at a round or a merge may never come, and a late one may not be recorded.
         if recorded.fault.is_tied or recorded.time_ns >= certain_until_ns:
             continue
         series = _identify_series(recorded.fault)
         certain_counts[series] += 1
         if counts[series] < certain_counts[series] or (
-            recorded.time_ns == fork_ns and _has_missed(recorded, injections)
+            recorded.time_ns == fork_ns and _has_missed_target(recorded, injections)
         ):
             yield _describe_missing(recorded.name)
 
@@ -84,15 +89,15 @@ def _identify_series(fault: Fault) -> tuple[str, int]:
     return fault.kind, get_target_process(fault)
 
 
-def _has_missed(recorded: RecordedFault, injections: Sequence[Record]) -> bool:
-    """Return whether a fault found its target in the parent, and not here."""
+def _has_missed_target(recorded: RecordedFault, injections: Sequence[Record]) -> bool:
+    """Return whether a fault found its target in the parent, but none of the simulation's ``injections`` of it did."""
     identity = (*_identify_series(recorded.fault), recorded.time_ns)
     repeated = (record for record in injections if (record.reason, record.peer, record.time_ns) == identity)
     return recorded.had_effect and not any(record.detail["effect"] for record in repeated)
 
 
 def _check_outages(plan: WhatIfPlan, records: Sequence[Record]) -> Iterator[str]:
-    """Compare the simulated run's own table of outages with the plan."""
+    """Yield a sentence for each outage that the simulation, by its ``records``, had or lacked against its plan."""
     incidents = plan.incidents
     left_out = [(recorded.outage, recorded.name) for recorded in incidents.removed_outages]
     if plan.parent.has_outside_world:  # else a long step or a lost heartbeat may be a new draw of the model of time
@@ -116,6 +121,7 @@ def _check_outages(plan: WhatIfPlan, records: Sequence[Record]) -> Iterator[str]
 
 
 def _begin_together(first: Outage, second: Outage, tolerance_ns: int) -> bool:
+    """Return whether two outages are of the same process, and start at about the same time."""
     return first.process == second.process and abs(first.start_ns - second.start_ns) <= tolerance_ns
 
 
@@ -134,12 +140,16 @@ def _shows_outage(row: Outage, recorded: RecordedOutage) -> bool:
 
 
 def _has_worked(records: Sequence[Record], recorded: RecordedOutage) -> bool:
-    """Return whether a process that ran before an outage began and finished work that the outage would prevent."""
+    """Return whether the target of an outage did work during it that the outage should have prevented.
+
+    For the syncer that is a merge. For a learner that was cut off or silent, it is a contribution that arrived.
+    For any other learner it is a step. The result is False if the target has no record from before the outage.
+    """
     outage = recorded.outage
     start_ns = _find_certain_start_ns(recorded)
     end_ns = outage.until_ns(FOREVER)
     if recorded.ended_ns is None and recorded.interruption is not None and recorded.interruption.for_ns:
-        end_ns = start_ns + recorded.interruption.for_ns  # a cut ends before its learner is back
+        end_ns = start_ns + recorded.interruption.for_ns  # a cut link heals before its learner has joined again
     if not any(record.process == outage.process and record.time_ns < recorded.onset_ns for record in records):
         return False
 

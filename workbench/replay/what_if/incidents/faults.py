@@ -102,7 +102,10 @@ def find_end_record(records: Sequence[Record], event: int, number: int) -> Recor
 
 
 def _measure_duration_ns(parent: ParentRun, event: int, number: int, planned_ns: int) -> int:
-    """Return how long the fault that was injected at an event lasted; ``planned_ns`` if the tape does not show it."""
+    """Return how long the fault that was injected at an event lasted; ``planned_ns`` if the tape does not show it.
+
+    ``number`` is the one in its records. A fault that ends a process lasts until the next process starts.
+    """
     injection = parent.records[event]
     if injection.reason in LASTING_KINDS:
         end = find_end_record(parent.records, event, number)
@@ -141,7 +144,7 @@ def _tie_as_planned(fault: Fault, unmatched: list[Fault]) -> Fault:
     for planned in unmatched:
         if planned.kind == fault.kind and planned.learner == fault.learner:
             unmatched.remove(planned)
-            if planned.seed >= 0:
+            if planned.seed >= 0:  # -1 stands for a seed that is derived from the run's
                 fault = replace(fault, seed=planned.seed)
             return replace(fault, at_round=planned.at_round, at_merge=planned.at_merge)
     return fault
@@ -185,6 +188,7 @@ def plan_faults_after(
         The answer's number of learners. Faults of any others are left out.
     """
     faults = [recorded.fault for recorded in injected if recorded.time_ns > after_ns and not recorded.was_skipped]
+    # A tied fault is due at a round or a merge, so its ``at_ns`` says nothing.
     faults += [fault for fault in added if fault.is_tied or fault.at_ns > after_ns]
     faults.sort(key=lambda fault: fault.at_ns)
     return FaultPlan(tuple(fault for fault in faults if fault.learner < learners))

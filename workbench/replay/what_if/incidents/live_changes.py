@@ -40,7 +40,10 @@ def describe_settings(values: Mapping[str, Any]) -> str:
 
 
 def read_live_changes(parent: ParentRun) -> list[RecordedChange]:
-    """Return a run's live changes in order, without those that the syncer made by itself, such as a quarantine."""
+    """Return a run's live changes in order, without those that the syncer made by itself.
+
+    A change counts if it answers a request for settings. A quarantine or a decision of the work policy does not.
+    """
     changes: list[RecordedChange] = []
     for event, record in enumerate(parent.records):
         if record.kind != Kind.SETTING_CHANGED:

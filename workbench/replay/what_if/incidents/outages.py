@@ -83,7 +83,11 @@ def list_outside_outages(parent: ParentRun) -> list[RecordedOutage]:
 
 
 def list_forced_ends(parent: ParentRun) -> list[RecordedOutage]:
-    """Return the ends that a real supervisor put to injected stalls and hangs, which the faults alone do not repeat."""
+    """Return the outages in which a process ended under a fault that does not end one, such as a stall or a hang.
+
+    A real supervisor ended it. A simulation that only injected the fault again would not, so it repeats the end too.
+    The ``interruption`` is None, since the fault itself provides that.
+    """
     if not parent.has_outside_world:
         return []
     return [
@@ -99,7 +103,10 @@ def _name_target(outage: Outage) -> str:
 
 
 def _complete_outage(parent: ParentRun, outage: Outage, without: str) -> RecordedOutage:
-    """Return a row of the table of outages, with what the tape's inputs and starts add to it."""
+    """Return a row of the table of outages, with what the tape's inputs and starts add to it.
+
+    ``without`` is the name by which a question leaves it out.
+    """
     interruption = next((fault for fault in outage.as_faults() if fault.kind not in ENDING_KINDS), None)
     recorded = RecordedOutage(
         outage=outage,
@@ -127,7 +134,10 @@ def _is_gone_silently(outage: Outage) -> bool:
 
 
 def _end_before_successor(recorded: RecordedOutage) -> RecordedOutage:
-    """Return a silence that lasts until the learner's next process starts, if one does."""
+    """Return a silence as a cut link, whose process ends just before the learner's next one starts.
+
+    If no process follows, the outage is returned as it is.
+    """
     outage = recorded.outage
     if outage.end_ns is None:
         return recorded
@@ -152,7 +162,8 @@ def _add_notice(parent: ParentRun, recorded: RecordedOutage) -> RecordedOutage:
     incarnation = parent.find_incarnation(recorded.learner, outage.start_ns)
     assert incarnation is not None
     at_origin = parent.get_stored_learner(outage.process, incarnation.number)
-    if at_origin is not None and at_origin.state.parting is not None:  # a longer reading of the tape has the signal
+    # A learner that is already about to leave at the origin had its signal before the inputs that were read.
+    if at_origin is not None and at_origin.state.parting is not None:
         return recorded._replace(onset_ns=min(parent.origin_place.time_ns, outage.start_ns))
 
     for item in parent.list_learner_inputs(outage.process, incarnation.number):
@@ -163,7 +174,10 @@ def _add_notice(parent: ParentRun, recorded: RecordedOutage) -> RecordedOutage:
 
 
 def _add_syncer_end(parent: ParentRun, recorded: RecordedOutage) -> RecordedOutage:
-    """Return an outage of the syncer that lasts until the next one takes inputs, if its process ended."""
+    """Return an outage of the syncer with the times at which its process ended and the next one started.
+
+    If the process survived, the outage is a pause, and only its onset is moved.
+    """
     outage = recorded.outage
     if outage.ended_ns is None:
         return _begin_after_last_input(parent, recorded)
@@ -230,6 +244,7 @@ def select_outages(outages: Sequence[Outage], name: str) -> list[Outage]:
 
 
 def _is_of_kind(outage: Outage, kind: str) -> bool:
+    """Return whether a ``kind`` in ``without`` means an outage, by the rules of `select_outages`."""
     if kind in OUTAGE_KINDS:
         return outage.kind == kind
     if outage.fault is not None:

@@ -148,6 +148,7 @@ def plan_incidents(
         if recorded.number in moved:
             removed_faults[recorded.number] = recorded
             at_ns = parent.began_ns + int(moved[recorded.number] * SECOND)
+            # With -1 it is no longer due at a round or a merge.
             added_faults.append(replace(recorded.fault, at_ns=at_ns, at_round=-1, at_merge=-1))
 
     needless_resumes = [outage.resume for outage in removed_outages.values()]
@@ -179,7 +180,8 @@ class _ParentIncidents:
         """Return the faults and the outages from outside that a name in ``without`` means.
 
         A kind of outage also means the faults that caused such outages. A kind of fault means the outages that act
-        like it only if the run has no such fault. A name that fits no incident raises `ConfigError`.
+        like it only if the run has no such fault. The name of a live change gives two empty lists.
+        A name that fits no incident raises `ConfigError`.
         """
         if any(change.is_called(name) for change in self.live_changes):
             return [], []
@@ -241,7 +243,10 @@ class _ParentIncidents:
 
 
 def _convert_to_run_clock(fault: Fault, began_ns: int) -> Fault:
-    """Return a fault whose time counts from the launch of the run, and not from the start of training."""
+    """Return a fault whose time counts from the launch of the run, and not from the start of training.
+
+    A fault that is due at a round or a merge stays as it is, and so does a learner's late start.
+    """
     if fault.is_tied or fault.kind == "late":
         return fault
     return replace(fault, at_ns=began_ns + fault.at_ns)
@@ -249,7 +254,7 @@ def _convert_to_run_clock(fault: Fault, began_ns: int) -> Fault:
 
 def _predict_injection_ns(parent: ParentRun, fault: Fault) -> int:
     """Return when a fault is injected if all goes as on the tape; the tape's end if that lacks its round or merge."""
-    if not fault.is_tied:
+    if not fault.is_tied:  # it is due at a time, and not at a round or a merge
         return max(0, fault.at_ns)
     if fault.at_round >= 0:
         times_ns = (opening.time_ns for opening in parent.select(Kind.ROUND_OPENED) if opening.round >= fault.at_round)

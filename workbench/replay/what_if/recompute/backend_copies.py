@@ -66,7 +66,10 @@ def _find_arrays(backend: JaxBackend) -> Iterator[Any]:
 
 
 def park_backend(backend: JaxBackend) -> None:
-    """Move the arrays of a large model from memory and devices to disk."""
+    """Move the arrays of a large model from memory and devices to disk. A small model's backend stays as it is.
+
+    After the move, only a copy from `copy_backend` can compute.
+    """
     if backend.is_parked or not is_large(PARAM_BYTES * sum(backend.fragmentation.sizes)):
         return
     arrays = list(_find_arrays(backend))
@@ -97,7 +100,7 @@ def copy_backend(backend: JaxBackend) -> JaxBackend:
         trim_heap()
     parts = [part for checkpoint in backend.incomplete.values() for part in checkpoint.learners.values()]
     for payload in (*backend.payloads.values(), *parts):
-        if isinstance(payload, np.ndarray) and payload.dtype == np.uint8:  # such as a state, which nobody writes
+        if isinstance(payload, np.ndarray) and payload.dtype == np.uint8:  # serialised bytes, which nobody writes
             memo[id(payload)] = payload
     copied = copy.deepcopy(backend, memo)
     copied.is_parked = False

@@ -25,8 +25,9 @@ class LearnerAtBranch(NamedTuple):
     machine : JournalledLearner
         Its state machine.
     orders : dict
-        Its last order of each sort, with the time on its own clock [ns]. The keys are `StartStep`, `Adopt`, and
-        (`CopyState`, number). The machine's state says which of them are still in progress.
+        The last action of each sort by which the machine ordered work, as (time on its own clock [ns], action).
+        The keys are `StartStep`, `Adopt`, and (`CopyState`, number). The machine's state says which of them are still
+        in progress.
     sent : list of Send
         Its messages, of which the last ones may be in flight.
     rebuilt_records, differing_records : int
@@ -86,7 +87,11 @@ def rerun_learners(
 
 
 def _rerun_learner(replay: ScheduleReplay, incarnation: RecordedIncarnation, until_ns: int) -> LearnerAtBranch | None:
-    """Run one process of a learner up to a time of its own clock; None if its state machine had not begun by then."""
+    """Run one process of a learner up to a time of its own clock; None if its state machine had not begun by then.
+
+    It also brings the learner's arrays in ``replay`` to that time. It raises `NeedsSimulation` if the tape lacks some
+    of its inputs, or if another fold makes it act otherwise in a run with a budget.
+    """
     parent = replay.parent
     learner = incarnation.learner
     process = process_of(learner)
@@ -105,6 +110,7 @@ def _rerun_learner(replay: ScheduleReplay, incarnation: RecordedIncarnation, unt
     mail = {sent.message.serial: (sent.connection, sent.message) for sent in replay.sent}
 
     def find_message(serial: int) -> tuple[int, Any]:
+        """Return the connection and the syncer's message, which a learner's input names only by its serial."""
         if serial not in mail:
             raise NeedsSimulation(NO_INPUTS)
         return mail[serial]

@@ -67,12 +67,13 @@ class CheckpointBackend(JaxBackend):
 
         if parent.origin is not None:
             for number in parent.checkpoints.recorded:
-                # The machine will not order these again, but a joiner may ask for one.
+                # The syncer will not write these again, but a joiner may ask for one, so an empty entry lists it.
                 if number <= parent.origin.syncer.checkpoint_serial:
-                    self.checkpoints.write(number, {}, {})
+                    self.checkpoints.write(number, manifest={}, parts={})
 
     @property
     def is_idle(self) -> bool:
+        """Whether the syncer has yet to take the checkpoint ``start``. Until then nothing is merged or committed."""
         return self._pending_start is not None
 
     def is_made_here(self, p: int, version: int) -> bool:
@@ -84,7 +85,10 @@ class CheckpointBackend(JaxBackend):
         return not self.is_idle and (self.is_made_here(p, version) or version in self._old_bases.get(p, ()))
 
     def note_kept_bases(self, order: Merge) -> None:
-        """Note which older versions a merge keeps, even if it is not computed."""
+        """Note which older versions of its fragment the syncer holds after a merge, even one that is not computed.
+
+        They are the bases of stale contributions: of those in this merge, and of those that may still come.
+        """
         still_used = self._old_bases.get(order.fragment, set()).intersection(order.base_versions)
         self._old_bases[order.fragment] = still_used.union(order.kept_bases)
 
@@ -121,7 +125,7 @@ class CheckpointBackend(JaxBackend):
 
     def adopt_state(self, learner: int, order: Adopt) -> tuple[int, bool]:
         digest_and_completeness = super().adopt_state(learner, order)
-        if learner in self._unrestored and order.source == "own":
+        if learner in self._unrestored and order.source == "own":  # its whole state, from a checkpoint
             self._unrestored.remove(learner)
             self._warm_up_script(learner, order.checkpoint)
         return digest_and_completeness
@@ -134,7 +138,13 @@ class CheckpointBackend(JaxBackend):
         if not isinstance(trainer, ScriptTrainer) or not local_step:
             return
         orders = [
-            step_order(self.config, learner, local_step - steps_ago, max(facts["g"] - 1 - steps_ago, 0), 1.0)
+            step_order(
+                self.config,
+                learner,
+                n=local_step - steps_ago,
+                global_step=max(facts["g"] - 1 - steps_ago, 0),
+                rate_scale=1.0,
+            )
             for steps_ago in reversed(range(min(REPEATED_STEPS, local_step)))
         ]
         trainer.repeat_steps(orders, trainer.opt_state(), trainer.params)
@@ -161,17 +171,22 @@ class CheckpointBackend(JaxBackend):
             super().keep_part(checkpoint, learner, handle)
 
     def write_checkpoint(self, order: WriteCheckpoint) -> tuple[int, str]:
+        """Write a checkpoint, and return its digest and an error text that is empty on success.
+
+        One up to ``start`` is only listed, since its arrays are in the parent's folder.
+        """
         if order.checkpoint > self._start_number:
             return super().write_checkpoint(order)
-        self.checkpoints.write(order.checkpoint, order.manifest, {})
+        self.checkpoints.write(order.checkpoint, order.manifest, parts={})
         self._is_start_written = order.checkpoint == self._start_number
         return 0, ""  # `CheckpointReplay` keeps the recorded digest
 
     def go_back(self, checkpoint: int) -> None:
+        """Return the syncer's arrays to a checkpoint. One up to ``start`` is read from the parent's folder."""
         self._old_bases = {}
         if self.is_idle:
             return
-        self._first_versions = [0] * self.config.fragments  # from the start, too, nothing older is left
+        self._first_versions = [0] * self.config.fragments  # a recomputation from the start loses older versions too
         if checkpoint > self._start_number:
             super().go_back(checkpoint)
         else:
@@ -184,6 +199,10 @@ class CheckpointBackend(JaxBackend):
         return self._parent_checkpoints.read_facts(checkpoint, process_of(learner))
 
     def _read_learner_state(self, checkpoint: int, learner: int) -> StateArrays | None:
+        """Return a learner's state in a checkpoint; None if that is not listed, or has no part of this learner.
+
+        One up to ``start`` is read from the parent's folder.
+        """
         if checkpoint > self._start_number:
             return super()._read_learner_state(checkpoint, learner)
         is_being_written = checkpoint == self._start_number and not self._is_start_written
@@ -196,6 +215,7 @@ class CheckpointBackend(JaxBackend):
         return arrays
 
     def _install(self, arrays: SyncerArrays, versions: Sequence[int]) -> None:
+        """Give the syncer the params and outer states of a checkpoint, as these ``versions`` by fragment."""
         for p, version in enumerate(versions):
             self.syncer.install(p, version, arrays.thetas[p], arrays.outers[p])
             self.current[p] = self.syncer.theta(p).copy()
@@ -230,6 +250,7 @@ class CheckpointReplay(ScheduleReplay):
         assert programs.start is not None
         self._start = programs.start
         self._unchanged_events = plan.unchanged_events
+        # A learner's steps before its part of the checkpoint are not executed, so the change must not reach them.
         if max(self._start.skipped, default=-1) - omitted >= plan.unchanged_events:
             raise lacks("a learner that goes on after the change")
 
@@ -243,6 +264,7 @@ class CheckpointReplay(ScheduleReplay):
     def run(
         self, progress: MergeCallback | None = None, stop_ns: int | None = None, change: ChangePoint | None = None
     ) -> BranchPoint | None:
+        """Run as the base class does; `UnusableCheckpoint` if that ends before the syncer has taken the checkpoint."""
         branch = super().run(progress, stop_ns, change)
         if self.backend.is_idle:
             raise UnusableCheckpoint(MISMATCH, "the machines do not make the recorded decisions before it")
@@ -252,7 +274,11 @@ class CheckpointReplay(ScheduleReplay):
         return [*super()._list_constants(), self._start, *self._start.states.values(), self._executed_events]
 
     def _encode_open_contributions(self, process: int, part_event: int) -> None:
-        """Make the payloads of a learner's contributions that were undecided at its part of the checkpoint."""
+        """Make the payloads of a learner's contributions that were undecided at its part of the checkpoint.
+
+        ``part_event`` is the event at which it took that part. A payload is kept only if it has the recorded digest,
+        and no fault acted on it.
+        """
         state = self._start.states[process, "snapshot", self._start.number]
         learner = learner_of(process)
         missing = {(p, capture.round, capture.n) for p, captures in state.waiting.items() for capture in captures}
@@ -261,27 +287,32 @@ class CheckpointReplay(ScheduleReplay):
                 return
             record = self.parent.records[event]
             p = record.fragment
-            name = p, record.round, record.step
-            if record.process != process or record.kind != Kind.FRAGMENT_CAPTURED or name not in missing:
+            capture_id = p, record.round, record.step
+            if record.process != process or record.kind != Kind.FRAGMENT_CAPTURED or capture_id not in missing:
                 continue
-            missing.remove(name)
+            missing.remove(capture_id)
             payload = encode_again(
                 self.config,
                 self.backend.fragmentation,
                 learner,
                 state.arrays,
                 p,
-                record.step,
-                record.base_version,
-                record.reason,
-                record.detail.get("time_s"),
-                record.detail.get("elapsed"),
+                n=record.step,
+                base_version=record.base_version,
+                codec=record.reason,
+                time_s=record.detail.get("time_s"),
+                elapsed=record.detail.get("elapsed"),
             )
             if payload is None or digest(payload) != record.digest:
                 continue
             if (process, p, record.round) not in self._poisoned:
                 contribution = InFlightContribution(
-                    p, record.base_version, record.reason, payload, record.digest, learner
+                    fragment=p,
+                    base_version=record.base_version,
+                    codec=record.reason,
+                    payload=payload,
+                    digest=record.digest,
+                    learner=learner,
                 )
                 self._learners[process].keep_payload(event, contribution)
 
@@ -302,11 +333,13 @@ class CheckpointReplay(ScheduleReplay):
     def _has_payload(self, message: Fragment) -> bool:
         """Return whether a contribution is captured after the checkpoint, or was encoded again from it."""
         process = process_of(message.learner)
+        # A message's ``origin`` is the seq of the record of its capture.
         return not self._is_skipped((process, message.origin)) or message.origin in self._learners[process].handles
 
     # Up to the checkpoint
 
     def _recompute_input(self, event: Any) -> Any:
+        """Return an input with new values. Up to the checkpoint, merges and written checkpoints keep the tape's."""
         if self.backend.is_idle and isinstance(event, ev.MergeDone) and event.round in self.merge_orders:
             self.backend.note_kept_bases(self.merge_orders.pop(event.round))
             return event
@@ -320,6 +353,7 @@ class CheckpointReplay(ScheduleReplay):
             super()._commit(event)
 
     def _carry_out_checkpoints(self, now_ns: int, actions: list[Any]) -> None:
+        """Carry the actions out as the base class does, and begin the arithmetic if one takes the plan's checkpoint."""
         was_idle = self.backend.is_idle
         super()._carry_out_checkpoints(now_ns, actions)
         if not was_idle or self.backend.is_idle:
@@ -339,6 +373,10 @@ class CheckpointReplay(ScheduleReplay):
         return super()._recompute_message(event)
 
     def _recompute_contribution(self, event: ev.Received, message: Fragment) -> ev.Received:
+        """Return the arrival of a contribution: recomputed if its payload and its base are there, or else as recorded.
+
+        The recorded values hold only before the change. After it, a missing array raises `UnusableCheckpoint`.
+        """
         if self._has_payload(message) and self.backend.has_base(message.fragment, message.base_version):
             return super()._recompute_contribution(event, message)
         if len(self.records) >= self._unchanged_events:

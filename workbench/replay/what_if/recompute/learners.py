@@ -118,7 +118,8 @@ class RecomputedLearner:
 
         self._steps = renumbering.translate_program(steps)
         self._steps_done = 0
-        # From a checkpoint on, the program repeats an earlier change of settings, whose own record must start nothing.
+        # A program from a checkpoint has the last change of settings before it as its second step. That step gets
+        # no index, so that asking for its record does not start the program too early.
         self._step_indices = {
             step.event: index for index, step in enumerate(self._steps) if step.event >= self._steps[0].event
         }
@@ -127,7 +128,7 @@ class RecomputedLearner:
 
         self._settings = settings[0]
         self._local_step = self._total_tokens = 0
-        self._c_steps = [0] * backend.config.fragments
+        self._c_steps = [0] * backend.config.fragments  # by fragment, since its last fold
         self._c_tokens = self._c_steps.copy()
         self._past_counters: deque[Counters] = deque(maxlen=COUNTERS_KEPT)
         self.captures = ReplayedCaptures()
@@ -159,6 +160,7 @@ class RecomputedLearner:
         return recomputed if first_unlike(record, recomputed) else record
 
     def _execute_next_step(self) -> None:
+        """Execute the next step of the program, and keep the new columns of its record."""
         step = self._steps[self._steps_done]
         self._steps_done += 1
         if isinstance(step, SettingsChangeStep):
@@ -192,6 +194,10 @@ class RecomputedLearner:
     # States
 
     def _begin_process(self, record: Record, c_steps: list[int], c_tokens: list[int], total_tokens: int) -> None:
+        """Reset settings, counters and captures for a new process, whose first ``record`` this is.
+
+        ``c_steps`` and ``c_tokens`` are its work since the last fold of each fragment.
+        """
         self._settings = self._settings_by_revision[0]
         self._c_steps = list(c_steps)
         self._c_tokens = list(c_tokens)
@@ -250,7 +256,10 @@ class RecomputedLearner:
         return {"digest": digest}
 
     def _find_entries_of_earlier_folds(self) -> list[LogEntry]:
-        """Return what folds before the checkpoint have logged. It lacks that, but the next step reports it."""
+        """Return the values that custom folds logged just before the checkpoint.
+
+        The checkpoint lacks them, but the record of the next inner step has them, along with those of later folds.
+        """
         later_folds = []
         for step in self._steps[self._steps_done :]:
             if isinstance(step, SettingsChangeStep):
@@ -281,6 +290,7 @@ class RecomputedLearner:
 
         recorded_metrics = record.detail.get("measures", {})
         has_loop_end = LOOP_END in output.measures or LOOP_END in recorded_metrics
+        # The step with which a loop ends has no tokens if the script left before its update.
         if has_loop_end and bool(output.tokens) != bool(record.tokens):
             raise NeedsSimulation("the script leaves its loop at another step")
 
@@ -305,8 +315,10 @@ class RecomputedLearner:
         return {"detail": {"values": self._settings.as_values() | share}}
 
     def on_fault_applied(self, step: ProgramStep, record: Record) -> None:
+        """Corrupt the learner's own state. A fault on a contribution is part of `on_fragment_captured` instead."""
         assert step.poison is not None
-        self._backend.poison(self._learner, record.fragment, step.poison, record.detail["round"])
+        # For such a fault, ``round`` holds a negative code for what it corrupts, such as the weights.
+        self._backend.poison(self._learner, record.fragment, step.poison, part=record.detail["round"])
 
     # Contributions
 
@@ -349,7 +361,11 @@ class RecomputedLearner:
         p = record.fragment
         detail = record.detail.copy()
         rule, alpha = choose_fold_rule(
-            self._settings, record.base_version, int(detail.get("anew", 0)), detail, self._flags.counts_kept_steps
+            self._settings,
+            base=record.base_version,
+            anew=int(detail.get("anew", 0)),
+            marks=detail,
+            counts_kept_steps=self._flags.counts_kept_steps,
         )
         if self._flags.tells_time and read_part(rule).digest:  # only a custom fold is told the time
             detail["time_s"] = seconds_since(self._parent.began_ns, record.time_ns)
@@ -372,17 +388,17 @@ class RecomputedLearner:
 
     def fold(self, record: Record, params: np.ndarray) -> None:
         """Fold the syncer's ``params`` (size,) into the learner's, by the rule and the weight that a record names."""
-        reference_step = record.detail["reference"]
+        reference_step = record.detail["reference"]  # local step of its contribution to this version; -1 for none
         self._arithmetic.folds.fold(
             record.fragment,
             params,
             record.version,
-            record.reason,
-            record.value,
+            record.reason,  # the rule
+            record.value,  # its alpha
             reference_step if reference_step >= 0 else None,
             record.global_step,
             record.detail.get("time_s"),
             record.detail.get("elapsed"),
         )
-        # A codec's memory follows the capture that was merged.
+        # Acknowledged captures are dropped now. A codec with a state goes on from that of the merged one.
         self.captures.release(record.fragment, self._arithmetic.contributions.forget)

@@ -76,6 +76,7 @@ class PastCheck:
         return self._differences.largest
 
     def compare_step(self, step: ProgramStep, output: StepOutput) -> None:
+        """Compare the result of a recomputed inner step with its record, unless the change may alter it."""
         if step.event < self._unchanged_events:
             compare_step(self._differences, self._locate_on_tape(step.event), StepResult(*output))
             self._raise_unless_explained()
@@ -119,7 +120,7 @@ class PastCheck:
         if checkpoint is not None:
             return find_end_of_work(parent.records, checkpoint.event - parent.omitted_events, steps, merges=1)
         # Only a fragment's second merge reads an outer state.
-        return find_end_of_work(parent.records, 0, steps, merges=parent.config.fragments + 1)
+        return find_end_of_work(parent.records, first=0, steps=steps, merges=parent.config.fragments + 1)
 
     def _read_programs(self, checkpoint: RecordedCheckpoint | None, stop: int) -> Programs:
         """Return the parent's programs from a checkpoint, or from the start, up to the event ``stop``."""
@@ -139,6 +140,7 @@ class PastCheck:
         return ProgramStep(self._parent.omitted_events + event, self._parent.records[event])
 
     def _raise_unless_explained(self) -> None:
+        """Raise `ReplayDiffers` if a difference has been found, unless it can be another environment's rounding."""
         differences = self._differences
         if differences.first is None:
             return

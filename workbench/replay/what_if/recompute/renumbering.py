@@ -75,7 +75,11 @@ class InsertedChange:
             self._find_boundaries(process, events, records)
 
     def _find_boundaries(self, process: int, events: list[int], records: Sequence[Record]) -> None:
-        """Find the step boundaries at which a learner applies the change, among the ``events`` of its records."""
+        """Find the step boundaries at which a learner applies the change, among the ``events`` of its records.
+
+        Each of its processes applies it once: at its start or the end of a step, when its vector clock has the request.
+        This fills ``insertions``, ``boundaries`` and ``_switches``.
+        """
         switches = self._switches[process]
         has_change = False
         for index, event in enumerate(events):
@@ -99,7 +103,10 @@ class InsertedChange:
                 switches.append((next_seq, True))
 
     def shift_learner_revision(self, process: int, seq: int, revision: int) -> int:
-        """Return the new number of the ``revision`` that a learner named at its record ``seq``."""
+        """Return the new number of the ``revision`` that a learner named at its record ``seq``.
+
+        It is higher by one if the learner had applied the inserted change by then.
+        """
         if self.accepted is None or revision < self.accepted.revision_before:
             return revision
         switches = self._switches[process]
@@ -153,7 +160,10 @@ class InsertedChange:
 
 
 def _find_first_settings(records: Iterable[Record]) -> Record | None:
-    """Return the settings that a new process records before its first step, if its WELCOME brought other ones."""
+    """Return the record with which a new process applies settings before its first step; None if there is none.
+
+    It makes one if the syncer's WELCOME brought other settings than it began with.
+    """
     first = next(select_records(records, Kind.SETTING_APPLIED, Kind.STEP_ENDED), None)
     if first is None or first.kind == Kind.STEP_ENDED:
         return None
@@ -198,6 +208,7 @@ class Renumbering:
 
         removed = list(filter(self._belongs_to_removed_fault, records))
         self.removed_ids = set(map(get_record_id, removed))
+        # (process, fragment, round) of the contributions that are no longer corrupted.
         self._spared_captures = {(record.process, record.fragment, record.detail.get("round")) for record in removed}
         self._removals: dict[int, list[int]] = defaultdict(list)  # seqs by process
         for record in removed:
@@ -212,6 +223,7 @@ class Renumbering:
         ]
 
     def _belongs_to_removed_fault(self, record: Record) -> bool:
+        """Return whether a record is the injection or the end of a removed fault, or one of its effects."""
         if record.kind == Kind.FAULT_APPLIED:
             return (record.process, record.reason, record.detail.get("seed")) in self._removed_applications
         is_of_injector = record.kind in (Kind.FAULT_INJECTED, Kind.FAULT_ENDED)
@@ -274,9 +286,9 @@ class Renumbering:
         return [self.inserted.build_record(boundary, seq, self.shift_clock(boundary.clock))]
 
     def translate_inputs(self, inputs: list[Input]) -> list[Input]:
-        """Return learners' inputs without the removed faults.
+        """Return learners' inputs without those that tell of a removed fault.
 
-        With an inserted change there are none, because nobody knows when its message would have reached them.
+        With an inserted change the result is empty, because nobody knows when its message would have reached them.
         """
         if self.inserted is not None:
             return []
@@ -294,7 +306,7 @@ class Renumbering:
         """Return a learner's message with its clock, seqs and revision shifted, but not the records in it."""
         process = process_of(message.learner)
         translated = msgspec.structs.replace(message, clock=self.shift_clock(message.clock))
-        if hasattr(message, "origin"):
+        if hasattr(message, "origin"):  # the seq of the learner's record that the message stems from
             translated.origin = self.shift_seq(process, message.origin)
         if isinstance(message, StateCopy):
             translated.copied = self.shift_seq(process, message.copied)

@@ -131,7 +131,7 @@ class ScheduleReplay(SyncerRerun):
         self.backend = backend
         self._past = past
         self._renumbering = renumbering or Renumbering()
-        self._keeps_sent = renumbering is None
+        self._keeps_sent = renumbering is None  # only a branch needs them, and none follows a renumbering
         self._next_input = parent.first_input
 
         self.records = parent.records[: parent.first_event]
@@ -239,13 +239,17 @@ class ScheduleReplay(SyncerRerun):
     # The syncer's machine
 
     def on_started(self, now: int, actions: list[Any]) -> None:
-        self._append_frame([], self._collect_records(now, actions))
+        self._append_frame(inputs=[], records=self._collect_records(now, actions))
         self._carry_out_checkpoints(now, actions)
 
     def recover_syncer(
         self, event: int, cut: CheckpointCut | None
     ) -> tuple[CheckpointCut | None, restart.RecoveredSyncer]:
-        """Restart the syncer from the new journal. Its arrays are the last committed ones, or those of the ``cut``."""
+        """Recover a restarted syncer from the new journal, and return the ``cut`` with new digests and that syncer.
+
+        ``cut`` describes the checkpoint to which the run returns.
+        If it is None, the arrays are the last committed ones.
+        """
         self._drop_work_in_progress()
         if cut:
             cut = restart.cut_of(self.records, cut["snapshot"])  # with the digests of the new journal
@@ -350,6 +354,7 @@ class ScheduleReplay(SyncerRerun):
         return actions, None
 
     def _commit(self, event: ev.CommitDone) -> None:
+        """Make a merged version the current one, and keep it for the folds and evaluations that will use it."""
         self.backend.commit(event.fragment, event.version)
         self.versions.keep_current(event.fragment, event.version)
 
@@ -383,6 +388,7 @@ class ScheduleReplay(SyncerRerun):
                 self.write_orders.pop(action.checkpoint, None)
 
     def _append_frame(self, inputs: list[Input], records: list[Record]) -> None:
+        """Add some inputs, and the records that they led to, to the new journal."""
         self.frames.append((inputs, records))
         self.records += records
 
@@ -397,6 +403,7 @@ class ScheduleReplay(SyncerRerun):
             return ev.RecordsReceived(event.process, list(map(self._recompute_evaluation, records)))
         if isinstance(event, ev.MergeDone) and event.round in self.merge_orders:
             return self.backend.merge(self.merge_orders.pop(event.round))
+        # A ``reason`` says why the parent could not write it, and that failure is repeated.
         if isinstance(event, ev.CheckpointWritten) and not event.reason and event.checkpoint in self.write_orders:
             _since_ns, order = self.write_orders.pop(event.checkpoint)
             return ev.CheckpointWritten(event.checkpoint, *self.backend.write_checkpoint(order))
@@ -449,7 +456,7 @@ class ScheduleReplay(SyncerRerun):
         record_id = get_record_id(record)
         if record_id not in self._recomputed:  # a record comes on both channels, but its step is executed once
             recomputed = self._renumbering.translate_record(self._learners[record.process].recompute_record(event))
-            if first_unlike(record, recomputed):
+            if first_unlike(record, recomputed):  # some column differs
                 self._recomputed[record_id] = _pass_through_journal(recomputed)
             else:  # it keeps the bytes with which it was sent: the tape has the keys of a detail in another order
                 self._recomputed[record_id] = record
@@ -467,9 +474,12 @@ class ScheduleReplay(SyncerRerun):
             message.c_tokens = counters.tokens.copy()
 
     def _recompute_contribution(self, event: ev.Received, message: Fragment) -> ev.Received:
-        """Return the arrival of a contribution, whose new payload is moved to the handle that it has on the tape."""
+        """Return the arrival of a contribution, whose new payload is moved to the handle that it has on the tape.
+
+        The syncer's check of the payload is made again. Without a new payload, the recorded values stay.
+        """
         process = process_of(message.learner)
-        capture = self._recomputed.get((process, message.origin))
+        capture = self._recomputed.get((process, message.origin))  # ``origin`` is the seq of the capture's record
         new_handle = None
         if capture is not None:
             new_handle = self._learners[process].handles.pop(message.origin, None)
@@ -513,10 +523,13 @@ class ScheduleReplay(SyncerRerun):
         return [self._recomputed.get(get_record_id(record), record) for record in records]
 
     def require_arrays(self, learner: int) -> None:
-        """Raise if the arrays of a learner that trains at the branch are missing. From the start, none are."""
+        """Do nothing, since a recomputation from the start has the arrays of every learner that trains at the branch.
+
+        One from a checkpoint may lack them, and then raises `UnusableCheckpoint`.
+        """
 
     def get_version(self, p: int, version: int) -> np.ndarray:
-        """Return a version (size,) of fragment ``p`` that is on its way to a learner."""
+        """Return a version (size,) of fragment ``p`` that is on its way to a learner; the current one if it is gone."""
         return self.versions.get_or_current(p, version)
 
     def get_state_in_flight(self, copy_id: RecordId) -> np.ndarray | None:

@@ -66,14 +66,14 @@ class TransferredStates:
         self._in_flight[copy_id] = data
         self._facts[copy_id] = _CopyFacts(state_digest(data), counters)
         if self.states.wants(record):
-            self.states.put(record, CopiedState(data, local_step, [], {}))
+            self.states.put(record, CopiedState(data, n=local_step, base_versions=[], waiting={}))
 
     def get_in_flight(self, copy_id: RecordId) -> np.ndarray | None:
         """Return the bytes of a copy that has not reached the syncer; None if they are gone."""
         return self._in_flight.get(copy_id)
 
     def deliver(self, copy_id: RecordId) -> np.ndarray | None:
-        """Return the bytes of a copy that reaches the syncer, and forget them."""
+        """Return the bytes of a copy that reaches the syncer, and forget them; None if they are gone."""
         return self._in_flight.pop(copy_id, None)
 
     def get_digest(self, copy_id: RecordId, default: int) -> int:
@@ -83,17 +83,21 @@ class TransferredStates:
         return self._facts[copy_id].digest
 
     def update_message(self, message: StateCopy) -> StateCopy:
-        """Return the message that carries a copy, with its new digest and counters."""
+        """Return the message that carries a copy, with its new digest and counters.
+
+        It stays as it is if the copy was made before the recomputation began.
+        """
         facts = self._facts.get(get_copy_id(message))
         if facts is None:
             return message
         updated = msgspec.structs.replace(message, digest=facts.digest)
-        if message.facts:
+        if message.facts:  # only a copy for a checkpoint carries counters
             updated.facts = message.facts | facts.counters
         return updated
 
 
 def get_copy_id(message: StateCopy) -> RecordId:
+    """Return the id of the record at which a learner copied the state that a message carries."""
     return process_of(message.learner), message.copied
 
 
@@ -163,6 +167,7 @@ class VersionStore:
                 self._eval_params.pop((p, old_version), None)
 
     def _store_current(self, p: int, version: int) -> None:
+        """Keep the backend's current fragment ``p`` as this ``version``, with its evaluation params if it has any."""
         self._params[p, version] = self._backend.current[p]
         eval_params = self._backend.syncer.eval_params(p)
         if eval_params is None:
@@ -212,6 +217,7 @@ class VersionStore:
 
         scores = self._backend.program.scores([self._eval_params.get(name, self._params[name]) for name in names])
         tokens = record.tokens
+        # The tokens of an evaluation are the mean over the fragments, weighted by their sizes.
         if any(self._tokens[name] != self._recorded_tokens[name] for name in names):
             sizes = self._backend.fragmentation.sizes
             tokens = sum(sizes[p] * self._tokens[p, version] for p, version in names) // sum(sizes)
