@@ -88,5 +88,5 @@ def weights(tree: xr.DataTree, merge: int | None = None) -> dict[str, np.ndarray
 
     from workbench.replay.exact import replay
 
-    session: Replayed = tree.wb.kept(replay)
+    session: Replayed = tree.wb.kept(replay)  # one lazy replay for each tape, shared by all calls
     return session.weights(merge)

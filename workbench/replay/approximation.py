@@ -35,6 +35,7 @@ class ApproximationCheck:
 
     def describe(self, findings: DifferenceLog) -> str:
         """Return the text that marks results as approximate. It is stored with them, and empty if they are not."""
+        # ``largest`` is infinite if a step could not be executed or a value is not finite, which is no rounding.
         if findings.match != "diverged" or not math.isfinite(findings.largest) or not self.differences:
             return ""
         return (

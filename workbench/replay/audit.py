@@ -120,11 +120,16 @@ class _AuditedLearner(ReplayedLearner):
         self._deferred_faults: list[ProgramStep] = []  # on the result of the next inner step
 
     def execute(self, step: ProgramStep) -> None:
-        """Execute the next step, unless the replay has already found a difference that no fault explains."""
+        """Execute the next step, and locate any difference from the tape that it shows.
+
+        A fault on the result of an inner step is only put aside for `make_step`. Any other step raises
+        `UnreplayableStep` once the replay has found a difference that no fault explains.
+        """
+        # In place of a round, such a fault records the code `RESULT`.
         if step.record.kind == Kind.FAULT_APPLIED and step.record.detail["round"] == RESULT:
             self._deferred_faults.append(step)
             return
-        if self.findings.match != "bit":
+        if self.findings.match != "bit":  # "bit" means that no value has differed so far
             raise UnreplayableStep("the run went on with other numbers")
         super().execute(step)
         if self.findings.match != "bit" and step.event not in self.mismatch_by_event:
@@ -137,6 +142,7 @@ class _AuditedLearner(ReplayedLearner):
         for fault in self._deferred_faults:
             assert fault.poison is not None
             self.executor.faults.poison(fault.record.fragment, fault.poison)
+            # A copy that the step has made for a later pull must have the faulty values too.
             self.executor.publisher.keep_due(step.record.global_step)
         self._compare_tensors(step, result.measures)
         self._deferred_faults.clear()
@@ -146,6 +152,7 @@ class _AuditedLearner(ReplayedLearner):
         """Add a mismatch if a step's recorded digests are not the correct ones in its recomputed ``metrics``.
 
         After a fault, ``metrics`` get the digests of the faulty tensors, so that the replay sees no difference there.
+        The mismatch counts as injected if those are the recorded ones. A step without digests is passed over.
         """
         recorded = step.record.detail.get("measures", {}).get(TENSORS)
         correct = metrics.get(TENSORS)
@@ -173,6 +180,7 @@ class _AuditedLearner(ReplayedLearner):
         self._add_mismatch(step, local_step, tensors, injected=False)
 
     def _add_mismatch(self, step: ProgramStep, local_step: int, tensors: tuple[str, ...], injected: bool) -> None:
+        """Note at the event of ``step`` that ``tensors`` went wrong by ``local_step``, since the last check."""
         self.mismatch_by_event[step.event] = AuditMismatch(
             process=label_of(self.process),
             step=local_step,

@@ -201,7 +201,7 @@ def encode_again(
     if values is None:
         return None
     codec_state = b""
-    if (p, TAKEN) in state.coded:
+    if (p, TAKEN) in state.coded:  # the codec's memory after the last contribution that a merge took
         codec_state = state.coded[p, TAKEN].tobytes()
     layout = fragmentation.layout(p)
     ctx = encode_context(config, layout, p, learner, n, base_version, time_s, elapsed, run_seed=config.seed)
@@ -297,13 +297,17 @@ class _StartBuilder:
         counters = self.stored.read_facts(number, process)
         copies = msgspec.convert(counters["captures"], dict[int, list[CapturedCopy]], str_keys=True)
         waiting = {fragment: list(map(_to_replayed_capture, held)) for fragment, held in copies.items()}
+        # "snapshot" is the stored word for a checkpoint.
         self.start.states[process, "snapshot", number] = CopiedState(
             data=data, n=part.step, base_versions=part.versions, waiting=waiting
         )
         return arrays, copies
 
     def _load_adopted_states(self, programs: Programs) -> None:
-        """Load the parts of older checkpoints that the programs read, and check that they compute all other states."""
+        """Load the parts of older checkpoints that the programs read.
+
+        Raise `UnusableCheckpoint` if a learner adopts an autosave or a peer's state that the programs do not compute.
+        """
         records = [step.record for step in programs.iterate_steps()]
         copied_states = {name_copied_state(record) for record in records if record.kind == Kind.STATE_COPIED}
         inner_steps = {
@@ -317,6 +321,7 @@ class _StartBuilder:
             elif is_adoption(record, "peer"):
                 if name_adopted_state(record) not in copied_states:
                     raise lacks(f"the state that {label_of(record.peer)} was handing to {label_of(process)}")
+            # ``value`` is the number of the checkpoint. The programs take any later one themselves.
             elif reads_checkpoint(record) and record.value <= self.checkpoint.number:
                 if process == SYNCER and record.value not in self.start.syncers:
                     self._load_syncer(int(record.value))
@@ -349,7 +354,10 @@ class _StartBuilder:
         return move_captures_back(program + later_steps)
 
     def _skip_until(self, steps: list[ProgramStep], is_first: Callable[[ProgramStep], bool]) -> list[ProgramStep]:
-        """Return the steps from the first one that meets a condition on, and note the earlier ones as skipped."""
+        """Return the steps from the first one that meets a condition on, and note the earlier ones as skipped.
+
+        If none meets it, all are skipped.
+        """
         for index, step in enumerate(steps):
             if is_first(step):
                 return steps[index:]
@@ -366,9 +374,12 @@ class _StartBuilder:
             if starts_process(record):
                 return
             if record.kind == Kind.FRAGMENT_CAPTURED:
+                # The part has the params after its own step. Of earlier steps it has only the copies that
+                # waited for their PULL.
                 is_from_lost_step = record.step < part.step and (record.fragment, record.step) not in held_copies
                 if is_from_lost_step or record.base_version < part.versions[record.fragment]:
                     raise lacks(f"a copy of fragment {record.fragment} that {label_of(process)} was still encoding")
+            # A learner renews its state from the versions that it folded last. -1 means that it has folded none.
             if is_adoption(record, RENEWED) and min(part.versions) < 0:
                 raise lacks(f"the weights with which {label_of(process)} renews its state")
 
@@ -451,6 +462,7 @@ class _StartBuilder:
 
 
 def _to_replayed_capture(copy: CapturedCopy) -> ReplayedCapture:
+    """Return a capture from a checkpoint's part. Its event is -1, because it precedes the replay."""
     return ReplayedCapture(
         event=-1, round=copy.round, n=copy.step, base_version=copy.base_version, decided=copy.decided, taken=copy.taken
     )
@@ -479,7 +491,8 @@ def _find_setting_changes(tape: xr.DataTree, checkpoint: RecordedCheckpoint) -> 
             continue
         if kind == Kind.SETTING_APPLIED:
             last_change_events[process] = event
-        elif kind == Kind.RESTORED or reason_words[reason] == "initial":  # a new incarnation has the first settings
+        elif kind == Kind.RESTORED or reason_words[reason] == "initial":
+            # A new incarnation has the settings with which the run began.
             last_change_events.pop(process, None)
     return {
         process: ProgramStep(event, to_records.read_records(tape, event, event + 1)[0])

@@ -187,7 +187,13 @@ class DifferenceLog:
     ) -> None:
         """Compare the values that custom parts passed to ``wb.log``."""
         if recorded or computed:
-            self.compare_metrics(step, place, "", _collect_logged_numbers(recorded), _collect_logged_numbers(computed))
+            self.compare_metrics(
+                step,
+                place,
+                suffix="",
+                recorded=_collect_logged_numbers(recorded),
+                computed=_collect_logged_numbers(computed),
+            )
 
     def add(self, difference: Difference) -> None:
         """Add a difference, unless its event is outside of the compared range."""
@@ -225,6 +231,7 @@ class DifferenceLog:
         return UnreplayableStep(str(reason))
 
     def _add_always(self, difference: Difference) -> None:
+        """Count a difference even outside of the compared range, and keep it if it is the first in journal order."""
         self.count += 1
         if self.first is None or _rank_difference(difference) < _rank_difference(self.first):
             self.first = difference
@@ -264,7 +271,8 @@ def _collect_logged_numbers(entries: Sequence[LogEntry]) -> dict[str, list[float
     """Return the numbers that the arithmetic logged, by the name that a difference gives them."""
     numbers: dict[str, list[float]] = {}
     for entry in entries:
-        if "refused" in entry or entry.get("machine"):  # the rerun of the machines compares what their parts logged
+        # A refused value has no numbers. What was logged within a state machine is compared by the machines' rerun.
+        if "refused" in entry or entry.get("machine"):
             continue
         # An entry with labels has an equal share of its values for each label.
         subscripts = [f"[{label!r}]" for label in entry.get("labels", ())] or [""]

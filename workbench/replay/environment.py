@@ -261,10 +261,11 @@ def _find_differences(tape: xr.DataTree) -> dict[str, bool]:
     is_coarse = dict.fromkeys(list_script_edits(tape), False)
     is_coarse |= dict.fromkeys(_compare_attention_kernels(config, learners), True)
     here = fingerprint()
+    # The launcher and the syncers make no inner steps, so their devices do not matter.
     for recorded in hosts:
         is_coarse |= _compare_fingerprint(config, recorded, here, ignored=DEVICE_ENTRIES)
     for recorded in learners:
-        is_coarse |= _compare_fingerprint(config, recorded, here, ignored={"attention"})
+        is_coarse |= _compare_fingerprint(config, recorded, here, ignored={"attention"})  # compared above
     if any(_is_on_gpu(recorded) and not is_deterministic(recorded.get("xla_flags", "")) for recorded in learners):
         is_coarse["the run's GPU kernels were not deterministic"] = True
     if tape.attrs.get("script"):
@@ -327,6 +328,7 @@ def _format_entry(entries: Mapping[str, str], name: str) -> str:
 
 
 def _read_fingerprints(tape: xr.DataTree) -> _Fingerprints:
+    """Return the fingerprints in the tape's header, and those of the incarnations of syncer and learners."""
     hosts = []
     if isinstance(tape.attrs.get("fingerprint"), Mapping):
         hosts.append(tape.attrs["fingerprint"])

@@ -169,6 +169,7 @@ def _build_execution(tape: xr.DataTree, config: RunConfig, corpus: Corpus, worke
     folder = folder_of(tape)
 
     execution: Execution
+    # Workers cannot follow a return to a checkpoint, nor use devices that only one process can hold.
     if workers > 1 and not programs.rollback_events and not holds_exclusive_devices():
         execution = ParallelReplay(config, programs, workers, extent.before, folder)
     else:

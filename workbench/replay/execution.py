@@ -190,6 +190,7 @@ class Execution:
         if waiting and not self.is_stopped:
             self.is_stopped = True
             self.local_findings.add_unreplayable(waiting[0], "tape", self.syncer.explain_not_ready(waiting[0]))
+        # The programs end before a record that is out of order. Only an execution to their end reports that.
         if self.programs.broken is not None and upto is None:
             self.is_stopped = True
             self.local_findings.add_out_of_order(self.programs.broken)
@@ -204,6 +205,7 @@ class Execution:
         raise NotImplementedError
 
     def _execute_syncer_step(self, step: ProgramStep, progress: Progress | None) -> None:
+        """Execute a step of the syncer. After a merge, repeat the evaluations of its result, and report progress."""
         self.syncer.execute(step)
         if step.record.kind != Kind.MERGED:
             return

@@ -107,6 +107,7 @@ class Extents:
         """Return what the report executes. Raise `TapeError` if ``since`` leaves nothing to compare."""
         self.check_ends()
         extent = self._start_nearest_to_since()
+        # A record that is out of order is a result to report, even if nothing else is compared.
         if extent.before is None or extent.programs.broken is not None:
             return extent
         for step in extent.programs.iterate_steps():
@@ -150,6 +151,7 @@ class Extents:
                 return None
             programs = read_programs(to_records.read_records(self._tape, 0, stop), RecordedMeshes.read(self._tape))
 
+        # The checkpoints between the start and the merge, all of which have proved unusable.
         nearer = [
             self._unusable[checkpoint.number]
             for checkpoint in earlier
@@ -199,7 +201,11 @@ class Extents:
         return self._build_extent(programs, before, inside)
 
     def _build_extent(self, programs: Programs, before: np.ndarray | None, inside: np.ndarray | None) -> Extent:
-        """Return an extent whose programs end with the events that the mask ``inside`` has, if one is given."""
+        """Return an extent of some programs.
+
+        Both masks are (events,) or None. The events in ``before`` are executed but not compared, and the programs are
+        cut to those ``inside`` the range.
+        """
         # A replay reads the events, but analyses read /merges. A damaged table must not pass as verified.
         contradictions = compare_merge_table(self._tape, programs.merges, programs.first_merge)
         if inside is not None:

@@ -94,7 +94,7 @@ class ReplayedCaptures(defaultdict[int, list[ReplayedCapture]]):
         for capture in self[acknowledgement.fragment]:
             if not capture.decided and capture.round == acknowledgement.round and capture.n == acknowledgement.step:
                 capture.decided = True
-                capture.taken = bool(acknowledgement.value)
+                capture.taken = bool(acknowledgement.value)  # 1 if it was merged
                 return capture
         return None
 
@@ -126,7 +126,7 @@ def serialize_state(executor: LearnerArithmetic, step: ProgramStep, copies: Repl
     -------
     array (nbytes,), uint8
     """
-    held = None
+    held = None  # a peer gets only the params and the opt_state
     if step.record.kind == Kind.CHECKPOINT_RECORDED:
         earlier = copies.copy_before(step.event)
         held = sorted({(fragment, capture.n) for fragment in earlier for capture in earlier[fragment]})
@@ -173,6 +173,7 @@ def adopt_copied_state(executor: LearnerArithmetic, r: Record, copied: CopiedSta
     """
     unsent = []
     if r.reason == "peer" and copied.arrays.parameters:
+        # The version of a fragment is -1 until the learner has folded one.
         unsent = [fragment for fragment, version in enumerate(executor.bases.versions) if version < 0]
     executor.state.adopt_peer(copied.arrays, unsent)
     return unsent
@@ -303,14 +304,17 @@ class ReplayedLearner:
         if record.reason == RENEWED:
             self.executor.state.renew()
             self._compare_state(step, "renewed", self.executor.params.digest())
-        elif record.reason in ("peer", "snapshot"):
+        elif record.reason in ("peer", "snapshot"):  # "snapshot" is stored for a checkpoint or an autosave
             self._adopt_kept_state(step, record)
         else:
             reason = f"a state from {record.reason!r}; expected 'initial', 'peer', 'snapshot' or {RENEWED!r}"
             raise self.findings.add_unreplayable(step, PLACE, reason)
 
     def _adopt_kept_state(self, step: ProgramStep, record: Record) -> None:
-        """Adopt a state that the replay has kept, from an autosave, a peer or a checkpoint."""
+        """Adopt a state that the replay has kept, from an autosave, a peer or a checkpoint.
+
+        Raise `UnreplayableStep` if it has not kept that state.
+        """
         if adopts_autosave(record):
             saved = self.syncer.states.autosaves.find_adopted(record)
             if saved is not None:
@@ -374,6 +378,7 @@ class ReplayedLearner:
         )
 
     def _compare_state(self, step: ProgramStep, adjective: str, digest: int) -> None:
+        """Compare the digest of a state with its record. ``adjective``, such as "adopted", names it in a difference."""
         self.findings.compare_digests(step, PLACE, f"hash of the {adjective} state", step.record.digest, digest)
 
     # Inner steps
@@ -480,6 +485,7 @@ class ReplayedLearner:
             return
         if capture.event < 0:  # it is from the files of a checkpoint, and its merge may precede the replay
             return
+        # The version is -1 if no merge took the capture. The record's ``value`` is 1 if one did.
         was_merged = self.syncer.find_merged_version(step) > capture.base_version
         self.findings.compare_values(step, "tape", "whether it was taken", record.value, float(was_merged))
 
@@ -490,7 +496,7 @@ class ReplayedLearner:
         base_version = self.executor.bases.versions[fragment]
         self.findings.compare_values(step, "tape", "version folded before", record.base_version, base_version)
 
-        reference_step = record.detail["reference"]
+        reference_step = record.detail["reference"]  # -1 for none
         self.executor.folds.fold(
             fragment,
             theta=self.syncer.take_params(step),
@@ -503,14 +509,14 @@ class ReplayedLearner:
             elapsed=record.detail.get("elapsed"),
         )
         self._captures.release(fragment, self.executor.contributions.forget)
-        if record.version != record.base_version:
+        if record.version != record.base_version:  # folding the same version again brings no update
             self._fragments_without_last_update.discard(fragment)
         self._check_no_capture_is_left_behind(step, record)
 
     def _check_no_capture_is_left_behind(self, step: ProgramStep, fold: Record) -> None:
         """Report each waiting capture whose base is too old for any merge after a fold. Such copies would pile up."""
         oldest_usable_base = fold.version
-        if self.config.anchor != "current":
+        if self.config.anchor != "current":  # the syncer then keeps older versions to compare contributions with
             oldest_usable_base -= self.config.anchors_kept
         for capture in self._captures[fold.fragment]:
             if capture.event < step.event and capture.base_version < oldest_usable_base:

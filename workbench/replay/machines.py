@@ -177,6 +177,7 @@ class SyncerRerun:
             cut = record.detail.get("cut")
             uncommitted: list[tuple[int, int, int]] = []
             aborted: list[tuple[int, int]] = []
+            # The other reasons are "restart" and "resume".
             if record.reason != "new":
                 # The machine's state is rebuilt from the journal, as in the run, so that recovery is tested too.
                 cut, recovered = self.recover_syncer(event, cut)
@@ -193,7 +194,7 @@ class SyncerRerun:
     def recover_syncer(
         self, event: int, cut: CheckpointCut | None
     ) -> tuple[CheckpointCut | None, restart.RecoveredSyncer]:
-        """Recover the syncer that starts at an event, and return it after the cut that it rolls back to, if any.
+        """Return the cut to which the syncer that starts at an event rolls back (or None), and its recovered state.
 
         ``cut`` is the recorded one. A subclass whose journal differs from the tape may return another.
         """
@@ -295,6 +296,7 @@ class Rerun(SyncerRerun):
         self._handle_actions(actions)
 
     def _handle_syncer_input(self, item: Input, index: int) -> None:
+        """Give the syncer's machine an input, and compare its records. ``index`` names the input in an error."""
         self.start_up_to(item.incarnation)
         if self._lost_record is not None:  # only a kill explains a missing record, but this incarnation went on
             raise MachineDiffers(
@@ -317,10 +319,10 @@ class Rerun(SyncerRerun):
                 self._keep_message(action)
 
     def _compare_record(self, recomputed: Record) -> None:
-        """Compare a record with the next one of the tape.
+        """Compare a record with the next one of the tape, and raise `MachineDiffers` if they differ.
 
         The records of one input may take several writes. So the tape may have only the first few of those that the last
-        input before a kill makes.
+        input before a kill makes. The others are not compared, nor are those after the end of an unclosed journal.
         """
         if self._lost_record is not None:
             return
@@ -353,13 +355,14 @@ class Rerun(SyncerRerun):
             del self._unreceived[next(iter(self._unreceived))]
 
     def _take_message(self, serial: int) -> tuple[int, Any]:
-        """Return the connection and the message that a learner's input refers to."""
+        """Return the connection and the message that a learner's input refers to. Each can be taken only once."""
         sent = self._unreceived.pop(serial, None)
         if sent is None:
             raise MachineDiffers(f"event {self.compared}: a learner heard message {serial}, which was not sent here")
         return sent.connection, sent.message
 
     def _handle_learner_input(self, item: Input) -> None:
+        """Give a learner's machine an input, and compare its records. Its first input creates the machine."""
         process = item.process
         if process not in self.learners:
             learner = learner_of(process)

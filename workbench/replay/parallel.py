@@ -67,6 +67,7 @@ class _WorkerHandle:
             pass_fds=[worker_end.fileno()],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
+            # `PLACED` tells the worker that this process holds the claim on its devices.
             env={**environment, PLACED: "1", **import_variables()},
             start_new_session=True,
         )
@@ -134,7 +135,10 @@ class ParallelReplay(Execution):
         super().close()
 
     def _execute_ready_steps(self, limits: Limits, order: str | int, progress: Progress | None) -> None:
-        """Make the merges that are ready, give idle workers their next steps, and wait for messages, in turns."""
+        """Make the merges that are ready, give idle workers their next steps, and wait for messages, in turns.
+
+        ``order`` is not used, since the speed of the workers decides it.
+        """
         while True:
             if not self.is_stopped and SYNCER in self.programs.steps:
                 try:
@@ -215,6 +219,7 @@ def workers_that_fit(workload: Workload, wanted: int) -> int:
     config = workload.config
     estimate = partial(estimate_footprint, config, sizes=workload.sizes, on_accelerator=bool(workload.devices))
     free_bytes = unclaimed_memory(holders()) - estimate(Work.SYNCER).host_bytes
+    # Scratch files may take memory too.
     free_bytes -= scratch_in_memory(estimate(Work.REPLAY).disk_bytes)
 
     workers = wanted

@@ -289,6 +289,7 @@ def is_adoption(record: Record, source: str) -> bool:
 def find_capture_round(merge: ProgramStep, contribution: RecordedContribution) -> int:
     """Return the round for which a contribution was captured. For a late one, that is not the round of its merge."""
     detail = merge.record.detail
+    # A merge has ``pulled_for`` only if one of its contributions was late.
     round_by_learner = dict(zip(detail["learners"], detail.get("pulled_for", ()), strict=False))
     return int(round_by_learner.get(contribution.learner, merge.record.round))
 
@@ -405,4 +406,5 @@ class _HostCopyIndex:
         step_group = self._group_by_local_step.get(capture.step, self._restore_group)
         if step_group is None:
             return None
+        # The values need both the capture's local step and the fold of its base, whichever came later.
         return max(step_group, self._group_by_fold.get((capture.fragment, capture.base_version), 0))

@@ -156,6 +156,7 @@ class ReplayReport(NamedTuple):
         return display.html(self)
 
     def _describe_comparison(self) -> str:
+        """Return the verdict, without its remark on a tape that has no merge."""
         if self.bit_exact is None:
             if self.merges:
                 return "nothing to compare: no inner step and no merge lies between the chosen beginning and end"

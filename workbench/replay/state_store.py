@@ -49,7 +49,10 @@ class CopiedState(NamedTuple):
 
 
 StateName = tuple[int, str, float]
-"""The key of a copied state: ``(process, "peer", seq of its record)`` or ``(process, "snapshot", checkpoint)``."""
+"""The key of a copied state: ``(process, "peer", seq of its record)`` or ``(process, "snapshot", checkpoint)``.
+
+"snapshot" is the stored word for a checkpoint. Records have the checkpoint's number in their ``value``.
+"""
 
 
 def name_copied_state(r: Record) -> StateName:

@@ -161,7 +161,7 @@ class StoredCheckpoints:
         return None, tuple(passed_over)
 
     def manifest(self, number: int) -> dict[str, Any]:
-        """Read the manifest of a checkpoint."""
+        """Read the manifest of a checkpoint, after checking that it is on disk and belongs to this journal."""
         if not self._is_on_disk(number):
             raise UnusableCheckpoint(INSUFFICIENT, f"what follows needs checkpoint {number}, which was not kept")
         if number in self._foreign:
@@ -222,6 +222,7 @@ class StoredCheckpoints:
         for first in range(checkpoint.event, self._tape["events"].dataset.sizes["event"], INPUT_EVENTS):
             for item in to_records.read_inputs(self._tape, first, first + INPUT_EVENTS):
                 part = _decode_checkpoint_part(item)
+                # A message has the counters in its ``facts``.
                 if part is None or part.number != checkpoint.number or not part.facts:
                     continue
                 counters.setdefault(process_of(part.learner), part.facts)

@@ -94,13 +94,14 @@ def compare_merge(findings: DifferenceLog, step: ProgramStep, info: MergeInfo | 
     is_same = findings.compare_digests(step, "merge", "hash of the merged fragment", record.digest, info.digest)
     findings.compare_digests(step, "merge", "hash of the outer state", detail["outer_digest"], info.outer_digest)
 
-    # On old tapes, built-in rules report no weights. And ranks jump, so other last bits may give quite other weights.
+    # The weights that the merge rule gave are compared only if the tape has them, which old ones do not for built-in
+    # rules. The fragment must be equal too: a rule that ranks may give quite other weights for other last bits.
     metrics = without_entries(info.measures)
     rule_weights = metrics.pop(RULE_WEIGHTS, [])
     if RULE_WEIGHTS in detail and is_same:
         metrics[RULE_WEIGHTS] = rule_weights
     recorded_metrics = {name: detail.get(name, []) for name in metrics}
-    findings.compare_metrics(step, "merge", "", recorded_metrics, metrics)
+    findings.compare_metrics(step, "merge", suffix="", recorded=recorded_metrics, computed=metrics)
 
 
 class ReplayedSyncer:
@@ -201,7 +202,11 @@ class ReplayedSyncer:
     # Which steps are ready
 
     def is_ready(self, step: ProgramStep) -> bool:
-        """Return whether a step of any process has all that it needs from other processes."""
+        """Return whether a step of any process has all that it needs from other processes.
+
+        A merge needs its contributions, a fold or an acknowledgement the version that it names, and an adoption the
+        peer's state. A step that names an invalid fragment or version is never ready.
+        """
         record = step.record
         if record.kind == Kind.MERGED:
             return not any(self._iterate_missing_contributions(step))
@@ -223,6 +228,7 @@ class ReplayedSyncer:
                 for missing in self._iterate_missing_contributions(step)
             )
             return f"nothing was captured for round {record.round} by {names}"
+        # In an adoption, ``version`` has the seq of the peer's record of the copy.
         if record.kind == Kind.STATE_ADOPTED:
             return f"nothing was copied at record {record.version} of {label_of(max(record.peer, 0))}"
         if not 0 <= record.fragment < len(self.versions):
@@ -283,7 +289,7 @@ class ReplayedSyncer:
     def execute(self, step: ProgramStep) -> None:
         """Take a checkpoint, return to one, or merge. Raise `UnreplayableStep` if the record makes that impossible."""
         if step.record.kind == Kind.CHECKPOINT_RECORDED:
-            self._keep_checkpoint(step.record.value)
+            self._keep_checkpoint(number=step.record.value)
         elif step.record.kind == Kind.RESTORED:
             self._roll_back(step)
         else:
@@ -299,10 +305,13 @@ class ReplayedSyncer:
         for (fragment, version), params in start.bases.items():
             self.arithmetic.add_base(fragment, version, params)
             self._kept_bases[fragment].append(version)
+            # The keys begin with the epoch, which is 0 at the start of a replay.
             if self._folds_left[0, fragment, version]:
                 self._foldable[0, fragment, version] = (params, {})
         for capture, payload in start.in_flight:
-            self._payloads[_name_capture(0, capture)].append(_ReplayedPayload(capture, payload, matches_tape=True))
+            self._payloads[_name_capture(epoch=0, capture=capture)].append(
+                _ReplayedPayload(capture, payload, matches_tape=True)
+            )
         for number, stored in start.syncers.items():
             self._checkpoints[number] = _SyncerCheckpoint(arrays=stored.part, versions=stored.versions, history={})
 
@@ -392,7 +401,7 @@ class ReplayedSyncer:
         self.arithmetic.keep_bases(fragment, self._kept_bases[fragment])
 
     def _decode_contribution(self, step: ProgramStep, contribution: RecordedContribution) -> np.ndarray:
-        """Return the decoded params (size,) of a contribution, and compare it with the record of its merge."""
+        """Return the decoded values (size,) of a contribution, and compare it with the record of its merge."""
         decoded = self._decode_payload(self._name_contribution(step, contribution), contribution.digest)
         capture = decoded.sent.capture
         subject = f"the contribution of {_label_contributor(contribution)}"
@@ -414,6 +423,7 @@ class ReplayedSyncer:
         candidates = []
         for sent in self._payloads[key]:
             capture = sent.capture
+            # The ``reason`` of a capture is its codec.
             values = self.arithmetic.decode(capture.fragment, sent.payload, capture.reason, capture.base_version)
             candidates.append(_DecodedPayload(sent=sent, values=values, digest=digest(values)))
         for candidate in candidates:
@@ -422,7 +432,10 @@ class ReplayedSyncer:
         return candidates[0]
 
     def _recompute_weight(self, step: ProgramStep, contribution: RecordedContribution) -> float:
-        """Return the weight of a contribution by the run's rule, and compare it with the recorded one."""
+        """Return the weight of a contribution by the run's rule, and compare it with the recorded one.
+
+        If the rule needs more than steps, tokens and staleness, the recorded weight is returned.
+        """
         rule = step.record.detail["weights_rule"]
         if not weighs_by_counts(rule):  # such a rule needs the machine's state, so the rerun of the machines checks it
             return contribution.weight

@@ -148,6 +148,7 @@ class _WorkerStateStore(StateStore):
 
     def put(self, record: Record, copied: CopiedState) -> None:
         if record.kind == Kind.STATE_COPIED:
+            # A peer does not adopt the donor's captures.
             self._peers.connection.send(WorkerStateCopy(record, copied._replace(waiting={})))
         else:
             super().put(record, copied)

@@ -67,6 +67,7 @@ class BranchContext:
         self.syncer_kill = self._find_syncer_kill()
 
     def _find_syncer_kill(self) -> Fault | None:
+        """Return the kill or outage that has hit the syncer by the branch, if its restart is still to come."""
         faults = [recorded.fault for recorded in self.earlier_faults if recorded.had_effect]
         for fault in faults + list_outage_faults(self.plan.incidents.repeated_outages):
             has_begun = fault.kind == "kill_syncer" and fault.at_ns <= self.past_ns

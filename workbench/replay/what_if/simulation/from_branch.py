@@ -56,6 +56,7 @@ def build_world_from_branch(
     backend = replay.backend
     machine = replay.machine
     if not is_last:
+        # Parking moves the arrays of a large model to disk, where they wait for the next world.
         park_backend(backend)
         replay.versions.park()
         # These are many small objects, for which `copy.deepcopy` is far slower.
@@ -80,6 +81,7 @@ def build_world_from_branch(
 
 
 def _restore_world(context: BranchContext) -> None:
+    """Put back all that was in progress at the branch, and schedule what comes from outside after it."""
     world = context.world
     _restore_history(context)
     _restore_connections(context)
@@ -99,18 +101,21 @@ def _restore_history(context: BranchContext) -> None:
     evaluations.begin_again(recovery.fragments)
     sendings = context.durations.sendings
     for record in context.replay.records:
-        if record.kind == Kind.SYNCER_STARTED and record.detail.get("cut"):  # a new epoch
+        if record.kind == Kind.SYNCER_STARTED and record.detail.get("cut"):  # a return to a checkpoint
             sendings.clear()
-            evaluations.evaluated_merges = -1
+            evaluations.evaluated_merges = -1  # none yet
         elif record.kind == Kind.UPDATE_SENT:
             sendings[learner_of(record.peer), record.fragment, record.version] += 1
         elif record.kind == Kind.EVALUATED:
-            evaluations.evaluated_merges = record.steps
+            evaluations.evaluated_merges = record.steps  # in this record, the number of merges
             evaluations.last_loss = record.value
 
 
 def _restore_connections(context: BranchContext) -> None:
-    """Add every connection that the present syncer ever has on the tape. It is open if one of its ends uses it."""
+    """Add every connection that the present syncer ever has on the tape.
+
+    A connection is open if one of its ends uses it, and the syncer is not down.
+    """
     parent = context.parent
     network = context.world.network
     network.message_count = parent.origin_place.syncer_inputs + context.branch.input_number - parent.first_input
@@ -148,6 +153,7 @@ def _restore_supervisor_and_evaluator(context: BranchContext) -> None:
     for event, record in enumerate(context.parent.records):
         if record.process != SUPERVISOR or record.seq <= journalled_seq or record.time_ns > context.past_ns:
             continue
+        # A fault that the what-if removes must leave no record.
         if record.kind != Kind.FAULT_INJECTED or event in kept_injections:
             supervisor.record(
                 record.time_ns,

@@ -25,20 +25,27 @@ def plan_outages(world: World, outages: Sequence[RecordedOutage], past_ns: int) 
 
 
 def _lasts_beyond(recorded: RecordedOutage, past_ns: int) -> bool:
+    """Return whether an outage is still under way after ``past_ns``. A restart of its process ends it."""
     if recorded.restarted_ns is not None:
         return recorded.restarted_ns > past_ns
+    # Without a recorded restart, a process that ends the outage is taken to start `JOINING_NS` before that end.
     return recorded.outage.end_ns is None or recorded.outage.end_ns - JOINING_NS > past_ns
 
 
 def begin_outage(world: World, recorded: RecordedOutage, is_under_way: bool = False) -> None:
-    """Let an outage hit the present process of its target. One that ``is_under_way`` began before the world did."""
+    """Let an outage hit the present process of its target. One that ``is_under_way`` began before the world did.
+
+    The process gets a notice of preemption, or is ended at the recorded time. An interruption, such as a stall or a
+    cut, is repeated as well.
+    """
     process: VirtualProcess | None = world.syncer
     if recorded.outage.process != SYNCER:
         process = world.learners.get(recorded.learner)
     if process is not None and process.alive:
         if recorded.notice is not None:
             assert isinstance(process, VirtualLearner)
-            _give_notice(world, process, recorded, is_under_way)
+            _give_notice(world, process, recorded, has_notice=is_under_way)
+        # If a resume ended the outage, the whole run was lost, which is repeated with that resume.
         elif recorded.ended_ns is not None and recorded.resume is None:
             # Scheduled first, so that a suspended process ends before it could go on.
             world.at(max(recorded.ended_ns, world.now), _end_process, (world, process, recorded))

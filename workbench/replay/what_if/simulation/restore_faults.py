@@ -30,7 +30,11 @@ def restore_faults(context: BranchContext) -> None:
 
     for recorded in context.earlier_faults:
         may_act = recorded.had_effect and not _is_ended_hang(context, recorded)
-        world.dispatch(FaultRestored(recorded.fault, recorded.time_ns, may_act, _count_applications(context, recorded)))
+        world.dispatch(
+            FaultRestored(
+                recorded.fault, began_ns=recorded.time_ns, effect=may_act, used=_count_applications(context, recorded)
+            )
+        )
         if recorded.fault.kind == PREEMPT and recorded.had_effect:
             _continue_preemption(context, recorded)
     later = plan_faults_after(incidents.kept_faults, incidents.added_faults, context.now_ns - 1, world.fixed.learners)
@@ -45,7 +49,10 @@ def restore_faults(context: BranchContext) -> None:
 
 
 def _restore_hang_limit(context: BranchContext, process: VirtualLearner) -> None:
-    """Tell the watch for hung steps of a learner's longest step before the branch, which its limit follows."""
+    """Tell the watch for hung steps of a learner's longest step before the branch, from which it derives its limit.
+
+    Injected slowness and stalls do not count. This also notes whether the present process has ended a step.
+    """
     learner = process.learner
     longest_ns = context.world.hangs.longest_ns
     incarnations = context.parent.incarnations[learner]
@@ -69,11 +76,15 @@ def _is_ended_hang(context: BranchContext, recorded: RecordedFault) -> bool:
 
 
 def _count_applications(context: BranchContext, recorded: RecordedFault) -> int:
-    """Return on how many contributions, or before how many steps, a numeric fault has acted by the branch."""
+    """Return on how many contributions, or before how many steps, a numeric fault has acted by the branch.
+
+    It is 0 for any other kind of fault.
+    """
     fault = recorded.fault
     if fault.kind not in NUMBER_KINDS:
         return 0
     # In place of a round, a fault on the learner's own arrays records a negative code for the part that it hit.
+    # Here 0 stands for a contribution of any round.
     part_code = OWN_PARTS.get(fault.part, 0)
     return sum(
         min(applied.detail["round"], 0) == part_code
@@ -85,7 +96,10 @@ def _count_applications(context: BranchContext, recorded: RecordedFault) -> int:
 
 
 def _continue_preemption(context: BranchContext, preemption: RecordedFault) -> None:
-    """Let the process that had an injected notice leave, if it is still there. It ignores a second request."""
+    """Let the process that an injected preemption told to leave do so, if it is still there, and plan its restart.
+
+    The process ignores a second request to leave, so it does no harm if it has had the first.
+    """
     world = context.world
     fault = preemption.fault
     process = world.learners.get(fault.learner)
@@ -101,7 +115,10 @@ def _continue_preemption(context: BranchContext, preemption: RecordedFault) -> N
 
 
 def _continue_step(context: BranchContext, process: VirtualLearner) -> None:
-    """Lengthen a step in progress by the slow-downs, stalls and hangs so far, and schedule its end unless it stands."""
+    """Lengthen a step in progress by the slow-downs, stalls and hangs so far, and schedule its end.
+
+    If the process is suspended or hung at the branch, only the time that the step still needs is kept.
+    """
     learner = process.learner
     now_ns = context.now_ns
     start_ns = process.step_start_ns
@@ -117,6 +134,7 @@ def _continue_step(context: BranchContext, process: VirtualLearner) -> None:
     else:
         context.schedule(process.step_end_ns, finish_step, context.world, process, process.step_token)
 
+    # Only the time in hangs counts toward the step's limit, and not that in stalls.
     process.blocked_ns = stopped_ns - context.spans.measure_acting_ns(STALLS, learner, start_ns, now_ns)
     process.blocked_since_ns = None
     context.world.hangs.update_clock(process)

@@ -109,7 +109,7 @@ def _restore_running(context: BranchContext, process: VirtualLearner, at_branch:
     process.started = True
     state = process.machine.state
     offset_ns = context.measured.offsets_ns[learner]
-    if learner in backend.learners and state.n:
+    if learner in backend.learners and state.n:  # once it has made a step, pulls can read its fragments
         backend.learners[learner].publisher.publish()
 
     # Messages that it has received and not used yet need payloads in this world.
@@ -119,11 +119,12 @@ def _restore_running(context: BranchContext, process: VirtualLearner, at_branch:
     state.offered = _attach_payload(context, state.offered)
 
     if state.stepping:
+        # An order is the action with which the machine began some work. Its time is on the learner's clock.
         ordered_ns, order = at_branch.orders[act.StartStep]
         _restore_step(context, process, order, ordered_ns + offset_ns)
     if state.adopting is not None:
         ordered_ns, _order = at_branch.orders[act.Adopt]
-        if state.adopting.handle >= 0:
+        if state.adopting.handle >= 0:  # only a peer's state has one
             state.adopting.handle = backend.share(state.adopting.handle)
         adopting_ns = context.durations.adopt_ns(learner, process.number, state.adopting.source)
         context.schedule(
@@ -136,6 +137,7 @@ def _restore_running(context: BranchContext, process: VirtualLearner, at_branch:
 
 
 def _wake(world: World, process: VirtualLearner) -> None:
+    """Wake a learner's machine, unless its process has ended or is suspended."""
     if process.alive and not process.stops:
         world.give(process, ev.Woken())
 
@@ -152,7 +154,10 @@ def _attach_payload(context: BranchContext, message: Any) -> Any:
 
 
 def _restore_step(context: BranchContext, process: VirtualLearner, order: act.StartStep, ordered_ns: int) -> None:
-    """Give a process the step that it is making. `restore_faults` adds what faults do to it, and schedules its end."""
+    """Give a process the step that it is making, which its machine began with the action ``order`` at ``ordered_ns``.
+
+    `restore_faults` adds what faults do to it, and schedules its end.
+    """
     batch = order.batch
     for step in context.parent.select(Kind.STEP_ENDED):
         if step.process == process.process and step.step == order.step and step.time_ns >= context.now_ns:
@@ -168,13 +173,17 @@ def _restore_step(context: BranchContext, process: VirtualLearner, order: act.St
 def _restore_state_copies(
     context: BranchContext, process: VirtualLearner, at_branch: LearnerAtBranch, offset_ns: int
 ) -> None:
-    """Add the copies of a learner's state that are being made, or that are made and wait to leave."""
+    """Add the copies of a learner's state that are being made, or that are made and wait to leave.
+
+    ``offset_ns`` turns a time of the learner's clock into one of the syncer's.
+    """
+    # ``number`` is that of a peer's request, or the negative number of a checkpoint.
     for number, copy in process.machine.state.copies.items():
         data = context.replay.get_state_in_flight((process.process, copy.seq))
         if data is None:
             continue
         handle = context.backend.keep(data)
-        if copy.handle != UNSET:
+        if copy.handle != UNSET:  # it is finished
             copy.handle = handle
             continue
         ordered_ns, order = at_branch.orders[act.CopyState, number]
@@ -186,13 +195,18 @@ def _restore_state_copies(
 
 
 def _restore_mail(context: BranchContext, process: VirtualLearner, offset_ns: int) -> None:
-    """Schedule the arrival of the syncer's messages that are on their way to a learner, at their recorded times."""
+    """Schedule the arrival of the syncer's messages that are on their way to a learner, at their recorded times.
+
+    A message without a recorded arrival is left out if it was lost, and otherwise gets an estimated one.
+    ``offset_ns`` turns a time of the learner's clock into one of the syncer's.
+    """
     world = context.world
     connection = process.machine.state.connection
     link = world.network.connections.get(connection)
     if link is None:
         return
 
+    # The syncer's reaction at the branch is still to be carried out, so its messages are not in flight yet.
     unsent = [action.message for action in context.branch.actions if isinstance(action, act.Send)]
     unsent_serials = {message.serial for message in unsent}  # type: ignore[union-attr]
     mail = [
@@ -220,7 +234,7 @@ def _restore_mail(context: BranchContext, process: VirtualLearner, offset_ns: in
                 process.learner, TO_LEARNER, sent.channel, sent.time_ns, arrival_ns
             )
         elif message.serial < last_arrived.get(sent.channel, UNSET) or _was_cut(context, process.learner, sent.time_ns):
-            continue  # it was lost
+            continue  # it was lost: a later message on its channel has arrived, or the link was cut
         else:  # the tape lacks what came after the last record of a process that was killed
             hop_ns = context.durations.message_ns(process.learner, TO_LEARNER, message, count=0)
             arrival_ns = sent.time_ns + count_hops(world, message) * hop_ns
@@ -238,6 +252,7 @@ def _restore_mail(context: BranchContext, process: VirtualLearner, offset_ns: in
 
 
 def _was_cut(context: BranchContext, learner: int, time_ns: int) -> bool:
+    """Return whether a fault or an outage kept messages from a learner at a time."""
     return any(start_ns <= time_ns < end_ns for start_ns, end_ns in context.spans.list_spans(CUTS, learner))
 
 
@@ -261,7 +276,10 @@ def _restore_fetch(context: BranchContext, joiner: int, sent: SentMessage, arriv
 
 
 def _restore_connection_change(context: BranchContext, process: VirtualLearner, offset_ns: int) -> None:
-    """Schedule the learner's next recorded connecting or disconnecting, if its cause lies before the branch."""
+    """Schedule the learner's next recorded connecting or disconnecting, if its cause lies before the branch.
+
+    That is the end of its connection if this is closed already, or a new one if it has none and the syncer is up.
+    """
     for item in context.parent.list_learner_inputs(process.process, process.number):
         event = stored(item.data)
         time_ns = item.time_ns + offset_ns

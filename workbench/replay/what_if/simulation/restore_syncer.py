@@ -38,7 +38,8 @@ def restore_syncer(context: BranchContext) -> None:
         context.schedule(kill.at_ns + max(kill.for_ns, 1), lifecycle.restart_syncer, world)
         return
 
-    world.syncer.stops += 1  # inputs wait until `_take_over` has carried out the actions that precede them
+    # The syncer is suspended, so that inputs wait until `_take_over` has carried out the actions that precede them.
+    world.syncer.stops += 1
     _restore_merges(context)
     _restore_checkpoint_writes(context)
     for send in _restore_inputs(context):
@@ -48,7 +49,7 @@ def restore_syncer(context: BranchContext) -> None:
 
 
 def _take_over(world: World, actions: Sequence[Any]) -> None:
-    """Carry out the syncer's reaction to the input of the branch, and let it go on."""
+    """Carry out the syncer's ``actions`` in reaction to the input of the branch, and end its suspension."""
     for action in actions:
         if not isinstance(action, act.Append):  # the records are in the journal already
             virtual.do_for_syncer(world, world.syncer, action)
@@ -66,17 +67,17 @@ def _restore_merges(context: BranchContext) -> None:
     replay = context.replay
     starting = {action.round for action in context.branch.actions if isinstance(action, act.Merge | act.Commit)}
     for number, round_ in context.syncer_state.rounds.items():
-        p = round_.p
-        if number in starting:
+        fragment = round_.p
+        if number in starting:  # `_take_over` starts these
             continue
         if round_.state == RoundState.MERGING and number in replay.merge_orders:
-            merged_ns = round_.merge_at + context.durations.merge_ns(p, number)
+            merged_ns = round_.merge_at + context.durations.merge_ns(fragment, number)
             context.schedule(merged_ns, virtual.finish_merge, world, world.syncer, replay.merge_orders[number])
         elif round_.state == RoundState.COMMITTING:
             merges = select_records(reversed(replay.records), Kind.MERGED)
             merged_ns = next(merge.time_ns for merge in merges if merge.round == number)
-            order = act.Commit(number, p, context.syncer_state.versions[p] + 1)
-            committed_ns = merged_ns + context.durations.commit_ns(p, number)
+            order = act.Commit(number, fragment, context.syncer_state.versions[fragment] + 1)
+            committed_ns = merged_ns + context.durations.commit_ns(fragment, number)
             context.schedule(committed_ns, virtual.finish_commit, world, world.syncer, order)
 
 
@@ -84,7 +85,7 @@ def _restore_checkpoint_writes(context: BranchContext) -> None:
     """Schedule the end of each checkpoint whose parts have all arrived, and that is not on disk yet."""
     starting = {action.checkpoint for action in context.branch.actions if isinstance(action, act.WriteCheckpoint)}
     for number, (ordered_ns, order) in context.replay.write_orders.items():
-        if number not in starting:
+        if number not in starting:  # `_take_over` starts those
             written_ns = ordered_ns + context.durations.write_ns(number)
             context.schedule(written_ns, virtual.finish_checkpoint_write, context.world, context.world.syncer, order)
 
@@ -98,13 +99,15 @@ def _restore_hand_offs(context: BranchContext) -> None:
         if isinstance(action, act.Send) and isinstance(action.message, Update)
     }
     for member in context.syncer_state.members.values():
-        p = member.in_hand
-        if p == UNSET or (member.connection, p) in starting:
+        fragment = member.in_hand  # whose UPDATE the transport is sending to this learner
+        if fragment == UNSET or (member.connection, fragment) in starting:  # `_take_over` sends those
             continue
         for sent_ns, connection, _channel, update in reversed(context.replay.sent):
-            if connection == member.connection and isinstance(update, Update) and update.fragment == p:
+            if connection == member.connection and isinstance(update, Update) and update.fragment == fragment:
                 handed_ns = sent_ns + context.measured.hand_offs_ns.get(update.origin, 0)
-                context.schedule(handed_ns, world.give, world.syncer, ev.UpdateHandedOff(connection, p, update.version))
+                context.schedule(
+                    handed_ns, world.give, world.syncer, ev.UpdateHandedOff(connection, fragment, update.version)
+                )
                 break
 
 
@@ -152,7 +155,10 @@ def _has_process_ended(world: World, connection: int) -> bool:
 
 
 def _restore_arrival(context: BranchContext, send: act.Send, recorded_ns: int) -> None:
-    """Schedule the arrival of a learner's message, which the tape has at ``recorded_ns``."""
+    """Schedule the arrival of a learner's message, which the tape has at ``recorded_ns``.
+
+    A message whose payload is gone is dropped.
+    """
     world = context.world
     message = _reload_payload(context, send.message)
     if message is None:
@@ -193,6 +199,7 @@ def _restore_interrupted_state(context: BranchContext, send: act.Send) -> None:
     if departure is None or message is None or _has_process_ended(context.world, send.connection):
         return
     sent_ns = departure.time_ns + context.measured.offsets_ns[learner]
+    # A fault before the branch may have lost it, and then it stays lost.
     if context.spans.has_acted(LOSING, learner, sent_ns, context.past_ns):
         return
 
@@ -223,7 +230,10 @@ def _estimate_transfer_ns(context: BranchContext, message: StateCopy) -> int:
 
 
 def _schedule_state(context: BranchContext, connection: int, message: StateCopy, arrival_ns: int) -> None:
-    """Schedule the arrival of a state. On a narrow link it is lost if its connection ends before it has left."""
+    """Schedule the arrival of a state at the syncer.
+
+    If it is still leaving in the background of a link with limited bandwidth, it is lost if its connection ends first.
+    """
     world = context.world
     backend = context.backend
     link = context.durations.get_link(message.learner, TO_SYNCER)
@@ -250,8 +260,11 @@ def _occupy_lane(context: BranchContext, connection: int, part: StateCopy, left_
     link = world.network.connections[connection]
     lane = link.lanes[TO_SYNCER]
     free_ns = max(context.now_ns, link.free_at[TO_SYNCER][BULK])
+    # The part makes way for other payloads, so their time is not its own.
     yielded_ns = context.measured.measure_busy_ns(part.learner, TO_SYNCER, free_ns, left_ns)
-    transfer = lane.add(part.number, True, max(left_ns - free_ns - yielded_ns, 0), free_ns)
+    transfer = lane.add(
+        part.number, is_checkpoint=True, takes_ns=max(left_ns - free_ns - yielded_ns, 0), free_at=free_ns
+    )
 
     def free_lane() -> None:
         if transfer in lane.transfers:

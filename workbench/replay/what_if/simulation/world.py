@@ -102,12 +102,13 @@ def build_world_from_start(
 
 
 def _plan_all_faults(plan: WhatIfPlan) -> FaultPlan:
+    """Return the faults for a world from the start: those of the parent that the plan keeps, and the added ones."""
     kept = plan.incidents.kept_faults
-    if plan.changes.is_twin:  # another method reaches a round or a merge at another time
+    if plan.changes.is_twin:  # it is another method, which reaches a round or a merge at another time
         kept = untie_faults(kept)
     faults = []
     for fault in plan_faults_after(kept, plan.incidents.added_faults, NO_PAST, plan.config.learners).faults:
-        if fault.kind == "late":  # a world counts the delay from its launch
+        if fault.kind == "late":  # it delays a first start, and a world counts that delay from its own launch
             fault = replace(fault, for_ns=max(1, fault.at_ns + fault.for_ns))
         faults.append(fault)
     return FaultPlan(tuple(faults))
@@ -141,6 +142,7 @@ def repeat_outside_events(
         Commands before this input of the syncer have been taken already.
     """
     parent = plan.parent
+    # The loss of all processes cancels what is scheduled, except calls of these functions.
     world.outlasting = (begin_outage, lifecycle.lose_everything, _repeat_resume, world.opt_states.request)
     for resume in plan.incidents.resumes:  # first, since a resume may bring other settings at the same time
         if resume.resumed_ns > past_ns:
@@ -173,10 +175,14 @@ def _was_ending_anyway(parent: ParentRun, input_number: int, stop: StopRequested
 
 
 def _repeat_resume(world: World, resume: RecordedResume, durations: RecordedDurations) -> None:
-    """Resume as the parent did: from the last merge, or from its checkpoint. Without that one, take the newest."""
+    """Resume as the parent did: from the last merge, or from its checkpoint.
+
+    If this world lacks that checkpoint, it takes its newest one. Without any, it goes on from the last merge.
+    """
     cut = None
     if resume.cut is not None:
         cuts = world.read_recovery_state().cuts
+        # A cut has the number of its checkpoint under "snapshot".
         cut = restart.chosen_cut(cuts, resume.cut["snapshot"]) or restart.chosen_cut(cuts)
     if cut is None:
         lifecycle.resume_run(world, checkpoint=None)
@@ -189,7 +195,8 @@ def _repeat_resume(world: World, resume: RecordedResume, durations: RecordedDura
 def repeat_autosaves(world: World, parent: ParentRun, recomputed: ReplayedAutosaves | None = None) -> None:
     """Let learners save their opt_states at the steps whose autosaves the parent's resumes adopted.
 
-    An autosave from before the world's start is taken from the ``recomputed`` ones, if it is there.
+    An autosave from before the world's start is taken from the ``recomputed`` ones, if it is there. Otherwise the
+    learner saves after its next step.
     """
     # The record of an adoption has the local step of the autosave in its ``version``.
     adoptions = {
@@ -202,6 +209,7 @@ def repeat_autosaves(world: World, parent: ParentRun, recomputed: ReplayedAutosa
             continue
         learner = learner_of(step.process)
         if step.time_ns > world.now:
+            # A request is served when the learner next ends a step, so it comes just before that end.
             world.at(step.time_ns - 1, world.opt_states.request, (learner,))
         elif recomputed is not None and (saved := recomputed.find_adopted(adoption)) is not None:
             world.opt_states.saved[learner] = saved
@@ -220,7 +228,7 @@ def run_to_end(
     patience_ns : int
         If no merge comes for so long, the syncer is asked to stop.
     progress : callable, optional
-        Called now and then with the merges that are done.
+        Called now and then with the merges that are done, including rounds that a trigger declined.
     until : callable, optional
         Called after every event. If it returns True, the world is left as it is.
 

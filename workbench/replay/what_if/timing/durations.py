@@ -96,7 +96,7 @@ class RecordedDurations(Durations):
 
         self.is_relayed = run.is_real and parent_config.topology != STAR
         self._merge_ratio = 1.0
-        self._ring_model = None  # it times data parallel, if that stands for other learners than on the tape
+        self._ring_model = None  # times data parallel from the settings, if its number of learners is not the tape's
         if run.is_real:  # a real merge takes longer for a larger fragment, but a virtual one does not
             self._merge_ratio = parent_config.fragments / config.fragments
         elif count_ring_learners(flatten(config)) != count_ring_learners(flatten(parent_config)):
@@ -117,12 +117,13 @@ class RecordedDurations(Durations):
         self._seed = seed
         if model is None:
             return
-        if model.config.jitter and model.config.step_model in ("jitter", "heavy"):
+        if model.config.jitter and model.config.step_model in ("jitter", "heavy"):  # the two that are random
             self._step_model = model
         if model.config.delay_jitter:
             self._delay_model = model
 
     def begin_next_epoch(self) -> None:
+        """Go on with the durations of the tape's next epoch, since the simulation has returned to a checkpoint."""
         self.epoch += 1
         self.sendings.clear()
 
@@ -145,7 +146,7 @@ class RecordedDurations(Durations):
         model = self._step_model or self._ring_model
         if model is not None:
             return model.slowest_step_ns(learners, n, work)
-        return self.step_ns(0, n, work)  # the tape has the slowest already
+        return self.step_ns(learner=0, n=n, work=work)  # the tape's one process took the time of the slowest
 
     def all_reduce_ns(self, learners: int, nbytes: int) -> int:
         if self._ring_model is not None:
@@ -153,7 +154,10 @@ class RecordedDurations(Durations):
         return self.measured.all_reduce_ns
 
     def compile_ns(self, learner: int, n: int) -> int:
-        """Return the recorded time of this process, or else that of a typical restart, or of a typical first start."""
+        """Return the time to compile, if local step ``n`` is the first of the learner's process; otherwise 0.
+
+        It is the recorded time of this process, or else that of a typical restart, or of a typical first start.
+        """
         number = self._find_recorded_process(learner)
         is_first_step = learner in self._starting
         if learner not in self._stepped:  # a branch may lie within a first step
@@ -187,6 +191,7 @@ class RecordedDurations(Durations):
         return self._take_ns("start", learner, self._find_recorded_process(learner))
 
     def adopt_ns(self, learner: int, number: int, source: str) -> int:
+        # The first state of a process is the initial weights, or its "own" part of a checkpoint.
         kind = "adopt" if source in ("initial", "own") else "taken"
         return self._take_ns(kind, learner, self.measured.translate_process_number(learner, number))
 
@@ -226,7 +231,10 @@ class RecordedDurations(Durations):
         return self._take_ns("write", AT_SYNCER, checkpoint)
 
     def late_ns(self, rounds: Sequence[int]) -> int:
-        """Return how late the syncer wakes at the end of a grace window; the median if the tape's round has none."""
+        """Return how late the syncer wakes at the end of the grace windows of some rounds: the largest of their delays.
+
+        A round that has none on the tape counts with the median.
+        """
         measured = self.measured
         return max((measured.tables["late"].get((AT_SYNCER, t), measured.usual_late_ns) for t in rounds), default=0)
 
@@ -246,6 +254,10 @@ class RecordedDurations(Durations):
         return self.measured.delay_ns
 
     def message_ns(self, learner: int, direction: int, message: Any, count: int) -> int:
+        """Return the time of a message after its last byte has left, by the kinds of `MeasuredDurations`.
+
+        A message of no such kind takes the latency of its link, as does a NOTICE or WELCOME that the tape lacks.
+        """
         match message:
             case msg.Metadata(waiting=False, awaiting=False):
                 return self._take_ns("meta", learner, message.n)
@@ -288,12 +300,17 @@ class RecordedDurations(Durations):
         return None
 
     def _take_ns(self, kind: str, learner: int, key: Any) -> int:
-        """Return a duration: after `reseed` a new draw of the parent's model, else the recorded one, else a sample."""
+        """Return a duration, and count it as used. `MeasuredDurations` lists each ``kind`` with its ``key``.
+
+        After `reseed`, a random step or message is drawn from the parent's model. Otherwise the duration is the
+        recorded one, or a draw from similar ones if the tape lacks it.
+        """
         self.used[kind] += 1
         if kind == "step" and self._step_model is not None:
             return self._step_model.step_ns(learner, key)
         if kind in _DIRECTIONS and self._delay_model is not None:
-            # The draw is named by the message and not by its count, so that both arms give it the same delay.
+            # The draw is named by the message and not by its count, so that it has the same delay in both arms of
+            # an effect.
             draw = rng.sub_seed(learner, kind, *_spread_key(key)) % 2**63
             return self._delay_model.message_ns(learner, _DIRECTIONS[kind], message=None, count=draw)
 
@@ -308,7 +325,7 @@ class RecordedDurations(Durations):
         return self._draw_ns(kind, learner, key)
 
     def _draw_ns(self, kind: str, learner: int, key: Hashable) -> int:
-        """Return one of the learner's durations of this kind, but no less than the tape shows of this very one."""
+        """Return a random one of `_choose_samples`, but no less than the lower bound that the tape has for this key."""
         self.drawn[kind] += 1
         name = self.epoch, kind, learner
         if name not in self._samples:
@@ -319,7 +336,11 @@ class RecordedDurations(Durations):
         return max(duration_ns, self.measured.lower_bounds_ns.get((kind, learner, key), duration_ns))
 
     def _choose_samples(self, kind: str, learner: int) -> list[int]:
-        """Return the durations to draw from: the learner's own, else the median learner's, else one default."""
+        """Return the durations to draw from: the learner's own, else the median learner's, else one default.
+
+        A start is drawn from the restarts of all learners, if there are any. A message without samples of its own
+        learner takes the latency of its link.
+        """
         if kind == "start":  # first processes start all at once and with cold caches, unlike later ones
             restarts_ns = [
                 duration

@@ -37,7 +37,8 @@ class FaultSpans:
 
     @classmethod
     def from_parent(cls, parent: ParentRun) -> FaultSpans:
-        # A lost run holds nothing up: its resume starts all processes anew, and their starts are measured.
+        """Return the spans of a parent's injected faults, and of the outages that came from outside."""
+        # The time until a lost run is resumed delays no operation: all processes start anew, which is measured.
         outages = [recorded for recorded in list_outside_outages(parent) if not recorded.is_only_a_resume]
         return cls(parent.records, list_outage_faults(outages + list_forced_ends(parent)))
 
@@ -46,10 +47,11 @@ class FaultSpans:
         if kinds not in self._spans:
             by_learner = self._spans[kinds] = defaultdict(list)
             for injection, until_ns in self._find_injections(kinds):
+                # `learner_of` is negative for the syncer.
                 by_learner[max(AT_SYNCER, learner_of(injection.peer))].append((injection.time_ns, until_ns))
             for fault in self._outside:
                 if fault.kind in kinds:
-                    until_ns = fault.at_ns + fault.for_ns if fault.for_ns else FOREVER
+                    until_ns = fault.at_ns + fault.for_ns if fault.for_ns else FOREVER  # 0 means no end
                     by_learner[fault.learner].append((fault.at_ns, until_ns))
         return self._spans[kinds][learner]
 
@@ -82,12 +84,14 @@ class FaultSpans:
                 if number in acting:  # a resume of real processes restarts the numbers
                     yield acting.pop(number)
                 if record.reason in kinds and record.detail.get("effect"):
+                    # ``until_ns`` is the predicted end, and ``value`` the planned length [s].
                     until_ns = record.detail.get("until_ns", record.time_ns)
                     acting[number] = record, max(until_ns, record.time_ns + round(record.value * SECOND))
             elif record.kind == Kind.FAULT_ENDED and number in acting:
                 injection, _until_ns = acting.pop(number)
                 yield injection, record.time_ns
-            elif record.kind == Kind.PROCESS_ENDED:  # a stall or hang ends with its process, and no record says so
+            elif record.kind == Kind.PROCESS_ENDED:
+                # A stall or hang ends with its process, even if no FAULT_ENDED says so.
                 for number, (injection, until_ns) in acting.items():
                     if injection.reason in STOPPING and injection.peer == record.peer:
                         acting[number] = injection, min(until_ns, record.time_ns)

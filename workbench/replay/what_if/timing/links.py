@@ -149,7 +149,10 @@ def estimate_link(
 
 
 def _sample_channel(messages: Sequence[TimedMessage], channel: int, faults: FaultSpans) -> Iterator[_LinkSample]:
-    """Yield a sample for each message that arrived on a channel, unless a fault hides its time on the link."""
+    """Yield a sample for each message that arrived on a channel, unless a fault hides its time on the link.
+
+    States that travelled in the background are left out too.
+    """
     hiding_kinds: tuple[str, ...] = BLOCKING
     if channel == BULK:
         hiding_kinds += NARROWING
@@ -205,7 +208,7 @@ def time_departures(
         turn_ns = max(sent_ns, free_ns[message.channel])
         background_ns = link.sending_ns(message.background_bytes)
 
-        if message.hops == 0:
+        if message.hops == 0:  # it takes no time itself
             free_ns[message.channel] = turn_ns + background_ns
             yield message, sent_ns
         elif message.arrived_ns is None and faults.has_acted(DISTURBING, learner, sent_ns, sent_ns):
@@ -225,7 +228,11 @@ def time_departures(
 def _time_departure_from_lane(
     state: TimedMessage, messages: Sequence[TimedMessage], link: LinkEstimate, faults: FaultSpans
 ) -> int:
-    """Return when the last byte of a state left, which made way for the payloads among the link's ``messages``."""
+    """Return when the last byte left of a state that travelled in the background [ns].
+
+    It made way for the other payloads among the link's ``messages``, so their bytes add to its time. The result is
+    never later than the state's recorded arrival allows.
+    """
     sent_ns = state.sent_ns
     arrived_ns = state.arrived_ns
     if arrived_ns is None:

@@ -120,6 +120,7 @@ class MeasuredDurations:
             return number
         earlier = [known for known in recorded if known < number]
         index = number - 1
+        # The world has counted on from the last earlier number, which has the index ``len(earlier) - 1``.
         if earlier:
             index += len(earlier) - earlier[-1]
         if index >= len(recorded):
@@ -154,11 +155,14 @@ class MeasuredDurations:
         return ranking[(len(ranking) - 1) // 2]
 
     def measure_busy_ns(self, learner: int, direction: int, start_ns: int, end_ns: int) -> int:
-        """Return for how long fragments occupied one direction of a learner's link, between two times."""
+        """Return for how long payloads occupied one direction of a learner's link, between two times."""
         return measure_overlap(self.busy_spans.get((learner, direction, BULK), []), start_ns, end_ns)
 
     def find_free_times_ns(self, learner: int, time_ns: int) -> list[list[int]]:
-        """Return when the messages that were sent before a time had left a learner's link, as [direction][channel]."""
+        """Return when the messages that were sent before a time had left a learner's link, as [direction][channel].
+
+        It is 0 for a channel that none of them occupied.
+        """
         free_ns = [[0, 0], [0, 0]]
         for (owner, direction, channel), spans in self.busy_spans.items():
             earlier = bisect_left(spans, (time_ns,))

@@ -35,13 +35,15 @@ def measure_run(parent: ParentRun, mail: Sequence[PostedMessage] | None = None) 
         mail = collect_mail(parent)
     by_epoch = _measure_epochs(parent, mail, has_peer_links=False)
 
-    # The answer about a real run has a virtual clock, but its merges do not all take the same time.
+    # The parent may itself be a what-if (``generation`` above 0) about a real run. It then has a virtual clock, but
+    # shows its origin by merges that do not all take the same time.
     merges_ns = {duration for epoch in by_epoch for duration in epoch.tables["merge"].values()}
     is_real = parent.has_real_clock or (parent.generation > 0 and len(merges_ns) > 1)
     if is_real:
         for epoch in by_epoch:
             _separate_compilation(epoch)
     elif flags_of(parent.rules).pays_logical_exchange:
+        # Under these rules, virtual time charged what peers or an all-reduce would take, and not the syncer's relay.
         if parent.config.topology != STAR:
             by_epoch = _measure_epochs(parent, mail, has_peer_links=True)
         if count_ring_learners(flatten(parent.config)):
@@ -94,8 +96,11 @@ def _separate_all_reduce(by_epoch: Sequence[MeasuredDurations]) -> None:
 
 
 def _shares_cores(parent: ParentRun, by_epoch: list[MeasuredDurations]) -> bool:
-    """Return whether real learners were on one host with fewer cores, so that a free core would have sped them up."""
-    if any(epoch.standalone_numbers for epoch in by_epoch):
+    """Return whether real learners were on one host with fewer cores, so that a free core would have sped them up.
+
+    It would not have if ``machine.min_step_s`` set the length of their steps.
+    """
+    if any(epoch.standalone_numbers for epoch in by_epoch):  # such learners may be on other hosts
         return False
     if parent.cores is None or parent.cores >= parent.config.learners:
         return False
@@ -109,8 +114,8 @@ def _has_pending_faults(parent: ParentRun) -> bool:
         plan = decode_plan(parent.header.get("faults") or {}, parent.config, str(parent.header.get("clock")))
     except ConfigError:
         return True  # a plan of another version, which may have some
-    if plan.chaos or any(fault.every_ns and not fault.times for fault in plan.faults):  # it has no end
-        return True
-    removed = len(parent.lineage.get("without", ()))
+    if plan.chaos or any(fault.every_ns and not fault.times for fault in plan.faults):
+        return True  # random faults, and those that repeat with ``times`` of 0, go on as long as the run
+    removed = len(parent.lineage.get("without", ()))  # by the what-if whose answer the parent is, if it is one
     injected = len(list(parent.select(Kind.FAULT_INJECTED)))
     return sum(fault.times for fault in plan.faults) > injected + removed

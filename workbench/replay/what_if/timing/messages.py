@@ -1,7 +1,7 @@
 """The messages of a tape: their sizes, and when they were sent and arrived.
 
-Records tell of METADATA, PULLs and the answers to them. Learners log the syncer's other messages by their serials,
-which records lack, so its state machine runs again to make them.
+Records tell of METADATA, PULLs and the answers to them. Of the syncer's other messages, learners log only the serial
+numbers, which no record has. So the syncer's state machine runs again to make those messages, which are its *mail*.
 """
 
 from __future__ import annotations
@@ -46,6 +46,7 @@ class _MailRerun(SyncerRerun):
         self.mail: list[PostedMessage] = []
 
     def collect(self, now: int, actions: list[Action]) -> None:
+        """Number the messages among the machine's actions at ``now`` [ns], and keep those that go to a member."""
         state = self.machine.state
         for action in actions:
             if not isinstance(action, Send):
@@ -96,10 +97,11 @@ class MessageTimes:
                 self._note_arrival(message, item.time_ns)
 
     def _note_arrival(self, message: Any, time_ns: int) -> None:
+        """Keep the arrival of a learner's message if it is the METADATA on a step, or belongs to a checkpoint."""
         match message:
-            case msg.Metadata(waiting=False, awaiting=False):
+            case msg.Metadata(waiting=False, awaiting=False):  # those of a learner that waits tell of no new step
                 self._reports[message.learner, message.n].append((message.incarnation, time_ns))
-            case msg.Mark():
+            case msg.Mark():  # the learner's MARKER, which a checkpoint needs besides its state
                 self.last_parts_ns[message.checkpoint] = time_ns
             case msg.StateCopy(is_checkpoint=True):
                 self.last_parts_ns[message.number] = time_ns
@@ -115,7 +117,7 @@ class MessageTimes:
 
 
 def count_fragment_bytes(parent: ParentRun) -> Counter[int]:
-    """Return the size of each fragment in float32."""
+    """Return the size of each fragment in float32 [bytes]."""
     sizes: Counter[int] = Counter()
     for tensor in parent.header["manifest"].values():
         sizes[tensor["fragment"]] += PARAM_BYTES * math.prod(tensor["shape"])
@@ -123,7 +125,10 @@ def count_fragment_bytes(parent: ParentRun) -> Counter[int]:
 
 
 def time_recorded_messages(parent: ParentRun, times: MessageTimes) -> Iterator[TimedMessage]:
-    """Yield METADATA, PULLs and their answers. Each time is on the clock of the process that noted it."""
+    """Yield METADATA, PULLs and their answers. Each time is on the clock of the process that noted it.
+
+    A PULL is found through its answer, so one whose answer never arrived is left out.
+    """
     has_real_clock = parent.has_real_clock
     for record in parent.records:
         if record.kind == Kind.STEP_ENDED:
@@ -165,6 +170,7 @@ def time_recorded_messages(parent: ParentRun, times: MessageTimes) -> Iterator[T
 
         pull = parent.find_record(answer.cause)
         if pull is not None:
+            # ``deferred_ns`` is how long the PULL waited at the learner.
             arrived_ns = answer.time_ns - answer.detail.get("deferred_ns", 0)
             yield TimedMessage(learner, TO_LEARNER, CONTROL, pull.time_ns, arrived_ns, kind="down", key=record.round)
 
@@ -185,7 +191,7 @@ def time_mail(
     """
     fragment_bytes = count_fragment_bytes(parent)
     has_real_clock = parent.has_real_clock
-    # A join has the learner's incarnation in its ``version``.
+    # A join has the learner's incarnation in its ``version``, and the number of its process in its ``value``.
     process_numbers = {
         (learner_of(join.peer), join.version): int(join.value) for join in parent.select(Kind.LEARNER_JOINED)
     }
@@ -200,6 +206,7 @@ def time_mail(
                 name = learner, message.fragment, message.version
                 sendings[name] += 1
                 payload_bytes = message.nbytes or fragment_bytes[message.fragment]
+                # Under an emulated topology, ``link_bytes`` are what peers would have sent in its place.
                 nbytes, background_bytes = message.link_bytes or (payload_bytes, 0)
                 timed = timed._replace(
                     channel=BULK,
@@ -229,7 +236,8 @@ def estimate_clock_offsets(messages: Sequence[TimedMessage]) -> dict[int, int]:
     """Return, by learner, what to add to a time of its clock to get the syncer's [ns].
 
     It is 0 unless a message seems to arrive before it was sent. Then the fastest messages of both directions are taken
-    to be equally fast, as in NTP.
+    to be equally fast, as in NTP. If only messages to the syncer were timed, and the fastest took less than nothing or
+    more than a second, all of its time counts as the offset.
     """
     fastest_ns: dict[int, dict[int, int]] = defaultdict(dict)  # by direction and learner
     for message in messages:

@@ -49,19 +49,23 @@ class OperationMeter:
         self._measure_copies_and_writes()
 
     def _keep(self, kind: str, learner: int, key: Hashable, start_ns: int, stop_ns: int) -> None:
-        """Keep the duration of an operation, unless a fault may have held it up."""
+        """Keep the duration of an operation, unless a fault may have held it up or that key has one already.
+
+        `MeasuredDurations` lists each ``kind`` with its ``key``.
+        """
         if not self._faults.has_acted(BLOCKING, learner, start_ns, stop_ns):
             self._tables[kind].setdefault((learner, key), max(0, stop_ns - start_ns))
 
     # Steps
 
     def _measure_steps(self) -> None:
+        """Keep the time of every inner step, and note which steps were the first of their process."""
         # All of these are by learner.
         ready_ns: dict[int, int] = {}  # from when it could have begun its next step
         local_steps: dict[int, int] = {}  # that it had made by then
         first_steps: dict[int, int] = {}  # the local step with which its present process begins
         process_numbers: dict[int, int] = {}
-        batch_sizes: dict[int, int] = {}  # as live changes have ordered them
+        batch_sizes: dict[int, int] = {}  # as live changes have set them
 
         for record in self._parent.records:
             learner = learner_of(record.process)
@@ -70,7 +74,8 @@ class OperationMeter:
                 process_numbers[peer] = int(record.value)
             elif record.kind == Kind.SETTING_APPLIED and "batch" in record.detail["values"]:
                 batch_sizes[learner] = record.detail["values"]["batch"]
-            elif record.kind == Kind.STATE_UNAVAILABLE and peer in ready_ns:  # it has waited for a state until it hears
+            elif record.kind == Kind.STATE_UNAVAILABLE and peer in ready_ns:
+                # The learner waits for a state until it hears that none will come. That wait is no part of a step.
                 heard_ns = record.time_ns + self._transfers.time_control_ns(peer, TO_LEARNER)
                 ready_ns[peer] = heard_ns - self._measured.offsets_ns[peer]
             elif begins_process(record):
@@ -78,7 +83,7 @@ class OperationMeter:
             elif record.kind == Kind.STEP_ENDED:
                 if local_steps.get(learner) != record.step - 1:  # the previous step is not on this part of the tape
                     ready_ns[learner] = record.detail["start_ns"]
-                self._measure_step(record, ready_ns[learner], batch_sizes.get(learner))
+                self._measure_step(record, ready_ns[learner], ordered_batch=batch_sizes.get(learner))
                 if first_steps.get(learner) == record.step:
                     self._measured.first_steps[learner, record.step] = process_numbers.get(learner, 1)
 
@@ -87,7 +92,11 @@ class OperationMeter:
                 local_steps[learner] = record.step
 
     def _measure_step(self, step: Record, ready_ns: int, ordered_batch: int | None) -> None:
-        """Keep the time of a step and of the pause before it, without waits, stalls and injected slowness."""
+        """Keep the time of a step and of the pause before it, without waits, stalls and injected slowness.
+
+        The pause begins at ``ready_ns``, when the learner could have begun the step. The kept time of the step includes
+        it, and is divided by `_measure_work`, which takes the ``ordered_batch``.
+        """
         learner = learner_of(step.process)
         start_ns = step.detail["start_ns"]
         pause_ns = start_ns - ready_ns - step.detail["waited_ns"]
@@ -101,21 +110,23 @@ class OperationMeter:
         self._tables["pause"][name] = pause_ns
 
     def _measure_work(self, step: Record, ordered_batch: int | None) -> float:
-        """Return the factor of a step's sequences and of a work policy on its time, which a simulation applies anew.
+        """Return the factor by which a step's batch and a work policy changed its time; 1 for the configured step.
 
-        ``ordered_batch`` is the batch size that a live change has given the learner, if one has.
+        A simulation applies this factor anew. ``ordered_batch`` is the batch size that a live change has given the
+        learner, if one has.
         """
         config = self._config
         factor = step.detail.get("time_factor", 1.0)
-        if not plans_tokens(config):
+        if not plans_tokens(config):  # a script has no configured batch to compare with
             return factor
 
         learner = learner_of(step.process)
         configured_batch = get_batch_size(config, learner)
-        if config.data.custom:
+        if config.data.custom:  # a user's batch function has its own size
             batch = configured_batch
         elif self._faults.has_acted(("shrink",), learner, step.detail["start_ns"], step.time_ns):
-            batch = ordered_batch or configured_batch  # with fewer slices it makes fewer sequences in the same time
+            # A learner whose batch this fault shrinks makes fewer sequences in the same time.
+            batch = ordered_batch or configured_batch
         else:
             batch = step.detail["batch"]
         configured_sequences = configured_batch * config.inner.gradient_accumulation_steps
@@ -135,7 +146,8 @@ class OperationMeter:
                 boundaries[learner] = record
             elif record.kind in (Kind.PROCESS_STARTED, Kind.LEARNER_JOINED):
                 process_numbers[peer] = int(record.value)
-            elif record.kind == Kind.PULL_SENT and not record.steps:  # an early one would wait at the learner
+            # Only a PULL ahead of its round has ``steps``. It waits at the learner, so its age says nothing.
+            elif record.kind == Kind.PULL_SENT and not record.steps:
                 open_pulls[peer][record.round] = record.time_ns
             elif record.kind in (Kind.FRAGMENT_CAPTURED, Kind.PULL_REFUSED):
                 open_pulls[learner].clear()  # earlier PULLs were answered or lost
@@ -156,9 +168,13 @@ class OperationMeter:
         return record.kind == Kind.PROCESS_ENDED
 
     def _bound_step(self, learner: int, boundary: Record, ended_ns: int) -> None:
-        """Keep the time since a step boundary as the least of the next step, if the learner only computed meanwhile."""
+        """Keep a lower bound for the step that the end of a process cut short: the time since the ``boundary`` record.
+
+        No bound is kept if the learner may have waited, or a fault may have slowed it down.
+        """
         work = self._measured.work_factors.get((learner, boundary.step))
-        if work is None or self._config.lead is not None:  # it may have waited, for a state or for the others
+        # Without a measured step before, it may have waited for a state. With a ``lead``, it may have for the others.
+        if work is None or self._config.lead is not None:
             return
         if not self._faults.has_acted((*DISTURBING, "slow"), learner, boundary.time_ns, ended_ns):
             self._measured.lower_bounds_ns["step", learner, boundary.step + 1] = int(
@@ -166,7 +182,10 @@ class OperationMeter:
             )
 
     def _bound_pulls(self, learner: int, pulls_ns: dict[int, int], ended_ns: int) -> None:
-        """Keep the time since each unanswered PULL was sent as the least that it took. A steady link needs no bound."""
+        """Keep a lower bound for each PULL that a process had not answered at its end: the time since it was sent.
+
+        ``pulls_ns`` has the times of sending by round. A steady link needs no bound.
+        """
         if self._measured.get_link(learner, TO_LEARNER).is_steady:
             return
         for round_, sent_ns in pulls_ns.items():
@@ -183,6 +202,7 @@ class OperationMeter:
             round_ = record.round
             if record.kind == Kind.QUORUM_REACHED:
                 windows_s[round_] = record.value
+            # "over" means that the window ran out. ``value`` is then the time that it really took [s].
             elif record.kind == Kind.GRACE_ENDED and record.reason == "over" and windows_s.get(round_, 0) > 0:
                 late_ns = round((record.value - windows_s[round_]) * SECOND)
                 self._keep("late", AT_SYNCER, round_, record.time_ns - late_ns, record.time_ns)
@@ -190,6 +210,7 @@ class OperationMeter:
                 merged_ns[round_] = record.time_ns
                 key = record.fragment, round_
                 self._keep("merge", AT_SYNCER, key, record.detail["pull_ns"], record.detail["merge_ns"])
+            # A commit has a reason only if a restarted syncer made up for it.
             elif record.kind == Kind.MERGE_COMMITTED and not record.reason and round_ in merged_ns:
                 self._keep("commit", AT_SYNCER, (record.fragment, round_), merged_ns[round_], record.time_ns)
         self._measured.usual_late_ns = int(median(self._tables["late"].values() or [0]))
@@ -212,7 +233,10 @@ class OperationMeter:
                 table.setdefault((learner, process_numbers.get(learner, 1)), record.time_ns - killed_ns[learner])
 
     def _measure_starts(self) -> None:
-        """Keep the times from the start of a process to its JOIN, less the time to connect and to send that."""
+        """Keep the times from the start of a process to its JOIN, less the time to connect and to send that.
+
+        This also notes the first start of each process and the standalone processes, and may lower ``delay_ns``.
+        """
         measured = self._measured
         # These two are by learner and process number.
         started_ns: dict[tuple[int, int], int] = {}
@@ -222,7 +246,8 @@ class OperationMeter:
             learner = learner_of(record.peer)
             if record.kind == Kind.SYNCER_STARTED:
                 measured.first_starts_ns.setdefault(SYNCER, record.time_ns)
-            elif record.kind == Kind.FAULT_INJECTED and record.reason == "late":  # injected in place of the start
+            # The fault "late" delays a first start, and is recorded when that start was due.
+            elif record.kind == Kind.FAULT_INJECTED and record.reason == "late":
                 measured.first_starts_ns.setdefault(record.peer, record.time_ns)
             elif record.kind == Kind.PROCESS_STARTED and learner >= 0:
                 measured.first_starts_ns.setdefault(record.peer, record.time_ns)
@@ -265,6 +290,7 @@ class OperationMeter:
             if join is None:
                 continue
 
+            # A join has the number of the process in its ``value``, and the incarnation in its ``version``.
             number = int(join.value)
             adopted_ns = record.time_ns + self._measured.offsets_ns[learner]
             if begins_process(record):
@@ -279,8 +305,12 @@ class OperationMeter:
                     self._keep("taken", learner, number, arrived_ns, adopted_ns)
 
     def _measure_copies_and_writes(self) -> None:
-        """Keep the times to copy a learner's state, and to write a checkpoint once its last part has arrived."""
+        """Keep the times to copy a learner's state, and to write a checkpoint once its last part has arrived.
+
+        A checkpoint without a measured write gets the time until the end of the epoch as a lower bound.
+        """
         for encoded in self._parent.select(Kind.STATE_LEFT):
+            # ``version`` has the seq of the record at which the copying began.
             copied = self._parent.find_record((encoded.process, encoded.version))
             if copied is not None:
                 key = int(copied.kind == Kind.CHECKPOINT_RECORDED), int(encoded.value)

@@ -68,7 +68,8 @@ class TransferMeter:
         timed_mail = time_mail(self.parent, mail, arrival_times_ns)
         messages = [*time_recorded_messages(self.parent, self.times), *timed_mail.values()]
         resume = self.parent.outlived_resume
-        if resume is not None:  # from then on, the learners' clocks are ahead
+        # A learner that outlived a resume has a clock that is ahead from then on, so later messages cannot be timed.
+        if resume is not None:
             messages = [each for each in messages if max(each.sent_ns, each.arrived_ns or 0) <= resume.lost_ns]
 
         offsets_ns = self.measured.offsets_ns = estimate_clock_offsets(messages)
@@ -80,7 +81,7 @@ class TransferMeter:
             self._estimate_links(messages)
 
         for join in self.parent.select(Kind.LEARNER_JOINED):
-            if "fingerprint" in join.detail:  # it is on another machine
+            if "fingerprint" in join.detail:  # only a learner that no supervisor started sends one
                 self.measured.listens[learner_of(join.peer)] = bool(join.detail.get("listens"))
         messages = [*self._time_fetches(messages), *map(self._mark_lane, self._time_donated_states())]
         for (learner, direction), link_messages in _group_by_link(messages).items():
@@ -94,12 +95,12 @@ class TransferMeter:
         return self._control_hops * self.measured.get_link(learner, direction).control_ns
 
     def time_delayed_control_ns(self, learner: int, direction: int, sent_ns: int) -> int:
-        """Return the same with the delay that faults added at a time."""
+        """Return `time_control_ns` plus the delay that faults added to a message that was sent at ``sent_ns``."""
         delay_ns = self._control_hops * self.faults.sum_delays_ns(learner, sent_ns)
         return self.time_control_ns(learner, direction) + delay_ns
 
     def _mark_lane(self, message: TimedMessage) -> TimedMessage:
-        """Return a message that says whether it is a state which travelled in the background."""
+        """Return the message, with ``is_in_lane`` set if it is a peer's state that travelled in the background."""
         if (
             self._flags.states_in_background
             and message.kind in ("state", "passed", "fetched")
@@ -131,7 +132,7 @@ class TransferMeter:
                     bytes_per_s=virtual.bandwidth,
                     is_steady=not virtual.delay_jitter,
                 )
-        self.measured.delay_ns = model.delay_ns(0)
+        self.measured.delay_ns = model.delay_ns(count=0)
 
     def _estimate_links(self, messages: Sequence[TimedMessage]) -> None:
         """Estimate each direction of each link. One without fragments gets the bandwidth of the other direction."""
@@ -163,6 +164,8 @@ class TransferMeter:
             if adoption.reason == "peer"
         }
         sendings = list(self.parent.select(Kind.STATE_SENT))
+        # A request has a ``route`` only if the joiner could not reach its donor, so that the syncer relays the state.
+        # ``value`` is the number of the request.
         fallbacks = {request.value for request in self.parent.select(Kind.STATE_ASKED) if "route" in request.detail}
         relayed_instead = {(sent.peer, sent.detail["donor"]) for sent in sendings if sent.value in fallbacks}
         sendings_by_time = {(learner_of(sent.peer), sent.time_ns): sent for sent in sendings}
@@ -199,12 +202,14 @@ class TransferMeter:
     def _time_donated_states(self) -> Iterator[TimedMessage]:
         """Yield the states that donors sent to the syncer.
 
-        One leaves when it is encoded, and the syncer has acknowledged the record of its copy.
+        Each leaves once it is encoded and the syncer has acknowledged the record of its copy. If the joiner fetches
+        the state directly, the message is only its header.
         """
         for arrival in self.parent.select(Kind.STATE_SENT):  # the syncer passes a state on as soon as it has it
             encoded = self.parent.find_record(arrival.cause)
             if encoded is None:
                 continue
+            # ``version`` has the seq of the record at which the copying began.
             copied = self.parent.find_record((encoded.process, encoded.version))
             if copied is None:
                 continue
@@ -229,7 +234,12 @@ class TransferMeter:
     # Single messages
 
     def _measure_message(self, message: TimedMessage, left_ns: int, link: LinkEstimate, knows_arrivals: bool) -> None:
-        """Keep what a message took after its last byte left. A simulation adds its time in queue and link."""
+        """Keep what a message took for each hop after its last byte left, at ``left_ns``.
+
+        A simulation adds its time in queue and link. This also keeps its arrival, the span in which it occupied the
+        link, and the hand-off of an UPDATE. ``knows_arrivals`` is False for an old tape, which lacks the arrivals at
+        learners. They are then estimated.
+        """
         if left_ns > message.sent_ns and not message.is_in_lane:
             self.measured.busy_spans[message.learner, message.direction, message.channel].append(
                 (message.sent_ns, left_ns)
@@ -265,7 +275,11 @@ class TransferMeter:
         return next((time_ns for time_ns in times_ns if time_ns >= update.sent_ns), None)
 
     def _measure_hand_offs(self, mail: Sequence[PostedMessage], timed_mail: Mapping[int, TimedMessage]) -> None:
-        """Keep the whole time until each UPDATE was handed off, for those that a branch finds in the transport."""
+        """Keep the time from the sending of each UPDATE until the transport had taken it.
+
+        A branch needs it for the UPDATEs that are in the transport. If the tape lacks it, or a fault held the UPDATE
+        up, it is the time of its bytes on the link.
+        """
         for sent_ns, _epoch, learner, message in mail:
             if not isinstance(message, Update):
                 continue
