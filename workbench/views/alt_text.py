@@ -34,7 +34,7 @@ HIDDEN = ("index", "level_0")
 
 
 def caption(name: str) -> str:
-    """Return the sentence that says what a figure shows, which is the first line of its docstring."""
+    """Return the sentence that says what the figure ``wb.views.<name>`` shows: the first line of its docstring."""
     docstring = getattr(views, name).__doc__ or ""
     return docstring.strip().partition("\n")[0]
 
@@ -65,7 +65,7 @@ def figure_table_html(figure: Any) -> Markup:
 
 
 def _read_row_names(figure: Any) -> dict[int, str]:
-    """Return the labels on the y axis by their positions, if they are not plain numbers."""
+    """Return the names on the y axis of a Bokeh figure by their positions; empty if it shows plain numbers."""
     for axis in figure.left:
         if axis.major_label_overrides:
             return {round(position): str(text) for position, text in axis.major_label_overrides.items()}
@@ -87,7 +87,10 @@ def _tabulate_image(image: Any, figure: Any) -> str:
 
 
 def _tabulate_columns(data: dict[str, Any], label: str) -> str:
-    """Return a table of at most `ROWS_MAX` rows of a layer's plain columns; "" if it has no such data."""
+    """Return a table of at most `ROWS_MAX` evenly spread rows of a layer's data, with ``label`` as its caption.
+
+    Only columns with one number or text in each row are shown, and no index. The result is "" if there is no such data.
+    """
     columns = {}
     for name, values in data.items():
         column = np.asarray(values)
@@ -249,8 +252,10 @@ def save(figures: FigureLike, path: str | PathLike[str], title: str = "workbench
         An image has the ``width`` and ``height`` of its figures, at 96 pixels per inch.
     path : path
         Ends in .pdf, .png, .svg or .html.
-    title, theme : str
-        Of an HTML page, as in `to_html`. The figures keep their own.
+    title : str
+        The title of an HTML page.
+    theme : {"light", "dark"}
+        Colours of an HTML page, and in an image those of figures that have no theme of their own.
 
     Returns
     -------

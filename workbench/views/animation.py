@@ -34,8 +34,10 @@ DURATION_MAX_S = 20.0
 """Longest animation at its usual speed [s]."""
 FRAMES_MAX = 1500
 PER_SECOND = 8.0
+"""Default number of frames in a second of a GIF."""
 PER_SECOND_MAX = 50.0
 WHAT = ("lanes", "grid")
+"""The pictures that `svg` can draw."""
 
 
 class GridAnimation:
@@ -110,7 +112,7 @@ class GridAnimation:
         return self.at(max(event_count - 1, 0), time_s, progress)
 
     def at(self, event: int, time_s: float | None = None, progress: float | None = None) -> GridFrame:
-        """Return the frame of an event. Its title names ``time_s``, by default the time of the event."""
+        """Return the frame at the event of this number. Its title names ``time_s``, by default the event's time."""
         moment = self._tape.wb.at(event)
         if time_s is None:
             time_s = self._reached_s[event]
@@ -123,7 +125,10 @@ class GridAnimation:
     def write(self, path: Path) -> None:
         """Write all frames as a GIF."""
         # A frame with a learner in every state has all colours that the palette needs.
-        cells = [make_cell(f"L{number}", state, number, 0.0, 1.0, []) for number, state in enumerate(STATES)]
+        cells = [
+            make_cell(f"L{number}", state, step=number, behind=0.0, loss=1.0, notes=[])
+            for number, state in enumerate(STATES)
+        ]
         [sample] = grid_images([GridFrame(title=self._name, cells=cells, progress=0.5)], self._theme, self._width)
         images = grid_images(list(self.frames()), self._theme, self._width)
         write_gif(images, sample, self.every_s, path)
@@ -234,12 +239,14 @@ def _draw_lanes_svg(
     width: int | None = None,
     learners: Sequence[int] | None = None,
 ) -> str:
+    """Return `swimlanes` as SVG, under a heading with the run's name and the shown span."""
     start_s, end_s = _choose_span(tape, start_s, end_s)
     figure = swimlanes(tape, start_s=start_s, end_s=end_s, learners=learners, theme=theme, width=width or LANES_WIDTH)
     return static.svg_text({f"{_name_run(tape)} · {start_s:.2f} to {end_s:.2f} s": figure})
 
 
 def _prepare_output(path: str | PathLike[str], suffix: str, force: bool) -> AtomicOutput:
+    """Check the suffix of a path, and return its atomic writer. With ``force`` that may replace a file."""
     target = local_path(path)
     if target.suffix != suffix:
         raise ConfigError(f"{target} does not end in {suffix}; type {target.with_suffix(suffix)}")

@@ -73,8 +73,11 @@ def ages(
 
 
 def _read_staleness(source: LoadedSource) -> tuple[Array, Array, Array]:
-    """Return the known staleness of contributions, their learners, and whether they were merged; (contribution,)."""
-    if isinstance(source, xr.Dataset) and "age" in source:  # of `tape.wb.usefulness`
+    """Return the known staleness of contributions, their learners, and whether they were merged; (contribution,).
+
+    Contributions that are still open, so neither merged nor dropped, are left out.
+    """
+    if isinstance(source, xr.Dataset) and "age" in source:  # staleness in `tape.wb.usefulness`, all of it merged
         data = source.dropna("contribution", subset=["age"])
         return data["age"].values, data["learner"].values, np.ones(data["age"].size, bool)
     data = read_dataset(source, "staleness", "staleness_all")
@@ -83,7 +86,10 @@ def _read_staleness(source: LoadedSource) -> tuple[Array, Array, Array]:
 
 
 def _draw_bars(staleness: Array, learners: Array, is_merged: Array, theme: Theme) -> tuple[Layers, list[int]]:
-    """Return a histogram for each learner, side by side, and the heights of all bars; arrays are (contribution,)."""
+    """Return a histogram for each learner, side by side, and the heights of all bars; arrays are (contribution,).
+
+    The part of a bar that was not merged is hatched.
+    """
     drawn_learners = np.unique(learners).tolist()
     corners = ["age", "contributions", "right", "top"]
     layers = []
@@ -137,7 +143,7 @@ def usefulness(
         cosines = data["cosine"].values
         label = "cosine to the others"
     style = FigureStyle.of(width, height, theme)
-    staleness = data["age"].values
+    staleness = data["age"].values  # NaN for work that entered no merge
     was_merged = np.isfinite(staleness)
     levels = np.unique(staleness[was_merged & np.isfinite(cosines)])
     quartiles = [
@@ -149,7 +155,7 @@ def usefulness(
     layers = []
     if quartiles:
         low, median, high = np.transpose(quartiles)
-        colour = line_colour(style.theme, 0)
+        colour = line_colour(style.theme, number=0)
         corners = ["age", "cosine", "right", "top"]
         boxes = hv.Rectangles((levels - 0.1, low, levels + 0.1, high), corners, label="quartiles")
         layers = [
@@ -198,12 +204,12 @@ def loss_gain(
     axes = x_axis, axis("loss_gain", "gain, stale minus fresh [nat]", np.r_[0.0, difference, low, high])
 
     title = "Loss gain within merges, 95 % intervals"
-    if "approximation" in gains.attrs:
+    if "approximation" in gains.attrs:  # the weights were recomputed in another environment
         title = "Approximate loss gain within merges, 95 % intervals"
     if not len(staleness):
         return chart([], style, title, axes, empty="no measured merge has both fresh and stale work")
 
-    colour = line_colour(style.theme, 0)
+    colour = line_colour(style.theme, number=0)
     intervals = np.stack([staleness - 0.04, low, staleness + 0.04, high], 1)[np.isfinite(low)]
     layers = [
         draw_zero_line(axes, style.theme.faint),
@@ -219,7 +225,7 @@ def _read_gains(source: LoadedSource) -> xr.Dataset:
     """Return the Dataset of ``tape.wb.loss_gain_by_staleness()`` from any source of `loss_gain`."""
     if not isinstance(source, xr.Dataset):
         return loss_gain_by_staleness(source)
-    if "stale_gain" in source:
+    if "stale_gain" in source:  # it is that Dataset already
         return source
     if "loss_gain" not in source:
         raise ConfigError("the Dataset has no loss_gain; expected one of tape.wb.usefulness(loss=True)")

@@ -83,6 +83,7 @@ NO_INPUTS_NOTE = "; the tape does not record what learners received later"
 
 def tape_card(tape: xr.DataTree) -> str:
     """Return the card of a tape: failures, state, progress, main facts, and a row for each learner."""
+    # A tape without an end counts as running, and `_render_state` adds that it may be cut off.
     run = facts(tape, written=True)
     share_done = RunProgress(**run["progress"]).share
     if share_done is None:  # the run has no limit to measure its progress against
@@ -98,7 +99,7 @@ def tape_card(tape: xr.DataTree) -> str:
 
 
 def _render_state(run: RunFacts) -> str:
-    """Return the line with a run's state, any notable reason for it, and its duration."""
+    """Return the line with a run's state, any notable reason for its end, and its duration."""
     duration = f"{run['duration_s']:.1f} s of {run['clock'] or 'unknown'} time"
     state = run["state"]
     if state == RUNNING:
@@ -106,6 +107,7 @@ def _render_state(run: RunFacts) -> str:
 
     text = state
     reason = describe_end(run) or run["state_reason"]
+    # "rounds" is the usual end: the run made all its merges.
     if reason not in ("", "rounds", state):
         text += f" ({reason})"
     text += f", {duration}"
@@ -115,6 +117,7 @@ def _render_state(run: RunFacts) -> str:
 
 
 def _list_tape_facts(tape: xr.DataTree, run: RunFacts) -> list[LabelledLine]:
+    """Return the labelled lines of a tape's card. One that does not apply has no text, and is not shown."""
     tables = tables_of(tape)
     evaluations = validation.report(tape)
     changed = [setting_text(key, value) for key, (_, value) in run["changed"].items() if key != "preset"]
@@ -147,7 +150,7 @@ def _describe_losses(evaluations: Mapping[str, Any]) -> str:
 
 
 def _render_learners(tape: xr.DataTree) -> str:
-    """Return a table with a row for each learner; nothing if there is none."""
+    """Return a table with a row for each learner; "" if there is none."""
     tables = tables_of(tape)
     by_learner = zip(
         goodput.report(tape)["by_learner"],
@@ -217,12 +220,12 @@ def replay_card(report: ReplayReport) -> str:
 
 def what_if_card(answer: WhatIf) -> str:
     """Return the card of a what-if: its finding, its metrics beside the original run's, and how it was answered."""
-    if answer.finding is None:
+    if answer.finding is None:  # the what-if changed nothing
         summary = markup.join(map(caveat_html, answer.caveats))
     else:
         summary = _render_finding(answer.finding)
 
-    intervals = answer.interval
+    intervals = answer.interval  # of each metric: its median, minimum and maximum over the seeds
     rows = []
     for key in HEADLINE_KEYS:
         if key in answer.parent and key in intervals:
@@ -247,6 +250,7 @@ def _list_what_if_facts(answer: WhatIf) -> Iterator[LabelledLine]:
     changes += [f"with {fault}" for fault in answer.added]
     yield "changed", ", ".join(changes) or "nothing"
 
+    # Only a what-if that changes nothing counts the records that are unlike the original run's.
     if answer.unlike:
         yield "original run", f"{answer.unlike:,} events differed on replay"
     elif answer.unlike is not None:
@@ -255,7 +259,7 @@ def _list_what_if_facts(answer: WhatIf) -> Iterator[LabelledLine]:
         yield "timing model", answer.calibration.text()
 
     branch = answer.branch
-    if answer.unheard:
+    if answer.unheard:  # it was simulated from the start, because the tape lacks the learners' inputs
         branch += NO_INPUTS_NOTE
     yield "branched at", branch
     if answer.start.checkpoint:
@@ -265,7 +269,10 @@ def _list_what_if_facts(answer: WhatIf) -> Iterator[LabelledLine]:
 
 
 def _format_spread(interval: tuple[float, float, float] | None, metric: Quantity) -> str:
-    """Return the median over seeds, with the smallest and the largest value if they differ."""
+    """Return the median over seeds, with the smallest and the largest value if they differ.
+
+    ``interval`` holds these three in that order. It is None, which gives "none", if a seed lacks the metric.
+    """
     if interval is None:
         return "none"
     median, low, high = interval
@@ -318,7 +325,7 @@ def comparison_card(comparison: Comparison) -> str:
 
 
 def _list_runs(comparison: Comparison, letters: str) -> Iterator[LabelledLine]:
-    """Yield each run's letter with its label, and with its parent if it is a what-if."""
+    """Yield each run's letter with its label, with its parent if it is a what-if, and with a note if it is imported."""
     letter_by_label = dict(zip(comparison.labels, letters, strict=True))
     for index, run in enumerate(comparison.runs):
         text = run["label"]
@@ -361,7 +368,10 @@ def setting_texts(key: str, values: Sequence[Any]) -> list[str]:
 
 
 def value_text(value: Any) -> str:
-    """Return the value of a setting as one line of at most `VALUE_MAX` characters."""
+    """Return the value of a setting as one line of at most `VALUE_MAX` characters.
+
+    None becomes a dash, and an empty value "none". A setting that changed during the run is shown with all its values.
+    """
     if value is None:
         return "–"
     if isinstance(value, dict):
@@ -411,7 +421,10 @@ def name_compared_runs(comparison: Comparison, names: Sequence[str], *, as_data:
 
 
 def _has_replaced_fault(varied: VariedSettings) -> bool:
-    """Return whether a removed and an added fault have one short name, so a run would be both with and without it."""
+    """Return whether a removed and an added fault have the same short name, as a fault that was moved has.
+
+    A run that is named by them would be both with and without "the kill of L3".
+    """
 
     def collect_short_names(key: str) -> set[str]:
         return {name_faults([fault]) for faults in varied.get(key, ()) for fault in faults or ()}
@@ -420,7 +433,11 @@ def _has_replaced_fault(varied: VariedSettings) -> bool:
 
 
 def _name_by_settings(varied: VariedSettings, index: int, as_data: bool) -> str | None:
-    """Return the name that the varied settings give to the run at ``index``; None if it is empty or too long."""
+    """Return the name that the varied settings give to the run at ``index``; None if it is empty or too long.
+
+    Several settings are joined with commas if ``as_data`` is set. Otherwise they become a phrase, which ends with the
+    faults that were removed or added.
+    """
     texts = {}
     for key, values in varied.items():
         if text := DIGEST.sub("", _describe_setting(key, values, index)):
@@ -444,7 +461,11 @@ def _name_by_settings(varied: VariedSettings, index: int, as_data: bool) -> str 
 
 
 def _describe_setting(key: str, values: Sequence[Any], index: int) -> str:
-    """Return the words that one setting adds to the name of the run at ``index``, given the values of all runs."""
+    """Return the words that one setting adds to the name of the run at ``index``, given the values of all runs.
+
+    The keys `WITHOUT` and `ADDED` hold the faults that were removed and added. The result is "" if the run has no
+    value.
+    """
     if key in (WITHOUT, ADDED):
         faults_by_run = [faults or () for faults in values]
         return name_sides_by_faults(faults_by_run, are_removed=key == WITHOUT)[index]

@@ -12,6 +12,9 @@ NAMED_MAX = 2
 def checkpoint_ages(status: RunStatus) -> str:
     """Return number and age of the newest checkpoint, local and mirrored; "" if the status has none of this.
 
+    The mirror is the copy of the run in a bucket. The text also names the learners that the local checkpoint lacks, and
+    the number of one that is being saved.
+
     >>> local = {"number": 3, "age_s": 42.3, "saving": None, "without": ["L1"]}
     >>> checkpoint_ages({"checkpoint": local, "mirror": {"checkpoint": 2, "checkpoint_age_s": 64.0}})
     '3: 42 s old, without L1; mirrored 2: 64 s old'
@@ -30,7 +33,7 @@ def checkpoint_ages(status: RunStatus) -> str:
         text += f", saving {local['saving']}"
 
     mirror = status.get("mirror")
-    if mirror and not mirror.get("standby"):
+    if mirror and not mirror.get("standby"):  # a standby syncer has not taken over the run yet
         text += f"; mirrored {_describe_checkpoint(mirror.get('checkpoint'), mirror.get('checkpoint_age_s'))}"
     return text
 

@@ -28,7 +28,7 @@ def config_card(config: RunConfig) -> str:
         changes = markup.table(("changed", "value", base.preset or "default", "meaning"), rows)
     else:
         changes = markup.note("No setting is changed.")
-    # The clock is not known yet, so only what has no effect with either one is noted.
+    # The run may use real or virtual time, so a setting is noted only if it has no effect in both.
     notes = [markup.note(note) for note in idle_in(config, "real") if note in idle_in(config, "virtual")]
     return markup.card(base.preset or "defaults", "configuration", [changes, *notes, *_render_groups(values)])
 
@@ -49,5 +49,6 @@ def _render_value(text: str) -> str:
 
 
 def _render_meaning(key: str) -> str:
+    """Return the help text of a setting, in faint letters."""
     meaning = "training method, which sets several settings" if key == METHOD else SETTINGS[key].help
     return markup.html('<span style="{}">{}</span>', markup.FAINT, meaning)

@@ -59,7 +59,7 @@ def loss_against_costs(
     missing = ", ".join(name for name in COLUMNS if name not in curves)
     if missing:
         raise ConfigError(f"the curves lack the columns {missing}; expected {', '.join(COLUMNS)}")
-    style = FigureStyle.of(width, height, theme, HEIGHT)
+    style = FigureStyle.of(width, height, theme, usual=HEIGHT)
     methods = list(curves["method"].unique())
     curves = curves.assign(megabytes=(curves["bytes_sent"] + curves.get("bytes_down", 0)) / MEGABYTE)
     bytes_label = "sent by all learners [MB]"
@@ -88,8 +88,8 @@ def loss_against_costs(
 def _draw_methods(runs: pd.DataFrame, means: pd.DataFrame, methods: list[str], axes: AxisPair, theme: Theme) -> Layers:
     """Draw the mean loss of each method of a scenario, with its final interval over the seeds in ``runs``.
 
-    The key of the x axis names the column of the cost. ``methods`` are those of all scenarios, so that each keeps its
-    colour.
+    ``means`` has the means over those seeds, by method and time. The key of the x axis names its column of the cost.
+    ``methods`` are those of all scenarios, so that each keeps its colour.
     """
     cost_axis, _ = axes
     layers = []
@@ -104,6 +104,6 @@ def _draw_methods(runs: pd.DataFrame, means: pd.DataFrame, methods: list[str], a
 
         final_rows = runs[(runs["method"] == method) & (runs["time_s"] == curve["time_s"].max())]
         mean, low, _ = mean_interval(final_rows["val_loss"].tolist())
-        if np.isfinite(low):
+        if np.isfinite(low):  # one seed gives no interval
             layers.append(draw_error_bars([(costs[-1], mean, mean - low)], axes, colour))
     return layers

@@ -65,6 +65,7 @@ X_LABELS = {
 COUNTS = {"alive": "process alive", "reachable": "connected", "contributed": "in the merge"}
 """The label of each variable that `participation` draws."""
 BINS = 240
+"""Default number of parts into which `step_times` cuts the run."""
 POINTS_MAX = 800
 """Most points of a learner's line."""
 LINES_MAX = 14
@@ -163,12 +164,15 @@ def _draw_losses(runs: dict[str, LoadedSource], x: str, smooth: float, style: Fi
         for number, (label, curve) in enumerate(curves.items()):
             layers += _draw_with_average(curve, axes, label, style.theme, number, smooth, width=2)
             colour = line_colour(style.theme, number)
-            layers.append(draw_dots((curve.x, curve.y), axes, colour, alpha=_fade(smooth), size=5, tools=["hover"]))
+            layers.append(
+                draw_dots((curve.x, curve.y), axes, colour, alpha=_choose_opacity(smooth), size=5, tools=["hover"])
+            )
     has_legend = len(runs) > 1 or smooth > 0
     return chart(layers, style, "Validation loss", axes, bands, empty="nothing was evaluated", legend=has_legend)
 
 
 def _is_one_folder(folders: xr.DataArray) -> bool:
+    """Return whether the variable ``run`` of a run set names a single run, whose folder still exists."""
     return folders.size == 1 and os.path.isdir(str(folders.item()))
 
 
@@ -179,6 +183,7 @@ def _get_loss_unit(source: LoadedSource) -> str:
 
 
 def _read_loss_curve(source: LoadedSource, x: str) -> MetricCurve:
+    """Return the validation loss of each evaluation over the cost ``x``, a key of `X_LABELS`, sorted by that cost."""
     efficiency = read_dataset(source, "efficiency", "loss", x)
     order = np.argsort(efficiency[x].values, kind="stable")
     return MetricCurve(x=efficiency[x].values[order].astype(float), y=efficiency["loss"].values[order].astype(float))
@@ -191,8 +196,8 @@ def _read_bands(source: LoadedSource, x: str) -> list[EventBand]:
     return move_bands(read_event_bands(source), lambda time_s: interpolate_cost(read_tables(source, "loss"), x, time_s))
 
 
-def _fade(smooth: float, opacity: float = 1.0) -> float:
-    """Return the opacity of raw values, which are faint if a moving average is drawn over them."""
+def _choose_opacity(smooth: float, opacity: float = 1.0) -> float:
+    """Return the opacity of raw values: `FAINT` if ``smooth`` puts a moving average over them, else ``opacity``."""
     if smooth:
         return FAINT
     return opacity
@@ -208,9 +213,13 @@ def _draw_with_average(
     width: float = 1.5,
     interpolation: str = "linear",
 ) -> Layers:
-    """Draw a line in the colour and dashes of its ``number``, and with ``smooth`` also its moving average."""
+    """Draw a line in the colour and dashes of its ``number``, and with ``smooth`` also its moving average.
+
+    ``smooth`` is the decay of that average. ``interpolation`` is the option of a HoloViews ``Curve``, and applies to
+    the raw line.
+    """
     draw = partial(line, axes=axes, colour=line_colour(theme, number), line_dash=line_dash(theme, number), width=width)
-    layers = [draw(curve.x, curve.y, label=label, alpha=_fade(smooth), interpolation=interpolation)]
+    layers = [draw(curve.x, curve.y, label=label, alpha=_choose_opacity(smooth), interpolation=interpolation)]
     if smooth:
         layers.append(draw(curve.x, compute_moving_average(curve.y, smooth), label=f"{label}, smoothed"))
     return layers
@@ -259,17 +268,17 @@ def norms(
         dots = draw_dots(
             (time_s[kept], values[kept], fragments[kept]),
             axes,
-            line_colour(style.theme, 5),
+            line_colour(style.theme, number=5),
             "fragment",
             label="one merge",
-            alpha=_fade(smooth, opacity=0.5),
+            alpha=_choose_opacity(smooth, opacity=0.5),
             size=4,
             tools=["hover"],
         )
         layers.append(dots)
         if smooth:
             average = compute_moving_average(values, smooth)
-            layers.append(line(time_s[kept], average[kept], axes, "moving average", line_colour(style.theme, 0)))
+            layers.append(line(time_s[kept], average[kept], axes, "moving average", line_colour(style.theme, number=0)))
     return chart(layers, style, "Outer gradient norms", axes, read_event_bands(run), empty="no norms were recorded")
 
 
@@ -324,7 +333,7 @@ def participation(
             )
 
     title = "Learners at each merge"
-    share = float(counts.get("of_possible", np.nan))
+    share = float(counts.get("of_possible", np.nan))  # merged contributions / (merges x learners)
     if not np.isnan(share):
         title += f" (participation {percent(share)})"
     return chart(layers, style, title, axes, read_event_bands(source), empty="nothing was merged")
@@ -380,7 +389,7 @@ def step_times(
 
     longest_ms = np.concatenate([[], *(spread.high for spread in lines.values())])
     axes = time_axis(0.0, run_s), axis("step_ms", "step time [ms]", longest_ms, zero=True)
-    layers = _draw_spreads(lines, axes, style.theme, "steps-pre", smooth)
+    layers = _draw_spreads(lines, axes, style.theme, interpolation="steps-pre", smooth=smooth)
     return chart(layers, style, "Step time", axes, read_event_bands(run), empty="no steps were taken")
 
 
@@ -423,7 +432,7 @@ def behind(
             values = values[kept]
             lines[f"L{learner}"] = _Spread(time_s[kept], middle=values, low=values, high=values)
 
-    layers = _draw_spreads(lines, axes, style.theme, "steps-post")
+    layers = _draw_spreads(lines, axes, style.theme, interpolation="steps-post")
     title = "Versions behind the syncer (mean over fragments)"
     return chart(layers, style, title, axes, read_event_bands(source), empty="nothing was merged")
 
@@ -445,7 +454,10 @@ def _summarize_bins(time_s: Array, values: Array, edges_s: Array) -> _Spread:
 
 
 def _draw_spreads(lines: CurveArrays, axes: AxisPair, theme: Theme, interpolation: str, smooth: float = 0.0) -> Layers:
-    """Draw each line over its band, if that has any width."""
+    """Draw each line over its band, if that has any width.
+
+    ``interpolation`` is the option of a HoloViews ``Curve``. A ``smooth`` above 0 adds moving averages with that decay.
+    """
     layers = []
     for number, (label, (time_s, middle, low, high)) in enumerate(lines.items()):
         if (high > low).any():
@@ -467,8 +479,8 @@ def waits(
 ) -> hv.Overlay:
     """Time between merges, less pauses of the syncer, beside the bound B.
 
-    A wait above B (docs/design/protocol.md, "Liveness") is no error by itself: B holds while K learners can take part
-    and a merge is due.
+    B is the longest time to the next merge that the protocol promises (docs/design/protocol.md, "Liveness"). A wait
+    above it is no error by itself: B holds while a quorum of learners can take part and a merge is due.
 
     Parameters
     ----------
@@ -495,6 +507,7 @@ def waits(
     sample_ns = (run.span_ns[0] + sample_s / NS).astype(np.int64)
     fleet = fleet_of(tables_of(run, config))
     bound_s = np.array([fleet.bound(time_ns) for time_ns in sample_ns.tolist()])
+    # B is infinite if the grace window has no cap, or if too few learners can take part.
     has_bound = np.isfinite(bound_s)
     y_axis = axis("wait_s", "time to the next merge [s]", np.r_[wait_s, bound_s], log=True)
     axes = time_axis(0.0, run_s), y_axis
@@ -506,7 +519,7 @@ def waits(
         wait_s = wait_s[kept]
         is_long = wait_s > np.interp(start_s, sample_s, np.where(has_bound, bound_s, np.inf))
         for rows, label, colour in (
-            (~is_long, "wait", line_colour(style.theme, 5)),
+            (~is_long, "wait", line_colour(style.theme, number=5)),
             (is_long, "longer than B", VERMILLION),
         ):
             if rows.any():

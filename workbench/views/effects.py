@@ -31,7 +31,11 @@ CURVES = {
 
 
 class _CostCurves(NamedTuple):
-    """The cost of one change from its fork on, where it is 0. It is NaN where an arm has diverged or ended."""
+    """The loss with one change minus that without it, from the fork on, where it is 0.
+
+    A pair is two arms that continue the run from the fork, one with the change and one without. Its cost is NaN where
+    an arm has diverged or ended.
+    """
 
     label: str
     merges: Array  # (point,), since the start of the run
@@ -57,6 +61,7 @@ def draw_costs(source: xr.Dataset, variable: str, style: FigureStyle) -> hv.Over
     if variable not in CURVES:
         raise ConfigError(f"{variable!r} is not a curve of an effect; allowed: {', '.join(CURVES)}")
     effect = Effect(source.data_vars, source.coords, source.attrs)
+    # An effect has a row for each change. One without a trained pair has nothing to draw.
     changes = [_compute_cost_curves(row, variable) for row in effect.rows if row.sizes["pair"]]
     axes = _build_axes(changes, unit=source[variable].attrs.get("units", "nats"))
 
@@ -64,7 +69,7 @@ def draw_costs(source: xr.Dataset, variable: str, style: FigureStyle) -> hv.Over
     if changes:
         merges = np.concatenate([curves.merges for curves in changes])
         ends = np.array([merges.min(), merges.max()], float)
-        layers.append(line(ends, np.zeros(2), axes, "", style.theme.text, width=1))  # the zero line
+        layers.append(line(ends, np.zeros(2), axes, label="", colour=style.theme.text, width=1))  # the zero line
     for position, curves in enumerate(changes):
         layers += _draw_change(curves, position, axes, style, is_alone=len(changes) == 1)
 
@@ -85,6 +90,8 @@ def effect_card(effect: Effect) -> str:
 def _compute_cost_curves(row: Effect, variable: str) -> _CostCurves:
     """Return one change's differences in ``variable`` as costs, with their mean and t-interval at each merge."""
     differences = row[variable].transpose("pair", "merge").values
+    # A difference is the changed arm minus the unchanged one. If the question is about something that happened in the
+    # run, the changed arm is the one without it, so the sign turns.
     costs = get_cost_sign(has_happened(row)) * differences
     costs = np.where(np.isfinite(costs), costs, np.nan)
     costs = np.insert(costs, 0, 0.0, axis=1)  # at the fork
@@ -124,6 +131,6 @@ def _draw_change(curves: _CostCurves, position: int, axes: AxisPair, style: Figu
         layers.append(fill(band, colour, fill_alpha=0.18))
     if is_alone:
         for pair_costs in curves.by_pair:
-            layers.append(line(curves.merges, pair_costs, axes, "", colour, width=0.75, alpha=0.4))
+            layers.append(line(curves.merges, pair_costs, axes, label="", colour=colour, width=0.75, alpha=0.4))
     layers.append(line(curves.merges, curves.mean, axes, label, colour, line_dash=dash, tools=["hover"]))
     return layers

@@ -57,12 +57,16 @@ def _list_faults(settings: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _describe_chaos(spec: str) -> str:
+    """Return a plan of random faults, such as ``mtbi=20s,kinds=kill,stall``, in words."""
     numbers, kinds = parse_chaos_spec(spec)
     return f"{listed(kinds)} at random (MTBF {numbers['mtbi']:g} s per learner)"
 
 
 def _list_single_faults(settings: Mapping[str, Any]) -> list[str]:
-    """Return a phrase for each fault of the scenario and each added one, or a single phrase that counts them."""
+    """Return a phrase for each fault of the scenario, and each that was added on request or by a what-if.
+
+    More than `NAMED_MAX` become a single phrase that counts them by kind.
+    """
     scenario = parse_toml(settings.get("faults.scenario") or "", "scenario")
     kinds = []
     phrases = []
@@ -89,7 +93,7 @@ def _describe_fault_table(table: Mapping[str, Any]) -> str:
         if not isinstance(value, int | float):
             continue
         has_endless_count = key == "count" and value >= ENDLESS_COUNT
-        has_endless_length = key in ("down_s", "for_s") and value == 0
+        has_endless_length = key in ("down_s", "for_s") and value == 0  # a scenario writes 0 for no end
         if has_endless_count or has_endless_length:
             words.append("for good")
         else:
@@ -128,12 +132,15 @@ def contrast_faults(key: str, values: Sequence[Any]) -> list[str]:
 
 
 def _list_in_full(key: str, value: Any) -> list[str]:
-    """Return a phrase with all parameters for each fault in one run's value of a setting."""
+    """Return a phrase with all parameters for each fault in one run's value of a setting.
+
+    Of random faults, ``faults.chaos``, it leaves out the parameters that have their defaults.
+    """
     if not value:
         return []
     if key == "faults.chaos":
         numbers, _ = parse_chaos_spec(value)
-        defaults, _ = parse_chaos_spec(f"mtbi={numbers['mtbi']}")
+        defaults, _ = parse_chaos_spec(f"mtbi={numbers['mtbi']}")  # the phrase has the mean time between faults
         unchanged = [name for name in numbers if numbers[name] == defaults[name]]
         return [_add_other_keys(_describe_chaos(value), numbers, unchanged)]
     if key == "faults.scenario":
@@ -144,12 +151,13 @@ def _list_in_full(key: str, value: Any) -> list[str]:
 
 
 def _list_scenario(scenario: Mapping[str, Any]) -> list[str]:
+    """Return a phrase with all parameters for each ``[[link]]`` and each ``[[fault]]`` table of a scenario."""
     phrases = []
     for link in scenario.get("link", []):
         learners = listed([f"L{learner}" for learner in link["learners"]])
-        phrases.append(_add_other_keys(f"link of {learners}", link, ["learners"]))
+        phrases.append(_add_other_keys(f"link of {learners}", link, omitted_keys=["learners"]))
     for fault in scenario.get("fault", []):
-        phrases.append(_add_other_keys(_describe_fault_table(fault), fault, ["kind", "learner", *DETAILS]))
+        phrases.append(_add_other_keys(_describe_fault_table(fault), fault, omitted_keys=["kind", "learner", *DETAILS]))
     return phrases
 
 

@@ -57,6 +57,7 @@ USUAL_WIDTH = 640
 NARROW_WIDTH = 480
 """Width below which a figure keeps no room for a legend that it does not have, and has fewer ticks [pixels]."""
 NARROW_TICKS = 3
+"""Number of ticks that the x axis of such a figure aims at."""
 ROW_HEIGHT = 22
 """Height of a row in a figure with one row for each process [pixels]."""
 ROWS_AROUND = 105
@@ -67,7 +68,7 @@ Arguments = ParamSpec("Arguments")
 Drawn = TypeVar("Drawn")
 
 hv.renderer("bokeh")  # registers the backend's options
-if not hv.extension._loaded:
+if not hv.extension._loaded:  # else the user has chosen a backend
     hv.Store.set_current_backend("bokeh")
 
 
@@ -141,7 +142,8 @@ class AxisSpec(NamedTuple):
     def formatter(self, option: str = "") -> dict[str, Any]:
         """Return a format of ticks that separates thousands or shortens small numbers, as the value of ``option``.
 
-        The result is empty if Bokeh's own format will do.
+        ``option`` is the name of a HoloViews option, such as ``xformatter``. The result is empty if Bokeh's own format
+        will do.
         """
         magnitude = max(abs(self.low), abs(self.high))
         if self.log or PLAIN_LOW <= magnitude < PLAIN_HIGH:
@@ -208,6 +210,7 @@ def axis(key: str, label: str, values: Any, *, zero: bool = False, log: bool = F
 
 
 def _fit_log_axis(key: str, label: str, values: Array) -> AxisSpec:
+    """Return a logarithmic axis with a margin around some positive values, which may be empty."""
     if not len(values):
         return AxisSpec(key, label, low=0.1, high=10.0, log=True)
     low = float(values.min())
@@ -217,7 +220,10 @@ def _fit_log_axis(key: str, label: str, values: Array) -> AxisSpec:
 
 
 def pad_range(low: float, high: float, room: float = 0.05) -> tuple[float, float]:
-    """Widen a range at both ends by the share ``room``. A single point is widened by a tenth of its value."""
+    """Widen a range at both ends by the share ``room`` of its length.
+
+    A range without length is widened by a tenth of the magnitude of ``low``, or by 0.5 if that is 0.
+    """
     if high > low:
         margin = room * (high - low)
     elif low == 0:
@@ -258,7 +264,7 @@ def line(
 def draw_zero_line(axes: AxisPair, colour: str, **options: Any) -> hv.Curve:
     """Draw a thin line at y = 0 across the whole x axis."""
     x_axis, _ = axes
-    return line(np.array([x_axis.low, x_axis.high]), np.zeros(2), axes, "", colour, width=1, **options)
+    return line(np.array([x_axis.low, x_axis.high]), np.zeros(2), axes, label="", colour=colour, width=1, **options)
 
 
 def draw_dots(columns: Any, axes: AxisPair, colour: str, *more: str, label: str = "", **options: Any) -> hv.Scatter:
@@ -371,7 +377,7 @@ def shade_image(image: hv.Image, theme: Theme, high: float, is_count: bool = Fal
     is_count : bool
         Whether the values are whole numbers. The ticks of the bar then are too.
     """
-    if not high > 0:
+    if not high > 0:  # also for NaN
         high = 1.0
     colours = list(theme.ramp)
     limits = (0.0, high)
@@ -470,7 +476,7 @@ def chart(
         options.update(responsive=True, min_width=320)
     if more:
         options |= more
-    if y.key == "rows":
+    if y.key == "rows":  # a `rows_axis`
         row_ticks = [(height, name) for name, height in row_heights.items()]
         options.update(yticks=row_ticks or [(0, "")], gridstyle={"ygrid_line_alpha": 0})
     return hv.Overlay([*background, *layers]).opts(hv.opts.Overlay(**options))
@@ -506,7 +512,11 @@ def _draw_centred_text(text: str, x: AxisSpec, y: AxisSpec, theme: Theme) -> hv.
 
 
 def _draw_bands(bands: Sequence[EventBand], axes: AxisPair, theme: Theme, row_heights: dict[str, int]) -> Layers:
-    """Draw a faint band for each fault, in the row of its process if that has one, and a line for each change."""
+    """Draw a faint band for each fault, in the row of its process if that has one, and a line for each change.
+
+    The changes are those of settings. ``row_heights`` has the position on the y axis of each row, by the label of its
+    process.
+    """
     x, y = axes
     width_min = 0.002 * (x.high - x.low)  # so that a fault that acts once is visible
     changes = []
@@ -562,7 +572,11 @@ class BandLabel(NamedTuple):
 def _place_band_labels(
     bands: Sequence[EventBand], x: AxisSpec, style: FigureStyle, has_small_margin: bool = False
 ) -> list[BandLabel]:
-    """Put the name of each band into the first line that has room for it, and count the others in a last line."""
+    """Put the name of each band into the first line that has room for it, and count the others in a last line.
+
+    With more than `NAMES_MAX` bands, none is named. ``has_small_margin`` says that the figure keeps no room for a
+    legend at its right.
+    """
     if len(bands) > NAMES_MAX:
         return []
     right_px = TIGHT_RIGHT if has_small_margin else RIGHT
@@ -608,6 +622,8 @@ class ThemeHook:
 
     Attributes
     ----------
+    names
+        The names of the faults and of the changes of settings, with their places.
     tight
         Whether no room for a legend is kept beside the data.
     is_narrow

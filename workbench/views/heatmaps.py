@@ -77,6 +77,7 @@ def contributions(
     data = read_dataset(source, "participation", "included", "expected")
     is_included = data["included"].values
     is_expected = data["expected"].values
+    # A learner is expected at a merge if it has synced its weights, is connected, and has no fault.
     states = np.where(is_included, np.where(is_expected, IN, IN_ANYHOW), np.where(is_expected, LEFT_OUT, ABSENT))
     merge_count, learner_count = states.shape
     rows = [f"L{learner}" for learner in range(learner_count)]
@@ -176,7 +177,7 @@ def staleness(
     work, variable = _select_drawn_work(read_dataset(source, "staleness", measure), measure)
     learners = work["learner"].values
     rounds = work["round"].values
-    is_dropped = work["merge"].values < 0
+    is_dropped = work["merge"].values < 0  # -1 stands for no merge
     values, unit_text = _scale_to_readable_unit(work[variable].values.astype(float), unit)
 
     absences = find_absences(source)
@@ -192,9 +193,9 @@ def staleness(
         maxima = np.full((len(rows), columns.column_count), np.nan)
         np.fmax.at(maxima, cell_indices, values)
         image = draw_heat_map(maxima, columns.x_axis, columns.left, columns.x_axis.high)
-        layers.append(shade_image(image, style.theme, float(np.nanmax(values)), is_count=not unit_text))
+        layers.append(shade_image(image, style.theme, high=float(np.nanmax(values)), is_count=not unit_text))
         if is_dropped.any():
-            balance = np.zeros(maxima.shape)  # a cell of several contributions shows what became of most
+            balance = np.zeros(maxima.shape)  # dropped minus merged: a cell is hatched if half or more was dropped
             np.add.at(balance, cell_indices, np.where(is_dropped, 1, -1))
             layers.append(_hatch_cells(np.isfinite(maxima) & (balance >= 0), columns.x_axis, style.theme))
         if absences:
@@ -223,7 +224,11 @@ def staleness(
 
 
 def _select_drawn_work(data: xr.Dataset, measure: str) -> tuple[xr.Dataset, str]:
-    """Return the contributions that have a measure, and its variable. Only staleness is known for dropped work."""
+    """Return the contributions for which a measure is known, and the name of its variable.
+
+    Staleness, ``versions``, is known for merged and for dropped work, but not for work that is still open. The other
+    measures are known only for merged work.
+    """
     if measure == "versions" and "staleness_all" in data:
         return data.isel(contribution=data["fate"].values != OPEN), "staleness_all"
     return data.isel(contribution=data["merge"].values >= 0), measure
@@ -231,7 +236,7 @@ def _select_drawn_work(data: xr.Dataset, measure: str) -> tuple[xr.Dataset, str]
 
 def _scale_to_readable_unit(values: Array, unit: str) -> tuple[Array, str]:
     """Return values and their unit as it follows a name. Times that are all below a second become milliseconds."""
-    if unit == "1":
+    if unit == "1":  # a count; the only other unit is seconds
         return values, ""
     if (values >= 1.0).any():
         return values, f" [{unit}]"
@@ -275,8 +280,11 @@ def _choose_columns(rounds: Array) -> _Columns:
 def _hatch_cells(is_hatched: Array, x_axis: AxisSpec, theme: Theme) -> hv.Element:
     """Draw hatching over some cells of a heat map, (row, column), which leaves their colours as they are."""
     edges = np.linspace(x_axis.low, x_axis.high, is_hatched.shape[1] + 1)
-    corners = [(edges[start], bottom, edges[stop], top) for start, bottom, stop, top in _find_boxes(is_hatched, 0.5)]
+    corners = [
+        (edges[start], bottom, edges[stop], top)
+        for start, bottom, stop, top in _find_boxes(is_hatched, half_height=0.5)
+    ]
     corners.sort(key=lambda box: box[1])  # from the lowest row up
     boxes = hv.Rectangles(corners, [x_axis.key, "from", "until", "rows"], label="dropped")
     hatch = HatchHook(theme, colour=ORANGE)  # it must show on both ends of the scale
-    return fill(boxes, "#00000000", hooks=[hatch])
+    return fill(boxes, "#00000000", hooks=[hatch])  # transparent

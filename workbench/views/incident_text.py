@@ -59,7 +59,10 @@ def times(number: int) -> str:
 
 
 def _limit_lines(lines: list[LabelledLine], rest: str = "") -> Iterator[LabelledLine]:
-    """Yield the first `FAULTS_MAX` lines, and one without a label that counts any others."""
+    """Yield the first `FAULTS_MAX` lines, and one without a label that counts any others.
+
+    ``rest`` ends that last line, and says where to find them.
+    """
     shown, hidden_note = some(lines, FAULTS_MAX, rest)
     yield from shown
     if hidden_note:
@@ -70,7 +73,10 @@ def _limit_lines(lines: list[LabelledLine], rest: str = "") -> Iterator[Labelled
 
 
 def count_faults_by_kind(rows: list[FaultOutcome]) -> str:
-    """Return the number of injected faults by kind, as in "faults injected: 2 kill, 1 stall"."""
+    """Return the number of injected faults by kind, as in "faults injected: 2 kill, 1 stall".
+
+    Those that had no effect are counted apart, as without a target. ``kill_syncer`` counts as ``kill``.
+    """
     counts = Counter(row["kind"].removesuffix("_syncer") for row in rows if row["effect"])
     kinds = ", ".join(f"{count} {kind}" for kind, count in counts.most_common())
     text = f"faults injected: {kinds or 'none'}"
@@ -95,7 +101,10 @@ def name_fault(row: Mapping[str, Any]) -> str:
 
 
 def describe_fault(row: Mapping[str, Any]) -> str:
-    """Return a fault with its target and its length, as in "kill L1 for 12 s"."""
+    """Return a fault with its target and its length, as in "kill L1 for 12 s".
+
+    A fault that acts once, or on a number of messages, is given no length.
+    """
     if row["for_s"] is None:
         return f"{name_fault(row)} permanently"
     if row["kind"] in COUNTED_KINDS or row["for_s"] == 0:
@@ -104,7 +113,7 @@ def describe_fault(row: Mapping[str, Any]) -> str:
 
 
 def format_fault_time(row: Mapping[str, Any]) -> str:
-    """Return the time of a fault. A late start of a learner counts from the start of the run."""
+    """Return the time of a fault. It is "start" for the kind ``late``, which delays a learner's first process."""
     if row["kind"] == "late":
         return "start"
     return moment(row["time_s"])
@@ -127,6 +136,7 @@ def describe_fault_outcome(row: Mapping[str, Any]) -> str:
 
     missed = f"{plural(row['merges_missed'], 'merge')} missed"
     if row["merged_again_s"] is None:
+        # A kill without an end is not of a lasting kind: those act on a learner's steps or on its link.
         is_permanent = row["for_s"] is None and row["kind"] in LASTING_KINDS
         if is_permanent:
             return f"never healed, {missed}"
@@ -147,7 +157,11 @@ def format_recovery_times(row: Mapping[str, Any]) -> list[str]:
 
 
 def label_failures(failures: RunFailures, rest: str = "") -> Iterator[LabelledLine]:
-    """Yield the failures of a run, which a summary shows before all else."""
+    """Yield the failures of a run, which a summary shows before all else.
+
+    They are losses that are not finite, skipped merges, and errors of custom code. ``rest`` ends the line that counts
+    the errors beyond `FAULTS_MAX`.
+    """
     if failures["nonfinite_losses"]:
         yield "loss not finite", describe_nonfinite_losses(failures["nonfinite_losses"])
     if failures["skipped_merges"]:
@@ -191,7 +205,11 @@ def state_failures(failures: RunFailures) -> str | None:
 
 
 def label_incidents(incidents: RunIncidents, rest: str = "") -> Iterator[LabelledLine]:
-    """Yield all incidents of a run, kind by kind."""
+    """Yield all incidents of a run, kind by kind.
+
+    At most `FAULTS_MAX` of a kind are listed. ``rest`` ends the line that counts the others, and says where to find
+    them.
+    """
     yield from _limit_lines(outage_text.label_lines(incidents.get("outages", ())), rest)
     yield from _label_lost_work(incidents, rest)
     yield from describe_unread_data(incidents.get("unread_data"))
@@ -204,9 +222,12 @@ def label_incidents(incidents: RunIncidents, rest: str = "") -> Iterator[Labelle
 
 
 def label_incidents_beside_timeline(report: OverviewReport, rest: str = "") -> Iterator[LabelledLine]:
-    """Yield the incidents of an overview that a timeline's list of interventions lacks."""
+    """Yield the incidents of an overview that a timeline's list of interventions lacks.
+
+    They include failures, and faults that had no effect or never came due. ``rest`` is as in `label_incidents`.
+    """
     yield from label_failures(report["failures"], rest)
-    if not report["ledger"]["balanced"]:
+    if not report["ledger"]["balanced"]:  # the ledger accounts for what became of every token
         yield "token accounting", f"does not balance: {report['ledger']['fault']}"
 
     # The timeline lists each change that gave a setting a new value.
@@ -225,7 +246,7 @@ def label_incidents_beside_timeline(report: OverviewReport, rest: str = "") -> I
 
 def label_surprises(report: SurprisesReport | OverviewReport) -> Iterator[LabelledLine]:
     """Yield the incidents of an overview that are not routine, and that the run did not report as they happened."""
-    if report["faults_unstruck"]:
+    if report["faults_unstruck"]:  # planned faults that the run ended before
         yield "never injected", uninjected_text(report["faults_unstruck"])
     incidents = report["incidents"]
     long_outages = [row for row in incidents["outages"] if outage_text.measure_length_s(row) >= LONG_OUTAGE_S]
@@ -264,7 +285,10 @@ def describe_unread_data(shares: UnreadData | None) -> Iterator[LabelledLine]:
 
 
 def _label_missing_learners(incidents: RunIncidents) -> Iterator[LabelledLine]:
-    """Yield lines on learners that stalled or joined late, and on times without a quorum."""
+    """Yield lines on learners that stalled or joined late, and on times without a quorum.
+
+    The ``reports`` of a stalled learner are the number of times that the syncer found it stalled.
+    """
     if incidents["stalled"]:
         stalls = ", ".join(f"{label(row['learner'])} {times(row['reports'])}" for row in incidents["stalled"])
         yield "stalled", f"{stalls}: no step reported in time, so it was left out of merges until its next one"
@@ -289,7 +313,10 @@ def _describe_late_learners(rows: list[LateLearner]) -> str:
 
 
 def describe_lost_quorums(rows: list[LostQuorum], total_s: float) -> str:
-    """Return how often and how long the quorum was lost, and who was missing during the longest loss."""
+    """Return how often and how long the quorum was lost, and who was missing during the longest loss.
+
+    ``rows`` has one for each loss, and must not be empty. ``total_s`` is their length together [s].
+    """
     longest = max(rows, key=lambda row: row["for_s"])
     span = f"{seconds(longest['for_s'])}, starting {at(longest['start_s'])}"
     text = f"once, for {span}"
@@ -316,7 +343,7 @@ def _label_syncer_pauses(incidents: RunIncidents) -> Iterator[LabelledLine]:
     if waits := incidents.get("storage_waits"):
         total_s = sum(row["for_s"] for row in waits)
         yield "disk full", f"{times(len(waits))}, first {at(waits[0]['time_s'])}: no merge for {seconds(total_s)}"
-    if pauses := incidents["own_stops"]:
+    if pauses := incidents["own_stops"]:  # the syncer or its machine was suspended
         longest = max(pauses, key=lambda row: row["for_s"])
         span = f"{seconds(longest['for_s'])} {at(longest['time_s'])}"
         yield "syncer late", f"paused for over 0.5 s {times(len(pauses))}, at most {span}"
@@ -327,11 +354,11 @@ def _label_syncer_pauses(incidents: RunIncidents) -> Iterator[LabelledLine]:
 def _label_ended_services(incidents: RunIncidents, rest: str) -> Iterator[LabelledLine]:
     """Yield lines on unplanned exits of the evaluator, and on services that were ended because they hung."""
     exits = []
-    for row in incidents["own_ends"]:
+    for row in incidents["own_ends"]:  # ends of processes that no injected fault explains
         if row["process"] != label_of(EVALUATOR):
             continue
         text = f"{row['process']} {at(row['time_s'])}, {row['how']}"
-        if row["line"]:
+        if row["line"]:  # the error of its process
             text += f": {row['line']}"
         exits.append(("unplanned exit", text))
     yield from _limit_lines(exits, rest)
@@ -347,7 +374,10 @@ def _label_ended_services(incidents: RunIncidents, rest: str) -> Iterator[Labell
 
 
 def label_recoveries(incidents: RunIncidents, rest: str = "") -> Iterator[LabelledLine]:
-    """Yield lines on the states with which learners came back, on checkpoints, and on resumes of the run."""
+    """Yield lines on the states with which learners came back, on checkpoints, and on resumes of the run.
+
+    ``snapshot`` is the stored word for a checkpoint. ``rest`` is as in `label_incidents`.
+    """
     yield from _limit_lines([("recovered", describe_recovery(row)) for row in incidents.get("recoveries", ())], rest)
     yield from _label_checkpoints(incidents.get("snapshots", {}), rest)
     for row in incidents.get("resumes", ()):
@@ -358,7 +388,10 @@ def label_recoveries(incidents: RunIncidents, rest: str = "") -> Iterator[Labell
 
 
 def _label_checkpoints(checkpoints: Mapping[str, Any], rest: str) -> Iterator[LabelledLine]:
-    """Yield a line on the complete checkpoints, and one on each that failed, given a run's `CheckpointsTaken`."""
+    """Yield a line on the complete checkpoints, and one on each problem, given a run's `CheckpointsTaken`.
+
+    ``snapshot`` is the stored key of a checkpoint's number. ``rest`` is as in `label_incidents`.
+    """
     newest_s = checkpoints.get("newest_s")
     if newest_s is not None:
         newest = f"the newest is number {checkpoints['newest']}, {at(newest_s)}"
@@ -375,7 +408,11 @@ def _label_checkpoints(checkpoints: Mapping[str, Any], rest: str) -> Iterator[La
 
 
 def describe_recovery(row: RecoveredState) -> str:
-    """Return where a learner that came back got its state: from a checkpoint, a reset, or another learner."""
+    """Return where a learner that came back got its state: from a checkpoint, a reset, or another learner.
+
+    The ``source`` is ``own`` for its whole state from a checkpoint after a resume, and ``snapshot`` for only the
+    opt_state from a checkpoint. `RENEWED` is the reset, and ``peer`` the copy from another learner.
+    """
     subject = f"{label(row['learner'])} {at(row['time_s'])}"
     if row["source"] == "own":
         return f"{subject}: restored from checkpoint {row['snapshot']}"
@@ -401,7 +438,11 @@ def describe_recovery(row: RecoveredState) -> str:
 
 
 def label_suspect_contributions(incidents: UnexpectedIncidents, rest: str = "") -> Iterator[LabelledLine]:
-    """Yield lines on outer gradients that cancelled each other, were refused or were flagged, and on quarantines."""
+    """Yield lines on outer gradients that cancelled each other, were refused or were flagged, and on quarantines.
+
+    A guard refuses a contribution, or flags one that opposes the others. ``rest`` is as in `label_incidents`.
+    """
+    # The resultant length is that of the weighted mean of the learners' unit directions, and `least` is its minimum.
     directions = incidents.get("directions")
     if directions and directions["cancelled"]:
         yield (
@@ -422,6 +463,7 @@ def label_suspect_contributions(incidents: UnexpectedIncidents, rest: str = "") 
 
 
 def _label_quarantine(row: QuarantineChange) -> LabelledLine:
+    """Return the line on the start of a learner's quarantine, or on its release."""
     text = f"{label(row['learner'])} at {seconds(row['time_s'])}, by {row['who']}"
     if row["why"]:
         text += f": {row['why']}"

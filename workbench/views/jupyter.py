@@ -80,6 +80,7 @@ class _ScriptLoader:
             self._is_removed = True
 
     def _after_cell(self, result: Any) -> None:
+        """Publish the scripts again if `_before_cell` found them removed, and they are still missing."""
         if self._is_removed:
             self.ensure()
 
@@ -130,7 +131,10 @@ def _compress_script(script: str) -> str:
 
 @contextmanager
 def _compress_published_scripts(publisher: Any) -> Iterator[None]:
-    """Publish long scripts once and compressed; Panel would store 3 MB under each of two MIME types."""
+    """Publish long scripts once and compressed; Panel would store 3 MB under each of two MIME types.
+
+    ``publisher`` is the ``display_pub`` of IPython's shell, through which a cell's outputs pass.
+    """
     import panel as pn
 
     def compress(message: dict[str, Any]) -> dict[str, Any]:
@@ -198,7 +202,11 @@ def lacks_widgets() -> bool:
 
 
 def mimebundle(pane: Any) -> MimeBundle:
-    """Return the data and the metadata of the output that shows a Panel object."""
+    """Return the data and the metadata of the output that shows a Panel object.
+
+    Its style sheets are embedded, so that it needs no network. Unless it is shown as an ipywidget, its script is
+    compressed.
+    """
     import panel as pn
 
     from workbench.views.offline_styles import offline_style_sheets

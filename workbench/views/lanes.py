@@ -130,7 +130,7 @@ def swimlanes(
     window = LaneWindow(low=start_s, high=end_s, learners=learners, theme=style.theme)
     faults = [band for band in read_fault_bands(run) if window.shows_fault(band)]
 
-    gaps = NONE
+    gaps = NONE  # no idle time is drawn narrow
     if collapse_s is not None:
         gaps = idle_gaps(run, window, max(collapse_s, 1e-3))
     options = {}
@@ -205,7 +205,7 @@ class LaneWindow(NamedTuple):
         return 0.003 * (self.high - self.low)
 
     def lane(self, process: int) -> float:
-        """Return the height of a process's lane; NaN if it has none."""
+        """Return the position of a process's lane on the y axis; NaN if it has none."""
         if process == SYNCER:
             return self.lanes - 1.0
         if learner_of(process) in self.learners:
@@ -213,7 +213,7 @@ class LaneWindow(NamedTuple):
         return np.nan
 
     def find_lanes(self, learners: Array) -> Array:
-        """Return the height of each learner's lane, (row,); NaN if it has none."""
+        """Return the position of each learner's lane on the y axis, (row,); NaN if it has none."""
         heights = np.full(len(learners), np.nan)
         for learner in self.learners:
             heights[learners == learner] = self.lane(process_of(learner))
@@ -225,6 +225,7 @@ class LaneWindow(NamedTuple):
         return np.asarray(overlaps & np.isin(learners, self.learners))
 
     def shows_fault(self, band: EventBand) -> bool:
+        """Return whether any part of a fault lies in the shown time, and its target has a lane."""
         return band.end_s >= self.low and band.start_s <= self.high and not np.isnan(self.lane(band.process))
 
     def select_times(self, time_s: Array) -> Array:
@@ -247,7 +248,10 @@ def _make_boxes(start_s: Array, end_s: Array, lanes: Array, rows: Array, label: 
 
 
 def _draw_steps(run: Tables, window: LaneWindow, is_shown: Array) -> Layers:
-    """Draw a box for each shown step. The time that it waited covers its start, and an injected delay its end."""
+    """Draw a box for each step that the mask ``is_shown`` selects, (step,).
+
+    The time that a step spent waiting is painted over its start, and the delay that a fault added over its end.
+    """
     if not is_shown.any():
         return []
     steps = {name: column[is_shown] for name, column in run["steps"].items()}
@@ -282,7 +286,7 @@ def _draw_busy_shares(run: Tables, window: LaneWindow) -> Layers:
         shares[row] = measure_covered_shares(
             run.since_began(steps["start_ns"][own]), run.since_began(steps["end_ns"][own]), edges_s
         )
-    shares[shares == 0] = np.nan
+    shares[shares == 0] = np.nan  # idle times are transparent
 
     if len(window.learners) >= HEAT_MAP_FROM:
         image = draw_heat_map(shares, time_axis(window.low, window.high), window.low, window.high)
@@ -307,7 +311,7 @@ def round_layers(run_tables: Tables, window: LaneWindow) -> Layers:
     opened_ns = run_tables["events"]["time_ns"][run_tables.events_of(Kind.ROUND_OPENED)]
     opened_s = window.select_times(run_tables.since_began(opened_ns))
     if 0 < len(opened_s) <= ROUNDS_MAX:
-        lines = _make_verticals(opened_s, -0.5, window.lanes - 0.5, "round opened")
+        lines = _make_verticals(opened_s, bottom=-0.5, top=window.lanes - 0.5, label="round opened")
         layers.append(lines.opts(color=window.theme.faint, line_width=1, line_dash="dotted", backend="bokeh"))
 
     merged_s = window.select_times(read_merge_times_s(run_tables))
@@ -348,6 +352,7 @@ def fault_layers(injected: Sequence[EventBand], window: LaneWindow) -> tuple[Lay
     covers = []
     is_stop = np.array([band.kind in (*STOPS, SUSPENSION, HANG) for band in injected])
     if is_stop.any():
+        # The cover ends with the injection, while the band lasts until the target is back in merges.
         resumed_s = np.clip([band.acted_until_s for band in injected], earliest_end_s, end_s)
         stopped = _make_boxes(start_s, resumed_s, lanes, is_stop, "stopped")
         covers.append(fill(stopped, theme.ground, hooks=[HatchHook(theme)]))
@@ -367,7 +372,10 @@ def fault_layers(injected: Sequence[EventBand], window: LaneWindow) -> tuple[Lay
 
 
 def late_layers(run_tables: Tables, window: LaneWindow) -> Layers:
-    """Draw the contributions that arrived but were not merged, as hatched boxes from capture to arrival."""
+    """Draw the contributions that arrived but were not merged, as hatched boxes from capture to arrival.
+
+    These are the dropped ones, for whatever reason, and those that got the weight 0 in their merge.
+    """
     contributions = run_tables["contributions"]
     arrival_ns = contributions["arrival_ns"]
     captured_ns = contributions["captured_ns"]
@@ -405,6 +413,10 @@ def arrow_layers(run_tables: Tables, window: LaneWindow) -> Layers:
 
 
 def _draw_arrows(ends: Ends, window: LaneWindow, label: str, colour: str, is_upward: bool) -> Layers:
+    """Draw an arrow for each message that lies wholly in the window; none if there are more than `ARROWS_MAX`.
+
+    With ``is_upward`` they point from the learners to the syncer, and otherwise the other way.
+    """
     departure_s, arrival_s, learners = ends
     is_shown = (departure_s >= window.low) & (arrival_s <= window.high) & np.isin(learners, window.learners)
     if not 0 < is_shown.sum() <= ARROWS_MAX:
@@ -425,7 +437,10 @@ def _draw_arrows(ends: Ends, window: LaneWindow, label: str, colour: str, is_upw
 
 
 def contribution_ends(run_tables: Tables) -> Ends:
-    """Return the way of each merged contribution, from its capture at the learner to its merge at the syncer."""
+    """Return the way of each merged contribution, from its capture at the learner to its merge at the syncer.
+
+    The result has both times [s] and the learner. A contribution without a recorded time of capture is left out.
+    """
     rows = run_tables["contributions"]
     is_merged = has_entered_merge(rows) & (rows["merge"] >= 0) & (rows["captured_ns"] >= 0)
     captured_s = run_tables.since_began(rows["captured_ns"][is_merged])
@@ -434,7 +449,11 @@ def contribution_ends(run_tables: Tables) -> Ends:
 
 
 def update_ends(run_tables: Tables) -> Ends:
-    """Return the way of each update, from its hand-over to the transport to its fold at a learner."""
+    """Return the way of each update, from its hand-over to the transport to its fold at a learner.
+
+    An update is a merged version of a fragment, and a learner folds it into its params. The result has both times [s]
+    and the learner. An update without a recorded time of sending is left out.
+    """
     merges = run_tables["merges"]
     sends = zip(merges["fragment"].tolist(), merges["version"].tolist(), merges["send_ns"].tolist(), strict=True)
     sent_ns_by_version = {(fragment, version): time_ns for fragment, version, time_ns in sends if time_ns >= 0}
@@ -471,7 +490,10 @@ class IdleGaps(NamedTuple):
     kept_s: float
 
     def locate(self, time_s: Any) -> Any:
-        """Return the position in the picture of a time [s], or of each in an array."""
+        """Return the position in the picture of a time [s], or of each in an array.
+
+        Each gap is cut down to its first ``kept_s``, and all later times move left by the rest.
+        """
         if not len(self.start_s):
             return time_s
         time_s = np.asarray(time_s, float)
@@ -483,6 +505,7 @@ class IdleGaps(NamedTuple):
 
 
 NONE = IdleGaps(start_s=np.zeros(0), end_s=np.zeros(0), kept_s=0.0)
+"""No gaps, so that every time stays where it is."""
 
 
 def idle_gaps(run_tables: Tables, window: LaneWindow, least_s: float) -> IdleGaps:
@@ -505,7 +528,10 @@ def idle_gaps(run_tables: Tables, window: LaneWindow, least_s: float) -> IdleGap
 
 
 def squeeze_tables(run_tables: Tables, gaps: IdleGaps) -> Tables:
-    """Return a copy of the tables with every time at its position in the picture."""
+    """Return a copy of the tables with every time at its position in the picture.
+
+    In the picture the ``gaps`` are narrow. Columns of durations stay as they are.
+    """
     began_ns, _ = run_tables.span_ns
     squeezed = {}
     for table_name, table in run_tables.items():

@@ -68,6 +68,7 @@ def grid_images(frames: Sequence[GridFrame], theme: Theme, width: int) -> Iterat
 
 
 def _count_columns(frame: GridFrame, width: float) -> int:
+    """Return the number of cells in a row of the grid at this width [pixels]; at least 1."""
     fitting = (width - GAP) // (CELL_WIDTH_MIN + GAP)
     return max(1, min(len(frame.cells), int(fitting)))
 
@@ -92,26 +93,27 @@ class GridPainter:
 
     def draw(self, frame: GridFrame) -> None:
         inner_width = self._width - 2 * GAP
-        self._draw_heading(GAP, 22, frame.title, inner_width)
+        self._draw_heading(x=GAP, y=22, text=frame.title, room=inner_width)
         columns = _count_columns(frame, self._width)
         column_width = (self._width - GAP) / columns
         for number, learner in enumerate(frame.cells):
             row, column = divmod(number, columns)
             self._draw_cell(learner, GAP + column * column_width, HEAD + row * (CELL_HEIGHT + GAP), column_width - GAP)
         if frame.progress is not None:
-            self._draw_box(GAP, self._height - FOOT, inner_width, 3, self._theme.grid)
-            self._draw_box(GAP, self._height - FOOT, frame.progress * inner_width, 3, self._theme.text)
+            self._draw_box(GAP, self._height - FOOT, inner_width, height=3, fill=self._theme.grid)
+            self._draw_box(GAP, self._height - FOOT, frame.progress * inner_width, height=3, fill=self._theme.text)
 
     def _draw_cell(self, learner: LearnerCell, x: float, y: float, width: float) -> None:
+        """Draw a learner's framed cell, with a stripe in its state's colour and four lines of text."""
         room = width - 18
         quiet = QUIET[self._theme.name]
-        self._draw_box(x, y, width, CELL_HEIGHT, self._theme.ground, self._theme.faint)
-        self._draw_box(x, y, 5, CELL_HEIGHT, learner["colour"])
+        self._draw_box(x, y, width, CELL_HEIGHT, fill=self._theme.ground, edge=self._theme.faint)
+        self._draw_box(x, y, width=5, height=CELL_HEIGHT, fill=learner["colour"])
         self._draw_heading(x + 14, y + 19, learner["label"], room)
         self._draw_heading(x + 14, y + 38, learner["sign"], room)
         self._draw_heading(x + 32, y + 38, learner["word"], room)
-        self._draw_text(x + 14, y + 54, _shorten(learner["numbers"], room, 10.5), 10.5, quiet)
-        self._draw_text(x + 14, y + 69, _shorten(learner["note"], room, 10.5), 10.5, quiet)
+        self._draw_text(x + 14, y + 54, _shorten(learner["numbers"], room, size=10.5), size=10.5, colour=quiet)
+        self._draw_text(x + 14, y + 69, _shorten(learner["note"], room, size=10.5), size=10.5, colour=quiet)
 
     def _draw_box(self, x: float, y: float, width: float, height: float, fill: str, edge: str = "none") -> None:
         box = Rectangle((x, y), width, height, facecolor=fill, edgecolor=edge, linewidth=static.POINTS_PER_PIXEL)
@@ -119,7 +121,8 @@ class GridPainter:
         self._figure.add_artist(box)
 
     def _draw_heading(self, x: float, y: float, text: str, room: float) -> None:
-        self._draw_text(x, y, _shorten(text, room, 13), 12, self._theme.text, "bold")
+        """Draw a bold text, cut to the width ``room`` [pixels]."""
+        self._draw_text(x, y, _shorten(text, room, size=13), size=12, colour=self._theme.text, weight="bold")
 
     def _draw_text(self, x: float, y: float, text: str, size: float, colour: str, weight: str = "normal") -> None:
         points = size * static.POINTS_PER_PIXEL

@@ -20,7 +20,11 @@ NAMED_MAX = 3
 
 
 def state_map_answer(study: StudyMap) -> str:
-    """Return where the most notable choice differs from the reference, with all that qualifies any regime's claim."""
+    """Return a sentence on the regimes in which the most notable choice differs from the reference.
+
+    That choice is the one of `find_notable_row`. The sentence carries the caveats that qualify the claim of any regime:
+    those that make a comparison unfair stand before it, and the others follow in brackets.
+    """
     row = find_notable_row(study)
     claim = _state_no_difference(study) if row is None else _state_row(study, row)
 
@@ -49,7 +53,10 @@ def find_notable_row(study: StudyMap) -> int | None:
 
 
 def find_notable_regime(study: StudyMap) -> int:
-    """Return the regime in which the notable row differs most from the reference; the first if no row is notable."""
+    """Return the index of the regime in which the row of `find_notable_row` differs most from the reference.
+
+    Only the regimes with the outcome that made the row notable count. The result is 0 if no row is notable.
+    """
     row = find_notable_row(study)
     if row is None:
         return 0
@@ -60,7 +67,7 @@ def find_notable_regime(study: StudyMap) -> int:
 
 
 def _find_notable_outcome(study: StudyMap) -> str | None:
-    """Return the first outcome of `PREDICATES` that any tile has."""
+    """Return the first of better, failed and worse that any tile of the map has; None if no tile has one."""
     for outcome in PREDICATES:
         if any(cell.outcome == outcome for regime in study.regimes for cell in regime.cells):
             return outcome
@@ -85,6 +92,7 @@ def _state_row(study: StudyMap, row: int) -> str:
 
 
 def _name_regimes(study: StudyMap, names: list[str]) -> str:
+    """Return the phrase that says where a claim holds: in all regimes, in a number of them, or in the named ones."""
     setting = name_setting(study.regime_key)
     if len(names) == len(study.regimes):
         return f"at every tested value of {setting}"
@@ -94,6 +102,7 @@ def _name_regimes(study: StudyMap, names: list[str]) -> str:
 
 
 def _state_no_difference(study: StudyMap) -> str:
+    """Return the claim for a map in which no choice is better than the reference, is worse, or fails."""
     reference = study.regimes[0].cells[0].name
     outcomes = list(dict.fromkeys(cell.outcome for regime in study.regimes for cell in regime.cells[1:]))
     claim = f"value of {name_setting(study.choice_key)} is shown to be better or worse than “{reference}”"

@@ -40,6 +40,7 @@ def clickable_map_html(study: StudyMap) -> Markup:
     tile_numbers = itertools.count()
 
     def link_tile(_: re.Match[str]) -> str:
+        # The tiles come column by column, and each column is a regime.
         index = next(tile_numbers) // len(study.regimes[0].cells)
         return f'<path data-do="{CHOOSE_REGIME}" data-index="{index}" stroke-width="var(--regime-{index}, 0)" '
 
@@ -48,7 +49,10 @@ def clickable_map_html(study: StudyMap) -> Markup:
 
 
 def outline_regime(study: StudyMap, chosen: int) -> dict[str, str]:
-    """Return the styles with which the pane of a `clickable_map_html` outlines one column, without a new figure."""
+    """Return the styles with which the pane of a `clickable_map_html` outlines one column, without a new figure.
+
+    ``chosen`` is the index of its regime. Each CSS variable is the width of the outline of one column's tiles.
+    """
     # Bokeh keeps a style that is no longer given, so each column gets one.
     return {f"--regime-{index}": "1.5px" if index == chosen else "0" for index in range(len(study.regimes))}
 
@@ -110,6 +114,10 @@ def _mark_code(text: str) -> Markup:
 
 
 def _render_verdict(regime: Regime, setting: str) -> Markup:
-    """Return the table of one regime, under its name in place of its claim."""
+    """Return the table of one regime, under its name in place of its claim.
+
+    ``setting`` names the setting whose values are the regimes. Of the caveats, only the one on token ratios is kept,
+    since `map_result_html` lists the others once for all regimes.
+    """
     caveats = tuple(caveat for caveat in regime.finding.caveats if caveat.code == TOKEN_RATIO_CAVEAT)
     return result_html(regime.finding._replace(claim=f"{setting}: {regime.name}", caveats=caveats))

@@ -117,7 +117,11 @@ def draw_map(
 
 
 def _list_provisos(study: StudyMap) -> list[str]:
-    """Return a line for each grave caveat, with its regimes unless all have it, and lines for what else varies."""
+    """Return a line for each grave caveat, with its regimes unless all have it, and lines for what else varies.
+
+    The grave caveats are those that qualify a claim, and two more: on missing data, and on tuning at the edge of a
+    grid. What else varies are the settings that change from one regime to another.
+    """
     texts = PROVISOS | {"missing_data": "judged from an incomplete Dataset", "grid_edge": "tuned at an edge"}
     lines = []
     for code, text in texts.items():
@@ -148,7 +152,8 @@ def _draw_tiles(study: StudyMap, theme: Theme) -> Layers:
         outcomes.append((x, y + 0.16, cell.outcome))
         numbers.append((x, y - 0.18, cell.difference_text or cell.value))
 
-    layers = [fill(hv.Rectangles(boxes, ["regime", "choice", "regime_end", "choice_end"], "shade"), "shade")]
+    # The colour of each tile is its value in the column "shade".
+    layers = [fill(hv.Rectangles(boxes, ["regime", "choice", "regime_end", "choice_end"], "shade"), colour="shade")]
     for texts, size in ((outcomes, "11pt"), (numbers, "9pt")):
         labels = hv.Labels(texts, ["regime", "choice"], "text")
         layers.append(labels.opts(text_color=theme.text, text_font_size=size, background_fill_alpha=0, backend="bokeh"))

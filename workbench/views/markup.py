@@ -185,6 +185,7 @@ def details(summary: str, content: str) -> Markup:
 
 
 def _add_sign(sign: str, colour: str, text: str) -> str:
+    """Return a text after a sign in this CSS colour; the text alone if the sign is empty."""
     if not sign:
         return text
     style = f"color:{colour};font-weight:700;display:inline-block;width:1.3em"
@@ -240,4 +241,5 @@ def table_cell(content: str, css_class: str = "num") -> Markup:
 
 
 def _is_cell(content: str) -> bool:
+    """Return whether some content is a whole ``<td>`` or ``<th>`` element already."""
     return isinstance(content, Markup) and content.startswith(("<td", "<th"))

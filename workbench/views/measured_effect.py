@@ -31,7 +31,7 @@ WHY_ONE_PAIR = (
     "stored with the original run repeats the comparison with other draws."
 )
 NAMED_TIME_S = 0.01
-"""Precision of the time in an incident's name."""
+"""Precision of the time in an incident's name [s]."""
 
 Lineage = Mapping[str, Any]
 """A what-if's parent, ``run_id``, and its question: the faults it is ``without``, its ``changes``, ``from_round``."""
@@ -41,7 +41,8 @@ def report_with_effect(comparison: Comparison, names: Sequence[str], *, against_
     """Return the finding of a comparison, with any stored effect of the change between its two sides.
 
     An effect that reaches the end of the run becomes the claim, and gets a row. A shorter one measures something else
-    than the runs' last losses, so it is a note.
+    than the runs' last losses, so it is a note. So is any effect while a run is still open, or if the finding has a
+    caveat before its claim or finds the runs not comparable.
 
     Parameters
     ----------
@@ -74,7 +75,10 @@ def report_with_effect(comparison: Comparison, names: Sequence[str], *, against_
 
 
 def _read_lineage(side: Side) -> Lineage | None:
-    """Return the lineage that all runs of a side share; None unless they are what-ifs of one parent and question."""
+    """Return the lineage that all runs of a side share; None unless they are what-ifs of one parent and question.
+
+    A side is one of the compared groups of runs. The result is None too if a run has no tape.
+    """
     lineages = []
     for run in side.runs:
         if run.tape is None:
@@ -88,7 +92,11 @@ def _read_lineage(side: Side) -> Lineage | None:
 
 
 def _find_effect(parent: Side, lineage: Lineage) -> EffectFinding | None:
-    """Return the valid effect, with an interval, that the side ``parent`` stores for a what-if's question."""
+    """Return the effect that is stored beside the run of ``parent`` for a what-if's question.
+
+    The result is None unless that side is the single run from which the what-if descends. An effect that is outdated
+    does not count, nor does one with a single pair, which has no interval.
+    """
     tape = parent.runs[0].tape
     if len(parent.runs) != 1 or tape is None or lineage["run_id"] != tape.attrs.get("run_id"):
         return None
@@ -108,6 +116,7 @@ def _is_same_question(effect: EffectFinding, lineage: Lineage, tape: xr.DataTree
     name = IncidentName.read(removed[0])
     if name is None or name.short != effect.name:
         return False
+    # The short name has only kind and target, so the time tells two such incidents apart.
     time_s = tables_of(tape).since_began(IncidentId.read(effect.incident).time_ns)
     return bool(abs(time_s - name.time_s) <= NAMED_TIME_S)
 
@@ -115,7 +124,10 @@ def _is_same_question(effect: EffectFinding, lineage: Lineage, tape: xr.DataTree
 def _make_effect_row(
     finding: Finding, effect: EffectFinding, parent_name: str, parent_has_subject: bool
 ) -> ResultRow | None:
-    """Return the effect as a difference to the table's reference; None unless both compare the ends of sound runs.
+    """Return the effect as a difference to the table's reference; None if it does not fit into that table.
+
+    It fits if it is measured at the end of the run and has an interval. The table must hold a reference and one other
+    side, which are comparable, and no caveat may stand before the finding's claim.
 
     An effect is the loss with its subject minus the loss without it. The parent has the subject if that is a fault
     which the what-if removes. If it is new settings, the what-if has it.

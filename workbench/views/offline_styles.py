@@ -48,7 +48,10 @@ def _resolve_and_embed(stylesheet: Any, dist_url: str) -> None:
 
 
 def _embed_and_trigger(trigger: Callable[[Any], None], event: Any) -> None:
-    """Embed the style sheets that a change brings into a document, before the browser hears of it."""
+    """Embed the style sheets that a change brings into a document, before the browser hears of it.
+
+    ``trigger`` is the document's own ``trigger_on_change``, to which the event is then passed.
+    """
     if isinstance(event, ModelChangedEvent) and event.attr != "data":
         if isinstance(event.model, ImportedStyleSheet):
             # The browser does not know this style sheet yet. The change that adds it will carry its new URL.

@@ -43,16 +43,16 @@ def name_process(row: OutageRow) -> str:
 
 
 def measure_length_s(row: OutageRow) -> float:
-    """Return the length of an outage, with the time that the run's clock did not count."""
+    """Return the length of an outage [s], with any downtime before a resume, for which the run's clock stood still."""
     return row["for_s"] + row["off_clock_s"]
 
 
 def describe_length(row: OutageRow) -> str:
     """Return the length of an outage as in "for 12 s"."""
     length = seconds(measure_length_s(row))
-    if not row["is_over"]:
+    if not row["is_over"]:  # it lasted to the end of the tape
         return f"for the last {length}"
-    if table.RESUMED in row["seen"]:  # a copy of the journal is younger than its last record
+    if table.RESUMED in row["seen"]:  # the run was lost, and its downtime until the resume may not be fully known
         return f"for at least {length}"
     return f"for {length}"
 

@@ -84,7 +84,7 @@ FATES = {
     "rolled_back": PURPLE,
     "local": "#999999",
 }
-"""Colours of token fates."""
+"""Colours of tokens by what became of them."""
 
 
 def get_theme(name: str) -> Theme:

@@ -83,7 +83,10 @@ def table_html(table: ResultTable) -> Markup:
 
 
 def _render_column(column: Sequence[str], is_numeric: bool = True) -> list[Markup]:
-    """Return the cells of a column, given its heading and then its texts."""
+    """Return the cells of a column, given its heading and then its texts.
+
+    Numbers are aligned right and never wrap. Words are aligned left, and wrap if any text is long.
+    """
     head, *texts = column
     alignment = "right" if is_numeric else "left"
     wrapping = "white-space:nowrap"
@@ -133,7 +136,7 @@ def _draw_interval(mark: ForestMark, colour: str) -> Iterator[Markup]:
     """Yield the whiskers of an interval, and the dot of its difference. The dot is filled if zero is excluded."""
     fill = f"background:{colour}"
     low_px, middle_px, high_px = map(_to_pixels, (mark.low, mark.middle, mark.high))
-    has_dot = 0 <= mark.middle <= 1
+    has_dot = 0 <= mark.middle <= 1  # the axis runs from 0 to 1
     radius_px = DOT_PX / 2 if has_dot else 0
 
     # The whiskers end at the dot, so that an empty one stays empty.
@@ -144,11 +147,14 @@ def _draw_interval(mark: ForestMark, colour: str) -> Iterator[Markup]:
         style = f"border:2px solid {colour};border-radius:50%"
         if mark.excludes_zero:
             style += f";{fill}"
-        yield _draw_box(middle_px, DOT_PX, DOT_PX, style)
+        yield _draw_box(middle_px, width_px=DOT_PX, height_px=DOT_PX, style=style)
 
 
 def _draw_overflow(mark: ForestMark, colour: str) -> Iterator[Markup]:
-    """Yield an arrow at each end of the axis that an interval exceeds, and a note if all of it lies beyond."""
+    """Yield an arrow at each end of the axis that an interval exceeds, and a note if all of it lies beyond.
+
+    The positions of ``mark`` are 0 at the left end of the axis, and 1 at its right end.
+    """
     # An arrow is a box with one coloured border between two transparent ones.
     slopes = f"border-top:{DOT_PX // 2}px solid transparent;border-bottom:{DOT_PX // 2}px solid transparent"
     if mark.low < 0:

@@ -92,7 +92,7 @@ def _describe_quorum(status: RunStatus) -> str | None:
     if "quorum" not in status:
         return None
     available, absences = count_quorum(status)
-    if status.get("gathers"):
+    if status.get("gathers"):  # the run has had no quorum yet, and waits for learners to start
         return f"waiting for learners: {available} of {status['quorum']} available{absences}"
     text = (
         f"{status['quorum']} needed, {available} of {count_remaining_learners(status['learners'])} available{absences}"
@@ -108,6 +108,7 @@ def _describe_quorum(status: RunStatus) -> str | None:
 
 
 def _make_learner_row(learner: LearnerProcessStatus) -> markup.TableRow:
+    """Return a learner's label, state, step, loss, versions behind and speed, and a note on its trouble or restarts."""
     state = name_state(learner)
     if state in STEPPING:
         metrics = [
@@ -182,7 +183,7 @@ def live(run: Run, every_s: float = 0.5) -> pn.pane.HTML:
 
 
 def _has_event_loop() -> bool:
-    """Return whether an event loop runs, a server's or this process's own."""
+    """Return whether an event loop runs: that of a Panel server's session, or one of asyncio in this thread."""
     import panel as pn
 
     if pn.state.curdoc is not None and pn.state.curdoc.session_context is not None:

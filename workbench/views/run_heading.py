@@ -44,7 +44,10 @@ class RunHeading(NamedTuple):
 
 
 def describe_processed(tokens: float, left_out_share: float | None) -> str:
-    """Return the caption of the merged share: the processed tokens, and the share of them that the rule left out."""
+    """Return the words below the share of merged tokens: the number of processed ``tokens`` that it refers to.
+
+    They also give ``left_out_share``, which entered a merge but was left out by the merge rule, unless it is 0 or None.
+    """
     caption = f"of {tokens:,.0f}"
     if left_out_share:
         caption += f"; {percent(left_out_share)} of all left out by the rule"
@@ -59,7 +62,7 @@ def build_heading(report: OverviewReport) -> RunHeading:
     failures = incident_text.state_failures(report["failures"])
 
     reason = run["state_reason"]
-    if reason in FAILED:
+    if reason in FAILED:  # "diverged" or "stalled"
         sentence = f"The run {reason} after {plural(run['merges'], 'merge')}{faults}."
         if failures is not None:
             sentence += f" {failures}"
@@ -97,6 +100,7 @@ def imported_heading(report: ImportedReport) -> RunHeading:
 
 
 def _collect_key_figures(report: OverviewReport) -> Sequence[KeyFigure]:
+    """Return the three numbers of a heading: last validation loss, goodput, and the share of tokens merged."""
     validation = report["validation"]
     losses = validation["curve"]["loss"]
     last_loss = losses[-1] if losses else None
@@ -147,7 +151,8 @@ def _describe_progress(run: RunFacts, losses: Sequence[float | None]) -> str:
 def _describe_faults(faults: Sequence[FaultOutcome]) -> str:
     """Return the end of the sentence: how many faults acted, and which one made a learner miss most merges.
 
-    That need not be the one that cost most loss, which only an effect can tell.
+    That need not be the one that cost most loss, which only `workbench.effect` can tell. The text begins with a comma
+    or a full stop, and the caller adds the last full stop.
     """
     effective = [row for row in faults if row["effect"]]
     if not effective:

@@ -52,7 +52,10 @@ ValueNames = Mapping[str, Sequence[str]]
 
 
 def open_study(source: Any, variable: str = "val_loss") -> xr.Dataset:
-    """Return a Dataset, its file, or any source of `open_runs` on a grid, for a figure of one ``variable``."""
+    """Return a Dataset, its file, or any source of `open_runs` on a grid, for a figure of one ``variable``.
+
+    On a grid, the runs have a dimension for each varied setting, and one for the seeds.
+    """
     if is_saved(source):
         source = load_saved(source, variable)
     if isinstance(source, xr.Dataset):
@@ -103,6 +106,7 @@ def by_setting(
 
 
 def _list_settings(column: xr.DataArray) -> list[str]:
+    """Return the dimensions of a variable other than the seed."""
     return [str(dim) for dim in column.dims if dim != SEED]
 
 
@@ -175,7 +179,11 @@ def draw_mean_losses(
 
 
 def _average_seeds(number: int, label: str, points: Array, curves: Array) -> Series:
-    """Return the mean of those ``curves``, (seed, point), that have any value, at the points that they all have."""
+    """Return the mean of those ``curves``, (seed, point), that have any value, at the points that they all have.
+
+    Its band reaches from their minimum to their maximum. ``number`` chooses its colour. With several seeds, the label
+    gains their count.
+    """
     seed_count = len(curves)
     curves = curves[np.isfinite(curves).any(1)]
     if len(curves) < seed_count:
@@ -188,7 +196,11 @@ def _average_seeds(number: int, label: str, points: Array, curves: Array) -> Ser
 
 
 def _choose_colour_and_dash(number: int, sizes: dict[str, int], colour_by: str) -> tuple[int, str]:
-    """Return the colour's number and the dashes of the combination ``number``, as `by_setting` counts them."""
+    """Return the colour's number and the dashes of the combination ``number``, as `by_setting` counts them.
+
+    ``sizes`` has the number of values of each setting. The value of ``colour_by`` decides the colour, and those of the
+    others decide the dashes.
+    """
     positions = np.unravel_index(number, list(sizes.values()))
     dash_number = 0  # counts the combinations of the other settings
     for dim, position in zip(sizes, map(int, positions), strict=True):
@@ -280,12 +292,13 @@ def paired_differences(runs: xr.Dataset, variable: str, over: str, reference: An
     """
     column = runs[variable]
     if reference is None and column.attrs.get("better") in ("lower", "higher"):
+        # The axis along which a sweep was made is averaged over too, like any other setting.
         answer = verdict(without_axis(runs), variable, key=over)
         reference = (answer.finding.leading or answer.between)[0]
     elif reference is None:
         reference = column[over].values[0]
 
-    if judged_as(runs, variable) == "val_loss":
+    if judged_as(runs, variable) == "val_loss":  # the loss, or a validation metric that is judged like it
         means = read_judged_losses(runs, over, reference, variable)
     else:
         means = column.mean([dim for dim in column.dims if dim not in (over, SEED)], skipna=False)
@@ -328,7 +341,7 @@ def _draw_over_setting(
 
     y_label = column.attrs.get("long_name", variable)
     unit = column.attrs.get("units", "1")
-    if unit != "1":
+    if unit != "1":  # "1" stands for no unit
         y_label = f"{y_label} [{unit}]"
     all_numbers = np.hstack([*seeds_by_label.values(), *intervals_by_label.values()])
     y_axis = axis(variable if variable.isidentifier() else "value", plain_name(y_label), all_numbers)
@@ -357,7 +370,11 @@ def _draw_over_setting(
 
 
 def _estimate_interval(seeds: Array, paired_level: float | None) -> tuple[float, float, float]:
-    """Return the mean of some seeds and the ends of its interval. Only paired differences skip failed seeds."""
+    """Return the mean of a value for each seed, and the ends of its interval.
+
+    Without ``paired_level`` the interval is of 95 %, and one failed seed, which is NaN, makes all three NaN. With it,
+    the values are paired differences: it is their interval's coverage, and failed seeds are skipped.
+    """
     if paired_level is None:
         return mean_interval(seeds.tolist())
     return mean_interval(seeds[np.isfinite(seeds)].tolist(), paired_level)
@@ -376,7 +393,10 @@ def _build_setting_axis(key: str, values: list[Any]) -> tuple[AxisSpec, Array, d
 
 
 def _draw_seeds_and_means(x: Array, seeds: Array, intervals: Array, axes: AxisPair, label: str, colour: str) -> Layers:
-    """Draw one series. ``x`` is (value,), ``seeds`` is (value, seed), and ``intervals`` is (value, 3)."""
+    """Draw one series: a faint dot for each seed, and at each value of the setting the mean with its interval.
+
+    ``x`` is (value,) and ``seeds`` is (value, seed). ``intervals`` is (value, 3): mean, lower end and upper end.
+    """
     mean, low, high = intervals.T
     layers = [draw_dots((x.repeat(seeds.shape[1]), seeds.ravel()), axes, colour, alpha=0.35, size=5)]
     has_interval = np.isfinite(low)
