@@ -59,9 +59,9 @@ def tokens_saved(
 
 
 def draw_savings(curves: Sequence[SavingCurve], style: FigureStyle) -> hv.Overlay:
-    """Draw each curve in the band of its interval, around a zero line."""
+    """Draw each curve in the band of its interval, around a zero line. Without curves, draw a hint instead."""
     losses: list[float] = []
-    savings = [0.0]
+    savings = [0.0]  # so that the axis includes the zero line
     for curve in curves:
         losses += curve.target_loss
         savings += [*curve.tokens, *curve.low, *curve.high]

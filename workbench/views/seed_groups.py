@@ -41,7 +41,8 @@ RunGroups = dict[str, list[LoadedSource]]
 def seed_groups(source: FigureSource, group: bool = True) -> RunGroups:
     """Load runs and group them.
 
-    The groups are the cells of a sweep, or the lists in a dict, or else runs whose settings differ only in the seed.
+    A group has the seeds of one combination of a sweep's settings, or is a list in a dict. For any other source it has
+    the runs whose settings differ only in the seed.
     Without ``group``, every run is a group of its own.
     """
     source = open_if_study(source)
@@ -65,11 +66,12 @@ def seed_groups(source: FigureSource, group: bool = True) -> RunGroups:
 
 
 def _list_folders_with_tapes(folders: xr.DataArray) -> list[str]:
-    """Return the folders that hold a tape; a missing or crashed run has none."""
+    """Return the folders that hold a tape. The entry of a run without a folder is "", or no text at all."""
     return [path for path in folders.values.ravel().tolist() if path and isinstance(path, str) and _has_tape(path)]
 
 
 def _has_tape(path: str) -> bool:
+    """Return whether a folder has a tape, is itself an Icechunk repository, or is about to get its tape."""
     folder = RunFolder(Path(path))
     return folder.tape.is_dir() or is_repository(folder.path) or awaits_first_commit(folder)
 
@@ -86,7 +88,11 @@ def _group_by_cell(folders: xr.DataArray) -> RunGroups:
 
 
 def _group_by_settings(runs_by_name: dict[str, LoadedSource]) -> RunGroups:
-    """Group the runs that differ only in their seed, and label each group with the settings that set it apart."""
+    """Group the runs that differ only in their seed, and label each group with the settings that set it apart.
+
+    If those make no short and unique label, the group takes the name of its first run. Runs among which a seed occurs
+    twice are not grouped.
+    """
     names = list(runs_by_name)
     runs = list(runs_by_name.values())
     settings = [read_run_settings(run) if isinstance(run, xr.DataTree) else None for run in runs]

@@ -132,6 +132,6 @@ def _name_axis(dim: str, simulation: xr.Dataset) -> str:
     if dim in simulation.coords:
         unit = simulation[dim].attrs.get("units", "")
     name = dim.replace("_", " ").removesuffix(f" {unit}")
-    if unit in ("", "1", name):
+    if unit in ("", "1", name):  # "1" is the unit of a plain number
         return name
     return f"{name} [{unit}]"

@@ -93,7 +93,10 @@ def load_source(source: FigureSource) -> LoadedSource:
 
 
 def open_if_study(source: FigureSource) -> FigureSource:
-    """Return a saved study, or one without the variable ``run``, as `open_runs` does; any other source as it is."""
+    """Open a study, which is the Dataset of many runs, with `open_runs`; return any other source as it is.
+
+    A study needs opening if it is given as the path of its file, or if it lacks ``run``, the variable with its folders.
+    """
     lacks_folders = isinstance(source, xr.Dataset) and RUN_RECORD in source and "run" not in source
     if lacks_folders or is_saved(source):
         return open_runs(source)
@@ -111,7 +114,10 @@ def is_list(source: FigureSource) -> bool:
 
 
 def load_named_sources(source: FigureSource) -> dict[str, LoadedSource]:
-    """Load a mapping of sources, a sequence of them or a single one, and return them by their names in a legend."""
+    """Load a mapping of sources, a sequence of them or a single one, and return them by their names in a legend.
+
+    The keys of a mapping are the names. Otherwise a tape gives its own name, and a repeated name gets a number.
+    """
     if isinstance(source, Mapping) and not isinstance(source, LoadedSource):  # trees and tables are mappings too
         return {plain_name(name): load_source(run) for name, run in source.items()}
     if not is_list(source):
@@ -129,7 +135,7 @@ def load_named_sources(source: FigureSource) -> dict[str, LoadedSource]:
 
 
 def _get_only_folder(folders: xr.DataArray) -> str:
-    """Return the folder of the one run that is selected from a run set."""
+    """Return the folder of the one run that is selected from a run set; raise `ConfigError` for several or none."""
     if folders.size != 1:
         example = {str(dim): folders[dim].values.tolist()[0] for dim in folders.dims if folders.sizes[dim] > 1}
         raise ConfigError(f"this figure draws one run, not {folders.size}; select it, as in runs.sel({example})")
@@ -213,7 +219,7 @@ def find_rounds(source: xr.DataTree | Tables, time_s: Array) -> Array:
 
 
 def find_absences(source: LoadedSource) -> dict[int, str]:
-    """Return a text for each learner whose work no longer arrives; none for a Dataset."""
+    """Return by learner a text such as "no work arrived", if its work no longer arrives; none for a Dataset."""
     if isinstance(source, xr.Dataset):
         return {}
     rows = summarize_learners(tables_of(source))

@@ -36,6 +36,7 @@ from workbench.views.sources import (
 from workbench.views.tape_text import word
 
 BINS = 60
+"""Default number of equally long parts into which a run is cut."""
 POINTS = 400
 """Most merges at which `tokens` draws the stack."""
 
@@ -171,15 +172,15 @@ def traffic(
         events, size_bytes = link_bytes(run)
         time_ns = run.events["time_ns"][events]
         is_counted = size_bytes > 0
-        is_merged = is_counted
+        is_merged = is_counted  # traffic between peers is not split by its fate
         label = "sent to peers"
         title = "Bytes on logical links, emulated"
 
     run_s = measure_run_s(run)
     edges_s = np.linspace(0.0, run_s if run_s > 0 else 1.0, bins + 1)
 
-    def measure_bytes_per_s(rows: Array) -> Array:
-        bin_bytes, _ = np.histogram(run.since_began(time_ns[rows]), edges_s, weights=size_bytes[rows])
+    def measure_bytes_per_s(is_selected: Array) -> Array:
+        bin_bytes, _ = np.histogram(run.since_began(time_ns[is_selected]), edges_s, weights=size_bytes[is_selected])
         return np.asarray(bin_bytes / np.diff(edges_s))
 
     merged = measure_bytes_per_s(is_counted & is_merged)

@@ -23,7 +23,7 @@ ROWS_MAX = 16
 
 
 def format_staleness(row: LearnerStaleness) -> str:
-    """Return the mean staleness of all of a learner's work, or that its work does not arrive."""
+    """Return the mean staleness of a learner's merged and dropped contributions, or since when none has arrived."""
     if not row["merged"] and not row["dropped"]:
         return NOTHING_ARRIVED
     if row["absent_since_s"] is not None:

@@ -157,6 +157,7 @@ def _list_panels(figure: Any) -> tuple[list[Any], int]:
 
 
 def _build_rc_params(theme: Theme) -> Any:
+    """Return matplotlib's settings for a theme, and for files that keep their text and come out the same each time."""
     return {
         **dict.fromkeys(("figure.facecolor", "axes.facecolor", "savefig.facecolor"), theme.ground),
         **dict.fromkeys(("text.color", "axes.labelcolor", "xtick.color", "ytick.color"), theme.text),
@@ -165,8 +166,8 @@ def _build_rc_params(theme: Theme) -> Any:
         "hatch.color": theme.faint,
         "legend.frameon": False,
         "pdf.fonttype": 42,  # publishers refuse Type 3 fonts
-        "svg.fonttype": "none",
-        "svg.hashsalt": "workbench",
+        "svg.fonttype": "none",  # text stays text, and does not become paths
+        "svg.hashsalt": "workbench",  # the ids of elements would otherwise be random
         "text.parse_math": False,  # a dollar sign in a run's name is text
     }
 
@@ -211,6 +212,7 @@ def _draw_panel(panel: Any, ax: Axes, theme: Theme) -> LegendHandles:
         ax.set_yscale("log")
         if "ylim" not in options:
             ax.autoscale(axis="y")
+    # `chart` doubles the braces in a title, which HoloViews takes for a template.
     ax.set_title(options.get("title", "").replace("{{", "{").replace("}}", "}"), loc="left")
 
     heat_maps = [bokeh for bokeh in layer_options if bokeh.get("colorbar")]
@@ -219,6 +221,7 @@ def _draw_panel(panel: Any, ax: Axes, theme: Theme) -> LegendHandles:
     _format_ticks(ax, options)
     theme_hook = _find_hook(options, ThemeHook)
     if theme_hook:
+        # A layer turns the boxes off with an alpha of 0, as the labels of a regime map do.
         if all(bokeh.get("background_fill_alpha", 1) for bokeh in layer_options):
             _add_text_backgrounds(ax, theme_hook.theme)
         _name_faults(ax, theme_hook)
@@ -288,6 +291,7 @@ def _add_colorbar(ax: Axes, bokeh: Options) -> None:
     """Put a colour bar beside the last heat map, with whole ticks if its options ``bokeh`` ask for them."""
     bokeh_ticker = bokeh.get("colorbar_opts", {}).get("ticker")
     ticks = None
+    # A colour bar of counts has Bokeh's ticks at least 1 apart.
     if getattr(bokeh_ticker, "min_interval", 0) >= 1:
         ticks = MaxNLocator(nbins=5, integer=True)
     heat_maps = ax.images or ax.collections
@@ -304,7 +308,10 @@ class _DecimalLogFormatter(LogFormatter):
 
 
 def _format_ticks(ax: Axes, options: Options) -> None:
-    """Write the ticks of a logarithmic axis as decimals, and large ones with a prefix. Labelled ticks stay."""
+    """Write the ticks of a logarithmic axis as decimals, and large ones of a linear axis with an SI prefix, as 20k.
+
+    Ticks that the Bokeh ``options`` give with their labels keep these.
+    """
     for option, axis in (("xticks", ax.xaxis), ("yticks", ax.yaxis)):
         if option in options:
             axis.minorticks_off()
@@ -325,6 +332,7 @@ def _add_text_backgrounds(ax: Axes, theme: Theme) -> None:
 
 
 def _name_faults(ax: Axes, theme_hook: ThemeHook) -> None:
+    """Write the names of faults and changes of settings at the upper edge of a panel, where the hook has them."""
     for name in theme_hook.names:
         ax.annotate(
             name.text,

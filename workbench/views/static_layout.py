@@ -62,6 +62,7 @@ def fit_panel(ax: Axes, title: str, handles: Mapping[str, Any], position: str, w
             legend_height = _add_legend(ax, handles, position, room, columns).get_window_extent().height
             height -= legend_height
             if position == "top":
+                # The title moves above the legend. Its pad is in points, 72 to the inch.
                 heading = ax.set_title(title, loc="left", fontsize=10, pad=6 + legend_height * 72 / ax.figure.dpi)
     _wrap_text(ax.yaxis.label, height - Y_LABEL_MARGIN)
     return heading
@@ -86,10 +87,14 @@ def wrap_titles(canvas: Figure, titles: Mapping[Axes, Text], columns: int) -> No
 
 
 def _add_legend(ax: Axes, handles: Mapping[str, Any], position: str, room: float, columns: int = 1) -> Legend:
-    """Give a panel a legend of at most the width ``room`` [pixels], in place of any that it has."""
+    """Give a panel a legend at a ``position`` of HoloViews, in place of any that it has.
+
+    Each label is wrapped so that its entry is at most ``room`` wide [pixels].
+    """
 
     def anchor(loc: str, corner: tuple[int, int], right: float = 0, up: float = 0) -> dict[str, Any]:
-        # In inches, since a file has another resolution than the figure.
+        """Return the arguments that put the legend's corner ``loc`` at a corner of the axes, shifted [pixels]."""
+        # The shift is kept in inches, since a file has another resolution than the figure.
         dpi = ax.figure.dpi
         shifted = ax.transAxes + ScaledTranslation(right / dpi, up / dpi, ax.figure.dpi_scale_trans)
         return {"loc": loc, "bbox_to_anchor": corner, "bbox_transform": shifted}
@@ -110,7 +115,7 @@ def _add_legend(ax: Axes, handles: Mapping[str, Any], position: str, room: float
 
 
 def _wrap_text(text: Text, room: float) -> None:
-    """Break a text into lines of at most this length [pixels]."""
+    """Break a text into lines of at most the length ``room`` [pixels], but not below about ten letters a line."""
     original = text.get_text()
     lines = original.replace(" [", "\n[").splitlines()  # a unit stays in one piece
     for letters in range(len(original) - 1, 8, -2):  # ever shorter lines, until they fit

@@ -56,7 +56,7 @@ def _name_runs(losses: xr.DataArray, is_selected: Array, is_known: Array) -> str
     if (is_selected == is_known).all():
         return "every run"
     for dim, positions in zip(losses.dims, np.indices(losses.shape), strict=True):
-        if dim in (SEED, CHAOS):
+        if dim in (SEED, CHAOS):  # runs are not named by their seeds, nor by the setting of random faults itself
             continue
         selected_positions = np.unique(positions[is_selected])
         has_selected_value = np.isin(positions, selected_positions) & is_known

@@ -271,7 +271,7 @@ def _describe_coverage(report: OverviewReport) -> tuple[str, ...]:
 
 
 def _summarize_merges(run: RunFacts) -> SummaryRow:
-    """Return the number of merges, with the planned number if the run has not reached it."""
+    """Return the number of merges, with the planned number if that is the nearest limit and is not reached."""
     value = f"{run['merges']:,}"
     progress = RunProgress(**run["progress"])
     if progress.unit == "merges" and progress.total is not None and progress.total > run["merges"]:
@@ -283,7 +283,11 @@ def _summarize_merges(run: RunFacts) -> SummaryRow:
 
 
 def _summarize_merged_share(report: OverviewReport) -> SummaryRow:
-    """Return the merged share of the run, with that of the learner that has the lowest, and what the rule left out."""
+    """Return the merged share of the run, with that of the learner that has the lowest, and what the rule left out.
+
+    The merged share is the share of processed tokens that went into a merge. The merge rule leaves out work by giving
+    it a weight of 0. A user's own fold may carry unmerged work over to a later merge, which the share does not count.
+    """
     ledger = report["ledger"]
     learners = report["learners"]
     details = []
@@ -329,7 +333,10 @@ def summarize_merge_availability(report: OverviewReport) -> SummaryRow:
 
 
 def describe_availability(rounds: Report) -> str:
-    """Return the merge availability with the longest wait for a merge, given the report of rounds."""
+    """Return the merge availability with the longest wait for a merge, given the result of `rounds.report`.
+
+    The liveness bound is the time within which a merge must come once it is due (docs/design/protocol.md).
+    """
     text = percent(rounds["merge_availability"])
     waits_s = rounds["between_merges_s"]
     if waits_s["count"]:
@@ -342,16 +349,18 @@ def describe_availability(rounds: Report) -> str:
 
 
 def explain_longest_wait(report: Report) -> str:
-    """Return why the longest wait for a merge does not count against availability, given the report of rounds.
+    """Return why the longest wait for a merge does not count against availability, given `rounds.report`.
 
-    Only time in which a merge was due counts. The result is "" unless the wait was much longer than any such stretch.
+    Only time in which a merge was due counts, for which a quorum must be ready. The result is "" unless the wait was
+    much longer than any such stretch.
     """
     waits_s = report["between_merges_s"]
+    # "gaps" are the longest stretches in which a merge was due; those shorter than "gaps_from_s" are not listed.
     longest_due_s = max([report["gaps_from_s"], *(row["gap_s"] for row in report["gaps"])])
     if not waits_s["count"] or waits_s["max"] <= EXPLAINED_WAIT_RATIO * longest_due_s:
         return ""
     bound = seconds(longest_due_s)
-    if report["skipped"].keys() - ROUTINE_SKIPS:
+    if report["skipped"].keys() - ROUTINE_SKIPS:  # some merge was attempted, and failed
         return f"merges were skipped, or no quorum was available; no round with a quorum waited longer than {bound}"
     return f"no quorum was available; with a quorum, no wait exceeded {bound}"
 
@@ -375,12 +384,16 @@ def participation_row(participation: Report, skipped_merges: int = 0) -> Summary
 
 
 def describe_attendance(report: Report) -> str:
-    """Return the attendance, given the report of participation."""
+    """Return the merged share of the contributions that were expected from connected, fault-free learners.
+
+    ``report`` is the result of `participation.report`.
+    """
     counts = f"{report['included']:,} of {report['expected']:,}"
     return f"attendance {percent(report['participation'])} of the expected contributions ({counts})"
 
 
 def _summarize_sync_latency(rounds: Report) -> SummaryRow:
+    """Return the median time from the first ready learner until the update is sent, given `rounds.report`."""
     durations_s = rounds["durations_s"]
     latency_s = durations_s["total"]["median"]
     caption = "no merge"
@@ -431,7 +444,10 @@ def dropped_staleness_row(staleness: Report) -> SummaryRow:
 
 
 def _summarize_traffic(exchanges: ExchangesReport) -> Iterator[SummaryRow]:
-    """Yield the bytes to and from the syncer, and what an emulated topology sent and achieved."""
+    """Yield the bytes to and from the syncer, and what an emulated topology sent and achieved.
+
+    The consensus distance is how far the learners' params are from their mean after the last merge, as in gossip.
+    """
     if payload_bytes := exchanges["payload_bytes"]:
         value = f"{_format_megabytes(payload_bytes['up'])} up, {_format_megabytes(payload_bytes['down'])} down"
         yield SummaryRow("payload_bytes", value, unit="between all learners and the syncer")
@@ -441,7 +457,7 @@ def _summarize_traffic(exchanges: ExchangesReport) -> Iterator[SummaryRow]:
     sent = _format_megabytes(exchanges["bytes_sent"])
     if exchanges["topology"] != STAR:
         yield SummaryRow("sent_by_learners", sent, unit=f"to each other, as topology = {exchanges['topology']}")
-    elif exchanges["emulated"] or exchanges["declined_rounds"] is not None:
+    elif exchanges["emulated"] or exchanges["declined_rounds"] is not None:  # None without a trigger
         yield SummaryRow("sent_by_learners", sent)
 
     distance = exchanges["consensus_distance"]
@@ -452,7 +468,7 @@ def _summarize_traffic(exchanges: ExchangesReport) -> Iterator[SummaryRow]:
 
 
 def _format_megabytes(size_bytes: float) -> str:
-    return byte_size(size_bytes, "MB", ",.2f")
+    return byte_size(size_bytes, "MB", spec=",.2f")
 
 
 def _summarize_policies(exchanges: ExchangesReport) -> Iterator[SummaryRow]:
@@ -472,7 +488,10 @@ def _summarize_policies(exchanges: ExchangesReport) -> Iterator[SummaryRow]:
 
 
 def _summarize_steered_settings(rows: Sequence[Report]) -> SummaryRow:
-    """Return how often a policy changed settings, their last values, and which of them had no effect."""
+    """Return how often the work policy changed settings, their last values, and which of them had no effect.
+
+    ``rows`` has one for each setting. Its ``idle_with`` is another setting that kept it from acting, or else empty.
+    """
     last_values = {}
     idle_notes = []
     for row in rows:

@@ -36,6 +36,7 @@ class ContributionInterface(PandasInterface):
         if isinstance(data, xr.Dataset):
             data = data.set_coords([dim.name for dim in kdims or () if dim.name in data.data_vars])
         table, dims, _ = XArrayInterface.init(eltype, data, kdims, vdims)
+        # If no dimensions were chosen, the other coordinates, such as ``learner``, become columns too.
         if is_whole_table and eltype is hv.Dataset:
             dims["vdims"] += [hv.Dimension(name) for name in table.coords if name not in dims["kdims"]]
         return table.to_dataframe().reset_index(), dims, {}

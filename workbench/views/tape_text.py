@@ -167,7 +167,9 @@ def first_settings(run: Mapping[str, Any]) -> str:
 def describe_change(detail: Mapping[str, Any]) -> str:
     """Return in words what a record of a change has changed, given its detail.
 
-    That is the learning rate schedule, the work of some learners, their shares of a global batch, or settings.
+    That is the learning rate schedule, the work of some learners, their shares of a global batch, or settings. The
+    detail has the new settings as ``values``, a row for each learner whose work changed as ``assignments``, and pairs
+    of a learner and its micro-batches as ``shares``.
 
     >>> describe_change({"values": {}, "shares": [[0, 2], [1, 1]]})
     'micro-batches L0 2, L1 1'
@@ -180,6 +182,7 @@ def describe_change(detail: Mapping[str, Any]) -> str:
         return f"the learning rate schedule to {detail['schedule_offset']:+,} steps from the global step"
     if detail.get("values") and "assignments" in detail:
         return f"{describe_settings(detail['values'])} by the work policy"
+    # The author "work" is the work policy.
     if detail.get("who") == "work" or "assignments" in detail:
         learners = [learner for learner, *_ in detail.get("assignments", ())]
         return f"the work of {labels(learners) or 'the learners'}"
@@ -198,7 +201,10 @@ def describe_progress(run: Mapping[str, Any]) -> str:
 
 
 def describe_end(run: Mapping[str, Any]) -> str | None:
-    """Return which limit ended a run, given its `run_summary.facts` (see `end_text`)."""
+    """Return which limit ended a run, given its `run_summary.facts`.
+
+    The result is None if no limit ended it, or if it simply made its merges.
+    """
     return end_text(RunLength(**run["limits"]), run["state_reason"])
 
 
@@ -234,6 +240,6 @@ def validation_set_text(validation_set: Mapping[str, Any] | None) -> str:
     short_digest = validation_set["digest"][:8]
     if not sequences:  # only a script knows its data
         return f"the validation set of its script (hash {short_digest})"
-    if not sequence_length:
+    if not sequence_length:  # its examples are no sequences of tokens
         return f"{sequences:,} examples of its validation split (hash {short_digest})"
     return f"{sequences:,} validation sequences of {sequence_length} tokens (hash {short_digest})"

@@ -52,5 +52,5 @@ def describe_compared(score: ComparedScore | None) -> list[str]:
 
 
 def describe_setup(metric: ComparedMetric) -> str:
-    """Return the setup of the first run that has a score."""
+    """Return the conditions of a task, such as its few-shot examples, in the first run that has a score."""
     return next(score["setup"] for score in metric["runs"] if score is not None)

@@ -48,7 +48,7 @@ class TimelineOutput:
     start_s, end_s : float, optional
         The part of the run that is shown [s from the start of training]; all of it by default.
     time_s : float, optional
-        Position of the cursor [s]. By default it is at a merge during the longest absence, or else at the middle one.
+        Position of the cursor [s]. By default it is in the fault that cost most merges, or else at the middle merge.
     above : str
         HTML that stands before the timeline.
     """
@@ -71,11 +71,13 @@ class TimelineOutput:
 
         merges = data["merges"]
         row = bisect_right(merges["t"], self._cursor_s) - 1
-        if row >= 0 and not data["why_unexplained"]:  # the picture shows no other reasons than these
+        # Only some merges come with their reasons, and the picture needs those of the merge at the cursor.
+        if row >= 0 and not data["why_unexplained"]:
             merges["why"][row] = explain_merge(tape, merges["number"][row])
 
         self._omissions = _describe_omissions(data, window)
-        # A notebook is passed on just as a shared file is.
+        # A notebook is passed on just as a shared file is, so it is redacted too.
+        # The note on thinning is cleared, since `_repr_html_` writes its own below the timeline.
         self._data: TimelineData = build_redactor(tape).data(data | {"thinned": ""})
         self._png = base64.b64encode(timeline_png(self._data, self._cursor_s)).decode()
         self._above = above
@@ -142,7 +144,11 @@ def _check_window(tape: xr.DataTree, start_s: Any, end_s: Any, time_s: Any) -> W
 
 
 def _read_data_that_fit(tape: xr.DataTree, window: Window, cursor_s: float | None) -> TimelineData:
-    """Return the most detailed data of at most `DATA_BYTES_MAX`."""
+    """Return the most detailed data of at most `DATA_BYTES_MAX`.
+
+    If the least detail is still too large, the window is halved around the cursor until it fits. After
+    `NARROWINGS_MAX` halvings the data are returned whatever their size.
+    """
     start_s, end_s = window
     for limits in DETAILS:
         data = timeline_data(tape, start_s, end_s, around_s=cursor_s, **limits)
@@ -166,7 +172,10 @@ def _is_small_enough(data: TimelineData) -> bool:
 
 
 def _choose_cursor_s(data: TimelineData) -> float:
-    """Return the time of a merge during the longest absence, or else of the window's middle merge [s]."""
+    """Return the time of a merge during the fault that cost most merges [s].
+
+    Without one in the window, it is the time of the window's middle merge, or its start if it has no merge.
+    """
     start_s, end_s = data["window"]
     amid_s = find_worst_fault_time_s(data)
     if amid_s is not None and start_s <= amid_s <= end_s:
@@ -178,7 +187,7 @@ def _choose_cursor_s(data: TimelineData) -> float:
 
 
 def _describe_omissions(data: TimelineData, asked_window: Window) -> str:
-    """Say how the data were thinned, and whether they cover less than was asked for; "" if they are complete."""
+    """Say how the data were thinned, and their range if it is under 90 % of the one asked for; else return ""."""
     thinning = describe_thinning(data)
     start_s, end_s = data["window"]
     asked_start_s, asked_end_s = asked_window

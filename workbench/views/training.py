@@ -148,7 +148,10 @@ def _check_metrics(metrics: Sequence[str] | None) -> Sequence[str]:
 
 
 def _average_groups(groups: dict[str, list[Tables]], metric: str, x: str, smooth: float) -> Iterator[Series]:
-    """Yield the mean over the seeds of each group that has recorded the metric."""
+    """Yield the mean over the seeds of each group that has recorded the metric, in a band of their range.
+
+    ``x`` names the x axis. ``smooth`` is the decay of a moving average of the `NOISY` metrics, or 0 for none.
+    """
     for number, (label, runs) in enumerate(groups.items()):
         curves = []
         for run in runs:
@@ -164,7 +167,10 @@ def _average_groups(groups: dict[str, list[Tables]], metric: str, x: str, smooth
 
 
 def _choose_bands(runs: list[Tables], x: str) -> list[EventBand]:
-    """Return the faults and changes to draw over time, if only one run has any: several could not be told apart."""
+    """Return the faults and changes of settings to draw behind the curves.
+
+    There are none unless the axis ``x`` is time and exactly one run has any: those of several could not be told apart.
+    """
     if x == "time_s":
         bands_by_run = [bands for bands in map(read_event_bands, runs) if bands]
         if len(bands_by_run) == 1:
@@ -173,6 +179,7 @@ def _choose_bands(runs: list[Tables], x: str) -> list[EventBand]:
 
 
 def _build_title_and_axis(metric: str, all_series: list[Series], loss_unit: str, log: bool) -> tuple[str, AxisSpec]:
+    """Return the title and the y axis of a metric's panel. ``log`` applies only to the `LOGARITHMIC` metrics."""
     title, label = METRICS[metric]
     values = np.concatenate([[], *(np.r_[series.low, series.high] for series in all_series)])
     if metric not in LOGARITHMIC:

@@ -32,6 +32,7 @@ def trend_result_html(answer: Verdict, figure: str, rule: RuleOfThumb | None = N
     rule
         The rule of thumb of a stored trend. It comes first, with the figure, and the finding follows.
     """
+    # The note on other settings that vary leaves the finding, since it stands folded at the end.
     notes = tuple(note for note in answer.finding.notes if note != answer.varied_note)
     finding = answer.finding._replace(notes=notes)
     if rule is None:

@@ -95,11 +95,14 @@ def trend(
         answer = verdict(runs, variable, along=along)
         if not answer.trends:
             return regime_map(runs, variable, width=width, height=height, theme=theme)
-    return _draw_trends(answer, FigureStyle.of(width or WIDTH_PX, height, theme, HEIGHT_PX))
+    return _draw_trends(answer, FigureStyle.of(width or WIDTH_PX, height, theme, usual=HEIGHT_PX))
 
 
 def _draw_trends(answer: Verdict, style: FigureStyle) -> hv.Overlay:
-    """Draw the trend of each arm around a zero line. All trends have the same points."""
+    """Draw the gap of each arm to the reference, around a zero line. An arm is a value of the compared setting.
+
+    All trends have the same points, and the ``label`` of a point is its value on the x axis.
+    """
     first_trend = answer.trends[0]
     positions = [point.label for point in first_trend.points]
     x_label = name_setting(first_trend.along)
@@ -121,7 +124,10 @@ def _draw_trends(answer: Verdict, style: FigureStyle) -> hv.Overlay:
 
 
 def _fit_vertical_axis(answer: Verdict) -> tuple[AxisSpec, list[float]]:
-    """Return an axis that includes 0, and for each trend the height of its marks above all data."""
+    """Return an axis that includes 0, and for each trend the height of the crosses for its left-out points.
+
+    Each trend that has such points gets a row of its own above all data, by which the axis grows.
+    """
     values = [(point.low, point.difference, point.high) for arm_trend in answer.trends for point in arm_trend.points]
     label = "paired difference"
     if answer.unit:
@@ -139,7 +145,10 @@ def _fit_vertical_axis(answer: Verdict) -> tuple[AxisSpec, list[float]]:
 
 
 def _draw_gaps(arm_trend: Trend, name: str, arm: int, axes: AxisPair, theme: Theme) -> Layers:
-    """Draw an arm's band, line and dots. Bars keep the interval of a point whose neighbours are left out."""
+    """Draw an arm's gaps to the reference as band, line and dots. Its number ``arm`` chooses the colour.
+
+    Each point also gets an error bar, since one whose neighbours are both left out has no band.
+    """
     rows = [(point.label, point.difference, point.low, point.high) for point in arm_trend.points]
     x, gaps, low, high = np.array(rows, float).T
 
@@ -159,7 +168,10 @@ def _draw_gaps(arm_trend: Trend, name: str, arm: int, axes: AxisPair, theme: The
 
 
 def _mark_points(arm_trend: Trend, height: float, axes: AxisPair, colour: str) -> Layers:
-    """Draw a cross at ``height`` for each point that is left out, and a triangle on each that was tuned at an edge."""
+    """Draw a cross at ``height`` for each point that is left out of the fit, as for failed seeds.
+
+    A triangle marks each point whose tuning ended at an edge of the values that were tried.
+    """
     marks_by_label: dict[str, list[tuple[float, float]]] = {}
     for point in arm_trend.points:
         if point.left_out:

@@ -87,6 +87,7 @@ def write_shared(
 
 
 def _render_source(source: FigureSource, merges: MergeRange | None, note: str | None) -> SharedFile:
+    """Return the shared file of a sweep or of a single run, without writing it. The arguments are as for `share`."""
     if is_sweep(source):
         if merges is not None:
             raise ConfigError("a range of merges is for one run; share that run's folder, or leave the range out")
@@ -101,6 +102,7 @@ def _render_source(source: FigureSource, merges: MergeRange | None, note: str | 
 
 
 def _prepare_output(out: str | PathLike[str], force: bool) -> AtomicOutput:
+    """Return the output for a path that ends in .html. ``force`` allows it to replace an existing file."""
     path = local_path(out, "--out")
     if path.suffix.lower() != ".html":
         raise ConfigError(f"--out {path} does not end in .html; type {path.parent / (path.stem or 'run')}.html")

@@ -86,7 +86,7 @@ def _read_asset(name: str) -> Markup:
 
 
 def card(title: str, *parts: str) -> Markup:
-    """Return a card; nothing if all its parts are empty."""
+    """Return a card, without a heading if ``title`` is ""; nothing if all its parts are empty."""
     if not any(parts):
         return Markup()
     content = join(parts)

@@ -64,13 +64,13 @@ class Redactor:
         self._keys = KeyRedactor(secrets, command)
 
     def text(self, text: str) -> str:
-        """Return a text without its keys, private options, URLs, paths, digests and random words."""
+        """Return a text without access keys, quoted options of custom parts, URLs, paths, digests and random words."""
         text = self._keys.text(text, TextKind.COMMAND)
         text = _QUOTED_MARK.sub(HIDDEN, text)
         text = _PART_DIGEST.sub("", text)
         text = _PART_OPTIONS.sub(_redact_options, text)
         text = _URL.sub(rf"\1://{HIDDEN}", text)
-        for path in self._paths_with_stops:
+        for path in self._paths_with_stops:  # with "_" for spaces and the like, `_PATH` matches all of it
             text = text.replace(path, _STOP_CHARACTER.sub("_", path))
         text = _PATH.sub(self._shorten_path, text)
         text = _DIGEST.sub(HIDDEN, text)
@@ -91,6 +91,7 @@ class Redactor:
         return Markup(_TEXT_IN_MARKUP.sub(self._redact_escaped_text, markup))
 
     def _redact_escaped_text(self, match: re.Match[str]) -> str:
+        """Redact a text of HTML, which is escaped. White space between tags shrinks to one space."""
         escaped = match[0]
         if escaped.isspace():
             return " "

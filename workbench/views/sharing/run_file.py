@@ -122,7 +122,8 @@ def run_file(
     top = heading_html(name, heading.state, heading.sentence, heading.figures, tone=heading.tone)
     parts = [
         redactor.markup(top + document.note_html(note)),
-        timeline_html(redactor.data(timeline | {"thinned": ""}), cursor_s=cursor_s),  # the next part says how
+        # The timeline's own note on thinning is cleared, since the remark below it has that.
+        timeline_html(redactor.data(timeline | {"thinned": ""}), cursor_s=cursor_s),
         _render_coverage(timeline, merges, thinned),
         redactor.markup(join(cards)),
         document.FOOTER,
@@ -151,7 +152,11 @@ def list_run_paths(tape: xr.DataTree) -> list[str]:
 
 
 def _strip_messages(report: OverviewReport) -> OverviewReport:
-    """Return a report with the type of each error in place of its message, and without who changed a setting."""
+    """Return a report with the type of each error in place of its message, and without who changed a setting.
+
+    Messages may hold secrets. So may the ``line`` of an outage or of an unplanned exit (``own_ends``), which is the
+    last output of its process.
+    """
     incidents = report["incidents"]
     failed_parts = [
         row | {"place": _redact_place(row["place"]), "error": error_type(row["error"]) or "an error"}
@@ -209,7 +214,7 @@ def find_worst_fault_time_s(timeline: TimelineData) -> float | None:
     most_missed_s: list[float] = []
     for fault in timeline["faults"]:
         first = bisect_left(merge_times_s, fault["start"])
-        end = bisect_left(merge_times_s, fault["back"] or math.inf)
+        end = bisect_left(merge_times_s, fault["back"] or math.inf)  # "back" is when its learner is in merges again
         missed_s = [merge_times_s[merge] for merge in range(first, end) if fault["learner"] in missing_learners[merge]]
         most_missed_s = max(most_missed_s, missed_s, key=len)
     if not most_missed_s:
@@ -218,7 +223,11 @@ def find_worst_fault_time_s(timeline: TimelineData) -> float | None:
 
 
 def describe_thinning(timeline: TimelineData) -> str:
-    """Return a note on what a timeline leaves out of its window; "" if it leaves out nothing."""
+    """Return a note on what a timeline leaves out of its window; "" if it leaves out nothing.
+
+    That is its own note on thinned merges and steps, and how many of the merges that lack a learner come with their
+    reasons. The latter is omitted if all do, or if the tape cannot give reasons.
+    """
     merges = timeline["merges"]
     explanations = [why for why, missing in zip(merges["why"], merges["missing"], strict=True) if missing]
     explained = sum(why is not None for why in explanations)
@@ -232,7 +241,7 @@ def describe_thinning(timeline: TimelineData) -> str:
 
 
 def _render_coverage(timeline: TimelineData, merges: MergeRange | None, thinned: str) -> Markup:
-    """Return the remark below a timeline that covers only a range of merges, or is thinned."""
+    """Return the remark below a timeline that covers only a range of merges, or is thinned; else nothing."""
     sentences = []
     if merges is not None:
         start, end = map(moment, timeline["window"])
@@ -273,7 +282,8 @@ def _render_settings(run: RunFacts) -> Markup:
     base = "the defaults"
     if run["preset"]:
         base = f"the preset {run['preset']}"
-    # A command is redacted while its words are still apart, since they tell where a key ends.
+    # A command is redacted while its words are still apart, since they tell where an access key ends.
+    # "changed" has for each setting the preset's value and the run's.
     changed = KeyRedactor().data({key: value for key, (_, value) in run["changed"].items() if key != "preset"})
     if not changed:
         return document.card("Settings", html("<p>Same as {}.</p>", base))

@@ -50,7 +50,7 @@ TIMELINE_LIMITS: dict[str, Any] = {"merges_max": 500, "steps_max": 4000, "explai
 
 
 def is_sweep(source: Any) -> bool:
-    """Return whether a source stands for several runs."""
+    """Return whether a source stands for several runs: their Dataset or its file, a list, or a folder of runs."""
     if isinstance(source, xr.Dataset):
         return RUN in source or SEED in source.dims
     if is_saved(source):
@@ -128,11 +128,11 @@ def _clear_stale_folders(runs: xr.Dataset) -> xr.Dataset:
 
 
 def _is_folder_current(folder: str, stored_entry: str) -> bool:
-    """Return whether a folder still holds the run that a sweep's entry describes."""
+    """Return whether a folder still holds the run that ``stored_entry``, its text in `RUN_RECORD`, describes."""
     if not os.path.isdir(folder):
         return False
     _, source = update_entry(decode_entry(stored_entry), Path(folder))
-    return source is not None
+    return source is not None  # `update_entry` gives no source if the folder holds another run
 
 
 def _list_setting_keys(runs: xr.Dataset) -> list[str]:
@@ -141,7 +141,10 @@ def _list_setting_keys(runs: xr.Dataset) -> list[str]:
 
 
 def _redact_runs(runs: xr.Dataset, redactor: Redactor) -> xr.Dataset:
-    """Return the runs with redacted labels, which stay distinct, and with each outcome in place of its message."""
+    """Return the runs with the text values of their settings redacted, and numbered where they would then be equal.
+
+    The message of a run that failed may hold secrets, so its ``outcome`` takes its place.
+    """
     for key in _list_setting_keys(runs):
         if runs[key].dtype.kind not in "UOT":  # NumPy's kinds of array that can hold text
             continue
@@ -150,6 +153,7 @@ def _redact_runs(runs: xr.Dataset, redactor: Redactor) -> xr.Dataset:
         for index, label in enumerate(labels):
             if counts[label] > 1:
                 labels[index] = f"{label} ({index + 1})"
+        # Of the attributes, only the mark of the axis of a trend is kept.
         runs = runs.assign_coords({key: (key, labels, {ALONG: runs[key].attrs.get(ALONG, 0)})})
     return runs.assign(failure=runs["outcome"].where(runs["failure"] != "", ""))
 
@@ -177,7 +181,11 @@ def _render_heading(name: str, runs: xr.Dataset) -> Markup:
 
 
 def _render_answer(runs: xr.Dataset) -> Iterator[Markup]:
-    """Yield the card of the result, and that of the figures. Any trends take the place of a map or of verdicts."""
+    """Yield the card of the result, and that of the figures.
+
+    With exactly two varied settings the result is a map, which judges one at each value (regime) of the other.
+    Otherwise it is a verdict on each varied setting. The trends of a sweep along an axis take the place of either.
+    """
     from workbench.views.map_result import map_figure_html, map_result_html  # these load HoloViews
     from workbench.views.trend_result import trend_figure_html, trend_result_html
 
@@ -202,7 +210,7 @@ def _render_differences(runs: xr.Dataset, answers: list[Finding]) -> Iterator[Ma
     from workbench.views.figure_style import FigureStyle  # these load HoloViews
     from workbench.views.run_sets import draw_paired_differences
 
-    style = FigureStyle.of(FIGURE_SIZE["width"], FIGURE_SIZE["height"], "light")
+    style = FigureStyle.of(FIGURE_SIZE["width"], FIGURE_SIZE["height"], theme="light")
     for key, answer in zip(list_varied(runs), answers, strict=True):
         yield document.figure_html(
             draw_paired_differences(runs, "val_loss", key, style),
@@ -229,7 +237,10 @@ def _render_table(runs: xr.Dataset) -> Markup:
 
 
 def _make_timeline_tabs(runs: xr.Dataset) -> Iterator[document.TimelineTab]:
-    """Yield the timeline of the first seed for the first combinations of settings. A run without a tape has none."""
+    """Yield a tab with the first seed's timeline for each of the first `TIMELINES_MAX` combinations of settings.
+
+    A run without a folder or a readable tape gets none.
+    """
     folders = runs[RUN].isel({SEED: 0})
     for index in islice(np.ndindex(folders.shape), TIMELINES_MAX):
         run = folders[index]  # a scalar: its value is the folder, and its coordinates are the settings

@@ -18,6 +18,7 @@ from workbench.views.tape_text import explain_cause, word
 WHOLE_RUN = -1
 """The ``learner`` of an alert that concerns no single learner."""
 DEAD = ("down", "failed", "lost", "silent")
+"""States of a learner, as `name_state` gives them, in which it is missing unplanned."""
 DEAD_S = 10.0
 """Time in one of the states `DEAD` that raises an alert [s]."""
 STALLED_S = 15.0
@@ -94,7 +95,10 @@ class AlertTracker:
         return alerts
 
     def _check_progress(self, status: RunStatus, reason: str) -> Iterator[Alert]:
-        """Yield an alert if no round was merged or declined for `STALLED_S`."""
+        """Yield an alert if no round was merged, or declined by the trigger, for `STALLED_S`.
+
+        It notes when their number last changed, so it must see every status. ``reason`` is added to the text.
+        """
         now_s = status["elapsed_s"]
         rounds_done = status["merges"] + status.get("declined", 0)
         if rounds_done != self._rounds_done:
@@ -110,7 +114,10 @@ class AlertTracker:
         yield _make_run_alert("stalled", text)
 
     def _check_loss(self, status: RunStatus) -> Iterator[Alert]:
-        """Yield an alert if no training loss is finite, or if the validation loss is not finite or has risen."""
+        """Yield an alert if no connected learner's training loss is finite, or else if the validation loss diverges.
+
+        It diverges if it is not finite, or lies more than the share `LOSS_RISE_MAX` above the lowest seen so far.
+        """
         last_losses = [learner.get("loss") for learner in status["learners"] if learner.get("connected")]
         are_finite = [math.isfinite(loss) for loss in last_losses if loss is not None]
         if are_finite and not any(are_finite):
@@ -127,7 +134,11 @@ class AlertTracker:
         yield _make_run_alert("diverging", f"the validation loss is {loss:.3f}, up from {self._lowest_val_loss:.3f}")
 
     def _check_learners(self, status: RunStatus) -> Iterator[Alert]:
-        """Yield an alert for each learner that is dead, is in no merge, or began with a fresh opt_state lately."""
+        """Yield an alert for each learner that has been dead for `DEAD_S`, or keeps missing merges.
+
+        One that got no opt_state from a peer or a checkpoint, and so began with a fresh one, has an alert for
+        `OPT_STATE_S`.
+        """
         now_s = status["elapsed_s"]
         starved_learners = find_starved_learners(status)
         for learner in status["learners"]:
@@ -154,7 +165,7 @@ def _make_run_alert(kind: str, text: str) -> Alert:
 
 
 def _describe_starvation(learner: LearnerProcessStatus, starved: StarvedStatus) -> str:
-    """Return the predicate for a learner that is in no merge: the faults that act on it, the cause and any remedy."""
+    """Return "is in no merge" with the faults that act on a learner, the cause and any remedy, to follow its name."""
     predicate = "is in no merge"
     if faults := learner.get("acting"):
         predicate += f" under {', '.join(map(word, faults))}"
@@ -162,7 +173,10 @@ def _describe_starvation(learner: LearnerProcessStatus, starved: StarvedStatus) 
 
 
 def _check_health(status: RunStatus) -> Iterator[Alert]:
-    """Yield each health note as an alert for each learner that it names. One that names none is about long rounds."""
+    """Yield the notes on lost work, as an alert for each learner that they name.
+
+    A note that names no learner is about rounds so long that they stretch the sync interval.
+    """
     for _, note in health_notes(status):
         for learner in note.learners:
             yield Alert(kind="starved", learner=learner, text=note.line)
@@ -188,15 +202,15 @@ def _check_checkpoints(status: RunStatus) -> list[Alert]:
     checkpoint = status.get("checkpoint") or {}
     if checkpoint.get("failed"):
         return [_make_run_alert("checkpoint", checkpoint["failed"])]
-    due_s = checkpoint.get("due_s")
+    due_s = checkpoint.get("due_s")  # the age that the schedule allows; None without a schedule
     if due_s is None:
         return []
     limit_s = 2 * due_s + CHECKPOINT_SLACK_S
-    if checkpoint["unprotected_s"] > limit_s:
+    if checkpoint["unprotected_s"] > limit_s:  # the age of the newest checkpoint, or of training if there is none
         return [_make_run_alert("checkpoint", f"no checkpoint for {seconds(checkpoint['unprotected_s'])}")]
 
     mirror = status.get("mirror")
-    if not mirror or mirror.get("standby"):
+    if not mirror or mirror.get("standby"):  # a standby syncer has not taken the run over yet
         return []
     age_s = mirror.get("checkpoint_age_s")
     if age_s is None:  # the mirror has no checkpoint yet

@@ -73,10 +73,11 @@ def live_cell(learner: LearnerProcessStatus) -> LearnerCell:
     if restarts := describe_restarts(learner):
         notes.append(restarts)
 
-    faults = learner.get("acting", ())
+    faults = learner.get("acting", ())  # the kinds of the faults that act on it now
     if faults:
         notes.append(f"fault: {', '.join(faults).replace('_', ' ')}")
     link = learner.get("link")
+    # Only a learner on another machine has a round-trip time.
     if link and ("rtt_s" in link or LINK_FAULTS.intersection(faults)):
         notes.append(describe_link(link))
 
@@ -91,7 +92,10 @@ def live_cell(learner: LearnerProcessStatus) -> LearnerCell:
 
 
 def ended_cell(learner: LearnerProcessStatus) -> LearnerCell:
-    """Return the cell of a learner of a run that is over, given its last status."""
+    """Return the cell of a learner of a run that is over, given its last status.
+
+    Its state reads "ended", unless it was removed, left or failed.
+    """
     state = learner["state"]
     if state not in ("removed", "left", "failed"):
         state = "ended"
@@ -123,7 +127,7 @@ def make_recorded_cells(moment: Moment) -> list[LearnerCell]:
 
 
 def make_recorded_cell(then: LearnerAtMoment, moment: Moment) -> LearnerCell:
-    """Return the cell of the learner ``then`` at a moment."""
+    """Return the cell of a learner at a moment of a tape; ``then`` is its entry in ``moment.learners``."""
     notes = []
     if then.faults:
         notes.append(f"fault: {', '.join(then.faults)}")

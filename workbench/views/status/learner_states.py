@@ -53,7 +53,7 @@ def name_state(learner: LearnerCondition) -> str:
     if process_state in ("failed", "ended", "removed", "stopped", "starting", "lost", "left", "silent"):
         return process_state
     if process_state == "waiting":
-        if learner["number"]:  # it was started before
+        if learner["number"]:  # the number of its latest start: it ran before, and waits for a restart
             return "down"
         return "waiting"
 
@@ -64,7 +64,7 @@ def name_state(learner: LearnerCondition) -> str:
         return LOST_AS.get(learner.get("lost", ""), "waiting")
     if learner.get("stalled"):
         return "stalled"
-    if not learner.get("healed"):
+    if not learner.get("healed"):  # it has not recovered its state since it joined
         return "syncing"
     if learner.get("quarantined"):
         return "quarantined"
@@ -74,7 +74,7 @@ def name_state(learner: LearnerCondition) -> str:
 
 
 def name_recorded_state(then: LearnerAtMoment, moment: Moment) -> str:
-    """Return the word that `name_state` would have given for the learner ``then`` at a moment of a tape."""
+    """Return the word that `name_state` would have given at a moment of a tape; ``then`` is one of its learners."""
     if then.removed:
         return "removed"
     if moment.ended:
@@ -96,7 +96,7 @@ def _infer_process_state(learner: LearnerAtMoment) -> str:
     """Return the state that the supervisor would report for a learner's process."""
     if not learner.alive:
         return "waiting"
-    if _has_fault(learner.faults, "stall"):
+    if _has_fault(learner.faults, "stall"):  # this fault suspends the process
         return "stopped"
     if learner.connected or _has_fault(learner.faults, "cut"):
         return "running"

@@ -72,12 +72,14 @@ def count_quorum(status: RunStatus) -> tuple[int, str]:
     >>> count_quorum({"learners": [{"learner": 0, "state": "ended"}, {"learner": 1, "state": "starting"}]})
     (0, ', L0 ended, waiting for L1')
     """
+    # A learner "counts" if it is connected, and neither stalled nor quarantined.
     available = sum(bool(learner.get("counts")) for learner in status["learners"])
     expected, gone = split_absent_learners(status["learners"])
     clauses = "".join(f", {labels(learners)} {state}" for state, learners in gone.items())
     if not expected:
         return available, clauses
 
+    # A run "gathers" while it has had no quorum yet, and waits for learners to start.
     lacks_quorum = status.get("quorum_lost") or status.get("gathers") or available < status.get("quorum", 1)
     if lacks_quorum or not status.get("began", True):
         return available, f"{clauses}, waiting for {labels(expected)}"
@@ -141,7 +143,8 @@ def label_troubles(status: RunStatus) -> list[LabelledLine]:
     lines: list[tuple[str, str | None]] = []
     if skipped_merges := status.get("skipped_merges"):
         lines.append(("skipped merges", describe_skipped_merges(skipped_merges)))
-    part_errors = status.get("part_errors") or [status.get("rule_failed", "")]  # which outlasts a syncer's restart
+    # Both are errors of custom parts. A syncer's restart clears "part_errors", but not "rule_failed".
+    part_errors = status.get("part_errors") or [status.get("rule_failed", "")]
     lines += [
         ("custom part", "; ".join(part_errors)),
         ("in no merge", describe_starved_learners(status)),
@@ -157,7 +160,10 @@ def label_troubles(status: RunStatus) -> list[LabelledLine]:
 
 
 def describe_start(status: RunStatus) -> str | None:
-    """Return a line while the first round waits for loading learners, or while one that missed it has not joined."""
+    """Return a line while the first round waits for learners that are loading, or training goes on without some.
+
+    The result is None once all the learners that training began without have joined.
+    """
     if loading := status.get("loading"):
         return f"the first round waits for {learners_text(sorted(loading))}, still loading"
     began_without = status.get("began_without", [])
@@ -168,7 +174,7 @@ def describe_start(status: RunStatus) -> str | None:
 
 
 def describe_hangs(status: RunStatus) -> str:
-    """Return which processes make no progress, or are down after a hang; "" if there is none."""
+    """Return which processes make no progress, or were ended for that and not replaced; "" if there is none."""
     return "; ".join(hang_line(hang) for hang in status.get("hangs", ()) if hang["state"] != "replaced")
 
 
@@ -187,7 +193,9 @@ def hang_line(hang: HangStatus) -> str:
 
 
 def describe_mirror_lag(status: RunStatus) -> str:
-    """Return how far the mirror is behind, and why; "" if it keeps up.
+    """Return how far the mirror, the run's copy in a bucket, is behind, and why.
+
+    The result is "" if it keeps up without an error, if there is no mirror, or if this syncer is only a standby.
 
     >>> error = "the mirror s3://b/run cannot be used: it cannot be reached"
     >>> describe_mirror_lag({"mirror": {"lag_s": 42.2, "error": error}})
@@ -239,7 +247,10 @@ def describe_starved_learners(status: RunStatus) -> str:
 
 
 def find_starved_learners(status: RunStatus) -> dict[int, StarvedStatus]:
-    """Return the learners that have missed many rounds in a row, except those that a note on lost work explains."""
+    """Return the learners that keep missing merges, each with the cause and a remedy.
+
+    Those that the status lists under ``lost_work`` are omitted, since they get a note of their own.
+    """
     explained = {row["learner"] for row in status.get("lost_work", ())}
     starved_learners = {}
     for learner in status["learners"]:
@@ -258,6 +269,8 @@ def add_remedy(text: str, starved: StarvedStatus) -> str:
 
 def describe_troubled_learners(learners: Sequence[LearnerProcessStatus]) -> str:
     """Return the learners that are not training, and then those that lag; "" if there is none.
+
+    Learners that left, ended or were removed are no trouble. Only the first `NAMED_MAX` are named.
 
     >>> fine = {"state": "running", "connected": True, "healed": True, "behind": 0.2}
     >>> behind = {**fine, "learner": 1, "behind": 3.0}

@@ -97,7 +97,7 @@ class TrackBuilder(NamedTuple):
     origin_s: float = 0.0
 
     def build_line(self, time_s: Array, values: Array) -> TrackLine:
-        """Return a line through some points, (point,)."""
+        """Return a line through some points; both arrays are (point,)."""
         return {"t": self._round_times(time_s), "y": round_for_json(values)}
 
     def build_validation_line(self, merged_s: Array, losses: Array) -> TrackLine:
@@ -124,8 +124,12 @@ class TrackBuilder(NamedTuple):
 
         group_sizes = np.diff(group_starts, append=merge_count)
         track["group_t"] = round_for_json(merges.time_s[group_starts] - self.origin_s)
-        track["count_mean"] = round_for_json(np.add.reduceat(merges.learner_count, group_starts) / group_sizes, 2)
-        track["missing_mean"] = round_for_json(np.add.reduceat(merges.missing_count, group_starts) / group_sizes, 2)
+        track["count_mean"] = round_for_json(
+            np.add.reduceat(merges.learner_count, group_starts) / group_sizes, decimals=2
+        )
+        track["missing_mean"] = round_for_json(
+            np.add.reduceat(merges.missing_count, group_starts) / group_sizes, decimals=2
+        )
         track["staleness_max"] = round_for_json(np.fmax.reduceat(merges.staleness, group_starts))
         return track
 
@@ -190,7 +194,11 @@ def count_steps(steps_by_lane: Sequence[LearnerSteps]) -> int:
 
 
 def describe_thinning(drawn_merges: int, all_merges: int, aggregated_steps: int | None = None) -> str:
-    """Return the text of `TimelineData` that says how a window was thinned."""
+    """Return the text of `TimelineData` that says how a window was thinned.
+
+    It is "" if nothing was. ``aggregated_steps`` is the number of steps that are shown only as shares of time, or None
+    to say nothing about steps.
+    """
     clauses = []
     if drawn_merges < all_merges:
         clauses.append(
@@ -240,9 +248,9 @@ def build_fault_span(
     ----------
     kind : str
     process : int
-        Its target.
+        Process number of its target.
     injected_ns : int
-        Time of its record on the run's clock, which identifies it in a question.
+        Time of its record on the run's clock, which identifies it when its effect is asked for.
     start_s, end_s, back_s : float or None
         As in `FaultSpan`, from the start of training.
     event : int, optional

@@ -27,7 +27,10 @@ def read_effect_tracks(tape: xr.DataTree) -> list[EffectTrack]:
 
 
 def read_tape_findings(tape: xr.DataTree) -> list[EffectFinding]:
-    """Return the best finding of each question that is stored beside a tape."""
+    """Return the best stored finding on each fault or change whose effect was computed; none for a tape in memory.
+
+    Only findings of the last merge's epoch count, since a resume may take merges back.
+    """
     folder = folder_of(tape)
     merges = tables_of(tape).sliced["merges"]
     if folder is None or not merges.count or not RunFolder(folder).effects.is_dir():
@@ -37,7 +40,11 @@ def read_tape_findings(tape: xr.DataTree) -> list[EffectFinding]:
 
 
 def build_effect_track(finding: EffectFinding, with_table: bool = True) -> EffectTrack:
-    """Return a finding as a timeline shows it. Without ``with_table``, its table is empty."""
+    """Return a finding as a timeline shows it. Without ``with_table``, its table is empty.
+
+    A finding on the lasting cost of a fault may also have the cost while the fault lasted: as the sentence ``interim``,
+    and as ``interim_rows``.
+    """
     rows = []
     interim = finding.interim
     if with_table and finding.rows:
@@ -73,17 +80,17 @@ def _label_next_question(finding: EffectFinding) -> str:
     """Return the label of the button that would improve a finding; "" if nothing would."""
     if finding.is_outdated:
         return "Ask again"
-    if finding.pairs < PAIRS:
+    if finding.pairs < PAIRS:  # it has fewer pairs of runs, with and without the incident, than a page trains
         return "Add pairs"
-    if finding.while_it_lasted:
+    if finding.while_it_lasted:  # it has only the mean cost during the incident
         return "Lasting cost"
-    if not finding.is_whole:
+    if not finding.is_whole:  # it does not reach the end of the run
         return "Look further"
     return ""
 
 
 def _list_remarks(finding: EffectFinding) -> list[str]:
-    """Return what a reader must see beside the cost: the length of the outer step, and the gravest caveat."""
+    """Return what a reader must see beside the cost: how the outer step's length changed, and the gravest caveat."""
     if finding.is_outdated:  # its cost is not shown
         return []
     remarks = []

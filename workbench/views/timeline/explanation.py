@@ -31,7 +31,9 @@ DECIDING_KEYS = {
 
 
 def cause_text(reason: str, settings: Mapping[str, Any]) -> str:
-    """Return the reason for an absence, with those of the settings in force that decided it.
+    """Return why a learner is not in a merge, given the stored code ``reason`` and the settings in force.
+
+    The settings that decided it, if there are any, follow in brackets.
 
     >>> cause_text("not_fresh", {"grace": "none"})
     'the round did not wait (grace = none)'
@@ -70,7 +72,10 @@ def cause_lines(causes: Mapping[int, str]) -> list[AbsenceText]:
 
 
 def early_pull_lines(learners: Sequence[int]) -> list[AbsenceText]:
-    """Return the line about contributors that were pulled early, if there are any."""
+    """Return the line about contributors that the syncer asked ahead of the round, as it does slow or far ones.
+
+    The list is empty if there are none.
+    """
     if not learners:
         return []
     return [{"learners": list(learners), "text": describe_early_pull(learners)}]
@@ -88,15 +93,16 @@ def explain_merge(tape: xr.DataTree, merge: int, first: int = -1) -> MergeExplan
         A learner whose reason comes first, so that it is never left out; -1 for none. Faults come next.
     """
     reasons = why(tape, merge)
+    # An absence has a ``reason``, which is a code, and a ``cause`` in words only if a fault or an outage explains it.
     absent = sorted(reasons.missed, key=lambda missed: (missed.learner != first, not missed.cause))
 
     # The reasons quote the settings that were in force when the first absence was decided.
     deciding_events = [missed.decided for missed in absent if missed.reason in DECIDING_KEYS and not missed.cause]
     settings = {}
     if deciding_events:
-        book = index_tape_states(tape).settings(min(deciding_events))
-        if book:
-            settings = book.in_force()
+        versioned_settings = index_tape_states(tape).settings(min(deciding_events))
+        if versioned_settings:  # None if the tape holds no configuration
+            settings = versioned_settings.in_force()
     causes = {missed.learner: missed.cause or cause_text(missed.reason, settings) for missed in absent}
 
     explanation: MergeExplanation = {
@@ -160,7 +166,7 @@ def build_cone(tape: xr.DataTree, event: int, depth: int = 0) -> EventCone:
         past_until_s = None
         if past_count > 0:
             past_until_s = to_seconds(events.until_ns(past_count - 1))
-        future_start = index.count_unaware(process, event)
+        future_start = index.count_unaware(process, event)  # the place of its first event in the causal future
         future_from_s = None
         if future_start < len(events):
             future_from_s = to_seconds(events.until_ns(future_start))

@@ -251,7 +251,8 @@ class TimelineData(TypedDict):
     Attributes
     ----------
     span
-        The whole run, which ``overview`` (training loss), ``faults``, ``changes`` and ``effects`` cover.
+        The whole run, which ``overview`` (training loss), ``faults``, ``changes`` and ``effects`` cover. Of very many
+        faults, a tape gives only those in the window.
     window
         The part that the other tracks cover.
     loss, validation

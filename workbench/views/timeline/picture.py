@@ -99,7 +99,7 @@ def _encode_with_palette(canvas: Figure) -> bytes:
 
 
 def reasons_at(data: TimelineData, cursor_s: float) -> list[str]:
-    """Return a title and sentences about the last merge up to a time [s]."""
+    """Return a title, followed by sentences on who was in the last merge up to a time [s] and why others were not."""
     merges = data["merges"]
     row = bisect_right(merges["t"], cursor_s) - 1
     if row < 0:
@@ -116,7 +116,8 @@ def reasons_at(data: TimelineData, cursor_s: float) -> list[str]:
 
 def _list_interventions(data: TimelineData) -> list[str]:
     """Return the lines that list the first faults and changes, each with its cost if that is known."""
-    # The time and the name of each incident. A change that was only proposed is known from its effect alone.
+    # The time and the name of each fault or change, by its identifier, which a change by the syncer itself lacks.
+    # A change that was only proposed is known from its effect alone.
     incidents = {effect["incident"]: (effect["band"]["t"][0], effect["name"]) for effect in data["effects"]}
     incidents |= {fault["incident"]: (fault["start"], fault["name"]) for fault in data["faults"]}
     incidents |= {change["incident"]: (change["t"], change["name"]) for change in data["changes"] if change["incident"]}
@@ -139,7 +140,10 @@ def _list_interventions(data: TimelineData) -> list[str]:
 
 
 def _choose_effect(data: TimelineData, cursor_s: float) -> EffectTrack | None:
-    """Return the last effect in the window that has begun by a time [s], or else the first in the window."""
+    """Return the last effect in the window that has begun by a time [s], or else the first in the window.
+
+    The result is None if no effect reaches into the window.
+    """
     start_s, end_s = data["window"]
     chosen = None
     for effect in data["effects"]:
@@ -151,6 +155,7 @@ def _choose_effect(data: TimelineData, cursor_s: float) -> EffectTrack | None:
 
 
 def _draw_effect(track: Axes, effect: EffectTrack) -> None:
+    """Draw the effect of a fault or a change on the loss over time, in the band of its interval."""
     time_s, mean, low, high = (np.array(effect["band"][column], float) for column in ("t", "mean", "low", "high"))
     track.axhline(0, color=GREY, linewidth=0.8)
     track.fill_between(time_s, low, high, color=PURPLE, alpha=0.22, linewidth=0)
@@ -244,6 +249,7 @@ def _draw_faults(track: Axes, data: TimelineData, rows: dict[int, int]) -> None:
     start_s, end_s = data["window"]
     bands = []
     for fault in data["faults"]:
+        # Its injection stops at "end", and its target is in merges again at "back"; None means not yet.
         until_s = max(end_s if time_s is None else time_s for time_s in (fault["end"], fault["back"]))
         if fault["learner"] in rows and fault["start"] <= end_s and until_s >= start_s:
             bands.append((max(fault["start"], start_s), until_s, rows[fault["learner"]], fault["name"]))

@@ -13,7 +13,7 @@ from workbench.views.timeline.builder import choose_bin_width_s, find_bin_starts
 from workbench.views.timeline.model import LearnerLane, StalenessMarks, round_for_json
 
 MARKS_MIN = 4
-"""Marks that a learner may have of each outcome, however many learners there are."""
+"""Marks that a learner may have of each outcome (merged or dropped), however many learners there are."""
 
 
 def add_staleness(
@@ -31,7 +31,8 @@ def add_staleness(
     fragments : int
         Number of fragments.
     marks_max : int
-        Most marks of one outcome in all lanes together; beyond it, a mark stands for a stretch of time.
+        Most marks of merged work in all lanes together, and likewise of dropped work. Beyond its share of them, a
+        lane's marks stand for stretches of time.
     """
     if not lanes:
         return
@@ -70,12 +71,12 @@ def _make_marks(work: DecidedWork, marks_max: int) -> dict[int, StalenessMarks]:
             stretch_s = choose_bin_width_s(float(time_s[-1] - time_s[0]), marks_max - 1)
             starts_mark[rows] = find_bin_starts(time_s, stretch_s)
 
-    mark = starts_mark.cumsum() - 1
+    mark = starts_mark.cumsum() - 1  # for each contribution, the number of its mark
     is_known = np.isfinite(work.staleness)
-    counts = np.bincount(mark, is_known)
-    with np.errstate(invalid="ignore"):  # no base of a stretch may be known
-        means = round_for_json(np.bincount(mark, np.where(is_known, work.staleness, 0.0)) / counts, 3)
-    times_s = round_for_json(np.bincount(mark, work.time_s) / np.bincount(mark), 3)
+    counts = np.bincount(mark, weights=is_known)
+    with np.errstate(invalid="ignore"):  # a mark whose contributions all have an unknown staleness is a gap
+        means = round_for_json(np.bincount(mark, np.where(is_known, work.staleness, 0.0)) / counts, decimals=3)
+    times_s = round_for_json(np.bincount(mark, weights=work.time_s) / np.bincount(mark), decimals=3)
 
     marks: dict[int, StalenessMarks] = {}
     for learner, rows in _find_rows(work.learner[starts_mark]).items():

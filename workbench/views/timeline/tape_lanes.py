@@ -16,8 +16,13 @@ from workbench.views.timeline.tape_merges import convert_optional_times, find_me
 
 
 def read_steps(tables: Tables, learners: Sequence[int], window: Window) -> list[LearnerSteps]:
-    """Return each learner's steps in a window. A step whose start was not recorded has no length."""
-    rows_by_learner = tables.sliced.extent("steps").covering(window, learners, ["start_ns"], tables.since_began)
+    """Return each learner's steps that end in a window, and one more on each side.
+
+    A step whose start was not recorded, and so is negative, has no length.
+    """
+    rows_by_learner = tables.sliced.extent("steps").covering(
+        window, learners, names=["start_ns"], scale=tables.since_began
+    )
     steps = []
     for learner, rows in zip(learners, rows_by_learner, strict=True):
         end_ns = rows.columns["end_ns"]
@@ -38,8 +43,11 @@ def read_contribution_times(tables: Tables, learners: Sequence[int], window: Win
     """Return each learner's contributions in a window. One that a merge gave no weight is dropped at its arrival."""
     first, stop = find_merge_rows(tables, window)
     columns = ["captured_ns", "arrival_ns", "weight"]
-    merged_by_learner = tables.sliced.extent("merged").covering((first, stop - 1), learners, columns, lambda rows: rows)
-    dropped_by_learner = tables.sliced.extent("dropped").covering(window, learners, [], tables.since_began)
+    # Merged contributions are looked up by the row of their merge, and dropped ones by the time of their arrival.
+    merged_by_learner = tables.sliced.extent("merged").covering(
+        (first, stop - 1), learners, columns, scale=lambda rows: rows
+    )
+    dropped_by_learner = tables.sliced.extent("dropped").covering(window, learners, names=[], scale=tables.since_began)
 
     times = []
     for merged, dropped in zip(merged_by_learner, dropped_by_learner, strict=True):
@@ -70,9 +78,10 @@ def read_window_work(tables: Tables, window: Window, merge_rows: Array, run_end_
 
 
 def _bound_contribution_rows(tables: Tables, window: Window, merge_rows: Array) -> tuple[int, int]:
-    """Return the range of rows of /contributions to read for a window.
+    """Return the first row of /contributions to read for a window, and the row behind the last.
 
-    The first and last of ``merge_rows`` bound it if they lie outside the window; else it reaches the table's end.
+    ``merge_rows`` are the window's rows of /merges, and one more on each side where the run has one. A merge before
+    the window bounds the start, and one after it the stop. Without it, the range reaches that end of the table.
     """
     table = tables.sliced["contributions"]
     if not len(merge_rows):

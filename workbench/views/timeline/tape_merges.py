@@ -55,11 +55,11 @@ class TapeMerges:
 
 
 def find_merge_rows(tables: Tables, window: Window) -> tuple[int, int]:
-    """Return the first row in a window, and the first behind it."""
+    """Return the first row of /merges in a window, and the first row after the window."""
     start_s, end_s = window
     merges = tables.events.of_kind(Kind.MERGED)
-    first = merges.count_until(start_s, "left", tables.since_began)
-    stop = merges.count_until(end_s, "right", tables.since_began)
+    first = merges.count_until(start_s, side="left", scale=tables.since_began)
+    stop = merges.count_until(end_s, side="right", scale=tables.since_began)
     return first, stop
 
 
@@ -104,15 +104,20 @@ def convert_optional_times(tables: Tables, time_ns: Array) -> Array:
 
 
 def read_merged_s(tables: Tables, rows: Array) -> Array:
-    """Return the times of some merges, (row,). Each is raised to the latest before it, so they never fall."""
+    """Return the times of some rows of /merges [s from the start of training], (row,).
+
+    Recorded times may fall from one merge to the next. Each is raised to the latest up to it, so that these never do.
+    """
     merged_ns = tables.events.of_kind(Kind.MERGED).all_until_ns(rows)
     return np.asarray(tables.since_began(merged_ns))
 
 
 def read_opened_s(tables: Tables, rows: Array) -> Array:
-    """Return when the rounds of some merges were first opened, (row,)."""
+    """Return when the rounds of some merges were first opened, (row,); the merge's time if that is not recorded."""
     merges = tables.sliced["merges"]
-    opened_ns = first_opened_ns(tables, merges["epoch"][rows], merges["round"][rows], _read_recorded_ns(tables, rows))
+    opened_ns = first_opened_ns(
+        tables, merges["epoch"][rows], merges["round"][rows], unknown_ns=_read_recorded_ns(tables, rows)
+    )
     return np.asarray(tables.since_began(opened_ns))
 
 
@@ -125,7 +130,7 @@ def read_participants(tables: Tables, rows: Array) -> Array:
 
 
 def _read_left_out(tables: Tables, rows: Array) -> list[list[int]]:
-    """Return the learners that the merge rule left out of each of some merges."""
+    """Return for each of some merges the learners to which the merge rule gave a weight of 0."""
     table = tables.sliced["contributions"]
     contributions = find_left_out_rows(tables.sliced, rows)
     learners_by_merge: dict[int, list[int]] = {row: [] for row in rows.tolist()}
@@ -148,7 +153,7 @@ def _read_members(tables: Tables, rows: Array) -> Array:
         member_since_ns = 0
         if learner >= tables.config.learners:  # it was added later
             member_since_ns = presence.first_joined_ns
-        if member_since_ns >= 0:
+        if member_since_ns >= 0:  # negative if it was added but never joined
             is_member[:, learner] = merged_ns >= member_since_ns
         if presence.removed_ns >= 0:
             is_member[:, learner] &= merged_ns < presence.removed_ns

@@ -47,7 +47,10 @@ from workbench.views.timeline.model import (
 from workbench.views.timeline.staleness import add_staleness
 
 LINE_POINTS = 1500
+"""Most points of a line in a window."""
 OVERVIEW_POINTS = 300
+"""Most points of the training loss over the whole run."""
+# Limits of the lanes, as `TrackBuilder` explains them
 STEPS_MAX = 12_000
 BUSY_CELLS = 24_000
 BUSY_BINS_MAX = 1200
@@ -129,6 +132,7 @@ def timeline_data(
     track = TAPE_BUILDER.build_merge_track(merges.series, group_starts, merges.describe)
 
     track["why"] = [None for _ in track["number"]]
+    # A tape that cannot say why learners missed merges gives the reason for that.
     why_unexplained = str(tape.wb.unsupported.get("why", ""))
     if not why_unexplained:
         for index in sorted(tape_merges.choose_explained_merges(track, explained, around_s)):
@@ -260,8 +264,13 @@ def _build_lanes(
 
 
 def _build_training_loss(tables: Tables, window: Window, points: int) -> TrackLine:
-    """Return up to about ``points`` mean losses of consecutive steps, each of at least as many steps as learners."""
-    [steps] = tables.sliced.extent("steps").covering(window, [None], ["loss"], tables.since_began)
+    """Return the training loss in a window as a line of at most about ``points`` points.
+
+    The steps of all learners are ordered by their ends. A point is the mean of a group of consecutive ones, with at
+    least as many steps as there are learners. Losses that are not finite are ignored.
+    """
+    # The group None stands for all learners together.
+    [steps] = tables.sliced.extent("steps").covering(window, groups=[None], names=["loss"], scale=tables.since_began)
     time_s = tables.since_began(steps.columns["end_ns"])
     losses = steps.columns["loss"].astype(float)
     is_finite = np.isfinite(losses)
@@ -269,7 +278,8 @@ def _build_training_loss(tables: Tables, window: Window, points: int) -> TrackLi
         return {"t": [], "y": []}
 
     group_size = max(tables.learners, math.ceil(len(losses) / points))
-    offset = steps.skipped % group_size  # gives the same groups wherever the window begins
+    # Counting the steps before the window too gives the same groups wherever the window begins.
+    offset = steps.skipped % group_size
     groups = (np.arange(len(losses)) + offset) // group_size
     mean_time_s = np.bincount(groups, time_s) / np.bincount(groups)
     with np.errstate(invalid="ignore"):  # a group without a finite loss is a gap
@@ -279,11 +289,15 @@ def _build_training_loss(tables: Tables, window: Window, points: int) -> TrackLi
 
 @once
 def _build_overview(tables: Tables) -> TrackLine:
+    """Return a coarse line of the training loss over the whole run."""
     return _build_training_loss(tables, run_span(tables), OVERVIEW_POINTS)
 
 
 def _build_validation_loss(tape: xr.DataTree, window: Window) -> TrackLine:
-    """Return each evaluation at the time of the merge that made its weights; of an import, at its own time."""
+    """Return the validation loss in a window, with each evaluation at the time of the merge that made its weights.
+
+    In the imported logs of another trainer, an evaluation stands at its own time.
+    """
     tables = tables_of(tape)
     if tape.attrs.get("imported"):
         return _build_imported_validation_loss(tables, window)
@@ -291,7 +305,8 @@ def _build_validation_loss(tape: xr.DataTree, window: Window) -> TrackLine:
     evals = tables["evals"]
     merges_before = np.clip(evals["merges"], 0, tables.sliced["merges"].count)
     if tables.rollbacks:
-        merges_before = locate_evaluations(tables)  # discarded merges keep their rows
+        # Merges that a return to a checkpoint discarded keep their rows, so an evaluation's count is no row number.
+        merges_before = locate_evaluations(tables)
 
     # The initial weights stand at 0 s, and those after n merges at the row n - 1.
     first, stop = tape_merges.find_merge_rows(tables, window)
@@ -317,7 +332,10 @@ def _build_imported_validation_loss(tables: Tables, window: Window) -> TrackLine
 
 @once
 def _build_faults(tables: Tables) -> list[FaultSpan]:
-    """Return the faults that acted and the outages from outside; each lasts until its target is back in merges."""
+    """Return the injected faults that had an effect, and the outages that nobody injected, such as real crashes.
+
+    Each lasts until its target is back in merges.
+    """
 
     def to_seconds(time_ns: int) -> float:
         return round(float(tables.since_began(time_ns)), TIME_DECIMALS)
@@ -339,7 +357,8 @@ def _build_faults(tables: Tables) -> list[FaultSpan]:
             )
         else:
             outage = describe_outage(tables, span.outage)
-            fault["outcome"] = outage_text.describe(outage | {"line": ""})  # a timeline may be shared
+            # "line" is the last output of the process, which may hold secrets, and a timeline may be shared.
+            fault["outcome"] = outage_text.describe(outage | {"line": ""})
         faults.append(fault)
     return faults
 
@@ -355,6 +374,11 @@ def _select_faults(tables: Tables, window: Window) -> list[FaultSpan]:
 
 @once
 def _build_changes(tables: Tables) -> list[SettingChange]:
+    """Return the live changes of a run, in order.
+
+    Only one that gave settings new values gets an ``incident``, the identifier by which its effect is asked for.
+    Others, such as new shares of a global batch, get "".
+    """
     changes = []
     for row in settings_changed(tables):
         change = SettingChange(t=float(row["time_s"]), name=tape_text.describe_change(row), incident="")
