@@ -51,7 +51,7 @@ def run_bench(arguments: argparse.Namespace) -> int:
         raise ConfigError("bench measures the built-in trainer, not a script", code="conflict", key="script.command")
 
     speeds = measure_machine(
-        fit_fragments(config), arguments.seconds, lambda stage: print_to_stderr(f"measuring: {stage}")
+        fit_fragments(config), arguments.seconds, announce=lambda stage: print_to_stderr(f"measuring: {stage}")
     )
     if out is not None:
         with out.open("x", encoding="utf-8") as file:
@@ -61,7 +61,7 @@ def run_bench(arguments: argparse.Namespace) -> int:
 
 
 def _render_speeds(speeds: dict[str, Any]) -> Iterator[Any]:
-    """Yield the result of `measure_machine`."""
+    """Yield the lines and tables that show the result of `measure_machine`."""
     name = speeds["preset"] or "this configuration"
     threads = speeds["threads"]
     if threads is None:
@@ -73,7 +73,7 @@ def _render_speeds(speeds: dict[str, Any]) -> Iterator[Any]:
 
     heads = ["the step alone"]
     columns = [("tokens/s, each", "tokens/s, all", "step, median", "step, 95th percentile", "peak memory of a learner")]
-    for steps in speeds["reference"]:
+    for steps in speeds["reference"]:  # the step without a run: of one learner, and of all at once
         heads.append(f">{plural(steps['learners'], 'learner')}")
         column = (
             f"{steps['tokens_per_s']:,.0f}",

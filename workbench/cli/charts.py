@@ -14,7 +14,10 @@ GAP = "·"
 
 
 def draw_bar(share: float | None, width: int) -> str:
-    """Return a bar that fills a share of ``width`` cells. A share above zero is always visible."""
+    """Return a bar that fills a share of ``width`` cells.
+
+    A share above zero is always visible. The bar is empty for a share that is None or not finite.
+    """
     if share is None or not math.isfinite(share) or share <= 0:
         return ""
     eighths = max(1, round(min(share, 1.0) * width * 8))
@@ -38,6 +41,7 @@ def draw_sparkline(values: Sequence[float | None], low: float = 0.0, high: float
 
 
 def _draw_level(value: float | None, low: float, high: float) -> str:
+    """Return the cell of one value, as `draw_sparkline` describes it."""
     if value is None or not math.isfinite(value):
         return GAP
     if value <= low or high <= low:
@@ -80,7 +84,7 @@ def draw_curve(
     for value in np.interp(np.linspace(x[0], x[-1], width), x, y).tolist():
         if not math.isfinite(value):
             column_eighths.append(0)
-        elif span:
+        elif span:  # even the lowest value gets an eighth, since an empty column is a gap
             column_eighths.append(round((value - low) / span * (height * 8 - 1)) + 1)
         else:
             column_eighths.append(height * 8)

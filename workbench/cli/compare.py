@@ -56,7 +56,9 @@ HELD = {
 
 def add_compare(parser: Parser) -> None:
     parser.flag("runs RUN", "folders of 2 to 26 runs", Path, nargs="+")
-    parser.flag("--axis AXIS", f"horizontal axis of the losses: {', '.join(AXES)}", tuple(AXES), "tokens_processed")
+    parser.flag(
+        "--axis AXIS", f"horizontal axis of the losses: {', '.join(AXES)}", tuple(AXES), default="tokens_processed"
+    )
     parser.flag("--reach LOSS,…", "show what each run needed to reach these losses")
 
 
@@ -68,7 +70,7 @@ def run_compare(arguments: argparse.Namespace) -> int:
     what-if and its parent) are compared event by event, others merge by merge.
     With --json `first_divergence` is null if nothing differs.
     """
-    reach = options.parse_numbers(arguments.reach, "--reach 2.0,1.8")
+    reach = options.parse_numbers(arguments.reach, example="--reach 2.0,1.8")
     if len(arguments.runs) < 2:
         raise ConfigError(f"compare needs at least two runs; type workbench compare {typed(arguments.runs[0])} RUN")
 
@@ -92,6 +94,7 @@ def render_comparison(comparison: Comparison) -> Iterator[Any]:
     yield from _render_settings(comparison, letters)
 
     yield ""
+    # For each quantity that a fair comparison holds equal: whether it is, and its value in each run.
     verdicts = {True: "equal", False: "differs", None: "unknown"}
     rows = [
         (HELD[name], verdicts[row["equal"]], *map(_format_held_value, row["values"]))
@@ -119,7 +122,7 @@ def render_comparison(comparison: Comparison) -> Iterator[Any]:
 
 
 def _build_heads(first: str, letters: str) -> list[str]:
-    """Return the heads of a table that has a column of numbers for each run."""
+    """Return the head ``first``, and then the head of a right-aligned column of numbers for each run."""
     return [first, *(f">{letter}" for letter in letters)]
 
 
@@ -137,6 +140,10 @@ def _render_runs(comparison: Comparison, letters: str) -> Iterator[Text]:
 
 
 def _render_settings(comparison: Comparison, letters: str) -> Iterator[Any]:
+    """Yield a table of the settings and faults in which the runs differ, or a line that says that none does.
+
+    A line for each imported run comes first, since its settings are unknown.
+    """
     from workbench.analysis.compare.divergence import setting_title
     from workbench.analysis.compare.injected_faults import is_fault_key
     from workbench.views.fault_text import contrast_faults
@@ -161,6 +168,7 @@ def _render_settings(comparison: Comparison, letters: str) -> Iterator[Any]:
 
 
 def _format_setting(value: Any) -> str:
+    """Return a setting's value as one line of at most `VALUE_MAX` characters: a dash for None, "none" if empty."""
     if value is None:
         return "–"
     if isinstance(value, list):
@@ -172,6 +180,7 @@ def _format_setting(value: Any) -> str:
 
 
 def _format_held_value(value: Any) -> str:
+    """Return one run's value of a quantity that should be equal in all runs (`HELD`)."""
     if value is None:
         return "unknown"
     if isinstance(value, str):  # the digest of a validation set
@@ -251,7 +260,9 @@ def _render_seed_groups(comparison: Comparison, letters: str) -> Iterator[Any]:
     heads = [f">{name_runs(group['runs'])} (n = {group['n']})" for group in groups]
     rows = []
     for name in _list_shown_figures(comparison, *COVERAGE):
-        cells = [_format_group_figure(name, group["figures"][name], group is reference) for group in groups]
+        cells = [
+            _format_group_figure(name, group["figures"][name], is_reference=group is reference) for group in groups
+        ]
         rows.append((quantity(name).title(comparison.unit), *cells))
     title = f"mean over seeds, {reference['level']:.0%} t-interval [difference to {name_runs(reference['runs'])}]"
     yield draw_table(title, ("", *heads), rows)
@@ -268,6 +279,10 @@ def _render_seed_groups(comparison: Comparison, letters: str) -> Iterator[Any]:
 
 
 def _format_group_figure(name: str, figure: GroupFigure, is_reference: bool) -> str:
+    """Return the mean of the metric ``name`` over a group's seeds, with its interval.
+
+    For any group but the reference, the difference to that follows in brackets if it is known.
+    """
     if figure["mean"] is None:
         return "none"
     text = _format_interval(name, figure)
@@ -277,6 +292,10 @@ def _format_group_figure(name: str, figure: GroupFigure, is_reference: bool) -> 
 
 
 def _format_interval(name: str, interval: MeanWithInterval, sign: str = "") -> str:
+    """Return "mean ± half-width" in the format of the metric ``name``; only the mean if there is no interval.
+
+    With ``sign="+"`` a positive mean shows its sign too.
+    """
     spec = quantity(name).spec
     mean = interval["mean"]
     high = interval["high"]
@@ -299,14 +318,14 @@ def _render_losses(comparison: Comparison, letters: str) -> Iterator[Any]:
         def read(name: str) -> Any:
             return curves[name].values[run, point]
 
-        if read("shared"):
+        if read("shared"):  # up to this point it is still the same run as the reference
             return "as A"
         text = f"{read('loss'):.4f}"
         if read("least") != read("most"):  # the point lies between two evaluations
             text = f"~{text}"
         if run == 0 or math.isnan(read("difference")):
             return text
-        if not read("told"):  # the error of the interpolation could explain the difference
+        if not read("told"):  # not resolved: the error of the interpolation could explain the difference
             return f"{text} (~)"
         return f"{text} ({read('difference'):+.4f})"
 

@@ -111,6 +111,7 @@ def run_control(arguments: argparse.Namespace) -> int:
     answer = perform_action(attach(arguments.run), arguments)
     if arguments.action == "status":
         status = cast("RunStatus", answer)
+        # The height leaves room for the heading and the legend beside the learners' lines.
         parts: list[Any] = [render_status(status, console().width, height=len(status["learners"]) + 16)]
     else:
         parts = [_confirm_action(answer), *_describe_default_duration(arguments)]
@@ -145,7 +146,7 @@ def perform_action(run: Run, arguments: argparse.Namespace) -> Mapping[str, Any]
     reply = getattr(run, action)(target, **flags)
     answer = {"done": action, "target": target}
     if action == "heal":
-        answer["ended"] = reply
+        answer["ended"] = reply  # the number of faults that the healing has ended
     elif action == "poison":
         answer["kind"] = flags.get("kind", POISON_KIND)
     return answer
@@ -157,7 +158,7 @@ def describe_added_learners(run: Run, learners: list[int]) -> dict[str, Any]:
 
     answer = {"done": "add", "learners": learners}
     listening = read_listening(run.path)
-    if listening is None or listening.on:  # the supervisor or Ray starts them
+    if listening is None or listening.on:  # the supervisor starts them on this machine, or Ray on its cluster
         return answer
     status = run.status()
     mirror = status.get("mirror")
@@ -220,9 +221,9 @@ def _confirm_action(answer: Mapping[str, Any]) -> str:
 
     clauses = [f"{action}: done"]
     for key, value in answer.items():
-        if key == "ended":
+        if key == "ended":  # of the action heal
             clauses.append(f"{plural(value, 'fault')} ended")
-        elif key not in ("done", "target", "start"):
+        elif key not in ("done", "target", "start"):  # the commands under "start" get lines of their own
             clauses.append(f"{key} {value}")
     return ", ".join(clauses)
 

@@ -40,6 +40,7 @@ def read_requirements() -> dict[str, Requirement]:
 
 
 def _read_requirement_lines() -> list[str]:
+    """Return the workbench's requirements: from pyproject.toml in a checkout, or else from the installed metadata."""
     path = CHECKOUT / "pyproject.toml"
     if path.is_file():  # the metadata of an editable install stay as they were before a git pull
         project = tomllib.loads(path.read_text(encoding="utf-8")).get("project", {})
@@ -49,6 +50,7 @@ def _read_requirement_lines() -> list[str]:
 
 
 def installed_version(name: str) -> str | None:
+    """Return the version of a package; None if it is not installed."""
     try:
         return importlib.metadata.version(name)
     except importlib.metadata.PackageNotFoundError:
@@ -74,7 +76,7 @@ def build_repair_command() -> str:
     """
     unmet = set(find_unmet_dependencies())
     cuda = cuda_version()
-    surplus = surplus_packages(cuda)
+    surplus = surplus_packages(cuda)  # those of plugins for another major version of CUDA
     extras = {extra for plugin, extra in JAX_EXTRAS.items() if installed_version(plugin) and plugin not in surplus}
     if not unmet:
         return _join_pip_calls([_build_install_call(read_requirements(), extras, "--force-reinstall")])
@@ -82,14 +84,17 @@ def build_repair_command() -> str:
         return _join_pip_calls([_build_install_call(unmet, extras)])
 
     calls = [["uninstall", *surplus]]
-    if libraries := overwritten_libraries(cuda):
+    if libraries := overwritten_libraries(cuda):  # their files may be those of the other version
         calls.append(["install", "--force-reinstall", "--no-deps", *libraries])
     calls.append(_build_install_call(unmet | {"jax"}, extras | {f"cuda{cuda}"}))
     return _join_pip_calls(calls)
 
 
 def _build_install_call(packages: Collection[str], jax_extras: set[str], *flags: str) -> list[str]:
-    """Return pip's arguments that install some dependencies, and those that are tied to them."""
+    """Return pip's arguments that install some dependencies, and those whose versions depend on theirs (`TIED`).
+
+    JAX gets the ``jax_extras``, such as ``cuda12``. ``flags`` are further options of ``pip install``.
+    """
     names = set(packages)
     for group in TIED:
         if names & group:
@@ -100,7 +105,7 @@ def _build_install_call(packages: Collection[str], jax_extras: set[str], *flags:
     words = ["install", "--upgrade", *flags]
     words += [str(requirement) for name, requirement in requirements.items() if name in names]
     lock = CHECKOUT / "requirements.lock"
-    if Path(sys.prefix) == CHECKOUT / ".venv" and lock.is_file():  # make's environment
+    if Path(sys.prefix) == CHECKOUT / ".venv" and lock.is_file():  # the environment of `make setup`
         words += ["--constraint", str(lock)]
     return words
 

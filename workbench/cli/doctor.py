@@ -67,6 +67,7 @@ def _warn_if(is_problem: bool, diagnostic: Diagnostic, note: str, remedy: str = 
 
 
 def check_python(folder: Path) -> Iterator[Diagnostic]:
+    """Yield the system and the version of Python, with a warning if that version is not supported."""
     version = platform.python_version()
     is_supported = (3, 11) <= sys.version_info[:2] <= (3, 14)
     is_checkout = (dependencies.CHECKOUT / "Makefile").exists()
@@ -130,7 +131,7 @@ def check_devices(folder: Path) -> Iterator[Diagnostic]:
     from workbench.training.devices.process_setup import REPLAY, prepare_process
 
     accelerators = visible()
-    prepare_process(RunConfig(), REPLAY)  # a run may be using most of the memory
+    prepare_process(RunConfig(), REPLAY)  # set up as for a replay, since a run may be using most of the memory
     kinds = sorted({device.device_kind for device in jax.devices()})
     value = f"{jax.device_count()} x {', '.join(kinds)} (platform {jax.default_backend()})"
     if not why_unused():
@@ -152,8 +153,9 @@ def check_cores(folder: Path) -> Iterator[Diagnostic]:
 
 
 def check_memory(folder: Path) -> Iterator[Diagnostic]:
+    """Yield the host's free memory. If it is scarce, the remedy is a run with fewer learners."""
     free_bytes = free_memory()
-    has_one_exclusive_device = len(visible()) == 1 and visible()[0].is_exclusive
+    has_one_exclusive_device = len(visible()) == 1 and visible()[0].is_exclusive  # only one process can use it
     yield _warn_if(
         free_bytes < MEMORY_MIN,
         Diagnostic("memory", f"{byte_size(free_bytes, 'GiB')} free of {byte_size(total_memory(), 'GiB')}"),
@@ -163,6 +165,7 @@ def check_memory(folder: Path) -> Iterator[Diagnostic]:
 
 
 def check_disk(folder: Path) -> Iterator[Diagnostic]:
+    """Yield the free space at the folder for runs, or at the nearest folder above it that exists."""
     free_bytes = shutil.disk_usage(existing(folder)).free
     yield _warn_if(
         free_bytes < DISK_MIN,
@@ -283,7 +286,7 @@ def _diagnose_machine(arguments: argparse.Namespace, sets: list[str]) -> list[Di
     elif sets:
         raise ConfigError("--set and --mesh need --preset or --target", code="conflict")
 
-    # The step and the self-test come first: the checks take a TPU for this process.
+    # The step and the self-test come first, since the checks claim a TPU for this process, and no other could use it.
     (step,) = _run_check(TRAINING_STEP, lambda: [try_training_step()])
     selftest_results = []
     if arguments.selftest and not step.broken:
@@ -323,7 +326,7 @@ def diagnose_needs(config: RunConfig, folder: Path) -> Iterator[Diagnostic]:
     from workbench.training.devices.placement import available
     from workbench.training.devices.room import Demand, check_room, expected_footprint, size_text
 
-    if available(config):
+    if available(config):  # there are accelerators that the run may use
         placement, config = diagnose_placement(config)
         yield placement
     # A step that is meant for a mesh may not compile for one device.
@@ -359,7 +362,10 @@ def diagnose_step_memory(config: RunConfig) -> Diagnostic:
 
 
 def _print_report(diagnostics: list[Diagnostic], as_json: bool, **json_entries: Any) -> int:
-    """Print the diagnostics; return the exit code, which is 1 if something is broken."""
+    """Print the diagnostics, and return the exit code, which is 1 if something is broken.
+
+    ``json_entries`` are further entries of the output of ``--json``.
+    """
     is_broken = any(diagnostic.broken for diagnostic in diagnostics)
     data = {"ok": not is_broken, "checks": [diagnostic._asdict() for diagnostic in diagnostics], **json_entries}
     print_result(as_json, data, _render_diagnostics(diagnostics))

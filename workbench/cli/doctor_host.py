@@ -29,7 +29,7 @@ def diagnose_host(config: RunConfig, host: DeviceHost, sharers: int = 1) -> Diag
     value = (
         f"{plural(host.devices, 'device')}; the run has {plural(config.learners, 'learner')} with {size_of(mesh)} each"
     )
-    if not host.count_meshes(mesh):
+    if not host.count_meshes(mesh):  # not even one learner's mesh fits the host
         return Diagnostic(
             "host", value, note="each learner spans several hosts; start it with `workbench learner --host`"
         )
@@ -40,7 +40,11 @@ def diagnose_host(config: RunConfig, host: DeviceHost, sharers: int = 1) -> Diag
 
 
 def diagnose_placement(config: RunConfig) -> tuple[Diagnostic, RunConfig]:
-    """Return where a run would compute on this host's accelerators, and its settings after the advice, if any."""
+    """Return where a run would compute on this host's accelerators, and the config to which that applies.
+
+    If the run fits only with other settings, the diagnostic advises these, and the config has them. If nothing makes it
+    fit, the diagnostic says why, and the config is unchanged.
+    """
     try:
         changes = fit_this_host(config)
         if changes is None:

@@ -53,13 +53,18 @@ def _begin_report(config: RunConfig, target: str, device_kind: str, method: str,
     diagnostics = [
         Diagnostic("target", f"{config.preset} on {chips} x {target} ({device_kind})"),
         Diagnostic("method", method),
-        *(Diagnostic("setting", "without effect", note=note) for note in idle_in(config, "real")),
+        *(Diagnostic("setting", "without effect", note=note) for note in idle_in(config, clock="real")),
         Diagnostic("attention", attention.kernel, note=attention.note),
     ]
     return diagnostics, {"target": target, "chips": chips, "attention": attention.kernel}
 
 
 def _diagnose_gpu(config: RunConfig, target: str) -> Report:
+    """Compile a learner's step for a GPU, and report its memory and how many learners fit.
+
+    If the step is too large, smaller ones are compiled to find settings that fit. Raises `ConfigError` without a
+    working CUDA plugin.
+    """
     gpu = GPUS[target]
     attention = gpu_compile.kernel_on(config, gpu)
     limit_bytes = gpu_compile.usable_bytes(gpu)
@@ -97,7 +102,10 @@ def _diagnose_gpu(config: RunConfig, target: str) -> Report:
 
 
 def _diagnose_sharing(config: RunConfig, limit_bytes: float, sharers: int) -> Diagnostic:
-    """Return how many learners can share the GPUs of one, and what that means for the learners of this run."""
+    """Return how many learners can share the GPUs of one, and what that means for the learners of this run.
+
+    ``limit_bytes`` is the usable memory of a GPU, and ``sharers`` the number of learners whose steps fit into it.
+    """
     learners = config.learners
     mesh_size = size_of(config.inner.mesh)
     value = f"room for {plural(sharers, 'learner')} on {plural(mesh_size, 'GPU')}"
@@ -116,6 +124,7 @@ def _format_gpu_bytes(num_bytes: float) -> str:
 
 
 def _diagnose_tpu(config: RunConfig, target: str) -> Report:
+    """Estimate the memory and the speed of a learner's step on a TPU; if it is too large, find settings that fit."""
     chip = TARGETS[target]
     host = DeviceHost.for_target(target)
     estimate = estimate_step(config, chip)
@@ -153,6 +162,7 @@ def _format_tpu_bytes(num_bytes: float) -> str:
 
 
 def _diagnose_speed(estimate: StepEstimate) -> list[Diagnostic]:
+    """Return the estimated ranges of a step's time and of its MFU. The fastest time is split by kind of operation."""
     names = {PRODUCTS: "products", KERNELS: "attention kernel", OTHER: "other"}
     parts = ", ".join(f"{name} {seconds(estimate.seconds[kind])}" for kind, name in names.items())
     fastest_s = sum(estimate.seconds.values())

@@ -74,7 +74,11 @@ def suggest_commands() -> list[str]:
 
 
 def _spell_program(name: str, module: str | None = None) -> str:
-    """Return a program's name if a shell finds this environment's by it, and else a call of this interpreter."""
+    """Return the words that start a program of this Python environment from a shell.
+
+    They are its ``name`` if the shell finds it by that. Otherwise they call this interpreter, with ``-m module`` if
+    there is a ``module``.
+    """
     program = shutil.which(name)
     if program is not None and Path(program).parent == Path(sys.executable).parent:
         return name

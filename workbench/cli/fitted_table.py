@@ -31,6 +31,7 @@ class _TextColumn(NamedTuple):
 
 
 def _measure_column(head: str, cells: list[str | Text]) -> _TextColumn:
+    """Return a column with its widths. A ``>`` before the head marks a column of numbers, and is dropped."""
     is_numeric = head.startswith(">")
     head = head.removeprefix(">")
     lines = [line for cell in cells for line in str(cell).splitlines()]
@@ -68,6 +69,7 @@ class FittedTable:
 
 
 def _build_rich_table(columns: Sequence[_TextColumn], width: int) -> Table:
+    """Return the columns as one of Rich's tables, which is at most ``width`` cells wide."""
     # Gaps are empty columns, because versions of Rich differ in how they add padding to a fixed width.
     table = Table(box=None, padding=0, header_style="dim", show_header=any(column.head for column in columns))
     for column, column_width in zip(columns, _fit_widths(columns, width), strict=True):
@@ -91,6 +93,7 @@ def _sum_min_widths(columns: Sequence[_TextColumn]) -> int:
 def _split_columns(columns: list[_TextColumn], width: int) -> Iterator[list[_TextColumn]]:
     """Yield groups of columns that fit. Each begins with the leading columns of text, which name the rows."""
     labels = list(takewhile(lambda column: not column.is_numeric, columns))
+    # Only the first column is repeated if no column or every column is text, or if the labels leave too little room.
     if len(labels) in (0, len(columns)) or _sum_min_widths(labels) > 2 * width / 3:
         labels = columns[:1]
 

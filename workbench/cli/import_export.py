@@ -74,6 +74,10 @@ def run_import(arguments: argparse.Namespace) -> int:
 
 
 def _render_import(imported: Imported, has_map: bool) -> Iterator[Any]:
+    """Yield what an import has read and made, what the logs lack, and the next command.
+
+    The recognised fields are listed only if the user gave no map of them (``has_map``).
+    """
     contents = [
         plural(len(imported.replicas), "replica"),
         plural(imported.steps, "step"),
@@ -82,7 +86,7 @@ def _render_import(imported: Imported, has_map: bool) -> Iterator[Any]:
     if imported.evaluations:
         contents.append(plural(imported.evaluations, "evaluation"))
     unused = {
-        "of neither": imported.skipped,
+        "of neither": imported.skipped,  # lines that report neither a step nor a sync
         "cut off at the end of a file": imported.torn,
         "damaged": imported.damaged,
     }
@@ -121,7 +125,7 @@ def add_export(parser: Parser) -> None:
     parser.add_argument("--format", metavar="FORMAT", choices=formats, required=True, help=", ".join(formats))
     parser.flag("--out PATH", "file, or folder for hf, orbax, csv and tensorboard; must not exist yet", required=True)
     parser.flag("--force", "replace an existing file, or a folder that holds only an export of this format")
-    add_checkpoint(parser, "models: ")
+    add_checkpoint(parser, prefix="models: ")
     parser.flag("--recompute", "models: replay the tape, for a run that stores no weights; needs the corpus")
     parser.shared("--trust")
     parser.flag("--tokenizer NAME", f"hf: {TOKENIZER_HELP}")
@@ -181,6 +185,7 @@ def _read_format_flags(arguments: argparse.Namespace) -> dict[str, Any]:
 
 
 def _export_run(run: Path, file_format: str, out: str, picture: str = "lanes", **flags: Any) -> Path:
+    """Write a run in a format, and return the path of the result. ``picture`` is what an SVG shows."""
     if file_format not in PICTURES:
         from workbench.exporters.api import export
 

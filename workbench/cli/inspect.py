@@ -57,6 +57,7 @@ def run_inspect(arguments: argparse.Namespace) -> int:
     if folder == Path(path):  # a mirror keeps its URL, and is not named by its temporary copy
         path = str(folder)
     tape = open_recorded_tape(folder)
+    # A tape may lack what a table is computed from, as an imported one does.
     if reason := tape.wb.unsupported.get(NEEDS.get(table, "")):
         raise TapeError(f"{path} has no {table}: {reason}")
 
@@ -64,7 +65,7 @@ def run_inspect(arguments: argparse.Namespace) -> int:
     data = {"path": path, "table": table or "overview", **report}
     rows = None
     if table and (arguments.json or arguments.rows is not None):
-        rows = select_rows(ACCESSORS[ROWS[table]](tape), arguments.rows or 0)
+        rows = select_rows(ACCESSORS[ROWS[table]](tape), arguments.rows or 0)  # 0 selects all
         if arguments.json:
             data["rows"] = rows.to_dict()
     print_result(arguments.json, data, _render_report(path, tape, table, report, rows))

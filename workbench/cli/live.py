@@ -48,7 +48,8 @@ def watch_until_ended(run: Run, first: Callable[[], None] = lambda: None) -> tup
     """
     began_s = time.monotonic()
     with suppress(ValueError):  # not the main thread
-        # A notice to the supervisor, which then ends the run. SIG_IGN would pass on to every later child.
+        # SIGUSR1 announces a preemption. It is the supervisor that ends the run on it, so this process ignores it.
+        # A handler does that, since SIG_IGN would pass on to every later child.
         signal.signal(signal.SIGUSR1, lambda number, frame: None)
     print_to_stderr(f"{run.path}: `workbench stop {shlex.quote(str(run.path))}` ends it")
 
@@ -69,7 +70,7 @@ def watch_until_ended(run: Run, first: Callable[[], None] = lambda: None) -> tup
     if is_interrupted:
         code = INTERRUPTED
     folder = run.folder
-    if code == WRONG and not folder.journal.exists():
+    if code == WRONG and not folder.journal.exists():  # the request was invalid
         remove_run(run.path)  # nothing has begun; the line above gives the reason
     if code == WRONG or not folder.tape.exists() or not folder.slots.exists():
         return code, {}
@@ -80,7 +81,10 @@ def watch_until_ended(run: Run, first: Callable[[], None] = lambda: None) -> tup
 
 
 def _stop_run(run: Run) -> None:
-    """Stop a run and wait for its end; a further Ctrl-C cancels it before it listens."""
+    """Stop a run, and wait for its end.
+
+    A further Ctrl-C sends SIGTERM to the supervisor, which ends the run even before it listens to requests.
+    """
     while True:
         try:
             run.stop()
@@ -98,6 +102,7 @@ def watch(run: Run) -> None:
 
 
 def _redraw_display(run: Run) -> None:
+    """Redraw a run's status in place until it is over. Notices are printed above it, and stay."""
     terminal = output.progress_console()
     with Live(console=terminal, auto_refresh=False, transient=True) as screen:
         for status, notices in _poll_status(run):
@@ -107,6 +112,7 @@ def _redraw_display(run: Run) -> None:
 
 
 def _print_plain_lines(run: Run) -> None:
+    """Print a run's notices, and a line of status at each important change or after `PLAIN_EVERY_S`."""
     printed_at_s = 0.0
     printed_values = None
     for status, notices in _poll_status(run):

@@ -80,12 +80,13 @@ def render_status(status: RunStatus, width: int, height: int) -> Group:
     if len(legend[0]) > width:
         legend = [dim(part) for part in LEGEND]
 
-    rows_max = max(1, height - len(heading) - len(legend) - 3)
+    rows_max = max(1, height - len(heading) - len(legend) - 3)  # less the empty line, the head and a spare line
     rows = draw_learner_lines(status, width, rows_max)
     return Group(*_truncate_lines(heading, width), Text(), *rows, *_truncate_lines(legend, width))
 
 
 def _truncate_lines(lines: list[Text], width: int) -> list[Text]:
+    """Cut lines to ``width`` cells in place, and return them."""
     for line in lines:
         line.truncate(width, overflow="ellipsis")
         line.no_wrap = True
@@ -138,7 +139,7 @@ def _describe_quorum(status: RunStatus) -> HeadingLine:
         lost_for_s = status["elapsed_s"] - lost_at_s
         text = f"LOST for {lost_for_s:.1f} s: {available} of {needed} available{absences}"
         return HeadingLine("quorum", text, style=f"bold {BAD}")
-    if status.get("gathers"):
+    if status.get("gathers"):  # there has been no quorum yet, and the syncer waits for learners to start
         return HeadingLine("quorum", f"not yet reached: {available} of {needed} available{absences}")
 
     learner_count = count_remaining_learners(status["learners"])
@@ -146,6 +147,7 @@ def _describe_quorum(status: RunStatus) -> HeadingLine:
 
 
 def _describe_grace(status: RunStatus) -> str:
+    """Return the kind of grace, with the length of the last grace window if there has been one."""
     window_s = status.get("window_s")
     if window_s is None or window_s < 0:
         return str(status.get("grace", "not known yet"))
@@ -194,6 +196,7 @@ def draw_learner_lines(status: RunStatus, width: int, most: int) -> list[Text]:
 
 
 def _draw_learner_line(learner: LearnerProcessStatus, label_width: int) -> Text:
+    """Return a learner's line: label, state, numbers and note. Outside `STEPPING`, its only number is the step."""
     state = name_state(learner)
     line = Text(f"{learner['label']:<{label_width}}  ")
     line.append(f"{STATES[state]} {state:<{STATE_WIDTH}}", style=COLOURS.get(state, BAD))
@@ -212,7 +215,10 @@ def _draw_learner_line(learner: LearnerProcessStatus, label_width: int) -> Text:
 
 
 def describe_learner(learner: LearnerProcessStatus, state: str) -> str:
-    """Return the note at the end of a learner's line, given the learner's state as `name_state` names it."""
+    """Return the note at the end of a learner's line, given the learner's state as `name_state` names it.
+
+    For a learner without a process, the note is how its last one ended, such as ``SIGKILL``. It may be empty.
+    """
     if state in ("down", "failed", "ended", "removed"):
         return learner.get("how", "")
     if learner["state"] == "never seen":
@@ -221,9 +227,9 @@ def describe_learner(learner: LearnerProcessStatus, state: str) -> str:
     notes = []
     if state == "silent":
         notes.append(describe_silence(learner))
-    if learner.get("flagged"):
+    if learner.get("flagged"):  # its outer gradient has pointed against the others in several rounds running
         notes.append("flagged")
-    starts = max(learner["number"], learner.get("starts", 0))
+    starts = max(learner["number"], learner.get("starts", 0))  # as the supervisor and the syncer count them
     if starts > 1:
         notes.append(f"start {starts}")
     if where := learner.get("where"):
@@ -244,14 +250,18 @@ def describe_failures(status: RunStatus) -> dict[tuple[str, int], str]:
     lines = {}
     for learner in status["learners"]:
         label = learner["label"]
-        start = learner.get("line_of")
+        start = learner.get("line_of")  # the number of the start whose error message is in "line"
         if start and learner.get("line"):
             lines[label, start] = f"{label} failed (start {start}): {learner['line']}; {learner['log']}"
     return lines
 
 
 def new_notices(status: RunStatus) -> dict[tuple[str, int], str]:
-    """Return the lines to print once above the display. A line keeps its key for as long as it says the same thing."""
+    """Return all present notices, which are lines to print once above the display.
+
+    A key is a topic and a number. It stays the same for as long as its line says the same thing, so the caller can tell
+    which notices it has already printed.
+    """
     notices = describe_failures(status)
     for hang in status.get("hangs", ()):
         notices[f"hang {hang['name']} {hang['state'] == 'overdue'}", hang["number"]] = hang_line(hang)
@@ -282,7 +292,7 @@ def _list_run_notes(status: RunStatus) -> Iterator[tuple[str, str | None]]:
 
 def describe_status(status: RunStatus) -> str:
     """Return the status as one line for a log."""
-    clauses = [f"{status['phase']}: {_describe_progress(status)}", describe_elapsed_time(status, 0)]
+    clauses = [f"{status['phase']}: {_describe_progress(status)}", describe_elapsed_time(status, digits=0)]
     loss = status.get("val_loss")
     if loss is not None:
         clauses.append(f"validation loss {loss:.3f}")
@@ -295,7 +305,7 @@ def describe_status(status: RunStatus) -> str:
         clauses.append(f"to fix: {command}")
     if lag := describe_mirror_lag(status):
         clauses.append(f"mirror {lag}")
-    if status.get("loading"):
+    if status.get("loading"):  # the first round waits for learners that are on their way
         clauses.append(str(describe_start(status)))
 
     not_training = [learner for learner in status["learners"] if name_state(learner) != "training"]
@@ -317,7 +327,7 @@ def _describe_progress(status: RunStatus) -> str:
 
 
 def list_watched_values(status: RunStatus) -> tuple[Any, ...]:
-    """Return the values of which a log reports any change at once."""
+    """Return the values whose change makes the plain output print a line of status at once."""
     states = tuple(map(name_state, status["learners"]))
     return (
         status["phase"],

@@ -130,7 +130,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if sys.stdout is not None:
             sys.stdout.flush()
         return code
-    except BrokenPipeError:
+    except BrokenPipeError:  # the reader has seen enough, as with `| head`
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes stdout once more at exit
         return DONE
     except KeyboardInterrupt as error:
@@ -141,7 +141,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             traceback.print_exc()
         if isinstance(error, ImportError) and words[0] == "doctor":
             print_note(f"the libraries cannot be loaded: {error}; type: {_build_repair_command()}")
-            return AGAINST
+            return AGAINST  # the doctor's code for a broken machine
         line, code = explain_error(error)
         print_note(line)
         return code
@@ -173,7 +173,7 @@ def _print_run_warnings_last() -> Iterator[None]:
 
 
 def _dispatch(words: list[str]) -> int:
-    """Run the verb that the first word names, and return its exit code."""
+    """Run the verb that the first word names, or print the help or the version; return the exit code."""
     if not words:
         print(overview())
         return WRONG
@@ -251,7 +251,11 @@ def overview() -> str:
 
 
 def explain_error(error: Exception) -> tuple[str, int]:
-    """Return the line for the user and the exit code of an error."""
+    """Return the line for the user and the exit code of an error.
+
+    The code is `WRONG` for an invalid request, `AGAINST` for a replay that differs, and `LOST` for a full disk and for
+    anything unexpected.
+    """
     from workbench.errors import STORAGE_FULL, ConfigError, ReplayDiffers
 
     line = str(error)
@@ -276,6 +280,7 @@ def explain_error(error: Exception) -> tuple[str, int]:
 
 
 def _explain_os_error(error: OSError) -> tuple[str, int]:
+    """Return the line and the exit code: `WRONG` if the request has named an unusable path, and else `LOST`."""
     line = str(error)
     if isinstance(error, WRONG_PATHS) or error.errno in WRONG_NAMES:
         if len(line) > 300:  # it quotes the path

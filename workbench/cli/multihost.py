@@ -78,6 +78,7 @@ def run_syncer(arguments: argparse.Namespace) -> int:
 
 
 def _run_standby(arguments: argparse.Namespace) -> int:
+    """Follow the mirrored run of --standby, take it over when its lease runs out, and return the exit code."""
     from workbench.engine.resume import standby
 
     if arguments.command:
@@ -128,6 +129,7 @@ def prepare_listening(arguments: argparse.Namespace) -> Listening:
 
 
 def _check_listen_flags(arguments: argparse.Namespace) -> None:
+    """Refuse the address of --listen, or the keys of --keys, if a syncer cannot listen with them."""
     from workbench.engine.remote.auth import check_listening, server_keys
 
     keys = None
@@ -267,7 +269,10 @@ def _build_config_without_mesh(arguments: argparse.Namespace) -> RunConfig:
 
 
 def read_host_flags(arguments: argparse.Namespace, config: RunConfig) -> tuple[int, int, str]:
-    """Return this host's number among those of the learner, how many there are, and the address of the first."""
+    """Return this host's number among those of the learner, how many there are, and the address of the first.
+
+    Without --host and --coordinator the learner has one host, and the address is empty.
+    """
     from workbench.engine.remote.auth import host_and_port
     from workbench.host.cores import check_hosts
 
@@ -291,6 +296,7 @@ def read_host_flags(arguments: argparse.Namespace, config: RunConfig) -> tuple[i
 
 
 def _require_keys_if_remote(flag: str, address: str, keys: Path | None) -> None:
+    """Refuse an ``address`` on another machine if there are no keys. ``flag`` names its option in the message."""
     from workbench.engine.remote.auth import host_and_port, is_loopback
 
     host, _ = host_and_port(address)
@@ -312,7 +318,7 @@ def _find_mirror_url(address: str) -> str | None:
 
 
 def check_learner(arguments: argparse.Namespace, config: RunConfig) -> None:
-    """Refuse an impossible request before anything is started."""
+    """Refuse impossible values of --connect, --learner, --patience and --keys before anything is started."""
     from workbench.engine.remote.auth import LEARNERS_MAX, client_keys, host_and_port
 
     address = arguments.connect

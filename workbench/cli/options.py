@@ -136,6 +136,7 @@ class Parser(argparse.ArgumentParser):
         return arguments, unknown
 
     def _join_data_paths(self, paths: list[str]) -> str:
+        """Return the paths of --data as one text. If there are several, refuse any that does not exist."""
         if len(paths) == 1:
             return paths[0]
         joined = join_paths(paths)
@@ -157,6 +158,7 @@ def _find_globbed_paths(words: list[str]) -> set[str]:
 
 
 def add_config(parser: Parser) -> None:
+    """Add the flags that describe a run's config, which `build_config` reads."""
     data = "files, folders or globs of text, JSONL, Parquet or token shards, or a folder of images; may be repeated"
     parser.flag("--preset NAME", f"starting point: {', '.join(PRESETS)}")
     parser.flag("--method NAME", f"training method: {', '.join(METHODS)}")
@@ -179,7 +181,10 @@ def build_config(arguments: argparse.Namespace) -> RunConfig:
 
 
 def convert_epochs(config: RunConfig) -> RunConfig:
-    """Call `resolve_epochs`, whose module is imported only for a run that has a budget of epochs."""
+    """Return the config with its budget of epochs converted to tokens, if it has one.
+
+    The module for that is imported only then.
+    """
     if not config.until.epochs:
         return config
     from workbench.training.batches.token_counts import resolve_epochs
@@ -216,7 +221,7 @@ def list_assignments(arguments: argparse.Namespace) -> list[str]:
 
     data = arguments.data
     if data is not None:
-        key = find_group_key("data", data)
+        key = find_group_key("data", data)  # the value may be a path, a built-in source or a custom function
         if key == "data.path":
             sets.append("data.source=path")
             data = join_paths(data)
@@ -225,6 +230,7 @@ def list_assignments(arguments: argparse.Namespace) -> list[str]:
 
 
 def add_faults(parser: Parser) -> None:
+    """Add the flags that plan faults, which `read_fault_flags` reads."""
     faults = "planned faults: a TOML file with [[fault]] tables, or a cluster's failure log (CSV, JSON, sacct)"
     length = (
         "with a failure log: duration to which the log is scaled, as in 10m (default: the expected length of the run)"
@@ -253,7 +259,7 @@ def read_fault_flags(arguments: argparse.Namespace, config: RunConfig) -> FaultP
         return plan
     if arguments.clock == "virtual":
         return plan + draw_virtual_chaos(arguments.chaos, config, estimate_seconds(config))
-    return plan + parse_chaos(arguments.chaos, config, horizon_s=None)
+    return plan + parse_chaos(arguments.chaos, config, horizon_s=None)  # the length of a real run is unknown
 
 
 def read_mirror_flags(arguments: argparse.Namespace) -> dict[str, Any]:

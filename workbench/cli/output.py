@@ -1,6 +1,6 @@
 """Results of verbs on stdout: tables and findings for readers, or JSON for programs.
 
-Progress and warnings go to stderr, so ``--json`` leaves nothing but JSON on stdout. In all of `workbench.cli`, a
+Progress and warnings go to stderr, so ``--json`` leaves nothing but JSON on stdout. As a rule in `workbench.cli`, a
 function ``draw_*`` returns one thing to print, and ``render_*`` yields several.
 """
 
@@ -72,7 +72,7 @@ class _PipeAwareConsole(Console):
     """Console that leaves a broken pipe to the dispatcher: by itself it would exit with code 1."""
 
     def on_broken_pipe(self) -> None:
-        """Re-raise the error being handled."""
+        """Silence the console, and raise `BrokenPipeError`."""
         self.quiet = True
         raise BrokenPipeError
 
@@ -93,6 +93,7 @@ class _TrimmingStream:
 
 
 def _replace_missing_characters(stream: TextIO) -> None:
+    """Make a stream write the replacements in `PLAIN`, or else "?", for characters that its encoding lacks."""
     if isinstance(stream, io.TextIOWrapper):
         codecs.register_error("plain", in_plain_characters)
         stream.reconfigure(errors="plain")
@@ -133,6 +134,7 @@ def print_json(data: Any) -> None:
 
 
 def _to_json_value(value: Any) -> Any:
+    """Return a value as plain JSON data. A float that is not finite becomes None, and an unknown type its text."""
     if isinstance(value, Mapping):
         return {str(key): _to_json_value(item) for key, item in value.items()}
     if isinstance(value, list | tuple | set | frozenset):
@@ -251,7 +253,7 @@ def next_commands(run: str | Path, has_script: bool, can_resume: bool = False) -
     """
     folder = typed(run)
     trust = ""
-    if has_script or registry.stored(Path(run)):
+    if has_script or registry.stored(Path(run)):  # the latter are the custom parts in its folder
         trust = " --trust"
     commands = [f"\nwhat happened: workbench inspect {folder}", f"bit for bit:   workbench replay {folder}{trust}"]
     if can_resume:

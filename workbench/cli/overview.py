@@ -119,7 +119,10 @@ def _describe_setup(run: Report) -> Iterator[str]:
     yield describe_settings(run["config_last"])
     if began_with := first_settings(run):
         yield f"those are the final settings; the run began with {began_with}"
-    others = [setting_text(key, value, " ") for key, (_, value) in run["changed"].items() if key not in run["config"]]
+    # Those under "config" are the main settings, which the first line has shown.
+    others = [
+        setting_text(key, value, sign=" ") for key, (_, value) in run["changed"].items() if key not in run["config"]
+    ]
     if others:
         yield f"changed from {run['preset'] or 'the defaults'}: {', '.join(others)}"
     if run["journal_head"]:
@@ -127,6 +130,7 @@ def _describe_setup(run: Report) -> Iterator[str]:
 
 
 def _render_learners(report: OverviewReport) -> Iterator[Any]:
+    """Yield a table with a row for each learner, and the legend of its columns."""
     columns: list[Any] = [
         ("", "learner", label),
         (">steps", "steps", count),
@@ -186,12 +190,12 @@ def describe_settings(config: Report) -> str:
 
 def _describe_outer_optimizer(config: Report) -> str:
     """Return the outer optimiser with the hyperparameters that it uses, as "outer nesterov (lr 0.5, momentum 0.5)"."""
-    if config.get("inner.payload") == "gradient":
+    if config.get("inner.payload") == "gradient":  # the outer optimiser's settings then have no effect
         return "gradients to one optimiser"
 
     hyperparameters = []
     for key, name in ((OUTER_LEARNING_RATE, "lr"), ("outer_momentum", "momentum")):
-        is_unused = idle_beside(key, config, "")
+        is_unused = idle_beside(key, config, clock="")  # these settings act on both clocks
         if is_unused:
             continue
         value = config[key]
@@ -217,6 +221,7 @@ def summary_lines(report: OverviewReport) -> Iterator[tuple[str, str]]:
 
 
 def _draw_loss_sparkline(losses: list[float]) -> str:
+    """Return a sparkline of the latest validation losses; "" if there is only one, or none is finite."""
     if len(losses) > 2:
         losses = losses[1:][-SPARK_MAX:]  # the first loss would dwarf the others
     finite = list(filter(math.isfinite, losses))
@@ -281,9 +286,10 @@ def render_import(report: Report, width: int) -> Iterator[Any]:
 
 
 def _describe_logs(source: Report) -> str:
+    """Return how many files and lines were imported, and how many of the lines were of no use."""
     line_count = sum(file["lines"] for file in source["files"])
     text = f"{plural(len(source['files']), 'file')}, {plural(line_count, 'line')}"
-    if source["skipped_lines"]:
+    if source["skipped_lines"]:  # they report neither a step nor a sync
         text += f", {source['skipped_lines']:,} of neither"
     if source["torn_lines"]:
         text += f", {plural(source['torn_lines'], 'line')} cut off at the end"
@@ -291,7 +297,8 @@ def _describe_logs(source: Report) -> str:
 
 
 def _list_imported_metrics(report: Report) -> Iterator[tuple[str, str]]:
-    has_times = "time_s" not in report["untold"]
+    """Yield label and text of each metric of an imported run. Times are left out if its logs have none."""
+    has_times = "time_s" not in report["untold"]  # which names what the logs cannot tell
     syncs = f"{report['syncs']:,}"
     waits_s = report["between_syncs_s"]
     if has_times and waits_s["count"]:

@@ -18,7 +18,10 @@ LONG = ("merge", "contribution", "row", "eval")
 
 
 def select_rows(data: xr.Dataset, rows: int) -> xr.Dataset:
-    """Return the first ``rows`` rows of a Dataset, with their numbers; the last if it is negative, and all for 0."""
+    """Return the first ``rows`` rows of a Dataset; the last ones if ``rows`` is negative, and all for 0.
+
+    Rows lie along the dimensions in `LONG`. They keep their positions in the whole Dataset as coordinates.
+    """
     selection = slice(rows) if rows > 0 else slice(rows, None)
     long_dims = [name for name in data.dims if name in LONG]
     numbered = data.assign_coords({name: range(data.sizes[name]) for name in long_dims})
@@ -68,6 +71,7 @@ def _format_columns(data: xr.Dataset, dimension: Any) -> Iterator[tuple[str, lis
     for name, variable in {**data.coords, **data.data_vars}.items():
         head = str(name)
         unit = variable.attrs.get("units", "1")
+        # The unit "1" marks a plain number, and a name such as time_s already says its unit.
         if unit not in ("", "1") and not head.endswith(f"_{unit}"):
             head += f" [{unit}]"
 

@@ -143,6 +143,7 @@ def _write_npz(path: Path, weights: Mapping[str, Any]) -> None:
 
 
 def _find_reason_to_skip_protocol(arguments: argparse.Namespace, result: ReplayReport) -> str | None:
+    """Return why the protocol's decisions are not checked, in words for the report; None if they are."""
     if arguments.upto is not None:
         return "--upto"
     if arguments.weights_only:
@@ -153,6 +154,7 @@ def _find_reason_to_skip_protocol(arguments: argparse.Namespace, result: ReplayR
 
 
 def _summarize_protocol(protocol: MachinesReport | None) -> dict[str, Any]:
+    """Return the entries of ``--json`` on the rerun of the protocol's state machines; all None if it was skipped."""
     if protocol is None:
         return dict.fromkeys(["machines_agree", "machine_records", "machines_first_difference"])
     return {
@@ -163,6 +165,7 @@ def _summarize_protocol(protocol: MachinesReport | None) -> dict[str, Any]:
 
 
 def _list_unchecked_parts(arguments: argparse.Namespace, protocol: MachinesReport | None) -> Iterator[str]:
+    """Yield the parts of the run that the replay has not compared, as the codes of ``not_checked`` in ``--json``."""
     if arguments.since is not None:
         yield "before_from"
     if arguments.upto is not None:
@@ -172,6 +175,11 @@ def _list_unchecked_parts(arguments: argparse.Namespace, protocol: MachinesRepor
 
 
 def _list_result_rows(result: ReplayReport, upto: int | None, since: int | None, weights_name: str) -> Iterator[Row]:
+    """Yield the rows on the recomputed weights.
+
+    ``upto`` and ``since`` are the merges of --upto and --from, or None. ``weights_name`` is the label of the last
+    weights.
+    """
     yield "bit-exact", "nothing to compare" if result.bit_exact is None else result.bit_exact
     yield "verdict", result.verdict
     compared = "merges compared"
@@ -194,6 +202,7 @@ def _list_result_rows(result: ReplayReport, upto: int | None, since: int | None,
 
 
 def _list_protocol_rows(protocol: MachinesReport | None, skip_reason: str | None) -> Iterator[Row]:
+    """Yield the rows on the protocol's decisions. Without a ``protocol``, ``skip_reason`` says why there is none."""
     if protocol is None:
         yield "protocol matches", f"not checked ({skip_reason})"
     elif not protocol.records:
@@ -206,6 +215,7 @@ def _list_protocol_rows(protocol: MachinesReport | None, skip_reason: str | None
 
 
 def _list_journal_rows(chain: ChainReport | None) -> Iterator[Row]:
+    """Yield whether the journal's hash chain matches the head on the tape, and that of --head, where these exist."""
     if chain is None:
         yield "journal matches", "there is no journal"
         return

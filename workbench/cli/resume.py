@@ -67,10 +67,14 @@ def run_resume(arguments: argparse.Namespace) -> int:
 
 
 def _resume_from_mirror(arguments: argparse.Namespace, settings: dict[str, Any]) -> int:
+    """Resume a mirrored run on this host, watch it to its end, and return the exit code.
+
+    With --out or --listen a folder comes here too, and `resume` refuses it.
+    """
     from workbench.cli.multihost import prepare_listening, watch_to_end
     from workbench.engine.resume import refuse_mirror, resume
 
-    refuse_mirror(arguments.mirror)
+    refuse_mirror(arguments.mirror)  # the flag --mirror, which goes only with a folder
     listening = None
     if arguments.listen:
         listening = prepare_listening(arguments)
@@ -109,7 +113,7 @@ def _resume_in_folder(arguments: argparse.Namespace, settings: dict[str, Any]) -
         )
         return watch_to_end(run, path, arguments)
 
-    refuse_mirror(arguments.mirror)
+    refuse_mirror(arguments.mirror)  # a run in virtual time has none
     from workbench.virtual.resume import resume_virtual
 
     code, extra_results = watch_virtual_run(

@@ -51,7 +51,7 @@ def watch_virtual_run(
             trained = go(lambda now: _report_progress(report, now))
     except RunFailed as failure:
         print_note(str(failure))
-        code = AGAINST
+        code = AGAINST  # 1: the run is over and has a tape, but it has failed
         trained = failure.run
     except KeyboardInterrupt as error:
         if has_begun(RunFolder(out)):
@@ -61,6 +61,7 @@ def watch_virtual_run(
 
 
 def _describe_interruption(out: Path) -> str:
+    """Return the line after Ctrl-C: how to inspect or resume the run, and why its last checkpoint failed, if it did."""
     from workbench.tape import open_tape
     from workbench.tape.checkpoints.last_failure import last_checkpoint_failure
     from workbench.tape.errors import TapeError
@@ -78,7 +79,7 @@ def _report_progress(report: ProgressCallback, now: TrainingProgress) -> None:
     """Move the bar, which counts in the unit of the run's nearest limit."""
     unit, done, total = now.toward_limit
     remark = describe_virtual_progress(now)
-    if total is None:
+    if total is None:  # no end is known, so it only counts merges
         report(now.merges, None, remark)
         return
     if unit != "merges":

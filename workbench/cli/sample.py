@@ -15,7 +15,7 @@ CONTROL_CHARACTERS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 def add_sample(parser: Parser) -> None:
     parser.shared("run")
-    parser.flag("--prompt TEXT", "text to continue (default: start a new document)", str, "")
+    parser.flag("--prompt TEXT", "text to continue (default: start a new document)", str, default="")
     parser.flag("--max-new-tokens N", "longest continuation (64)", int, 64)
     parser.flag("--temperature T", "0 is greedy decoding (1)", float, 1.0)
     parser.flag("--top-k K", "draw from the K most probable tokens; 0: from all (50)", int, 50)

@@ -45,7 +45,11 @@ ON_ACCELERATOR = {
 
 
 def build_selftest_config(preset: str | None, sets: Sequence[str] = ()) -> RunConfig:
-    """Return an endless run of two learners, or of one if that takes all of a host's exclusive devices."""
+    """Return the config of the test run, which goes on until it is stopped.
+
+    It has two learners, or one if the host's devices serve only one process each and suffice for only one learner.
+    Without a ``preset`` it is tiny-4, with a larger model on an accelerator, and ``sets`` are not applied.
+    """
     devices = usable()
     changes = ON_ACCELERATOR if devices else {}
     config = load(preset, sets=sets) if preset else load("tiny-4").set(changes)
@@ -74,7 +78,10 @@ def run_selftest(config: RunConfig, parent: Path) -> list[Diagnostic]:
 
 
 def _run_stages(config: RunConfig, out: Path) -> Iterator[Diagnostic]:
-    """Yield the results. This process uses a device only after all others have ended, as a TPU demands."""
+    """Time the step alone, train with a kill, and replay the run in ``out``; yield the diagnostics of each stage.
+
+    This process uses a device only after all others have ended, as a TPU demands.
+    """
     model = config.model
     shape = f"{model.layers} x {model.width}, context {model.seq_len}, batch {config.inner.batch_size}, {model.dtype}"
     yield Diagnostic("test run", f"learners = {config.learners}; {shape}")
@@ -144,10 +151,12 @@ def _read_records(run: Run) -> list[Record]:
 
 
 def _is_merged(records: list[Record], learner: int) -> bool:
+    """Return whether some merge among the records includes a contribution of the learner."""
     return any(record.kind == Kind.MERGED and learner in record.detail["learners"] for record in records)
 
 
 def _is_merged_after_joining(records: list[Record], learner: int) -> bool:
+    """Return whether the records show the learner joining, and then a merge that includes it."""
     for index, record in enumerate(records):
         if record.kind == Kind.LEARNER_JOINED and record.peer == process_of(learner):
             return _is_merged(records[index:], learner)
@@ -155,7 +164,10 @@ def _is_merged_after_joining(records: list[Record], learner: int) -> bool:
 
 
 def _wait_until(run: Run, condition: Callable[[], bool], awaited: str) -> None:
-    """Wait for a condition; raise if the run ends, a learner fails, or `WAIT_LIMIT_S` pass."""
+    """Wait for a condition, which ``awaited`` names in the error of a timeout.
+
+    Raises if the run ends, a learner fails, or `WAIT_LIMIT_S` pass.
+    """
     deadline_s = time.monotonic() + WAIT_LIMIT_S
     while not condition():
         if not run.running:
@@ -163,7 +175,7 @@ def _wait_until(run: Run, condition: Callable[[], bool], awaited: str) -> None:
             raise RuntimeError(line or "the run ended early")
         with suppress(ConfigError):  # while the supervisor starts or ends
             for learner in run.status()["learners"]:
-                if learner["line"]:
+                if learner["line"]:  # the error message of a failed process
                     raise RuntimeError(f"{learner['label']}: {learner['line']}")
         if time.monotonic() > deadline_s:
             raise TimeoutError(f"waited {WAIT_LIMIT_S:g} s for {awaited}")
@@ -193,6 +205,7 @@ def _diagnose_training(run: Run) -> Diagnostic:
 
 def _diagnose_mfu(config: RunConfig, alone: StepThroughput) -> Diagnostic:
     """Return the MFU of the step alone. Without a data sheet, the peak is the measured rate of a matrix product."""
+    # Learners may share a group of accelerators. One on the CPU has the empty group, and counts by itself.
     device_groups = {group_of(config, learner) for learner in range(config.learners)} - {()}
     tokens_per_s = alone.tokens_per_s_all / (len(device_groups) or config.learners)
     achieved = tokens_per_s * flops_per_token(config.model)

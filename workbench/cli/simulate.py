@@ -44,7 +44,9 @@ def add_simulate(parser: Parser) -> None:
     parser.several("--set KEY=VALUE", "set a parameter of the cluster, or several with commas", dest="sets")
     parser.flag("--days D", "simulated days of each run (default: 30)", float, 30.0)
     parser.flag("--seeds N", "number of simulations of each combination (default: 5)", int, 5)
-    parser.flag("--rounds N", "also simulate this many rounds of the protocol, for attendance and local steps", int, 0)
+    parser.flag(
+        "--rounds N", "also simulate this many rounds of the protocol, for attendance and local steps", int, default=0
+    )
     parser.flag("--quorum K", "learners that a round waits for (0: all)", int)
     parser.flag("--tokens N", "also report the days and the cost of training on N tokens, as in 1T")
     parser.flag("--log FILE", "failure log (CSV, JSON, Parquet) to take the failures and repair times from", Path)
@@ -99,7 +101,7 @@ def run_simulate(arguments: argparse.Namespace) -> int:
 def read_cluster_numbers(arguments: argparse.Namespace) -> dict[str, Any]:
     """Return the parameters of the cluster that the flags give."""
     texts = options.omit_none(chips=arguments.chips, learners=arguments.learners, mtbi_years=arguments.mtbi_years)
-    for assignment in each_setting(arguments.sets, ()):
+    for assignment in each_setting(arguments.sets, keys=()):
         name, equals, text = assignment.partition("=")
         if not equals:
             raise ConfigError(f"--set {assignment[:80]} has no value; type --set KEY=VALUE")
@@ -109,7 +111,11 @@ def read_cluster_numbers(arguments: argparse.Namespace) -> dict[str, Any]:
 
 
 def parse_number_or_list(name: str, text: str) -> Any:
-    """Return the number of a text, or a list if it has commas. k, M, G and T stand for thousands and so on."""
+    """Return the number in the value of the parameter ``name``, or a list if the text has several.
+
+    k, M, G and T stand for thousands and so on. Commas separate numbers, or else thousands, as in 1,000. A text that
+    could mean either, such as 100,200, is refused.
+    """
     from workbench.cluster_sim.hardware import GROUPED, number_in
 
     text = text.strip()
@@ -129,6 +135,7 @@ def parse_number_or_list(name: str, text: str) -> Any:
 
 
 def _refuse_lists(numbers: dict[str, Any], flag: str, advice: str) -> None:
+    """Refuse a parameter with several values, since ``flag`` takes only one. ``advice`` ends the message."""
     for name, value in numbers.items():
         if isinstance(value, list):
             raise ConfigError(f"{flag} takes one value of {name}{advice}")
@@ -157,6 +164,7 @@ def _print_log_summary(log: dict[str, Any], node_chips: int) -> None:
 
 
 def _write_tape(cluster: Cluster, numbers: dict[str, Any], arguments: argparse.Namespace) -> None:
+    """Simulate the rounds of one run on the cluster, write its tape to --out, and print its summary."""
     from workbench.analysis.reports import overview
     from workbench.analysis.run_summary import summary
     from workbench.cli.overview import render_header, summary_lines
@@ -194,7 +202,10 @@ def _write_tape(cluster: Cluster, numbers: dict[str, Any], arguments: argparse.N
 def _print_goodputs(
     cluster: Cluster, numbers: dict[str, Any], arguments: argparse.Namespace, log_summary: dict[str, Any] | None
 ) -> None:
-    """Simulate each combination of the numbers and methods. After Ctrl-C, print the runs that are done."""
+    """Simulate each combination of the cluster's parameters in ``numbers`` and of the methods, and print the goodputs.
+
+    After Ctrl-C it prints the runs that are done. ``log_summary`` describes the failure log of --log, for ``--json``.
+    """
     from workbench.cluster_sim.hardware import number_in
     from workbench.cluster_sim.summaries import list_cells
     from workbench.cluster_sim.sweeps import simulate
@@ -262,12 +273,14 @@ def _render_goodputs(simulation: Simulation, cells: list[dict[str, Any]]) -> Ite
         (head, name, or_dash(format_value)) for head, name, format_value in optional_columns if name in simulation
     ]
 
-    rows = [{**cell, "half_width": (cell["goodput_high"] - cell["goodput_low"]) * 50} for cell in cells]  # [points]
+    # Half the width of the interval, in percentage points.
+    rows = [{**cell, "half_width": (cell["goodput_high"] - cell["goodput_low"]) * 50} for cell in cells]
     seeds = max(cell["seeds"] for cell in cells)
     return draw_records(f"goodput; {plural(seeds, 'run')} of {simulation.attrs['days']:g} days", rows, columns)
 
 
 def _print_plan(cluster: Cluster, numbers: dict[str, Any], arguments: argparse.Namespace) -> None:
+    """Print the goodput for each number of learners, and the number that is recommended."""
     from workbench.cluster_sim.planning import plan
     from workbench.cluster_sim.summaries import list_cells
 
@@ -311,6 +324,7 @@ def _compare_with_paper(cluster: Cluster, arguments: argparse.Namespace) -> int:
 
 
 def _print_parameters(cluster: Cluster, as_json: bool) -> None:
+    """Print each parameter of a cluster with its value, unit, range and source."""
     rows = []
     records = []
     for parameter in cluster.numbers():

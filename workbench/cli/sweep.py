@@ -37,7 +37,7 @@ def add_sweep(parser: Parser) -> None:
         "--out FOLDER", "folder of the runs (runs/sweep; for a study runs/paper-NAME)", Path, Path("runs/sweep")
     )
     parser.flag("--chaos SPEC", "random faults in all runs, as in mtbi=40s,kinds=kill,stall", default="")
-    parser.flag("--on", "train on a Ray cluster (default: here)", ("ray",), "")
+    parser.flag("--on", "train on a Ray cluster (default: here)", ("ray",), default="")
     parser.flag("--tune", "first tune the inner and outer learning rate of each configuration, on separate seeds")
     parser.flag("--no-tune", "skip the tuning that FILE asks for")
     parser.several("--arm NAME", "train only this arm, a named configuration in FILE", dest="arms")
@@ -127,6 +127,7 @@ def _read_shared_settings(arguments: argparse.Namespace) -> dict[str, Any]:
 
 
 def _parse_toml_or_word(text: str) -> Any:
+    """Return the TOML value that a text spells, or the text itself if it spells none."""
     try:
         return tomllib.loads(f"value = {text}")["value"]
     except tomllib.TOMLDecodeError:
@@ -156,7 +157,7 @@ def _parse_pair(text: str, axes: list[SweepAxis]) -> tuple[str, tuple[Any, Any]]
 
 def _find_label(word: str, axis: SweepAxis) -> Any:
     """Return the label of a value, typed as it is shown or as in a file; None if the axis has no such value."""
-    _, _, part_name = word.rpartition(".py:")
+    _, _, part_name = word.rpartition(".py:")  # a custom part is typed as FILE.py:NAME, and shown as NAME
     for label in axis.labels:
         if str(label) in (word, part_name):
             return label
@@ -190,7 +191,10 @@ def _render_sweep(results: xr.Dataset, findings: list[Finding], metric: str) -> 
 
 
 def _list_stated_heads(results: xr.Dataset, findings: list[Finding], metric: str) -> list[str]:
-    """Return the heads of the means that the table of the first finding already gives for every configuration."""
+    """Return the heads of the summary's columns that the table of the first finding already shows.
+
+    There are none unless that table has a value for every configuration.
+    """
     from workbench.analysis.compare.finding_table import MERGED_HEAD, TIME_HEAD, TOKENS_HEAD
     from workbench.analysis.compare.findings import CUT_SHORT
     from workbench.sweeps.table import COLUMNS, LOSS_HEAD
@@ -204,13 +208,17 @@ def _list_stated_heads(results: xr.Dataset, findings: list[Finding], metric: str
 
     costs = {MERGED_HEAD: "merged_share", TIME_HEAD: "time", TOKENS_HEAD: "tokens"}
     stated = [COLUMNS[costs[head]][0] for head in finding.table.heads if head in costs]
-    if metric == "val_loss" and CUT_SHORT not in finding.basis:  # it has compared the last losses
+    # If runs were compared at the end of the shortest, the finding does not show their last losses.
+    if metric == "val_loss" and CUT_SHORT not in finding.basis:
         stated.append(LOSS_HEAD)
     return stated
 
 
 def _render_summary(results: xr.Dataset, metric: str = "", omitted_heads: Collection[str] = ()) -> Iterator[Any]:
-    """Yield a table with a row for each configuration. Failures are too long for a column, so they follow as lines."""
+    """Yield a table with a row for each configuration. Failures are too long for a column, so they follow as lines.
+
+    ``metric`` is the one that decides the sweep. The columns ``omitted_heads`` are left out.
+    """
     from workbench.sweeps.arms import PAPER
     from workbench.sweeps.table import LOSS_HEAD, summary_rows
 

@@ -68,6 +68,7 @@ def _fit_bar_width(terminal_width: int, min_width: int = 18) -> int:
 
 
 def _draw_padded_bar(share: float, terminal_width: int) -> str:
+    """Return a bar that is padded to the width of a full one, so that its column does not depend on the shares."""
     bar_width = _fit_bar_width(terminal_width)
     return draw_bar(share, bar_width).ljust(bar_width)
 
@@ -87,6 +88,7 @@ FATES = {
 
 
 def render_ledger(report: Report, width: int) -> Iterator[Any]:
+    """Yield whether the token ledger balances, and what became of the tokens: in all, by reason and by learner."""
     yield draw_balance(report)
     yield draw_fates(report, width)
     if report["reasons"]:
@@ -113,7 +115,7 @@ def render_ledger(report: Report, width: int) -> Iterator[Any]:
 
 
 def draw_balance(report: Report) -> Text:
-    """Return the line that says whether the ledger balances."""
+    """Return the line that says whether the ledger balances. If not, ``fault`` in the report says what is wrong."""
     accounts = f"{report['learners']} learners x {report['fragments']} fragments"
     if report["balanced"]:
         return Text(f"token accounting: balanced, {count(report['processed'])} tokens in {accounts}", style="green")
@@ -121,7 +123,7 @@ def draw_balance(report: Report) -> Text:
 
 
 def draw_fates(report: Report, width: int) -> Any:
-    """Return a table of the fates that have tokens, the largest first."""
+    """Return a table of what became of the processed tokens, with the largest share first and without empty rows."""
     tokens = report["fates"]
     rows = []
     for fate in sorted(FATES, key=tokens.get, reverse=True):
@@ -135,6 +137,7 @@ def draw_fates(report: Report, width: int) -> Any:
 
 
 def render_participation(report: Report, width: int) -> Iterator[Any]:
+    """Yield how often learners were in merges: in all, by learner and over time, and why they missed some."""
     headline = participation_row(report)
     yield bold(f"{headline.label} {headline.value} {headline.unit}")
     yield Text(describe_attendance(report))
@@ -182,6 +185,7 @@ def _draw_attendance(series: Report, learners: Sequence[Report]) -> Any:
 
 
 def _draw_absence_reasons(report: Report) -> Any:
+    """Return a table of why learners missed merges: those for which they were expected, and then the others."""
     rows = []
     for kind in ("left_out", "not_expected"):
         for reason, times in report[kind].items():
@@ -198,6 +202,7 @@ METRICS = {"versions": format_number, "steps": format_number, "seconds": format_
 
 
 def render_staleness(report: Report, width: int) -> Iterator[Any]:
+    """Yield how stale the contributions were, in all and by learner, and the effective sync intervals."""
     from workbench.analysis.metrics.contribution_staleness import DEFINITIONS
 
     for headline in (staleness_row(report), dropped_staleness_row(report)):
@@ -223,11 +228,14 @@ def render_staleness(report: Report, width: int) -> Iterator[Any]:
 
 
 def _render_staleness_by_learner(report: Report) -> Iterator[Any]:
+    """Yield a table with the median, p95 and maximum of each measure of staleness, for each learner."""
     learners, hidden_note = limit_rows(report["by_learner"], LEARNERS_MAX)
     rows = []
     for row in learners:
-        cells = [median_p95_max(row[key], format_value, "/") for key, format_value in METRICS.items()]
-        rows.append((label(row["learner"]), *cells, median_p95_max(report["behind"][row["learner"]], tenths, "/")))
+        cells = [median_p95_max(row[key], format_value, between="/") for key, format_value in METRICS.items()]
+        rows.append(
+            (label(row["learner"]), *cells, median_p95_max(report["behind"][row["learner"]], tenths, between="/"))
+        )
     heads = ("", ">staleness", ">local steps", ">base age [s]", ">merge lag [ms]", ">versions behind")
     yield draw_table("merged work by learner: median/p95/max", heads, rows)
     yield dim("versions behind: mean over fragments of version - base, after each merge while connected")
@@ -250,7 +258,7 @@ def _render_sync_intervals(learners: Sequence[Report], sync_interval: int) -> It
     yield from draw_records(title, learners, columns, LEARNERS_MAX)
 
     for row in learners:
-        if not row["unusual"]:
+        if not row["unusual"]:  # its median lies between the two bounds
             continue
         if row["median"] < sync_interval:
             problem = (
@@ -282,6 +290,7 @@ CAUSES = {
 
 
 def render_goodput(report: Report, width: int) -> Iterator[Any]:
+    """Yield the useful share of the allocated time and the causes of the rest: in all, by learner and over time."""
     times = f"{seconds(report['useful_s'])} useful of {seconds(report['allocated_s'])} allocated"
     yield bold(f"goodput {percent(report['goodput'])}: {times}")
     yield dim(f"uptime {percent(report['uptime'])}: at least one learner made progress")
@@ -346,6 +355,7 @@ STATES = {
 
 
 def render_rounds(report: Report, width: int) -> Iterator[Any]:
+    """Yield how the rounds ended, how long their phases took, the learners in a merge, and the waits for merges."""
     outcomes = ", ".join(f"{rounds:,} {outcome}" for outcome, rounds in report["outcomes"].items())
     yield bold(f"{plural(report['opened'], 'round')} opened: {outcomes or 'none'}")
     for outcome in ("skipped", "aborted"):
@@ -383,7 +393,10 @@ def render_rounds(report: Report, width: int) -> Iterator[Any]:
 
 
 def render_waits(report: Report) -> Iterator[Any]:
-    """Yield the waits between merges, and those during which a quorum was there."""
+    """Yield the waits between merges, and the longest ones during which a quorum was there.
+
+    These are set against B, the protocol's bound on such a wait (docs/design/protocol.md, "Liveness").
+    """
     yield Text(f"between two merges: {median_p95_max(report['between_merges_s'], seconds)}  (median / p95 / max)")
     if reason := explain_longest_wait(report):
         yield Text(f"the longest, {seconds(report['between_merges_s']['max'])}: {reason}")
@@ -411,6 +424,7 @@ def render_waits(report: Report) -> Iterator[Any]:
 
 
 def _render_waits_at_faults(faults: Sequence[Report]) -> Iterator[Any]:
+    """Yield a table of the longest wait for a merge around each fault, beside the protocol's bound B on that wait."""
     columns: ColumnSpecs = (
         (">at", "start_s", moment),
         ("fault", "kind", str),
@@ -443,6 +457,7 @@ SCALE = 12
 
 
 def render_validation(report: Report, width: int) -> Iterator[Any]:
+    """Yield the validation loss: a headline, its curve, a table of evaluations, and the costs of any target losses."""
     if not report["evaluations"]:
         yield Text("no evaluations on this tape (eval_every = 0, or the run ended before the first)")
         return
@@ -469,7 +484,11 @@ def render_validation(report: Report, width: int) -> Iterator[Any]:
 
 
 def _render_loss_curve(series: Report, untrained_loss: float | None, width: int) -> Iterator[Text]:
-    """Yield the curve of the losses after that of the untrained model, if there are at least two."""
+    """Yield the curve of the validation loss over merges; nothing if it would have fewer than two points.
+
+    If ``untrained_loss`` is not None, it is the first loss of the ``series``. A note then gives it, and the curve
+    leaves it out.
+    """
     start = 0 if untrained_loss is None else 1
     merges = series["merges"][start:]
     if len(merges) < 2:
@@ -481,6 +500,7 @@ def _render_loss_curve(series: Report, untrained_loss: float | None, width: int)
 
 
 def _render_evaluations(series: Report, unit: str) -> Iterator[Any]:
+    """Yield a table of at most `POINTS_MAX` evenly spaced evaluations. ``unit`` is that of the loss."""
     columns: list[Any] = [
         (">merges", "merges", count),
         (">tokens processed", "tokens_processed", count),

@@ -42,6 +42,7 @@ def check_task_flags(arguments: argparse.Namespace) -> None:
 
 
 def run_tasks(arguments: argparse.Namespace) -> int:
+    """Score a run, a sweep or a model on --tasks, and print the scores; return 1 if some run could not be scored."""
     from workbench.inference.tasks.api import PROGRESS_UNIT, evaluate_tasks
 
     with reporting(PROGRESS_UNIT) as report:
@@ -60,7 +61,7 @@ def run_tasks(arguments: argparse.Namespace) -> int:
 
 
 def _describe_run(run: xr.Dataset) -> dict[str, Any]:
-    """Return the scores of one run as plain data."""
+    """Return one run's name, why it could not be scored (or None), and the scores that it has, as plain data."""
     scores = {}
     for name in run["score"].values[run["value"].notnull().values].tolist():
         score = run.sel(score=name)

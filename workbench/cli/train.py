@@ -75,7 +75,7 @@ def add_train(parser: Parser) -> None:
     parser.flag("--under SIM", under, Path)
     parser.flag("--keep-batch", batch)
     parser.flag("--clock", clock, ("real", "virtual"))
-    parser.flag("--on", "run the learners on this machine's Ray cluster", ("ray",), "")
+    parser.flag("--on", "run the learners on this machine's Ray cluster", ("ray",), default="")
     parser.flag("--elastic", "with --on ray: a node that joins becomes a learner")
     parser.flag("--keys", "print all settings with value, allowed values and origin, and start no run")
     parser.shared("--out", "--mirror", "--lease", "--strict")
@@ -144,7 +144,8 @@ def _build_config(arguments: argparse.Namespace, cluster: SimulatedCluster | Non
 def _build_baseline_config(arguments: argparse.Namespace) -> tuple[RunConfig, RunConfig, str]:
     """Read the run of --baseline, and make its clock the default of ``arguments.clock``.
 
-    Returns the config of the baseline, the config of that run, and `FaultPlan.under` of that run.
+    Returns the config of the baseline, the config of that run, and the description of the simulated cluster under whose
+    outages that run trained, which is empty if there was none.
     """
     from workbench.analysis.compare.baseline import baseline
     from workbench.analysis.tables import config_of
@@ -158,7 +159,8 @@ def _build_baseline_config(arguments: argparse.Namespace) -> tuple[RunConfig, Ru
         )
     tape = open_tape(arguments.baseline)
     arguments.clock = arguments.clock or tape.attrs.get("clock") or "real"
-    # As with --method data_parallel, real processes may merge less often than after each step.
+    # The sync interval counts as a default, not as given: as with --method data_parallel, real processes may then merge
+    # less often than after each step.
     config = with_adapting(baseline(tape), [SYNC_INTERVAL]).set(parse_sets(arguments.sets))
     if arguments.trust:  # without it, --set may still replace the stored parts
         admit_parts(tape, trust=True)
@@ -191,6 +193,10 @@ def _train(arguments: argparse.Namespace, config: RunConfig, faults: FaultPlan) 
 
 
 def _train_in_virtual_time(config: RunConfig, out: Path, faults: FaultPlan) -> tuple[int, dict[str, Any]]:
+    """Train a run in this process, and return what `watch_virtual_run` returns.
+
+    A corpus from the user's files is checked and described first.
+    """
     from workbench.datasets import check_text
     from workbench.datasets.corpus import kept_corpus
     from workbench.virtual.train import train_config
@@ -211,7 +217,7 @@ def _print_settings(arguments: argparse.Namespace, config: RunConfig, cluster: S
     budget_origins = [origins[key] for key in BUDGET_KEYS if key in origins]
     length = RunLength.of(config)
     if budget_origins and length.has_budget and length.rounds is None:
-        origins["rounds"] = budget_origins[0]  # the budget has replaced them
+        origins["rounds"] = budget_origins[0]  # a budget has replaced the number of rounds
 
     values = flatten(config)
     if arguments.json:
@@ -221,6 +227,7 @@ def _print_settings(arguments: argparse.Namespace, config: RunConfig, cluster: S
 
 
 def _describe_setting(key: str, value: Any, origins: dict[str, str]) -> dict[str, Any]:
+    """Return a setting's entry in ``--keys --json``. ``origins`` says where each changed value comes from."""
     setting = SETTINGS[key]
     return {
         "documented_key": documented_key(key),
@@ -234,7 +241,10 @@ def _describe_setting(key: str, value: Any, origins: dict[str, str]) -> dict[str
 
 
 def _print_commented_toml(values: dict[str, Any], origins: dict[str, str]) -> None:
-    """Print settings under their documented keys. Both arguments have stored keys."""
+    """Print settings as TOML under their documented keys, with allowed values and origin in a comment.
+
+    Both arguments have stored keys.
+    """
     stored_keys = {documented_key(key): key for key in SETTINGS}
     toml = write_toml({documented_key(key): value for key, value in all_as_typed(values).items()})
     group = ""

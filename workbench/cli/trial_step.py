@@ -50,7 +50,11 @@ def _run_step_process(environment: dict[str, str]) -> subprocess.CompletedProces
 
 
 def _find_remedy(environment: dict[str, str]) -> str:
-    """Return a change of variables with which the step does succeed, or else the command that installs packages."""
+    """Return the shell command that should make the step succeed.
+
+    If the packages are in order, changes of environment variables are tried, and the first that helps is returned.
+    Otherwise it is the command that installs the packages.
+    """
     if not dependencies.find_unmet_dependencies():
         for command, changed in _propose_environments(environment):
             if _run_step_process(changed).returncode == 0:
@@ -65,7 +69,7 @@ def _propose_environments(environment: dict[str, str]) -> Iterator[tuple[str, di
             changed = dict(environment)
             del changed[variable]
             yield f"unset {variable}", changed
-    if usable():
+    if usable():  # JAX would use an accelerator, which may be what fails
         yield "export JAX_PLATFORMS=cpu", environment | {"JAX_PLATFORMS": "cpu"}
 
 
@@ -84,7 +88,7 @@ def main() -> None:
 
     preload()
     config = RunConfig().set({"model": MODEL, "fragments": 1})
-    prepare_process(config, REPLAY)  # a run may be using most of the device's memory
+    prepare_process(config, REPLAY)  # set up as for a replay, since a run may be using most of the device's memory
     warm_up()  # the syncer's kernels, which Numba compiles
     fragmentation = fragmentation_of(config)
     program = get_train_step(config.model, config.inner, fragmentation.tensors)
@@ -92,7 +96,7 @@ def main() -> None:
     batch = np.arange(config.model.seq_len + 1, dtype=np.uint8)[None]
     inputs = OptimizerInputs(np.float32(LEARNING_RATE))
     params, opt_state, loss_before, _ = program.step(params, program.init(params), batch, inputs)
-    _, _, loss_after, _ = program.step(params, opt_state, batch, ZERO_INPUTS)
+    _, _, loss_after, _ = program.step(params, opt_state, batch, ZERO_INPUTS)  # only to measure the loss again
     losses = f"loss {float(loss_before):.3f} to {float(loss_after):.3f}"
     if not loss_after < loss_before:
         raise ArithmeticError(f"the step did not lower the loss of its own batch: {losses}")

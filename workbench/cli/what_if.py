@@ -75,7 +75,7 @@ def add_what_if(parser: Parser) -> None:
     parser.flag(
         "--horizon MERGES", "with --pairs: number of merges to train after the change (default: to the end)", int
     )
-    parser.flag("--on", "with --pairs: train on a Ray cluster (default: here)", ("ray",), "")
+    parser.flag("--on", "with --pairs: train on a Ray cluster (default: here)", ("ray",), default="")
     parser.flag("--seeds N", "number of simulations, each with different random draws (default: 1)", int, 1)
     parser.flag("--resimulate", "simulate from the start; without a change, this tests the timing model")
     parser.shared("--out", "--trust")
@@ -153,10 +153,12 @@ def run_what_if(arguments: argparse.Namespace) -> int:
             **question,
         )
     print_result(arguments.json, answer.to_json(), render_answer(answer, path, has_script="script" in tape.attrs))
+    # Without a change, any record that differs from the parent's is a failure.
     return choose_exit_code(has_failed=answer.unlike)
 
 
 def _check_flags(arguments: argparse.Namespace) -> None:
+    """Refuse flags that need --pairs if it is missing, and flags about the new run if it is given."""
     if arguments.pairs is None:
         if arguments.horizon is not None or arguments.on or "each" in arguments.without:
             raise ConfigError("--horizon, --on and '--without each' need --pairs; add --pairs 5", code="conflict")
@@ -206,7 +208,7 @@ def render_answer(answer: WhatIf, run: str, has_script: bool = False) -> Iterato
     if answer.finding is None:  # a finding has the caveats itself
         for caveat in answer.caveats:
             yield Text(f"caveat: {caveat.text}", style="yellow")
-    if answer.kind == "schedule" and answer.calibration is None:
+    if answer.kind == "schedule" and answer.calibration is None:  # simulated, and not itself a test of the timing model
         yield dim(
             "the what-if is simulated, so the timing model may cause part of the difference; to measure its error:"
         )
@@ -215,6 +217,7 @@ def render_answer(answer: WhatIf, run: str, has_script: bool = False) -> Iterato
 
 
 def _draw_numbers(answer: WhatIf) -> Any:
+    """Return a table of the metrics in `ROWS` for the parent and the what-if; for several seeds, median and range."""
     heads = ["", ">parent" if answer.recomputed_parent is None else ">parent, recomputed", ">what if"]
     if answer.seeds > 1:
         heads += [">min", ">max"]
@@ -235,6 +238,7 @@ def _list_facts(answer: WhatIf) -> Iterator[Row]:
     if overrides := ", ".join(_list_later_overrides(answer)):
         yield "changed again", f"during the run, as in the parent: {overrides}"
 
+    # The number of records that differ from the parent's. It is None if the what-if has changed something.
     if answer.unlike:
         yield "the parent", f"{answer.unlike:,} events differ from the recording"
     elif answer.unlike == 0:
@@ -246,7 +250,7 @@ def _list_facts(answer: WhatIf) -> Iterator[Row]:
             yield "merges", f"{', '.join(map(str, simulated_merges))} vs {parent_merges}"
 
     yield from _list_branch_facts(answer)
-    if answer.start.checkpoint or answer.start.passed_over:
+    if answer.start.checkpoint or answer.start.passed_over:  # it began at a checkpoint, or could not use some
         yield "began at", answer.start.text()
     if answer.seeds > 1:
         yield "seeds", answer.seeds
@@ -257,6 +261,7 @@ def _list_facts(answer: WhatIf) -> Iterator[Row]:
 
 
 def _describe_class(answer: WhatIf) -> str:
+    """Return whether the what-if kept the recorded schedule and only recomputed the training, or simulated another."""
     if answer.kind != "arithmetic":
         return SCHEDULE
     text = ARITHMETIC.format("" if answer.branch_event is None else " from the branch on")
@@ -266,6 +271,7 @@ def _describe_class(answer: WhatIf) -> str:
 
 
 def _describe_change(answer: WhatIf) -> str:
+    """Return the settings that the what-if changes and the faults that it removes or adds; "nothing" without any."""
     clauses = []
     if answer.changes:
         clauses.append(
@@ -302,7 +308,7 @@ def _list_branch_facts(answer: WhatIf) -> Iterator[Row]:
     if answer.branch_event is None:
         if answer.kind == "schedule":
             yield "branch", "none: the protocol makes the same decisions"
-    elif answer.unheard:
+    elif answer.unheard:  # the tape lacks the learners' inputs
         yield "branch", NO_INPUTS_NOTE
     elif not answer.branch_event and not answer.shared_events:
         yield "branch", "at the start of the run: nothing is shared"

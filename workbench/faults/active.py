@@ -78,7 +78,7 @@ class ActiveFault(NamedTuple):
     def loses_all_messages(self, direction: int | None) -> bool:
         """Return whether it loses all messages in a direction; with None, in at least one of the two."""
         directions = FAULTS[self.fault.kind].loses
-        if not directions or self.has(COUNT) or self.has(SHARE):
+        if not directions or self.has(COUNT) or self.has(SHARE):  # with either parameter it loses only some
             return False
         return direction is None or direction in directions
 
@@ -130,11 +130,13 @@ class StateCorruption(NamedTuple):
 
 
 def _build_state_corruption(part: int, fragment: int, corruption: Corruption) -> StateCorruption:
+    """Return a corruption of the learner's own state. Its event has the negative code ``part`` in place of a round."""
     event = _build_event(corruption, fragment, round_=part)
     return StateCorruption(part=part, fragment=fragment, poison=corruption, event=event)
 
 
 def _build_event(corruption: Corruption, fragment: int, round_: int) -> FaultActed:
+    """Return the event by which the learner's machine records a corruption."""
     detail: Detail = {"round": round_, "factor": corruption.factor, "seed": corruption.seed}
     return FaultActed(corruption.kind, fragment, detail)
 
@@ -176,7 +178,10 @@ class Corruptions:
         self.fresh_seed: int | None = None
 
     def add(self, acting: ActiveFault, used: int = 0) -> None:
-        """Add a fault that has had ``used`` of its effects. Faults on contributions act one after the other."""
+        """Add a fault that has had ``used`` of its effects, unless that is all of them.
+
+        Faults on contributions act one after the other. Those on the learner's own state act side by side.
+        """
         if used >= acting.fault.count:
             return
         queue = self._on_contributions if acting.fault.part == CONTRIBUTION else self._on_state
@@ -188,6 +193,7 @@ class Corruptions:
             return None
         numeric = self._on_contributions[0]
         corruption = numeric.draw_corruption(self.fresh_seed)
+        # A persistent fault also hits the weights, before the next step. Damage to encoded bytes cannot do that.
         if numeric.fault.persistent and numeric.fault.kind not in AFTER_CODEC:
             self._persistent.append(_build_state_corruption(WEIGHTS, fragment, corruption))
         if self._count_effect(numeric):
@@ -210,7 +216,7 @@ class Corruptions:
             if rng.uniform(corruption.seed, n) < numeric.probability:
                 part = OWN_PARTS[numeric.fault.part]
                 corruptions.append(_build_state_corruption(part, corruption.seed % fragments, corruption))
-                if self._count_effect(numeric):
+                if self._count_effect(numeric):  # it is used up, so it does not go back into the queue
                     continue
             self._on_state.append(numeric)
         return corruptions
@@ -340,6 +346,7 @@ class ActiveFaults:
         if self.is_cut(learner, direction):
             return True
 
+        # A fault that loses a count of messages goes first; only then is the loss drawn at random.
         losing = [active for active in self.list_faults(learner) if active.loses_messages(direction)]
         for active in losing:
             if active.has(COUNT) and self._losses_left[active.number] > 0:
@@ -387,7 +394,7 @@ def list_batch_sizes(faults: Iterable[Fault], learner: int, batch: int) -> set[i
     """
     sizes: set[int] = set()
     for fault in faults:
-        if fault.learner == learner and fault.kind in MILD_KINDS:
+        if fault.learner == learner and fault.kind in MILD_KINDS:  # those that shrink the batch
             mean_size = max(1, round(batch * fault.share, 9))
             sizes |= {math.floor(mean_size), math.ceil(mean_size)}
     return sizes

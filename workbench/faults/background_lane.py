@@ -75,7 +75,10 @@ class BackgroundLane:
             later.ends_at -= transfer.left_ns(free_at)
 
     def make_way(self, free_at: int, takes_ns: int) -> int:
-        """Let another message have the link for ``takes_ns``, and return the time at which its first byte leaves."""
+        """Let another message have the link for ``takes_ns``, and return the time at which its first byte leaves.
+
+        The transfers in the lane that have not ended by then end that much later.
+        """
         if not self.transfers:
             return free_at
 
@@ -86,7 +89,7 @@ class BackgroundLane:
         for transfer in self.transfers:
             if transfer.ends_at > starts_at:
                 transfer.ends_at += takes_ns
-        self._turn_ends_at = starts_at + 2 * takes_ns
+        self._turn_ends_at = starts_at + 2 * takes_ns  # the message, and then a turn of the same length
         return starts_at
 
     @property

@@ -23,15 +23,15 @@ from workbench.protocol.settings import SECOND
 from workbench.utils.limits import DRAWN_FAULTS_MAX
 
 REAL_FAULTS = 2_000
-"""Most faults of a storm over a run of unknown length."""
+"""Expected number of faults at which a storm ends, unless the run is known to last longer."""
 REAL_S = 86_400.0
-"""Longest time that such a storm covers [s]."""
+"""Longest time that a storm covers if the length of the run is unknown [s]."""
 REAL_MTBF_MIN_S = 0.05
 """Least time between faults; with a shorter one, no process would live long enough for the next fault."""
 CHAOS_KINDS = tuple(kind for kind, row in FAULTS.items() if row.drawn)
 """Kinds of fault that ``--chaos`` can draw."""
 _DEFAULTS = {"mtbi": 40.0, "down": 3.0, "stall": 3.0, "cut": 3.0, "factor": 3.0, "seed": -1.0}
-"""The numbers of ``--chaos``, by key. All but the last two are in seconds."""
+"""The numbers of ``--chaos``, by key. All but the last two are in seconds. A negative seed means the run's."""
 _NEAREST_KEYS = {"kind": "kinds", "down_s": "down", "for_s": "down", "stall_s": "stall"}
 """The key to suggest, by a key of scenarios that ``--chaos`` does not have."""
 
@@ -79,6 +79,7 @@ def parse_chaos(spec: str, config: RunConfig, horizon_s: float | None, longest_s
     for learner in range(learners):
         at_s = 0.0
         for draw in count(1):
+            # The last argument, 0 or 1, keeps the random numbers for the time and for the kind apart.
             at_s += rng.exponential(mtbi_s, seed, learner, draw, 0)
             if at_s >= end_s:
                 break
@@ -166,7 +167,10 @@ def _check_ranges(numbers: dict[str, float]) -> None:
 
 
 def _check_rate(mtbi_s: float, learners: int, horizon_s: float | None) -> None:
-    """Refuse a storm with too many faults up to ``horizon_s``, or without one, too dense for real processes."""
+    """Refuse a storm with too many faults up to ``horizon_s``.
+
+    If that is None, the run's length is unknown. A storm is then refused if it is too dense for real processes.
+    """
     if horizon_s is None:
         mtbi_min_s = learners * REAL_MTBF_MIN_S
         if mtbi_s < mtbi_min_s:
@@ -205,6 +209,7 @@ def _build_fault(kind: str, learner: int, numbers: dict[str, float]) -> Fault:
         table[FOR.key] = numbers[duration_key]
     if FACTOR.key in list_parameter_keys(kind):
         table[FACTOR.key] = numbers["factor"]
+    # The learner is known to exist, so any number of learners above its id will do.
     return parse_fault(table, where="chaos", learners=learner + 1, now=True)
 
 
@@ -251,7 +256,7 @@ class Storm:
         self.kinds: tuple[str, ...] = ("kill",)
         self.learners: tuple[int, ...] = tuple(range(learners))
         self._seed = sub_seed(seed, "live storm")
-        self._intervals_left = self._draw_interval()  # until the next fault
+        self._intervals_left = self._draw_interval()  # until the next fault, in units of the mean interval
 
     def advance(self, passed_s: float) -> list[StormFault]:
         """Let ``passed_s`` pass at the current rate, and return the faults that come due in this time."""

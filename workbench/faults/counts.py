@@ -84,7 +84,11 @@ def needs_counted_tokens(config: RunConfig) -> bool:
 
 
 def _estimate_run_ns(config: RunConfig, run_s: float | None) -> float:
-    """Return the time for which endless repetitions count: the run's length, from `RUN_NS_MIN` to `ENDLESS_NS`."""
+    """Return the time for which endless repetitions count: the run's length, from `RUN_NS_MIN` to `ENDLESS_NS`.
+
+    Without ``run_s`` the length is estimated from ``config``. It is the least if only custom batches could tell, and
+    the most if no number of steps can be estimated.
+    """
     if run_s is None:
         if needs_counted_tokens(config):
             return RUN_NS_MIN
@@ -111,7 +115,7 @@ def _count_concurrent(faults: Sequence[Fault], config: RunConfig, run_ns: float)
     ends_ns: list[float] = []  # a heap, of the faults in progress
     peak = 0
     for start_ns, fault in sorted(injections, key=itemgetter(0)):
-        end_ns = start_ns + (fault.for_ns or ENDLESS_NS)
+        end_ns = start_ns + (fault.for_ns or ENDLESS_NS)  # a duration of 0 means no time limit
         if fault.kind in COUNTED_KINDS:  # they are used up in turn, by about one message a step
             used_up_ns[fault.kind] = max(used_up_ns[fault.kind], start_ns) + fault.count * step_ns
             end_ns = min(end_ns, used_up_ns[fault.kind])
@@ -128,7 +132,7 @@ def _estimate_starts_ns(fault: Fault, config: RunConfig, run_ns: float) -> Itera
     if fault.at_round >= 0:
         first_ns = fault.at_round * config.virtual.step_s * SECOND
     elif fault.at_merge >= 0:
-        steps = fault.at_merge * config.sync_interval / config.fragments
+        steps = fault.at_merge * config.sync_interval / config.fragments  # each fragment merges once in an interval
         first_ns = steps * config.virtual.step_s * SECOND
     for repetition in range(_count_injections(fault, run_ns)):
         yield first_ns + repetition * fault.every_ns

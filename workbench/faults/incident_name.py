@@ -70,7 +70,7 @@ class IncidentName(NamedTuple):
         """
         if learner < 0:
             return cls(kind=kind, target="the syncer", time_s=time_s)
-        if kind == "death":  # as releases have stored it
+        if kind == "death":  # released tapes and effects spell it "end of L3's process"
             return cls(kind=END, target=f"L{learner}'s process", time_s=time_s)
         return cls(kind=kind, target=f"L{learner}", time_s=time_s)
 

@@ -79,7 +79,11 @@ class FaultInjector:
     # The plan
 
     def add_to_plan(self, faults: Iterable[Fault]) -> None:
-        """Add faults to the plan, each to wait for its trigger."""
+        """Add faults to the plan, each to wait for its trigger.
+
+        That is the start of its learner for the kind ``late``, and otherwise a round, a number of merges or a time.
+        Faults with a time are scheduled only once `begin_plan` has fixed the zero of their times.
+        """
         for fault in faults:
             if fault.kind == "late":
                 self.late[fault.learner] = fault
@@ -136,7 +140,7 @@ class FaultInjector:
         self.add_to_plan(to_come)
 
         for number, fault, began_ns in rest.acting:
-            if fault.kind == "late":
+            if fault.kind == "late":  # its learner has still to start, when the original delay is over
                 self._late_starts_ns[fault.learner] = began_ns + fault.for_ns
             else:
                 self._begin_lasting_fault(ActiveFault(number, fault), began_ns)
@@ -165,11 +169,14 @@ class FaultInjector:
                 return
 
     def start_with_run(self, managed: ManagedProcess) -> None:
-        """Start a learner with the run, or later if it has the fault ``late``."""
+        """Start a learner with the run, or later if it has the fault ``late``.
+
+        If that fault was injected before a resume, the learner waits only for the rest of its delay.
+        """
         core = self._core
         start_ns = self._late_starts_ns.get(managed.learner)
         if start_ns is not None:
-            core.wake_at(max(core.now, start_ns), ev.StartDue(managed, managed.number))
+            core.wake_at(max(core.now, start_ns), ev.StartDue(managed, after=managed.number))
             return
 
         late = self.late.get(managed.learner)
@@ -187,7 +194,10 @@ class FaultInjector:
             self.waiting.append(fault)
 
     def inject(self, fault: Fault) -> bool:
-        """Inject and record a fault now. Return whether it has an effect, which it lacks if its target is gone."""
+        """Inject and record a fault now, and schedule its repetition if it has one.
+
+        Return whether it has an effect. It has none if its target is gone or out of reach, or if the run has finished.
+        """
         core = self._core
         self.injections += 1
         seed = derive_fault_seed(fault, self.injections, core.seed)
@@ -209,6 +219,7 @@ class FaultInjector:
     def _schedule_repetition(self, fault: Fault) -> None:
         """Schedule the next injection of a repeated fault. It is due by time, even if the first was due at a round."""
         core = self._core
+        # ``times`` includes the injection that has just been made.
         if fault.every_ns and fault.times != 1 and not core.ending.finished:
             times_left = max(0, fault.times - 1)  # 0, for no end, stays 0
             repetition = replace(fault, at_round=-1, at_merge=-1, times=times_left)
@@ -247,26 +258,30 @@ class FaultInjector:
     # Effects
 
     def _start_effect(self, active: ActiveFault, began_ns: int, used: int = 0) -> bool:
-        """Start a fault's effect, of which it has had ``used`` already. Return whether its target was there."""
+        """Start the effect of a fault that was injected at ``began_ns``, and return whether its target was there.
+
+        ``used`` is the number of its ``count`` effects that a restored fault has already had.
+        """
         core = self._core
         fault = active.fault
         row = FAULTS[fault.kind]
-        if row.acts_on == "roster":
+        if row.acts_on == "roster":  # it adds or removes a learner, which the syncer has to do
             has_target = core.syncer.alive and not core.refuses(fault)
             core.do(ev.ChangeRoster(fault))
             return has_target
-        if core.standalone and fault.learner >= 0:
+        if core.standalone and fault.learner >= 0:  # the user starts such learners, so they are out of reach
             return False
 
-        # A fault on a link, and a late start, need no living process.
+        # A fault on a link needs no living process.
+        # It misses only a learner that has "ended" or "failed", for which no restart is to come.
         target = core.target(fault)
         if row.acts_on == "link" and (target is None or target.state not in ("ended", "failed")):
             self._begin_lasting_fault(active, began_ns)
             return True
         if target is None:
             return False
-        if LATER in row.parameters:
-            core.wake_at(core.now + fault.for_ns, ev.StartDue(target, target.number))
+        if LATER in row.parameters:  # a late start
+            core.wake_at(core.now + fault.for_ns, ev.StartDue(target, after=target.number))
             return True
         if not target.alive:
             return False
@@ -276,7 +291,7 @@ class FaultInjector:
         elif row.acts_on == "numbers":
             self._open[active.number] = _OpenFault(fault, began_ns)
             core.do(ev.InjectFault(target, active, used))
-        elif DOWN in row.parameters:
+        elif DOWN in row.parameters:  # a kill, an exit or a preemption
             self._end_process(target, active)
         else:
             self._suspend_process(target, active, began_ns)
@@ -298,7 +313,7 @@ class FaultInjector:
         fault = active.fault
         restart_ns = core.now + fault.for_ns if fault.for_ns else NEVER
         core.starts.expect_end(target, restart_ns)
-        if fault.kind == "exit":
+        if fault.kind == "exit":  # the process is told to exit by itself
             core.do(ev.InjectFault(target, active))
         else:
             core.do(ev.SignalProcess(target, "SIGTERM" if fault.kind == PREEMPT else "SIGKILL"))
@@ -320,7 +335,8 @@ class FaultInjector:
     def end_fault(self, number: int, why: str) -> None:
         """End a fault, unless it has ended already, and record ``why``.
 
-        A process that it has suspended continues, unless another fault suspends it too.
+        A process that it has suspended continues, unless another fault suspends it too. If that process has ended
+        meanwhile, nothing is recorded.
         """
         if number not in self._open:
             return

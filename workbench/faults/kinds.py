@@ -281,7 +281,7 @@ KILLING_KINDS = tuple(kind for kind in ENDING_KINDS if kind != PREEMPT)
 LASTING_KINDS = _select_kinds(lambda row: row.acts_on in ("steps", "link"))
 """Kinds that act until they are over, used up or healed; except for `HANG`, on all processes of a learner."""
 MILD_KINDS = _select_kinds(lambda row: KEPT in row.parameters)
-"""Kinds under which a learner still trains and contributes."""
+"""Kinds that only shrink a learner's batch, and so cannot keep it out of a merge."""
 LOSING_KINDS = _select_kinds(lambda row: bool(row.loses))
 """Kinds that lose messages."""
 NUMBER_KINDS = _select_kinds(lambda row: row.acts_on == "numbers")
@@ -289,7 +289,7 @@ NUMBER_KINDS = _select_kinds(lambda row: row.acts_on == "numbers")
 PART_KINDS = _select_kinds(lambda row: PART in row.parameters)
 """Kinds that can act on a part of the learner's own state instead."""
 COUNTED_KINDS = _select_kinds(lambda row: COUNT in row.parameters)
-"""Kinds that act on the next ``count`` messages, not for a time."""
+"""Kinds that act on ``count`` messages, contributions or steps, not for a time."""
 SCENARIO = "scenario"
 """The author that is recorded for the faults of a scenario."""
 FOREVER_NS = 2**62
@@ -463,7 +463,8 @@ def predict_end_ns(fault: Fault, now: int, effect: bool) -> int:
     Returns
     -------
     int
-        `FOREVER_NS` if the fault has no time limit. ``now`` if it has no duration, or acts on a count of messages.
+        `FOREVER_NS` if the fault has no time limit. ``now`` if it has no effect or no duration, or acts a given
+        number of times.
     """
     if not effect or fault.kind in COUNTED_KINDS:
         return now
@@ -522,7 +523,7 @@ def read_injected_fault(record: Record) -> Fault:
     return Fault(
         kind=record.reason,
         at_ns=record.time_ns,
-        learner=max(-1, learner_of(record.peer)),
+        learner=max(-1, learner_of(record.peer)),  # -1 if the target is no learner
         for_ns=round(record.value * 1e9),
         persistent=bool(record.detail.get("persistent")),
         **parameters,

@@ -134,7 +134,7 @@ def encode_plan(plan: FaultPlan, config: RunConfig, clock: str) -> dict[str, Any
         stored["under"] = plan.under
     is_scenario = plan.scenario and not plan.under
     if (is_scenario or plan.counts_from_training) and clock != REAL:
-        stored["zero"] = "rounds"
+        stored["zero"] = "rounds"  # the stored word for: from the moment at which rounds begin
 
     unnumbered = tuple(replace(fault, planned=0) if fault.planned else fault for fault in plan.faults)
     try:
@@ -154,7 +154,8 @@ def _encode_fault(fault: Fault) -> dict[str, Any]:
 def read_plan_clock(facts: Mapping[str, Any], clock: str) -> str:
     """Return `REAL` if the times of a stored plan count from the start of training, and else the run's ``clock``.
 
-    In virtual time only scenarios and a run's outages count so; other plans, and all on older tapes, count from launch.
+    ``facts`` is the result of `encode_plan`. In virtual time only scenarios and a run's outages count from the start of
+    training. Other plans, and all on older tapes, count from launch.
     """
     if facts.get("zero") == "rounds":
         return REAL
@@ -198,7 +199,8 @@ def _parse_texts(stored: Mapping[str, Any], config: RunConfig, clock: str) -> Fa
             raise ConfigError("scenario: fault is not a list of tables")
         plan += FaultPlan(parse_faults(tables, "scenario", config), scenario=scenario)
     if chaos:
-        # Stored headers rely on this length. One whose faults were drawn for longer lists them.
+        # This length must not change, since a header without a list of faults has them drawn again for it.
+        # A header whose faults were drawn for longer lists them.
         length_s = None if clock == REAL else _compute_nominal_s(config)
         plan += parse_chaos(chaos, config, length_s)
     return plan
@@ -216,6 +218,7 @@ class FaultHistory(msgspec.Struct):
         The number of the last fault.
     planned
         By a fault's number in the plan: how often it was injected, and the time of the last injection [ns].
+        The number 0 stands for all faults on request.
     lasting
         The FAULT_INJECTED records of the faults on links and steps that have not ended.
     late
@@ -234,7 +237,7 @@ class FaultHistory(msgspec.Struct):
     began_ns: int = -1
 
     def note(self, records: Iterable[Record]) -> None:
-        """Follow the journal's next records."""
+        """Update the history with the journal's next records."""
         for record in records:
             if record.kind == Kind.FAULT_INJECTED:
                 self._note_injection(record)
@@ -247,6 +250,7 @@ class FaultHistory(msgspec.Struct):
                 self.began_ns = record.time_ns
 
     def _note_injection(self, record: Record) -> None:
+        """Count a FAULT_INJECTED record, and keep it if its fault has found its target and may outlast a resume."""
         self.injections = max(self.injections, record.detail["fault"])
         number_in_plan = record.detail.get("planned", 0)
         count, _last_ns = self.planned.get(number_in_plan, (0, 0))
@@ -309,7 +313,7 @@ def find_remaining_plan(plan: FaultPlan, history: FaultHistory, config: RunConfi
         count, last_ns = history.planned.get(fault.planned, (0, 0))
         if not count:
             to_come.append(fault)
-        elif fault.every_ns and count != fault.times:  # it repeats
+        elif fault.every_ns and count != fault.times:  # repetitions are left; times = 0 means no end
             next_ns = last_ns - zero_ns + fault.every_ns
             times_left = fault.times - count if fault.times else 0
             to_come.append(replace(fault, at_ns=next_ns, at_round=-1, at_merge=-1, times=times_left))
@@ -332,7 +336,7 @@ def _rebuild_fault(injection: Record, plan: FaultPlan, run_seed: int) -> Interru
 
 def drop_remaining_faults(rest: RemainingPlan) -> RemainingPlan:
     """Return a remaining plan for ``--no-faults``: no fault is to come, and those in progress end at once."""
-    # A duration of 0 would mean no end.
+    # They get a duration of 1 ns, since 0 would mean no end.
     ending = [interrupted._replace(fault=replace(interrupted.fault, for_ns=1)) for interrupted in rest.acting]
     return rest._replace(to_come=[], acting=ending)
 
@@ -347,9 +351,9 @@ def has_passed(fault: Fault, now_ns: int, merges: int, round_: int) -> bool:
     merges, round_
         The number of merges and the round after which the run continues.
     """
-    if fault.kind == "late":
+    if fault.kind == "late":  # it has no time of its own, and comes with its learner's start
         return False
-    if fault.is_tied:
+    if fault.is_tied:  # to a round or a number of merges
         return has_reached_tie(fault, merges, round_)
     return fault.at_ns <= now_ns
 

@@ -79,7 +79,7 @@ def _list_entries(asked: Iterable[Any] | None, limit: int) -> list[Any]:
     """Return None, a single table or an iterable as a list; refuse more than ``limit`` entries."""
     if asked is None:
         return []
-    if isinstance(asked, Mapping) and asked:
+    if isinstance(asked, Mapping) and asked:  # an empty one gives an empty list
         return [asked]
     return take_values("faults", asked, limit)
 
@@ -217,7 +217,7 @@ def _read_link(table: Any, where: str) -> _Link:
         allowed += keys
         properties = {key: table[key] for key in keys if key in table}
         if properties:
-            fault_tables.append({"kind": kind, "for_s": 0, **properties})
+            fault_tables.append({"kind": kind, "for_s": 0, **properties})  # 0: without an end
 
     for key in table:
         if key not in allowed:

@@ -160,9 +160,12 @@ def build_situation(name: str, base: RunConfig, settings: Mapping[str, Any] | No
 
 
 def find_advice(config: RunConfig, scenario: str) -> str | None:
-    """Return the advice for a run that began with this config and this text of a scenario; None if none applies."""
-    is_for_playing = config.preset == PRESET and config.inner.lr_schedule == "constant"
-    if not scenario and not is_for_playing:  # or else any run without faults would count as calm
+    """Return the advice of the situation from which a run began; None if it began from none.
+
+    The situation is recognised by the run's first ``config`` and by the text of its ``scenario``.
+    """
+    has_base_of_situations = config.preset == PRESET and config.inner.lr_schedule == "constant"
+    if not scenario and not has_base_of_situations:  # or else any run without faults would count as calm
         return None
     for recipe in _RECIPES.values():
         if config.learners < recipe.learners_min:

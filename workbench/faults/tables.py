@@ -72,9 +72,9 @@ def parse_fault(table: Any, where: str, learners: int, *, now: bool = False) -> 
     if not isinstance(table, dict):
         raise ConfigError(f"{where}: {quote_value(table)} is not a table of keys")
     kind = _read_kind(table, where)
-    is_timed = not now and kind != "late"
+    is_timed = not now and kind != "late"  # a late start acts when the run starts
     parameters = FAULTS[kind].parameters
-    if DOWN in parameters and "for_s" in table:  # a second name of the same length
+    if DOWN in parameters and "for_s" in table:  # for_s is accepted as another name for down_s
         if "down_s" in table:
             raise ConfigError(f"{where}: for_s and down_s name the same length; give one of them")
         parameters = (FOR,)
@@ -93,7 +93,7 @@ def parse_fault(table: Any, where: str, learners: int, *, now: bool = False) -> 
         fields["learner"] = check_learner(table.get("learner", -1), where, learners)
     if is_timed:
         fields |= _read_timing(table, where)
-    if kind == "add" and fields.get("times") == 0:
+    if kind == "add" and fields.get("times") == 0:  # it would repeat without an end
         raise ConfigError(f"{where}: an add with every_s needs times: how many learners are added in all")
     for parameter in parameters:
         fields[parameter.field] = _read_value(table, parameter, where)
