@@ -146,6 +146,7 @@ def _explain_unchecked_protocol(arguments: argparse.Namespace) -> str:
 
 
 def _summarize_protocol(protocol: MachinesReport | None) -> dict[str, Any]:
+    """Return the entries of ``--json`` on the rerun of the protocol's state machines; all None if it was skipped."""
     if protocol is None:
         return dict.fromkeys(["machines_agree", "machine_records", "machines_first_difference"])
     return {
@@ -156,6 +157,11 @@ def _summarize_protocol(protocol: MachinesReport | None) -> dict[str, Any]:
 
 
 def _list_result_rows(result: ReplayReport, upto: int | None, since: int | None, weights_name: str) -> Iterator[Row]:
+    """Yield the rows on the recomputed weights.
+
+    ``upto`` and ``since`` are the merges of --upto and --from, or None. ``weights_name`` is the label of the last
+    weights.
+    """
     yield "bit-exact", "nothing to compare" if result.bit_exact is None else result.bit_exact
     yield "verdict", result.verdict
     compared = "merges compared"
@@ -190,6 +196,7 @@ def _list_protocol_rows(protocol: MachinesReport | None, arguments: argparse.Nam
 
 
 def _list_journal_rows(chain: ChainReport | None) -> Iterator[Row]:
+    """Yield whether the journal's hash chain matches the head on the tape, and that of --head, where these exist."""
     if chain is None:
         yield "journal matches", "there is no journal"
         return
