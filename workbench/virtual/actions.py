@@ -2,6 +2,8 @@
 
 `do_for_syncer` and `do_for_learner` begin an action. If it takes time, they schedule a second function for its end.
 That one does the arithmetic and tells the machine, unless the process has died meanwhile.
+
+A parameter ``order`` is the action that is being carried out.
 """
 
 from __future__ import annotations
@@ -117,6 +119,7 @@ def do_for_learner(world: World, process: VirtualLearner, action: Any) -> None:
         _begin_adoption(world, process, action)
     elif kind is act.CopyState:
         state_copy = world.arithmetic.copy_state(learner, action)  # of this moment; only its encoding takes time
+        # The number of a checkpoint is negated in the action, to tell it from that of a peer's request.
         copy_ns = world.durations.copy_ns(learner, abs(action.number), action.is_checkpoint)
         world.call_later(copy_ns, finish_state_copy, world, process, action, state_copy)
     elif kind is act.CancelState:
@@ -146,6 +149,7 @@ def _capture_fragment(world: World, process: VirtualLearner, order: act.Capture)
 
 
 def _begin_adoption(world: World, process: VirtualLearner, order: act.Adopt) -> None:
+    """Let a learner take a new state: after the time that this needs, or within this event if it needs none."""
     adopt_ns = world.durations.adopt_ns(process.learner, process.number, order.source)
     if adopt_ns:
         world.call_later(adopt_ns, finish_adoption, world, process, order)
@@ -154,14 +158,14 @@ def _begin_adoption(world: World, process: VirtualLearner, order: act.Adopt) -> 
 
 
 def finish_adoption(world: World, process: VirtualLearner, order: act.Adopt) -> None:
-    """End an adoption: give a learner the state that its machine ordered, if its process is still alive."""
+    """End an adoption: give a learner the state that its machine asked for, if its process is still alive."""
     if not process.alive:
         return
 
-    is_from_checkpoint = order.source == "snapshot"
+    is_from_checkpoint = order.source == "snapshot"  # only its opt_state is taken from there
     if order.source == "initial":
         answer = ev.Adopted(digest=world.arithmetic.adopt(process.learner, order.source))
-    elif is_from_checkpoint and order.checkpoint == AUTOSAVE:
+    elif is_from_checkpoint and order.checkpoint == AUTOSAVE:  # this number stands for the autosave
         answer = world.opt_states.adopt(process.learner)
     else:
         digest, is_whole = world.arithmetic.adopt_state(process.learner, order)
@@ -176,6 +180,7 @@ def finish_state_copy(world: World, process: VirtualLearner, order: act.CopyStat
         world.arithmetic.release(state_copy.handle)
         return
 
+    # A direct state is fetched from this learner by the joiner, and does not pass the syncer.
     is_direct = order.allows_direct and world.durations.listens(
         process.learner, by_config=bool(world.config.peer_listen)
     )
@@ -213,9 +218,10 @@ def _begin_step(world: World, process: VirtualLearner, order: act.StartStep) -> 
     world.arithmetic.begin_step(learner, process.step)
 
     begin_ns = world.now + time_all_reduce(world)  # before the step, so that it counts as waiting and not as work
+    # The pause is a part of the step's time, so it moves the start and not the end.
     process.step_start_ns = begin_ns + min(world.durations.pause_ns(learner, order.step), process.compute_ns)
     process.step_end_ns = begin_ns + process.compute_ns + process.injected_ns
-    process.step_token += 1
+    process.step_token += 1  # cancels any end that is still scheduled
     if process.is_hung:  # its end is scheduled when it is freed
         process.step_left_ns = process.step_end_ns - world.now
         world.hangs.update_clock(process)
@@ -224,7 +230,10 @@ def _begin_step(world: World, process: VirtualLearner, order: act.StartStep) -> 
 
 
 def time_whole_step(world: World, learner: int, order: act.StartStep) -> int:
-    """Return the time of a step without faults and deadline [ns], which is in proportion to its sequences."""
+    """Return the time of a step without faults and deadline [ns].
+
+    It is in proportion to the step's sequences, and includes a work policy's slowdown and the time to compile.
+    """
     config = world.config
     configured_batch_size = get_batch_size(config, learner)
     batch_size = order.batch
@@ -232,7 +241,7 @@ def time_whole_step(world: World, learner: int, order: act.StartStep) -> int:
         batch_size = configured_batch_size
     work = batch_size * order.accumulation / (configured_batch_size * config.inner.gradient_accumulation_steps)
 
-    if world.fixed.work == FIXED:
+    if world.fixed.work == FIXED:  # no work policy adapts the steps
         step_ns = time_step(world, learner, order.step, work)
     else:
         step_ns = int(time_step(world, learner, order.step) * work * order.slowdown)
@@ -240,7 +249,7 @@ def time_whole_step(world: World, learner: int, order: act.StartStep) -> int:
 
 
 def _shrink_batch(world: World, learner: int, order: act.StartStep) -> act.StartStep:
-    """Return the order of a step with fewer sequences, if a fault has taken some of the learner's slices."""
+    """Return the action with a smaller batch if a fault has taken some of the learner's slices, else as it is."""
     if world.config.data.custom:  # a user's batch function always returns all
         return order
     batch_size = world.network.active_faults.compute_batch_size(learner, order.batch, order.step)
@@ -259,13 +268,13 @@ def finish_step(world: World, process: VirtualLearner, token: int) -> None:
         return
 
     output = world.arithmetic.step(process.learner, process.step)
-    if process.learner in world.opt_states.wanted:
+    if process.learner in world.opt_states.wanted:  # an autosave or a what-if waits for its opt_state
         world.opt_states.hold(process, process.step.step)
     process.step = None
     world.hangs.note_step_end(process)
 
     managed = world.supervisor.learners[process.learner]
-    if not managed.steady:
+    if not managed.steady:  # the supervisor knows of no step of this process yet
         world.dispatch(ProcessHealthy(managed))
 
     event = ev.StepEnded(

@@ -45,7 +45,7 @@ def run_autosaves(world: World, syncer: SyncerArithmetic, folder: RunFolder) -> 
     folder : RunFolder
         Folder of the run.
     """
-    interval_s = world.config.machine.autosave_s or math.inf
+    interval_s = world.config.machine.autosave_s or math.inf  # 0 turns autosaves off
     while True:
         last_checkpoint = world.syncer_state.checkpoint_done
         due_s = monotonic() + interval_s
@@ -73,20 +73,23 @@ def _save_run(world: World, syncer: SyncerArithmetic, folder: RunFolder) -> Iter
 
 
 def _save_learner(world: World, learner: int, folder: RunFolder) -> Iterator[None]:
-    """Write the opt_state after a learner's next step. One that is away, or makes no step, keeps its earlier part."""
+    """Write the opt_state after a learner's next step, and yield while waiting for that step.
+
+    A learner that is away, or makes no step while the others make many, keeps its earlier part of the autosave.
+    """
     saver = world.opt_states
     earlier = saver.saved.get(learner)
     saver.request(learner)
 
     step_limit = _find_highest_step(world.syncer_state) + world.config.sync_interval + PATIENCE_STEPS
-    while learner in saver.wanted or learner in saver.held:
+    while learner in saver.wanted or learner in saver.held:  # the step is not made, or not in the journal yet
         member = world.syncer_state.members.get(learner)
         if member is None or not member.connected or _find_highest_step(world.syncer_state) > step_limit:
             break
         yield
 
     saver.cancel(learner)
-    if saver.saved.get(learner) is not earlier:
+    if saver.saved.get(learner) is not earlier:  # a new copy was saved
         write_opt_state(folder, world.syncer_state, learner, saver.saved.pop(learner))
 
 

@@ -70,7 +70,7 @@ def write_weights(folder: RunFolder, state: SyncerState, syncer: SyncerArithmeti
         "merges": state.merges,
         "versions": state.versions,
         "outer": part.rules,
-        "checkpoint": state.checkpoint_done,
+        "checkpoint": state.checkpoint_done,  # the newest complete one, -1 for none
     }
     _write_part(folder, state, SYNCER, fields, part.arrays())
 
@@ -84,7 +84,7 @@ def _write_part(
     manifest = {
         "epoch": state.epoch,
         **fields,
-        "snapshot": journal_bytes,
+        "snapshot": journal_bytes,  # the key of a checkpoint's number, for which the length stands
         "journal": _digest_journal(folder, journal_bytes),
     }
     manifest["fields_digest"] = _digest_fields(manifest)
@@ -116,6 +116,7 @@ def _digest_fields(manifest: Mapping[str, Any]) -> str:
 def _read_part(run: ResumableRun, name: str) -> AutosavePart | None:
     """Return a part; None if it is missing or no longer valid. A damaged one also causes a warning."""
     part_folder = run.folder.autosave / name
+    # The newest copy that is not ahead of the journal. Each is numbered by the journal's length at its time.
     journal_bytes = max((number for number in list_checkpoints(part_folder) if number <= run.offset), default=0)
     if not journal_bytes:
         return None
@@ -125,6 +126,7 @@ def _read_part(run: ResumableRun, name: str) -> AutosavePart | None:
         manifest = read_manifest(part_folder, journal_bytes)
         if manifest.get("fields_digest") != _digest_fields(manifest):
             raise CheckpointDamaged(f"the manifest in {part_folder / str(journal_bytes)} is damaged")
+        # The run has gone back to a checkpoint since, or its journal begins with other bytes.
         if manifest.get("epoch") != run.history.syncer.state.epoch or manifest.get("journal") != journal_digest:
             return None
         return AutosavePart(manifest=manifest, arrays=read_part(part_folder, journal_bytes, name))
@@ -144,7 +146,10 @@ def read_opt_states(run: ResumableRun) -> dict[int, SavedOptState]:
 
 
 def find_rollback_weights(run: ResumableRun) -> AutosavePart | None:
-    """Return the syncer's part if the run's last weights are damaged, and no checkpoint is newer than that part."""
+    """Return the syncer's part of the autosave, if a resume should go back to it; None otherwise.
+
+    It should if the run's last weights are damaged, and no checkpoint is newer than that part.
+    """
     if not run.folder.autosave.exists() or slots_are_whole(run):
         return None
     part = _read_part(run, SYNCER)

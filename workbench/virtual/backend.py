@@ -32,7 +32,7 @@ class StepOutput(NamedTuple):
     tokens: int
     batch: int  # sequences in a micro-batch
     accumulation: int  # micro-batches in the step
-    measures: dict[str, Any]  # the model's numbers besides its loss
+    measures: dict[str, Any]  # metrics that the model returns besides its loss
 
 
 class CaptureOutput(NamedTuple):
@@ -42,13 +42,15 @@ class CaptureOutput(NamedTuple):
     nbytes: int
     handle: int  # of the payload
     sound: bool = True  # whether the learner's own values are finite
-    trouble: str = ""  # error of a custom codec; then there is no payload
+    trouble: str = ""  # error message of a custom codec; then there is no payload
     error: float = 0.0  # relative error of the codec
     logged: tuple[Any, ...] | msgspec.UnsetType = msgspec.UNSET  # values that the codec has logged
 
 
 class Backend(Protocol):
-    """Arrays of all processes of a run in virtual time. `workbench.protocol.actions` describes the orders.
+    """Arrays of all processes of a run in virtual time.
+
+    A parameter ``order`` is the action of a machine that is carried out; see `workbench.protocol.actions`.
 
     A payload never travels. The backend keeps it under a handle, which a message carries until it is released.
     """
@@ -64,7 +66,10 @@ class Backend(Protocol):
         """Give a learner the run's initial params and a fresh opt_state. Return the digest of the params."""
 
     def adopt_state(self, learner: int, order: Adopt) -> tuple[int, bool]:
-        """Give a learner any other state. Return the state's digest, and whether it could be used."""
+        """Give a learner a state other than the initial one, from the source that `Adopt` names.
+
+        Return the state's digest, and whether it could be used.
+        """
 
     def copy_state(self, learner: int, order: CopyState) -> CaptureOutput:
         """Encode a learner's state, for a peer or a checkpoint."""
@@ -122,13 +127,17 @@ class Backend(Protocol):
         """Return the handle and the bytes of an UPDATE with a whole fragment, for a learner (-1 if unknown)."""
 
     def differences(self, message: Update) -> int:
-        """Return the handle of the payload of an UPDATE that has ``nbytes`` of differences between versions."""
+        """Return a handle for the payload of an UPDATE that carries differences between versions, not a whole one."""
 
     def decode_update(self, learner: int, message: Update) -> bool:
         """Replace the differences under an UPDATE's handle by the new version. Return whether the learner could."""
 
     def check_payload(self, handle: int) -> tuple[bool, bool, float, str]:
-        """Return whether a contribution is finite, whether it fits its fragment, its norm, and its codec's error."""
+        """Check the contribution under a handle.
+
+        Return whether it is finite, whether it fits its fragment's shape, its norm, and the error message of a custom
+        codec that could not decode it, which is empty otherwise.
+        """
 
     def share(self, handle: int) -> int:
         """Return another handle for the same payload, which outlives the first."""
@@ -171,7 +180,7 @@ class Backend(Protocol):
         """Roll the syncer's arrays back to a checkpoint."""
 
     def facts(self, checkpoint: int, learner: int) -> dict[str, Any]:
-        """Return the counters of a learner's machine in a checkpoint."""
+        """Return the counters of a learner's machine as a checkpoint has stored them, such as its local step."""
 
 
 class PayloadStore:
@@ -192,6 +201,7 @@ class PayloadStore:
         return self.next_handle
 
     def share(self, handle: int) -> int:
+        """Return another handle for the same payload. An unknown handle is returned as it is."""
         if handle not in self.payloads:
             return handle
         return self.keep(self.payloads[handle])
@@ -297,6 +307,7 @@ class SymbolicBackend(PayloadStore):
     # Learners
 
     def adopt(self, learner: int, source: str) -> int:
+        """Reset a learner to a state without steps and without any folded version. The digest is always 1."""
         self._renew(learner)
         self.base[learner] = [-1] * self.fragments
         self.host[learner] = [()] * self.fragments
@@ -312,22 +323,26 @@ class SymbolicBackend(PayloadStore):
         self._nonfinite_grads.discard(learner)
 
     def adopt_state(self, learner: int, order: Adopt) -> tuple[int, bool]:
-        if order.source == RENEWED:
+        """Give a learner a state from `Adopt.source`. The digest is 1 if none is computed, and 0 without a state."""
+        if order.source == RENEWED:  # it replaces a corrupt state by the versions that it folded last
             self._renew(learner)
             return 1, True
         if order.source == "peer":
             return self._adopt_peer_state(learner, order)
 
         part = self.parts.get((order.checkpoint, learner))
-        if order.source == "snapshot":  # only its opt_state
+        if order.source == "snapshot":  # only its opt_state, from its part of a checkpoint
             return 1, part is not None and part.sound
         if part is None:
             return 0, False
-        self._restore_state(learner, part)
+        self._restore_state(learner, part)  # the source is "own": its whole state
         return _digest_state(part), True
 
     def _adopt_peer_state(self, learner: int, order: Adopt) -> tuple[int, bool]:
-        """Take fragments from a peer. They hold that peer's work, and none of the learner's own."""
+        """Take fragments from a peer. They hold that peer's work, and none of the learner's own.
+
+        Return the state's digest, and whether the state is there, is finite and has the announced digest.
+        """
         state = self.payloads.get(order.handle)
         if not isinstance(state, SymbolicState) or not state.sound:
             return 0, False
@@ -338,7 +353,7 @@ class SymbolicBackend(PayloadStore):
         return digest, digest == order.digest
 
     def _restore_state(self, learner: int, state: SymbolicState) -> None:
-        self.adopt(learner, "initial")
+        self.adopt(learner, source="initial")
         self.work[learner] = [list(steps) for steps in state.work]
         self.base[learner] = list(state.base)
         self.kept |= {(learner, *key): steps for key, steps in state.kept.items()}
@@ -375,6 +390,7 @@ class SymbolicBackend(PayloadStore):
         """Do nothing, since there is no device to start."""
 
     def step(self, learner: int, order: StartStep) -> StepOutput:
+        """Add the local step to each fragment, and spread values that are not finite. The loss is 0 or NaN."""
         for steps in self.work[learner]:
             steps.append(order.step)
 
@@ -431,6 +447,7 @@ class SymbolicBackend(PayloadStore):
         self.kept.pop((learner, fragment, step), None)
 
     def poison(self, learner: int, fragment: int, poison: Corruption, part: int = WEIGHTS) -> None:
+        """Mark a part of a learner's state as not finite. A corruption that leaves it finite is not tracked."""
         if not _is_nonfinite(poison):
             return
         if part == OPT_STATE:
@@ -441,6 +458,7 @@ class SymbolicBackend(PayloadStore):
             self._nonfinite_fragments[learner].add(fragment)
 
     def fold(self, learner: int, order: Fold) -> None:
+        """Note a fragment's new base, and keep only the local steps that outlast a fold by this rule."""
         fragment = order.fragment
         if order.rule == "overwrite":  # other rules keep values that are not finite
             self._nonfinite_fragments[learner].discard(fragment)
@@ -450,7 +468,7 @@ class SymbolicBackend(PayloadStore):
         work = self.work[learner]
         if not keeps_steps(order.rule, order.alpha):
             work[fragment] = []
-        elif order.reference >= 0:  # the version has the steps of the copy that was captured then
+        elif order.reference >= 0:  # the version holds the steps of the copy captured after that local step
             merged_steps = set(self.kept.get((learner, fragment, order.reference), ()))
             work[fragment] = [step for step in work[fragment] if step not in merged_steps]
 
@@ -463,6 +481,7 @@ class SymbolicBackend(PayloadStore):
         return self.keep((message.fragment, message.version))
 
     def decode_update(self, learner: int, message: Update) -> bool:
+        """Return whether the learner has a state, and a base within the versions that the differences span."""
         return learner in self.work and message.base_version <= self.base[learner][message.fragment] <= message.version
 
     def check_payload(self, handle: int) -> tuple[bool, bool, float, str]:
@@ -474,6 +493,7 @@ class SymbolicBackend(PayloadStore):
     # The syncer
 
     def merge(self, order: Merge) -> MergeDone:
+        """Note the contributions of a new version, and return stand-ins for the digests and norms of a merge."""
         payloads = [self.payloads[handle] for handle in order.handles]
         contributions = [payload for payload in payloads if isinstance(payload, SymbolicContribution)]
         self.slots[order.fragment][order.version] = contributions
@@ -497,7 +517,7 @@ class SymbolicBackend(PayloadStore):
 
     def commit(self, fragment: int, version: int) -> None:
         self.versions[fragment] = version
-        self.slots[fragment].pop(version - 2, None)
+        self.slots[fragment].pop(version - 2, None)  # this version and the one before stay
 
     def recover(self, versions: list[int]) -> None:
         self.versions = list(versions)
@@ -517,7 +537,7 @@ class SymbolicBackend(PayloadStore):
 
     def write_checkpoint(self, order: WriteCheckpoint) -> tuple[int, str]:
         self.written[order.checkpoint] = order
-        return order.checkpoint, ""
+        return order.checkpoint, ""  # its number stands in for the digest
 
     def drop_checkpoint(self, checkpoint: int) -> None:
         self.taken.pop(checkpoint, None)

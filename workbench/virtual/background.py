@@ -3,7 +3,8 @@
 A state is a learner's params and opt_state, for a joining peer or as its part of a checkpoint. On a link with a limit
 it would hold up the fragments, so it goes in a lane of its own (`workbench.faults.background_lane`).
 
-While a payload takes long, its receiver gets a report at intervals, so that it does not give the sender up.
+While a payload takes long, its receiver gets a *report* at intervals: the input `BytesArrived`. So it does not give
+the sender up.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ Arrival = Callable[["World", int, Any], None]
 
 def goes_in_background(world: World, message: StateCopy | PeerState) -> bool:
     """Return whether the run's rules let other messages pass a state."""
-    if message.is_direct:  # a header alone
+    if message.is_direct:  # the joiner fetches the payload from the donor, so this is a header alone
         return False
     flags = world.syncer_state.flags
     if _is_checkpoint_part(message):
@@ -70,12 +71,12 @@ def send_in_background(world: World, number: int, message: StateCopy | PeerState
         return False
     direction = TO_SYNCER if isinstance(message, StateCopy) else TO_LEARNER
     bytes_per_s = network.bytes_per_s(connection, BULK, direction)
-    if not bytes_per_s:
+    if not bytes_per_s:  # no limit, so it holds nothing up
         return False
 
     # A header without bytes decides whether the state is lost, and gives its delay.
     header_arrival_ns = network.queue_message(world.now, number, direction, BULK, nbytes=0, message=message)
-    if header_arrival_ns < 0:
+    if header_arrival_ns < 0:  # it is lost
         world.release_payload(message)
         return True
     if isinstance(message, StateCopy):  # later messages will overtake it, but its records must stay in sequence
@@ -101,7 +102,10 @@ def send_in_background(world: World, number: int, message: StateCopy | PeerState
 
 
 def cancel_state(world: World, order: CancelState, direction: int) -> None:
-    """Take the states for peers that ``order`` names off one direction of a link. Parts of checkpoints stay."""
+    """Take the peer's state for request ``order.number`` off one direction of a link; with None, all peers' states.
+
+    Parts of checkpoints stay.
+    """
     if world.syncer_links:
         world.syncer_links[direction].cancel_state(order)
         return
@@ -162,7 +166,10 @@ class _StateInFlight:
 
 
 def report_flow(world: World, number: int, direction: int) -> None:
-    """Begin regular reports to the receiver on connection ``number``, if its payloads outlast the first interval."""
+    """Begin to tell the receiver on connection ``number`` at intervals that bytes are arriving.
+
+    That is needed only if a peer's state is on the link, or the queued payloads outlast the first interval.
+    """
     connection = world.network.connections.get(number)
     if connection is None or connection.is_reporting[direction]:
         return
@@ -176,6 +183,7 @@ def report_flow(world: World, number: int, direction: int) -> None:
 
 
 def _report_while_busy(world: World, connection: VirtualConnection, direction: int) -> None:
+    """Tell the receiver that bytes arrive, now and at intervals, while the connection is open and has payloads."""
     lane = connection.lanes[direction]
     is_busy = lane.transfers or connection.free_at[direction][BULK] > world.now
     if not connection.open or not is_busy:
@@ -186,7 +194,7 @@ def _report_while_busy(world: World, connection: VirtualConnection, direction: i
 
 
 def schedule_flow_reports(world: World, number: int, direction: int, arrives_at: int, is_state: bool) -> None:
-    """Schedule all reports of a payload whose arrival is known, as that of one in flight at the fork of a what-if.
+    """Schedule every `report_bytes` for a payload whose arrival is known, such as one in flight at a what-if's fork.
 
     Parameters
     ----------
@@ -221,5 +229,6 @@ def report_bytes(world: World, connection: VirtualConnection, direction: int, is
     # Here heartbeats have a channel of their own, and no buffer hides an UPDATE. So only joiners and donors need it.
     process = world.learners[connection.learner]
     state = process.machine.state
+    # A joiner is ``awaiting`` a state, and a donor's state is ``wanted``.
     if process.number == connection.process_number and (state.awaiting or state.wanted):
         world.give(process, event)

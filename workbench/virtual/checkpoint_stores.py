@@ -84,6 +84,7 @@ class DiskCheckpointStore:
         self._staged: dict[int, Path] = {}  # by the id of the bytes, for as long as those live
 
     def begin(self, number: int, previous: int) -> None:
+        """Remove leftover staged files, and let this checkpoint free disk space while ``previous`` stays."""
         self.clear()
         self._make_room = RoomMaker(partial(_free_disk_space, self.folder, number, previous))
         make_room_for_next(self.folder, number, previous)
@@ -94,7 +95,10 @@ class DiskCheckpointStore:
         clear_states(self.folder)
 
     def stage(self, state: StateArrays) -> np.ndarray:
-        """Write a learner's part to a file, and return its mapped bytes (nbytes,). The file goes when they do."""
+        """Write a learner's part to a file, and return its mapped bytes (nbytes,). The file goes when they do.
+
+        If the file cannot be written, the bytes are returned in memory.
+        """
         path = self.folder.absolute() / STATES / f"{os.getpid()}-{next(_staged_file_numbers)}"
         try:
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -114,6 +118,7 @@ class DiskCheckpointStore:
                 path.parent.rmdir()  # succeeds with the last of them
 
     def write(self, number: int, manifest: Mapping[str, Any], parts: Mapping[str, Part]) -> None:
+        """Write a checkpoint, with staged parts from their files. Then remove the old ones that are not kept."""
         paths_or_parts = {name: self._staged.get(id(part), part) for name, part in parts.items()}
         try:
             write_run_checkpoint(self.folder, number, manifest, paths_or_parts, self._make_room)
@@ -134,7 +139,11 @@ class DiskCheckpointStore:
 
 
 def _free_disk_space(folder: Path, writing: int, previous: int) -> bool:
-    """Remove the oldest checkpoint as `remove_oldest` does, or else the autosave. Return whether that freed space."""
+    """Remove the oldest checkpoint as `remove_oldest` does, or else the autosave. Return whether that freed space.
+
+    ``writing`` is the number of the checkpoint in progress, and ``previous`` that of the one which must stay meanwhile.
+    The autosave goes only if that one exists.
+    """
     if remove_oldest(folder, writing, previous):
         return True
 
@@ -177,6 +186,7 @@ class TemporaryCheckpointStore:
         return state.to_bytes()
 
     def write(self, number: int, manifest: Mapping[str, Any], parts: Mapping[str, Part]) -> None:
+        """Keep a checkpoint, and forget those beyond the newest ``kept`` unless they are pinned."""
         stored_parts = dict(parts)
         for name, part in parts.items():
             if not isinstance(part, np.ndarray):

@@ -157,7 +157,7 @@ class DirectFetch:
 
         joiner = self._connection.learner
         fails_after_ns = world.durations.failed_fetch_ns(joiner, self._donor)
-        if fails_after_ns is not None:
+        if fails_after_ns is not None:  # the joiner cannot reach this donor
             world.at(max(sent_ns + fails_after_ns, world.now), self._fail)
             return
 
@@ -172,7 +172,7 @@ class DirectFetch:
         self._schedule_check(max(first_byte_ns, world.now))
 
     def cancel(self) -> None:
-        """End the fetch without a delivery."""
+        """End the fetch without a delivery, and free its payload."""
         self._end()
         self._world.release_payload(self.message)
 
@@ -211,7 +211,7 @@ class DirectFetch:
         elif not donor.alive or donor_connection is None or not donor_connection.open:
             self._fail()
         elif (
-            donor.stops
+            donor.stops  # it is suspended
             or network.active_faults.is_cut(self._donor)
             or network.active_faults.is_cut(self._connection.learner)
         ):
@@ -257,6 +257,7 @@ class DirectFetch:
             self._arrive(world, self._joiner_connection, self.message)
 
     def _enter_link(self, link: _NarrowLink) -> StateOnLink:
+        """Put the bytes that are left on one link, and return their passage."""
         world = self._world
         if world.syncer_links:  # fragments then queue there, and not on the learner's own link
             syncer_link = world.syncer_links[link.direction]
@@ -270,7 +271,7 @@ class DirectFetch:
             self._passages = None
 
     def _fail(self) -> None:
-        """Deliver the header without a payload, unless the fetch has ended."""
+        """Deliver the header without a payload (handle -1), unless the fetch has ended."""
         if self in self._world.fetches:
             self.cancel()
             self._arrive(self._world, self._joiner_connection, msgspec.structs.replace(self.message, handle=-1))

@@ -51,7 +51,7 @@ class Durations:
     # Processes
 
     def begin_ns(self, process: int) -> int:
-        """Return the time of a process's first start, since the launch."""
+        """Return the time of a process's first start, since the launch; ``process`` is its id in records."""
         return 0
 
     def start_ns(self, learner: int, number: int) -> int:
@@ -69,7 +69,7 @@ class Durations:
     # Steps
 
     def step_ns(self, learner: int, n: int, work: float = 1.0) -> int:
-        """Return the time from the order of a step to its end, without injected slow-downs.
+        """Return the time from the action that starts a step to that step's end, without injected slow-downs.
 
         ``work`` is the number of its sequences relative to the configured one.
         """
@@ -102,7 +102,10 @@ class Durations:
         return COPY_NS
 
     def listens(self, learner: int, by_config: bool) -> bool:
-        """Return whether a learner serves its state to joiners; ``by_config`` is what the run's settings say."""
+        """Return whether joiners can fetch a learner's state from it directly.
+
+        ``by_config`` is what the run's settings say.
+        """
         return by_config
 
     def failed_fetch_ns(self, joiner: int, donor: int) -> int | None:
@@ -169,6 +172,7 @@ class ConfiguredDurations(Durations):
         return int(self.config.start_s * SECOND)
 
     def step_ns(self, learner: int, n: int, work: float = 1.0) -> int:
+        """Return the time of local step ``n`` by ``virtual.step_model``, times the learner's ``virtual.slow``."""
         config = self.config
         factor = work
         if learner < len(config.slow):
@@ -191,6 +195,7 @@ class ConfiguredDurations(Durations):
         return int(mean_ns * math.exp(sigma * noise - 0.5 * sigma**2))
 
     def delay_ns(self, count: int) -> int:
+        """Return a normally distributed delay around ``virtual.delay_s``, and at least a tenth of it."""
         config = self.config
         if config.delay_jitter == 0.0:
             return int(config.delay_s * SECOND)
@@ -200,7 +205,7 @@ class ConfiguredDurations(Durations):
 
     def message_ns(self, learner: int, direction: int, message: Any, count: int) -> int:
         delay_ns = self.delay_ns(count)
-        far_s = self.config.far_s
+        far_s = self.config.far_s  # by learner, the delay that its link adds
         if learner < len(far_s):
             delay_ns += int(far_s[learner] * SECOND)
         return delay_ns
@@ -233,6 +238,6 @@ def build_configured_durations(config: RunConfig, run_seed: int | None = None) -
     if run_seed is None:
         run_seed = config.seed
     seed = rng.sub_seed(run_seed, "virtual", "steps")
-    if is_joint(flatten(config)):
+    if is_joint(flatten(config)):  # data parallel
         return JointDurations(config.virtual, seed)
     return ConfiguredDurations(config.virtual, seed)

@@ -103,22 +103,24 @@ def run_world(
 
     if world.finished == INTERRUPTED:
         raise _add_part_error_notes(KeyboardInterrupt(), run, writer.monitor)
+    # `FAILED` holds the reasons of a run that has diverged or stalled.
     if world.finished in (*FAILED, SAME_DATA):
         raise _add_part_error_notes(RunFailed(run, outcome=world.finished, cause=stop_cause), run, writer.monitor)
 
-    if world.finished in budget.REACHED and isinstance(world.arithmetic, JaxBackend):
+    if world.finished in budget.REACHED and isinstance(world.arithmetic, JaxBackend):  # it has ended as planned
         with suppress(OSError):
             remove_own(writer.folder.autosave, AUTOSAVE_LAYOUT)  # nothing is left to resume
         world.arithmetic.finish()  # a script now runs the code after its loop
+    # Only a user's script makes its steps outside this process.
     if not steps_in_process(world.config):
         log_notes(logger, final_warnings(run.path, run.tape), logging.WARNING)
     return run
 
 
 def _add_part_error_notes(error: BaseException, run: TrainedRun, monitor: RecordMonitor) -> BaseException:
-    """Add a note on each part that has failed to an error, and return it.
+    """Add a note to an error for each custom part that has failed, and return the error.
 
-    These are no warnings, since a warning that the user has made an error would hide this one.
+    They are notes and not warnings, since a warning that the user has made an error would hide this error.
     """
     for line in monitor.failures.part_errors:
         note = f"A part failed: {line}"
@@ -169,11 +171,11 @@ def _process_events(
         is_check_due = event_count % EVENTS_PER_CHECK == 0
 
         state = world.syncer_state
-        if world.syncer.alive and not state.ending:
+        if world.syncer.alive and not state.ending:  # there is a syncer to ask, and it is not ending the run yet
             if is_interrupted():
                 world.ask(StopRequested(INTERRUPTED, save_within_ns=FOREVER))
             elif monitor.divergence.has_diverged(state):
-                stop_cause = ADVICE
+                stop_cause = ADVICE  # what to try against divergence
                 world.ask(StopRequested(DIVERGED))
             elif monitor.same_data is not None and monitor.same_data.has_found:
                 stop_cause = SAME_DATA_ADVICE
@@ -231,7 +233,7 @@ def _report_progress(world: World, progress: Callable[[TrainingProgress], None] 
 
     state = world.syncer_state
     trained_s = 0.0
-    if state.began_at != UNSET:
+    if state.began_at != UNSET:  # the rounds have begun
         trained_s = (world.now - state.began_at) / 1e9
     spent = Spent(rounds=state.rounds_done, tokens=state.tokens_made, seconds=trained_s, declined=state.declined)
     report = TrainingProgress(
@@ -257,7 +259,7 @@ def _explain_stall(world: World, monitor: RecordMonitor) -> str:
 
 
 def _explain_wait(world: World) -> str | None:
-    """Return why nothing can be merged now; None if the syncer is alive and has its quorum."""
+    """Return why nothing can be merged now: the syncer is down, or lacks its quorum. Otherwise return None."""
     if not world.syncer.alive:
         return "the syncer is down"
     state = world.syncer_state

@@ -17,13 +17,13 @@ if TYPE_CHECKING:
 
 def count_hops(world: World, message: Any) -> int:
     """Return how many one-way delays a message takes. With 0 it takes no time at all."""
-    if world.fixed.topology == STAR or not _follows_cost_model(world):
+    if world.fixed.topology == STAR or not _follows_cost_model(world):  # it really goes to or from the syncer
         return 1
-    if isinstance(message, Update):
+    if isinstance(message, Update):  # it stands for the whole exchange between peers
         return message.link_hops
     if isinstance(message, PeerState | StateCopy):  # a state is no part of an exchange
         return 1
-    if isinstance(message, Fragment):
+    if isinstance(message, Fragment):  # its time is in that of the UPDATE
         return 0
     return count_control_hops(world.fixed.trigger)
 
@@ -54,5 +54,8 @@ def time_all_reduce(world: World) -> int:
 
 
 def _follows_cost_model(world: World) -> bool:
-    """Return whether an exchange takes the time that peers would need, and not that of the syncer's relay."""
+    """Return whether an exchange takes the time that peers would need, and not that of the syncer's relay.
+
+    It does not if the delays were measured on a real relay, or under the rules of an older run.
+    """
     return not world.durations.is_relayed and world.syncer_state.flags.pays_logical_exchange

@@ -72,7 +72,7 @@ def check_virtual_time_budget(config: RunConfig, param_count: int) -> None:
     smallest_s = round(download_s + first_work_s, 6)
     if config.until.seconds < smallest_s:
         expected_s = smallest_s
-        if config.work != FIXED:
+        if config.work != FIXED:  # a work policy adapts the steps
             expected_s *= WORK_POLICY_STRETCH
         advised_s = round(expected_s + _estimate_reserve_s(config, expected_s, virtual.step_s), 7)
         raise ConfigError(
@@ -85,7 +85,10 @@ def check_virtual_time_budget(config: RunConfig, param_count: int) -> None:
 
 
 def _advise_heartbeat_limit(config: RunConfig, download_s: float) -> str:
-    """Return a clause if the links are so slow that timeouts would prevent a merge under any budget."""
+    """Return a clause for a refusal that advises a higher ``heartbeat_limit_s``; empty if the present one is enough.
+
+    On links so slow that an exchange outlasts that limit, no budget would lead to a merge.
+    """
     exchange_s = download_s + 2 * max(_list_delays_s(config))
     if exchange_s < config.heartbeat_limit_s:
         return ""

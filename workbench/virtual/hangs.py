@@ -43,7 +43,10 @@ class HangWatch:
         process.has_stepped = True
 
     def update_clock(self, process: VirtualLearner) -> None:
-        """Start or stop a process's clock, after it has begun a step or has been blocked, freed, stopped or resumed."""
+        """Start or stop a process's clock, after it has begun a step or has been blocked, freed, stopped or resumed.
+
+        While the clock runs under an injected hang, a check is scheduled for when the step reaches its limit.
+        """
         now_ns = self._world.now
         if process.blocked_since_ns is not None:
             process.blocked_ns += now_ns - process.blocked_since_ns
@@ -66,7 +69,10 @@ class HangWatch:
                 yield process.hung_at_ns
 
     def _is_injected(self, process: VirtualLearner) -> bool:
-        """Return whether an injected hang blocks a step. One that repeats an outage ends as it was recorded."""
+        """Return whether an injected hang blocks a step.
+
+        A hang that repeats a recorded outage has a negative number. It ends as it was recorded, and not at the limit.
+        """
         active_faults = self._world.network.active_faults.list_faults(process.learner)
         return any(active.fault.kind == HANG and active.number > 0 for active in active_faults)
 

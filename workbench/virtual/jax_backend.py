@@ -75,7 +75,10 @@ class PartialCheckpoint(NamedTuple):
 
 
 def _can_finish(learner: LearnerArithmetic) -> bool:
-    """Return False for a script that has just been restarted: the code after its loop may use the loop's variables."""
+    """Return whether a learner's trainer can be given to `Program.finish`.
+
+    A script that has made no step since it was restarted cannot: the code after its loop may use the loop's variables.
+    """
     return not isinstance(learner.trainer, ScriptTrainer) or learner.trainer.has_stepped
 
 
@@ -186,7 +189,7 @@ class JaxBackend(PayloadStore):
         return arithmetic
 
     def drop(self, learner: int) -> None:
-        """Close a learner, unless it is the last whose trainer `finish` could use."""
+        """Remove a learner and close it. The last one whose trainer `finish` could use stays open for that."""
         dropped = self.learners.pop(learner, None)
         if dropped is None:
             return
@@ -220,14 +223,14 @@ class JaxBackend(PayloadStore):
 
     def begin_step(self, learner: int, order: StartStep) -> None:
         """Give the device a step at its start, so that it has work while the host captures, checks and merges."""
-        if len(self.learners) <= self.program.concurrent_steps:
+        if len(self.learners) <= self.program.concurrent_steps:  # else their results would not fit in memory
             self.learners[learner].dispatch_step(order)
 
     def step(self, learner: int, order: StartStep) -> StepOutput:
         return StepOutput(*self.learners[learner].make_step(order))
 
     def publish(self, learner: int, fragment: int) -> None:
-        if fragment < 0:  # a fold renews the host copy of its one fragment itself
+        if fragment < 0:  # all fragments; a single one follows a fold, which has renewed its host copy itself
             self.learners[learner].publisher.publish()
 
     def capture(
@@ -240,6 +243,7 @@ class JaxBackend(PayloadStore):
         time_s: float | None = None,
         elapsed: float | None = None,
     ) -> CaptureOutput:
+        """Encode a contribution. If a custom codec fails, the result has its message, and no payload."""
         arithmetic = self.learners[learner]
         try:
             captured = arithmetic.contributions.capture(fragment, step, codec, poison, time_s, elapsed)
@@ -281,7 +285,7 @@ class JaxBackend(PayloadStore):
             order.version,
             order.rule,
             order.alpha,
-            reference_step=order.reference if order.reference >= 0 else None,
+            reference_step=order.reference if order.reference >= 0 else None,  # None refers to the base
             global_step=order.global_step,
             time_s=order.time_s,
             elapsed=order.elapsed,
@@ -297,8 +301,8 @@ class JaxBackend(PayloadStore):
     def differences(self, message: Update) -> int:
         """Return the handle of an UPDATE's differences, or of the version that they lead to.
 
-        The version stands in for the contributions of an all-gather (see `repeats_merges`), and for the differences
-        from before the checkpoint of a what-if, which it lacks.
+        The version stands in for the contributions of an all-gather (see `repeats_merges`). It also stands in for
+        differences that a what-if lacks, because they are from before its checkpoint.
         """
         fragment = message.fragment
         payload = None
@@ -313,7 +317,7 @@ class JaxBackend(PayloadStore):
     def decode_update(self, learner: int, message: Update) -> bool:
         """Decode an UPDATE on the learner's own base, as a real learner does. Return whether that was possible."""
         payload = self.payloads[message.handle]
-        if payload.dtype == np.float32:  # the version is in place of its differences
+        if payload.dtype == np.float32:  # `differences` has put the version itself there
             return True
         arithmetic = self.learners.get(learner)
         if arithmetic is None:
@@ -336,7 +340,7 @@ class JaxBackend(PayloadStore):
         check = self.syncer.check_payload(
             sent.fragment, sent.payload, sent.codec, sent.base_version, sent.digest, sent.learner
         )
-        if check.arrived is not None:
+        if check.arrived is not None:  # the decoded contribution replaces the encoded one, for `merge`
             self.payloads[handle] = check.arrived
         return check.finite, check.fits, check.norm, check.trouble
 
@@ -349,11 +353,11 @@ class JaxBackend(PayloadStore):
 
     def commit(self, fragment: int, version: int) -> None:
         self.syncer.commit(fragment, version)
-        slot_params = self.syncer.theta(fragment)
+        slot_params = self.syncer.theta(fragment)  # the committed params, in a slot that a later merge reuses
         params = aligned(slot_params.shape)  # a CPU device uses its tensors in place
         params[:] = slot_params
         self.current[fragment] = params
-        if self.syncer.has_differences:
+        if self.syncer.has_differences:  # UPDATEs may carry differences in place of whole versions
             self._differences.add(fragment, version, self.syncer.difference(fragment), params.nbytes)
 
     def recover(self, versions: list[int]) -> None:
@@ -390,7 +394,7 @@ class JaxBackend(PayloadStore):
         captured_copies = order.captured if order.is_checkpoint else None
         arrays = state.hold(captured_copies).arrays(self.fragmentation)
         is_sound = state.is_sound(arrays)
-        if not order.has_params:
+        if not order.has_params:  # the params were only to be checked
             arrays = arrays.without_params()
 
         if order.is_checkpoint and self.checkpoints is not None:
@@ -406,7 +410,7 @@ class JaxBackend(PayloadStore):
 
     def adopt_state(self, learner: int, order: Adopt) -> tuple[int, bool]:
         arithmetic = self.learners.get(learner)
-        if order.source == RENEWED and arithmetic is not None:
+        if order.source == RENEWED and arithmetic is not None:  # the versions last folded replace a corrupt state
             arithmetic.state.renew()
             return arithmetic.params.digest(), True
         if order.source == "peer":
@@ -415,14 +419,14 @@ class JaxBackend(PayloadStore):
         stored = self._read_learner_state(order.checkpoint, learner)
         if stored is None:
             return _NOT_ADOPTED
-        if order.source == "own":  # its whole state
+        if order.source == "own":  # its whole state in the checkpoint
             arithmetic = self._build_learner(learner)
             counters = self.facts(order.checkpoint, learner)
-            arithmetic.state.restore(stored, counters["n"], counters["base"])
+            arithmetic.state.restore(stored, local_step=counters["n"], base_versions=counters["base"])
             self.learners[learner] = arithmetic
             return stored.digest, True
 
-        # Only its opt_state
+        # The source is "snapshot": only its opt_state in the checkpoint.
         if arithmetic is None:
             arithmetic = self._build_learner(learner)
         if not arithmetic.state.is_sound(stored):
@@ -431,7 +435,10 @@ class JaxBackend(PayloadStore):
         return stored.digest, True
 
     def _adopt_peer_state(self, learner: int, order: Adopt) -> tuple[int, bool]:
-        """Give a learner a peer's opt_state and fragments, if they have arrived intact and are finite."""
+        """Give a learner a peer's opt_state and fragments, if they have arrived intact and are finite.
+
+        Return the state's digest, and whether it was adopted.
+        """
         data = self.payloads.get(order.handle)
         if not isinstance(data, np.ndarray) or state_digest(data) != order.digest or learner not in self.learners:
             return _NOT_ADOPTED

@@ -1,6 +1,6 @@
 """Start, suspension and death of processes in virtual time, and the loss and resume of a whole run.
 
-The supervisor orders most of these (`workbench.virtual.supervisor_actions`). What-ifs and the fuzzer also call them.
+The supervisor asks for most of these (`workbench.virtual.supervisor_actions`). What-ifs and the fuzzer also call them.
 """
 
 from __future__ import annotations
@@ -104,7 +104,7 @@ def kill_learner(world: World, learner: int, how: str = "SIGKILL") -> None:
     """
     process = world.learners[learner]
     process.alive = False
-    process.step_token += 1
+    process.step_token += 1  # cancels the scheduled end of its step
     process.queue.clear()
     world.arithmetic.drop(learner)
 
@@ -137,7 +137,7 @@ def preempt_learner(world: World, learner: int, signalled_ns: int) -> None:
     """
     process = world.learners[learner]
     if not process.started:
-        kill_learner(world, learner, "SIGTERM")
+        kill_learner(world, learner, how="SIGTERM")
         return
 
     notice_ns = int(world.config.machine.notice_s * SECOND)
@@ -147,6 +147,7 @@ def preempt_learner(world: World, learner: int, signalled_ns: int) -> None:
 
 
 def _pass_on_notice(world: World, process: VirtualLearner, request: LeaveRequested) -> None:
+    """Ask a preempted learner to leave, unless the whole run is stopping and its last checkpoint needs it."""
     state = process.machine.state
     awaits_last_checkpoint = state.stopping and state.welcomed
     if not awaits_last_checkpoint:
@@ -181,6 +182,7 @@ def start_syncer(
     process = world.syncer
     process.started = True
     machine = process.machine
+    # The largest ``max_staleness`` for which this machine has the memory; None if it has enough for any.
     ceiling = staleness_ceiling(len(expected_learners(machine.state)), machine.num_params)
     world.do_actions(process, machine.start(world.now, reason, uncommitted, cut, aborted, ceiling))
     world.schedule_wake(process)
@@ -195,7 +197,7 @@ def restart_syncer(world: World) -> None:
     recovered = restart.finish(world.read_recovery_state())
     world.arithmetic.recover(recovered.state.versions)
     replace_syncer(world, recovered.state)
-    start_syncer(world, "restart", tuple(recovered.uncommitted))
+    start_syncer(world, reason="restart", uncommitted=tuple(recovered.uncommitted))
 
 
 def replace_syncer(world: World, state: SyncerState) -> None:
@@ -218,7 +220,7 @@ def kill_syncer(world: World) -> None:
             connection.open = False
             delay_ns = world.network.time_socket_event()
             world.call_later(delay_ns, _disconnect_learner, world, connection.learner, connection.number)
-    world.dispatch(ProcessEnded(world.supervisor.syncer, syncer.incarnation, "SIGKILL"))
+    world.dispatch(ProcessEnded(world.supervisor.syncer, syncer.incarnation, how="SIGKILL"))
 
 
 def _disconnect_learner(world: World, learner: int, connection: int) -> None:
@@ -246,8 +248,8 @@ def release_syncer_payloads(world: World, process: VirtualSyncer) -> None:
 def suspend_process(world: World, process: VirtualProcess) -> None:
     """Suspend a process, as SIGSTOP does. Its inputs wait, and a learner's step pauses."""
     process.stops += 1
-    if process.stops == 1 and isinstance(process, VirtualLearner):
-        if not process.is_hung:
+    if process.stops == 1 and isinstance(process, VirtualLearner):  # no other suspension was in force
+        if not process.is_hung:  # a hang has paused the step already
             _pause_step(world, process)
         world.hangs.update_clock(process)
 
@@ -258,7 +260,7 @@ def continue_process(world: World, process: VirtualProcess) -> None:
     if process.stops or not process.alive:
         return
     if isinstance(process, VirtualLearner):
-        if not process.is_hung:
+        if not process.is_hung:  # a hang keeps the step paused
             _continue_step(world, process)
         world.hangs.update_clock(process)
 
@@ -307,7 +309,7 @@ def lose_everything(world: World) -> None:
     for learner, process in world.learners.items():
         if process.alive:
             process.alive = False
-            process.step_token += 1
+            process.step_token += 1  # cancels the scheduled end of its step
             world.arithmetic.drop(learner)
     if world.syncer.alive:
         release_syncer_payloads(world, world.syncer)
@@ -369,7 +371,7 @@ def resume_run(
         if cut is None:
             raise LookupError(f"there is no checkpoint {checkpoint} to go back to")
         recovered = restart.finish(recovery, cut)
-        world.arithmetic.go_back(cut["snapshot"])
+        world.arithmetic.go_back(cut["snapshot"])  # the checkpoint's number
 
     world.finished = ""
     world.failed = ""
@@ -388,20 +390,27 @@ def resume_run(
 
 
 def _restart_members(world: World, state: SyncerState, cut: CheckpointCut | None) -> None:
-    """Start each learner that had joined the run and was not removed, from its part of ``cut`` if that has one."""
+    """Start each learner that had joined the run and was not removed.
+
+    ``cut`` describes the checkpoint of a rollback, if there is one. A learner with a part in it continues from that.
+    """
     for learner, member in state.members.items():
         if learner in state.removed:
             continue
         world.supervisor.expect(learner)
+        # The new process needs a number above all that the syncer or the supervisor knows for this learner.
         last_number = max(member.process_number, member.ended, world.supervisor.learners[learner].number)
         checkpoint = None
         if cut is not None and str(learner) in cut["parts"]:
-            checkpoint = cut["snapshot"]
+            checkpoint = cut["snapshot"]  # its number
         start_learner(world, learner, last_number + 1, checkpoint)
 
 
 def _start_absent_learners(world: World, state: SyncerState, is_new_world: bool) -> None:
-    """Let the supervisor start each learner that the run expects, and that has never joined."""
+    """Let the supervisor start each learner that the run expects, and that has never joined.
+
+    In a world that was built for the resume (``is_new_world``) this is its first start, which a fault can make late.
+    """
     for learner in expected_learners(state):
         if learner in state.members:
             continue

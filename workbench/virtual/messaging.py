@@ -60,14 +60,15 @@ def send_to_syncer(world: World, action: Send) -> None:
 def _count_learner_bytes(world: World, message: Any) -> int:
     """Return the size of a learner's message on its link."""
     if type(message) is Fragment:
-        if world.fixed.topology != STAR:  # the UPDATE carries all bytes of an emulated topology's exchange
+        # Any topology but the star is emulated through the syncer, and its UPDATE carries all bytes of the exchange.
+        if world.fixed.topology != STAR:
             return 0
         return message.nbytes
     if type(message) is StateCopy:
-        if message.is_direct:  # only its header goes to the syncer
+        if message.is_direct:  # the joiner fetches it from this learner, so only its header goes to the syncer
             return CONTROL_BYTES
         return message.nbytes
-    if world.fixed.trigger == ALWAYS:  # then no record holds a summary
+    if world.fixed.trigger == ALWAYS:  # every round merges, so no record holds a summary for a trigger
         return CONTROL_BYTES
     return count_control_bytes(message.records)
 
@@ -86,7 +87,7 @@ def send_to_learner(world: World, process: VirtualSyncer, action: Send) -> None:
         _send_update(world, process, action, message)
     elif type(message) is PeerState:
         message.handle = world.arithmetic.share(message.handle)  # the syncer releases its own handle
-        if message.is_direct:
+        if message.is_direct:  # the joiner fetches the payload from the donor
             DirectFetch(world, action.connection, message, deliver_to_learner).start()
         else:
             _transmit(world, action, TO_LEARNER, message.nbytes, deliver_to_learner)
@@ -108,7 +109,7 @@ def _send_update(world: World, process: VirtualSyncer, action: Send, update: Upd
     blocking_bytes, background_bytes = update.link_bytes or (nbytes, 0)
     _transmit(world, action, TO_LEARNER, blocking_bytes, deliver_to_learner)
     if world.syncer_links and action.channel == BULK:
-        return  # the shared link makes its own reports
+        return  # the shared link itself tells of flowing bytes and of the hand-off
     report_flow(world, action.connection, TO_LEARNER)
 
     handed_off_ns = world.now
@@ -124,10 +125,13 @@ def _send_update(world: World, process: VirtualSyncer, action: Send, update: Upd
 
 
 def _transmit(world: World, action: Send, direction: int, nbytes: int, arrive: Arrival) -> None:
-    """Put a message of ``nbytes`` on its link. ``arrive`` delivers it later, unless it is lost."""
+    """Put a message of ``nbytes`` on its link. ``arrive`` delivers it later, unless it is lost.
+
+    It goes on the syncer's shared link, in the background of the learner's link, or else on its own channel.
+    """
     message: Any = action.message
     number = action.connection
-    if world.syncer_links and action.channel == BULK:
+    if world.syncer_links and action.channel == BULK:  # a payload, and the syncer's link has a limit
         world.syncer_links[direction].send(number, message, nbytes)
         return
     if type(message) in (StateCopy, PeerState) and send_in_background(world, number, message, arrive):
@@ -140,7 +144,7 @@ def _transmit(world: World, action: Send, direction: int, nbytes: int, arrive: A
         return
     world.at(arrival_ns, arrive, (world, number, message))
     if type(message) is Fragment:
-        report_flow(world, number, direction)
+        report_flow(world, number, direction)  # so that the syncer does not give a slow contribution up
 
 
 # Delivery

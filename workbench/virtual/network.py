@@ -42,7 +42,7 @@ class VirtualConnection:
     lanes : list of BackgroundLane
         By direction, the states that are sent in the background.
     is_reporting : list of bool
-        By direction, whether reports of flowing bytes are scheduled for the receiver.
+        By direction, whether the receiver is being told at intervals that bytes of a payload are arriving.
     """
 
     number: int
@@ -187,7 +187,7 @@ class Network:
         free_at = connection.free_at[direction]
         first_byte_ns = max(now, free_at[channel])
         bytes_per_s = self.bytes_per_s(connection, channel, direction)
-        if not bytes_per_s:
+        if not bytes_per_s:  # no limit
             return first_byte_ns
 
         takes_ns = sending_ns(nbytes, bytes_per_s)

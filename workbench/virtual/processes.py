@@ -48,7 +48,7 @@ class VirtualProcess:
     queue : deque
         Inputs that wait for the end of its suspension.
     scheduled_wake_ns : int or None
-        Time for which its next wake-up was asked [ns].
+        Time for which its next wake-up was asked [ns]; None if none is scheduled.
     """
 
     alive = True
@@ -81,7 +81,7 @@ class VirtualLearner(VirtualProcess):
     corruptions : Corruptions
         Faults that wait to corrupt its contributions or its own state.
     step : StartStep or None
-        Order of the step in progress.
+        The action that began the step in progress; None between steps.
     step_start_ns, step_end_ns : int
         Times at which that step begins its work, and at which it is due to end [ns].
     step_left_ns : int
@@ -195,7 +195,11 @@ class EvaluationHistory:
         self._merged_tokens[record.fragment] += record.tokens
 
     def evaluate_if_due(self, last: bool = False) -> None:
-        """Evaluate the committed weights at the start, at intervals of `spacing`, and at the end (``last``)."""
+        """Evaluate the committed weights at the start, at intervals of `spacing`, and at the end (``last``).
+
+        The result goes to the syncer as a record. Nothing happens with ``eval_every = 0``, without a merge since the
+        last evaluation, or if the backend computes no loss.
+        """
         world = self._world
         state = world.syncer_state
         if not world.config.eval_every or state.merges == self.evaluated_merges:
@@ -224,8 +228,10 @@ class EvaluationHistory:
         world.send_unsent_records(self.process)
 
     def _is_due(self, state: SyncerState) -> bool:
+        """Return whether the run is at a multiple of `spacing`, or at its last planned merge."""
         config = self._world.config
-        if state.declined:  # the round at which an evaluation was due may have had no merge
+        # Once the trigger has declined rounds, the one at which an evaluation was due may have had no merge.
+        if state.declined:
             return is_evaluation_due(state.rounds_done, self._evaluated_round, config.eval_every)
         interval = max(spacing(state.merges, config.eval_every), 1)
         return state.merges % interval == 0 or state.merges == config.rounds

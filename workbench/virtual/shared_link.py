@@ -75,7 +75,7 @@ class SharedLink:
 
     def _compute_departure_ns(self, transfer: SharedTransfer) -> int:
         left_ns = math.ceil(transfer.bytes_left / self._rates[transfer] * SECOND)
-        return self._now_ns + max(left_ns, 1)
+        return self._now_ns + max(left_ns, 1)  # `advance` does nothing unless time has passed
 
     def _assign_rates(self) -> None:
         """Set the rates by water-filling, from the narrowest connection to the widest."""
@@ -108,7 +108,11 @@ class SharedLink:
 
 
 def _select_moving(transfers: list[SharedTransfer]) -> list[SharedTransfer]:
-    """Return the transfers that split a connection's rate, by the rules of `workbench.faults.background_lane`."""
+    """Return those of a connection's transfers that move now, and split its rate equally.
+
+    The first message goes before the states, but shares with the first of them while a peer's state waits. These are
+    the rules of `workbench.faults.background_lane`.
+    """
     messages = [transfer for transfer in transfers if transfer.lane == "messages"]
     states = [transfer for transfer in transfers if transfer.lane != "messages"]
     if not messages:

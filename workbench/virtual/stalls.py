@@ -40,7 +40,7 @@ class StallDetector:
         state = world.syncer_state
         if config.until.seconds and state.began:  # the budget ends it, and the wait is part of its result
             return False
-        if state.rounds_done != self._rounds_done:
+        if state.rounds_done != self._rounds_done:  # a round has ended, so the wait begins anew
             self._rounds_done = state.rounds_done
             self._waiting_since_ns = world.now
             self._recovery_count = 0
@@ -54,6 +54,7 @@ class StallDetector:
         if world.now - self._waiting_since_ns < wait_limit_s * SECOND:
             return False
 
+        # An event that may let the run recover has come during this wait, or is to come: count from there.
         if self._last_recovery_ns > self._waiting_since_ns and self._recovery_count < RECOVERIES_MAX:
             self._waiting_since_ns = self._last_recovery_ns
             self._recovery_count += 1
@@ -83,7 +84,7 @@ class StallDetector:
 
         # An exchange has four messages, of which the contribution and the update carry params.
         exchange_s = 2 * transfer_s + 4 * delay_s + config.grace_s + virtual.merge_s
-        return (steps_s + exchange_s) / (1 - virtual.packet_loss) ** 2
+        return (steps_s + exchange_s) / (1 - virtual.packet_loss) ** 2  # lost messages cause repetitions
 
     def _find_recoveries_ns(self) -> Iterator[int]:
         """Yield the times at which a hung process is ended, a fault ends, a process starts or the roster changes."""

@@ -40,12 +40,12 @@ def do_for_supervisor(world: World, action: Any) -> None:
     """Carry out one action of the supervisor's machine; `workbench.supervisor.events` describes them."""
     match action:
         case WakeAt(at_ns=at_ns, event=event):
-            if at_ns is None:
+            if at_ns is None:  # at once
                 world.dispatch(event)
             else:
                 world.at(at_ns, world.dispatch, (event,))
         case RecordEvent(kind=kind, columns=columns):
-            if kind == Kind.FAULT_INJECTED and columns["detail"]["effect"]:
+            if kind == Kind.FAULT_INJECTED and columns["detail"]["effect"]:  # it had an effect
                 _note_injection(world, fault_kind=columns["reason"])
             world.record_supervisor_event(kind, **columns)
         case StartProcess(managed=managed):
@@ -64,13 +64,13 @@ def do_for_supervisor(world: World, action: Any) -> None:
             kill_learner(world, managed.learner)
         case ChangeRoster(fault=fault):
             if fault.kind == "add":
-                world.ask(AddRequested(SCENARIO))
+                world.ask(AddRequested(who=SCENARIO))
             else:
-                world.ask(RemoveRequested(fault.learner, SCENARIO))
-        case CloseJournal():
+                world.ask(RemoveRequested(fault.learner, who=SCENARIO))
+        case CloseJournal():  # the run is over, and the syncer exits
             world.syncer.alive = False
             world.supervisor.syncer.state = "done"
-            world.dispatch(ProcessEnded(world.supervisor.syncer, world.syncer.incarnation, "exit 0"))
+            world.dispatch(ProcessEnded(world.supervisor.syncer, world.syncer.incarnation, how="exit 0"))
         case StopSyncer(reason=reason):
             world.ask(StopRequested(reason))
 
@@ -111,12 +111,12 @@ def _send_signal(world: World, action: SignalProcess) -> None:
 
 
 def _inject_fault(world: World, action: InjectFault) -> None:
-    """Let a learner's process exit, or give it a fault that corrupts its numbers, if it is alive."""
+    """Let a learner's process exit, or give it a fault that corrupts its contributions or state, if it is alive."""
     process = world.learners.get(action.managed.learner)
     if process is None or not process.alive:
         return
 
     if action.acting.fault.kind == "exit":
-        kill_learner(world, process.learner, "exit 1")
+        kill_learner(world, process.learner, how="exit 1")
     else:
         process.corruptions.add(action.acting, action.used)

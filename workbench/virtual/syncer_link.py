@@ -46,12 +46,12 @@ class DirectPassage:
         self.ends_at = FOREVER  # later payloads change it, so it is known only once it has come
         self.on_departure = on_departure
         self._link = link
-        self._transfer = link.enqueue(connection, self, "direct", nbytes, delay_ns=0)
+        self._transfer = link.enqueue(connection, message=self, lane="direct", nbytes=nbytes, delay_ns=0)
 
     def leave(self) -> int:
         """Free the link, and return the bytes that it has yet to carry."""
         self._link.advance()
-        if self.ends_at != FOREVER:
+        if self.ends_at != FOREVER:  # its last byte has left
             return 0
         self._link.withdraw(self._transfer)
         return round(self._transfer.bytes_left)
@@ -86,7 +86,10 @@ class SyncerLink:
     # Onto the link and off it
 
     def send(self, number: int, message: Any, nbytes: int) -> None:
-        """Queue a message of ``nbytes`` on connection ``number``, unless it is lost."""
+        """Queue a message of ``nbytes`` on connection ``number``, unless it is lost.
+
+        The syncer is told of the hand-off of a lost UPDATE too, since its next one waits for that.
+        """
         world = self._world
         delay_ns = world.network.draw_delay_ns(number, self._direction, message)
         if delay_ns is None:
@@ -98,14 +101,14 @@ class SyncerLink:
         if isinstance(message, StateCopy | PeerState) and goes_in_background(world, message):
             self._send_state(connection, message, delay_ns)
         else:
-            self.enqueue(connection, message, "messages", nbytes, delay_ns)
+            self.enqueue(connection, message, lane="messages", nbytes=nbytes, delay_ns=delay_ns)
 
     def _send_state(self, connection: VirtualConnection, message: StateCopy | PeerState, delay_ns: int) -> None:
         """Queue a state in the background. A part of a checkpoint replaces that of an earlier one."""
         lane: SendLane = "peer_state"
         if isinstance(message, StateCopy):  # later messages will overtake it, but its records must stay in sequence
             heartbeat, message = records_ahead(message)
-            self.enqueue(connection, heartbeat, "messages", nbytes=0, delay_ns=delay_ns)
+            self.enqueue(connection, heartbeat, lane="messages", nbytes=0, delay_ns=delay_ns)
             if message.is_checkpoint:
                 lane = "checkpoint"
                 for earlier in self._link.list_transfers(connection.number):
@@ -131,12 +134,13 @@ class SyncerLink:
         self.advance()
         self._link.add(transfer)
         self._schedule_departure()
+        # `_follow_state` tells of the progress of a checkpoint's part, and a direct state's fetch of its own.
         if lane in ("messages", "peer_state") and world.syncer_state.flags.waits_while_bytes_flow:
             world.call_later(world.fixed.flow_report_ns, self._start_reports, connection, transfer)
         return transfer
 
     def cancel_state(self, order: CancelState) -> None:
-        """Take the states for peers that ``order`` names off the link."""
+        """Take the peer's state for request ``order.number`` off the link; with None, all those of its connection."""
         self.advance()
         for transfer in self._link.list_transfers(order.connection):
             if transfer.lane == "peer_state" and order.number in (None, transfer.message.number):
@@ -157,6 +161,7 @@ class SyncerLink:
         self._schedule_departure()
 
     def _schedule_departure(self) -> None:
+        """Schedule an `advance` for when the next transfer's last byte leaves, unless one is scheduled for then."""
         departure_ns = self._link.next_departure_ns()
         if departure_ns is not None and departure_ns != self._next_departure_ns:
             self._next_departure_ns = departure_ns
@@ -193,7 +198,10 @@ class SyncerLink:
             world.call_later(0, world.give, world.syncer, handed_off)
 
     def _follow_state(self, state: SharedTransfer, bytes_left_before: float) -> None:
-        """Lose a state with its connection, or else report the progress of a checkpoint's part and check again."""
+        """Lose a state whose connection is broken, or else check it again later.
+
+        The syncer is told if a checkpoint's part has progressed since the last check, which saw ``bytes_left_before``.
+        """
         world = self._world
         self.advance()
         if state not in self._link.list_transfers(state.connection):  # it has left, or was withdrawn
@@ -207,11 +215,12 @@ class SyncerLink:
         world.call_later(world.fixed.state_limit_ns // PROGRESS_REPORTS, self._follow_state, state, state.bytes_left)
 
     def _start_reports(self, connection: VirtualConnection, transfer: SharedTransfer) -> None:
-        """Begin regular reports of flowing bytes to the receiver, if a transfer has outlasted the first interval."""
+        """Begin to tell the receiver at intervals that bytes arrive, if a transfer has outlasted the first interval."""
         if not connection.is_reporting[self._direction] and transfer in self._link.list_transfers(connection.number):
             self._report_while_busy(connection)
 
     def _report_while_busy(self, connection: VirtualConnection) -> None:
+        """Tell the receiver that bytes arrive, now and at intervals, while the connection is open and has transfers."""
         world = self._world
         transfers = self._link.list_transfers(connection.number)
         is_busy = connection.open and bool(transfers)

@@ -290,7 +290,7 @@ def prepare_program(
     log_notes(logger, part_notes(flatten(config), VIRTUAL))
 
     if fits_fragments:
-        config = FragmentFitter(workers=None).fit(config)
+        config = FragmentFitter(workers=None).fit(config)  # without workers it builds the model in this process
     config = resolve_pretrained(config)
     corpus = corpus_of(config)
     config = resolve_epochs(resolve(config, corpus))
@@ -301,7 +301,7 @@ def prepare_program(
     if config.until.tokens and isinstance(program, TrainingProgram):  # a script's tokens are not known yet
         check_virtual_token_budget(config, count_largest_first_step(program), param_count)
 
-    if steps_in_process(config):
+    if steps_in_process(config):  # it is no script
         log_notes(logger, [kernel_note(config.model)])
     warnings = [*script_warnings(program), *optimizer_warnings(program, warns_of_statistics)]
     log_notes(logger, warnings, logging.WARNING)

@@ -101,6 +101,7 @@ class World:
         Sees every input, action and event.
     sizes : sequence of int
         Number of params of each fragment. They weigh the tokens that an evaluation reports, equally by default.
+        Their sum sets the size of the all-reduce of data parallel.
     identity : Detail, optional
         Host, pid and fingerprint, which are recorded with every start of a learner.
     durations : Durations, optional
@@ -248,6 +249,8 @@ class World:
         }
 
     def _schedule_first_starts(self) -> None:
+        """Schedule the first start of the syncer and of each learner of a new run."""
+        # A new journal has no uncommitted merges, hence the empty tuple.
         self.at(self.durations.begin_ns(SYNCER), start_syncer, (self, "new", ()))
         for managed in self.supervisor.learners:
             start_ns = 0  # if the fault plan makes the learner late, the supervisor delays it
@@ -256,7 +259,7 @@ class World:
             self.at(start_ns, self.dispatch, (FirstStartDue(managed),))
 
     def reseed(self, seed: int) -> None:
-        """Let the syncer's parts, the faults and the packet loss draw with another seed from now on.
+        """Let the syncer's custom parts, the faults and the packet loss draw with another seed from now on.
 
         No record tells of it, so a world with a journal could not be replayed.
         """
@@ -268,7 +271,7 @@ class World:
             self.pass_on_seed(process)
 
     def pass_on_seed(self, process: VirtualProcess) -> None:
-        """Give a process the seed of `reseed`, if there is one."""
+        """Give the seed of `reseed`, if it was called, to a learner's faults or to the syncer's fixed settings."""
         if self._fresh_seed is None:
             return
         if isinstance(process, VirtualLearner):
@@ -325,7 +328,7 @@ class World:
             round_states = frozenset(round_.state for round_ in state.rounds.values())
             self.dispatch(SyncerProgressed(state.merges, state.opened_t, round_states))
         self.end_used_up_faults(self.network.active_faults)
-        if self.opt_states.held:
+        if self.opt_states.held:  # copied opt_states wait for their steps to reach the journal
             self.opt_states.save_journalled()
         if self.observer is not None:
             self.observer.after_event(self)
@@ -394,6 +397,7 @@ class World:
 
         process.scheduled_wake_ns = wake_ns
         late_ns = 0
+        # A what-if repeats how late the recorded syncer woke at the end of a grace window.
         if process is self.syncer:
             late_ns = self.durations.late_ns(_list_rounds_with_grace_until(process.machine.state, wake_ns))
         self.at(wake_ns + late_ns, self._wake, (process, wake_ns))
@@ -427,7 +431,11 @@ class World:
         return recovery
 
     def journal_records(self, records: list[Record]) -> None:
-        """Write records after the inputs that they follow from, in one write, and pass on the news that they hold."""
+        """Write records after the inputs that they follow from, in one write, and act on some of them.
+
+        The evaluator counts the tokens of a merge. The supervisor learns of an added or removed learner, and of the
+        start of training if the times of faults count from there.
+        """
         if self.journal is not None:
             inputs = self.unwritten_inputs + input_log.rows_with(records, self._learner_inputs)
             self.unwritten_inputs = []
@@ -463,7 +471,7 @@ class World:
         if numbers:
             faults.used_up = []
             for number in numbers:
-                self.dispatch(FaultEnded(number, "used_up"))
+                self.dispatch(FaultEnded(number, why="used_up"))
 
     def record_supervisor_event(self, kind: Kind, **columns: Unpack[RecordColumns]) -> None:
         """Make a record of the supervisor, and send it to the syncer."""
@@ -484,8 +492,8 @@ class World:
 
 
 def _find_training_start_ns(history: Sequence[Record], earlier: RunHistory | None) -> int | None:
-    """Return when the rounds of a resumed run began [ns]; None if they have not."""
-    if earlier is not None and earlier.faults.began_ns >= 0:
+    """Return when the rounds of a resumed run began [ns]; None if they have not, as in a new run."""
+    if earlier is not None and earlier.faults.began_ns >= 0:  # negative until the rounds begin
         return earlier.faults.began_ns
     return next((record.time_ns for record in history if record.kind == Kind.ROUNDS_BEGAN), None)
 

@@ -43,15 +43,17 @@ class CheckpointAgeChecker:
         if record.process != SYNCER:
             return
         now = world.now
+        # A round that the trigger has declined counts like a merge.
         if record.kind == Kind.MERGE_COMMITTED or (record.kind == Kind.ROUND_SKIPPED and record.reason == DECLINED):
             self._rounds += 1
-        elif record.kind == Kind.CHECKPOINT_RECORDED:
+        elif record.kind == Kind.CHECKPOINT_RECORDED:  # a checkpoint begins
             self._last_begun = _CutPoint(now, self._rounds)
         elif record.kind == Kind.CHECKPOINT_COMPLETED:
             self._begin_interval(now, self._last_begun)
-        elif record.kind == Kind.SELF_STOPPED:
+        elif record.kind == Kind.SELF_STOPPED:  # the syncer was suspended for ``value`` seconds
             self._skip_suspension(now, round(record.value * SECOND))
         elif record.kind == Kind.SYNCER_STARTED or record.reason == "every learner is gone":
+            # That reason is of a checkpoint that was abandoned, since all its learners were lost.
             self._begin_interval(now, _CutPoint(now, self._rounds))
 
         if 0 < world.fixed.checkpoint_every_merges <= self._rounds - self._last_complete.rounds:
@@ -64,12 +66,13 @@ class CheckpointAgeChecker:
         self._due_by_rounds_at = FOREVER
 
     def _skip_suspension(self, now: int, suspended_ns: int) -> None:
+        """Move the checkpoints' times forward by a suspension of the syncer, so that it does not age them."""
         self._last_begun = _CutPoint(self._last_begun.time_ns + suspended_ns, self._last_begun.rounds)
         self._last_complete = _CutPoint(self._last_complete.time_ns + suspended_ns, self._last_complete.rounds)
         self._counts_since = now
 
     def note_flow(self, world: World) -> None:
-        """Note that bytes of a part have reached the syncer."""
+        """Note that bytes of a learner's part of a checkpoint have reached the syncer."""
         self._flowed_at = world.now
 
     def check(self, world: World) -> None:

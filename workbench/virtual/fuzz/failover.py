@@ -68,7 +68,7 @@ class FailoverOutcome(NamedTuple):
     unrecorded_tokens
         Of these, the tokens of steps that the mirror lacks.
     lost_reports
-        Joins that reported such steps, and that a further failover has lost.
+        Joins in which learners told of such steps, and whose records a further failover has lost.
     """
 
     seed: int
@@ -181,7 +181,7 @@ class FailoverSimulation:
         # By incarnation: the steps of its process's earlier incarnations.
         self.earlier_steps: dict[VirtualLearner, list[Record]] = {}
 
-        first = SimulatedHost("first", lease_of("first", LEASE_S, -1, None))
+        first = SimulatedHost("first", lease_of("first", LEASE_S, number=-1, last=None))  # the log is empty
         self.hosts = [first]
         self._start_run(first)
         self._schedule(0.0, self._take_turn, first)
@@ -262,7 +262,9 @@ class FailoverSimulation:
     def _add_standby(self) -> None:
         """Add a host that has read the log's last entry, and waits for the lease."""
         name = f"standby {len(self.hosts)}"
-        standby = SimulatedHost(name, self._build_lease(name, LEASE_S, len(self.log) - 1, self.log[-1].entry, True))
+        standby = SimulatedHost(
+            name, self._build_lease(name, LEASE_S, number=len(self.log) - 1, last=self.log[-1].entry, standby=True)
+        )
         self.hosts.append(standby)
         # Half of them poll in step, so that their claims race.
         offset_s = self.rng.choice((0.0, self.rng.uniform(0, TURN_S)))
@@ -290,7 +292,7 @@ class FailoverSimulation:
     def _take_turn(self, host: SimulatedHost) -> None:
         """Let a host's lease machine make one request, as the mirror process does."""
         lease = host.lease
-        if lease.role in ("fenced", "done"):
+        if lease.role in ("fenced", "done"):  # it has lost the lease, or has nothing left to do
             host.kill()
         if host.is_dead:
             return
@@ -298,7 +300,7 @@ class FailoverSimulation:
             self._schedule(host.suspended_until_s, self._take_turn, host)
             return
 
-        if lease.role == "holding" and host.world is None:
+        if lease.role == "holding" and host.world is None:  # a standby has just won the lease
             self._take_over(host)
         request = lease.request(self.now_s, self._collect_contents(host), alive=True)
         if request is None:
@@ -307,21 +309,27 @@ class FailoverSimulation:
             self._schedule(self.now_s + self.rng.uniform(0, LATENCY_MAX_S), self._serve_request, host, request)
 
     def _collect_contents(self, host: SimulatedHost) -> MirrorContents:
-        """Return what a host wants mirrored: for a holder, its journal and its last two uploaded checkpoints."""
+        """Return what a host wants mirrored: for a holder, its journal and its last two uploaded checkpoints.
+
+        Any other host wants no change. The upload of a new checkpoint begins here, and takes a random time.
+        """
         committed = host.lease.contents
         if host.world is None or host.lease.role != "holding":
             return committed
 
         records = host.world.records
         for record in records[host.records_scanned :]:
-            if record.kind == Kind.CHECKPOINT_COMPLETED:
+            if record.kind == Kind.CHECKPOINT_COMPLETED:  # its value is the checkpoint's number
                 host.upload_ends_s[int(record.value)] = self.now_s + self.rng.uniform(0.0, 0.3)
         host.records_scanned = len(records)
 
         uploaded = {number for number, end_s in host.upload_ends_s.items() if end_s <= self.now_s}
         checkpoints = sorted(uploaded.union(committed.checkpoints))
+        # A mirror can be resumed once it has the run's setup and a checkpoint. Only the bundles' names matter here.
         bundles = {SETUP: SETUP} | {f"{CHECKPOINT}{number}": "" for number in checkpoints[-2:]}
-        return MirrorContents(len(records), bundles, state="ended" if host.world.finished else "held")
+        return MirrorContents(
+            journal_bytes=len(records), bundles=bundles, state="ended" if host.world.finished else "held"
+        )
 
     def _take_over(self, host: SimulatedHost) -> None:
         """Resume the run from the mirror alone. Each learner leaves the former world when it finds the new one."""
@@ -329,7 +337,7 @@ class FailoverSimulation:
         former = next(stored.host for stored in reversed(self.log) if stored.host.world is not None)
         assert former.world is not None
         contents = host.lease.contents
-        history = self.journal[: contents.journal_bytes]
+        history = self.journal[: contents.journal_bytes]  # here that length counts records
         checkpoint = contents.checkpoints[-1]
         if restart.cut_of(history, checkpoint) is None:
             raise_broken("a committed checkpoint is not in the mirrored journal", checkpoint)
@@ -368,12 +376,12 @@ class FailoverSimulation:
                 _disconnect_learner(other.world, learner)
 
     def _check_ledger(self, host: SimulatedHost) -> None:
-        """Check that the ledger has every step of the processes that reached the last syncer, and none twice."""
+        """Check that the token accounting has each step of the processes that reached the last syncer exactly once."""
         if host.world is None:
             return
         journalled = [record for record in host.world.records if record.kind == Kind.STEP_ENDED]
         for learner, incarnation in host.world.learners.items():
-            has_joined = incarnation.machine.state.incarnation
+            has_joined = incarnation.machine.state.incarnation  # 0 before its first WELCOME
             if not has_joined:
                 continue
             # The worlds share their records, so a step in both lists is the same object.
@@ -409,6 +417,7 @@ class FailoverSimulation:
         self._schedule(reply_s, self._take_turn, host)
 
     def _write_unanswered(self, host: SimulatedHost, request: CreateEntry) -> None:
+        """Let a write reach the store after its host has seen it fail."""
         if self._write_if_absent(host, request, is_late=True):
             self.unanswered_writes += 1
 
@@ -476,7 +485,7 @@ class FailoverSimulation:
                 overlap_merges += sum(merge.time_ns > replaced_s * SECOND for merge in merges)
 
         last = next(holder for holder in reversed(holders) if holder.world is not None)
-        reports = _list_reports(last)  # joins in which learners reported steps that the journal lacks
+        joins = _list_joins_with_unrecorded_steps(last)
         return FailoverOutcome(
             seed=self.seed,
             failure=failure,
@@ -486,18 +495,24 @@ class FailoverSimulation:
             unanswered_writes=self.unanswered_writes,
             overlap_merges=overlap_merges,
             rolled_back_tokens=last.checker.journal.ledger.totals()["tokens_rolled_back"],
-            unrecorded_tokens=sum(report.tokens for report in reports),
-            lost_reports=sum(report not in reports for holder in holders for report in _list_reports(holder)),
+            unrecorded_tokens=sum(join.tokens for join in joins),
+            lost_reports=sum(
+                join not in joins for holder in holders for join in _list_joins_with_unrecorded_steps(holder)
+            ),
         )
 
 
 def _list_steps(world: World, incarnation: VirtualLearner) -> list[Record]:
-    """Return all step records of an incarnation, from its syncer's journal and its outbox, without its counters."""
+    """Return all step records of an incarnation, from its syncer's journal and its outbox.
+
+    They are found without the machine's counters of steps and tokens, which are under test.
+    """
     records = []
     has_joined = False
     for record in world.records:
         if incarnation.process not in (record.process, record.peer):
             continue
+        # The value of a join is the number of the process.
         if record.kind == Kind.LEARNER_JOINED and record.value == incarnation.number:
             has_joined = True
         if has_joined:
@@ -506,7 +521,7 @@ def _list_steps(world: World, incarnation: VirtualLearner) -> list[Record]:
     return [record for record in records if record.kind == Kind.STEP_ENDED]
 
 
-def _list_reports(host: SimulatedHost) -> list[Record]:
+def _list_joins_with_unrecorded_steps(host: SimulatedHost) -> list[Record]:
     """Return the joins in a host's journal with which learners have reported steps that the journal lacks."""
     if host.world is None:
         return []
@@ -517,11 +532,14 @@ def _disconnect_learner(world: World, learner: int) -> None:
     """Let a learner turn to a successor: to its former syncer the connection closes."""
     process = world.learners.get(learner)
     if process is not None and process.alive:
-        lifecycle.kill_learner(world, learner, "exit 0")
+        lifecycle.kill_learner(world, learner, how="exit 0")
 
 
 def run_failover(seed: int, lease_of: Callable[..., Lease] = Lease) -> FailoverOutcome:
-    """Run the schedule of a seed. Tests pass a faulty lease machine as ``lease_of``, to see it caught."""
+    """Run the schedule of a seed, and return its outcome.
+
+    ``lease_of`` builds each host's lease machine. Tests pass a faulty one, to see it caught.
+    """
     simulation = FailoverSimulation(seed, lease_of)
     try:
         simulation.run()

@@ -63,18 +63,18 @@ def build_world(schedule: Schedule, journal: Journal | None = None) -> tuple[Wor
 
     # Events at the same time happen in the order in which they are scheduled here.
     for change in schedule.changes:
-        world.at(change.at_ns, world.ask, (SettingsRequested(dict(change.values), "explorer"),))
+        world.at(change.at_ns, world.ask, (SettingsRequested(dict(change.values), who="explorer"),))
     stops = OrderedStops(world, schedule.losses, _resume_if_lost)
     for crash in schedule.crashes:
         world.at(crash.at_ns, _crash_learner, (world, crash.learner))
     if schedule.release_every_ns:
         world.at(schedule.release_every_ns, release_periodically, (world, schedule.release_every_ns))
     for loss in schedule.losses:
-        if not loss.ordered:
+        if not loss.ordered:  # a sudden loss; `OrderedStops` has scheduled the orderly ones
             world.at(loss.at_ns, lose_everything, (world,))
             world.at(loss.at_ns + loss.down_ns, _resume_if_lost, (world, loss.back))
     for at_ns in schedule.wanted_ns:
-        world.at(at_ns, world.ask, (CheckpointRequested("explorer"),))
+        world.at(at_ns, world.ask, (CheckpointRequested(who="explorer"),))
 
     # The loss of all processes cancels what they have scheduled, but not these events of the schedule.
     world.outlasting = (lose_everything, _resume_if_lost, release_periodically, stops.request_stop, _crash_learner)
@@ -82,7 +82,10 @@ def build_world(schedule: Schedule, journal: Journal | None = None) -> tuple[Wor
 
 
 def has_liveness_bound(schedule: Schedule) -> bool:
-    """Return whether the bound B holds: with ``pace = steps``, and without lead, shared link or lost messages."""
+    """Return whether the bound B on the time until a merge holds (`workbench.virtual.fuzz.liveness`).
+
+    It does with ``pace = steps``, and without a lead, a limit on the syncer's link or faults that lose messages.
+    """
     if schedule.config.get("pace", "steps") != "steps" or schedule.config["lead"] is not None:
         return False
     if schedule.run_config().virtual.syncer_bandwidth:
@@ -95,7 +98,7 @@ def _resume_if_lost(world: World, to_checkpoint: bool) -> None:
     if not world.lost:
         return
     if to_checkpoint and cut_of(world.records) is not None:
-        resume_run(world, -1)
+        resume_run(world, checkpoint=-1)  # the newest
     else:
         resume_run(world, checkpoint=None)
 
@@ -111,7 +114,7 @@ def release_periodically(world: World, every_ns: int) -> None:
 def _crash_learner(world: World, learner: int) -> None:
     """End a learner's process without a fault; the supervisor starts another one after its back-off."""
     if learner in world.learners and world.learners[learner].alive:
-        kill_learner(world, learner, "exit 3")
+        kill_learner(world, learner, how="exit 3")
 
 
 class OrderedStops:
@@ -154,7 +157,7 @@ class OrderedStops:
             if callback != self.request_stop
         ]
         lose_everything(world)
-        world.finished = ""
+        world.finished = ""  # so that the world runs on to the resume
         world.at(world.now + stop.down_ns, self._resume, (world, stop.back))
         if self._to_come:
             world.at(max(self._to_come[0].at_ns, world.now), self.request_stop, (world,))
@@ -234,6 +237,7 @@ def run_world(world: World, schedule: Schedule) -> str:
         return f"{type(error).__name__}: {error}"
 
     code, line = world.supervisor.ending.outcome()
+    # `AGAINST` is the exit code of a run that has finished with a problem, such as a learner that never started.
     is_code_expected = code == AGAINST and _has_learner_that_never_trained(world)
     if code and not is_code_expected:
         return f"the supervisor ended with code {code}: {line}"
@@ -295,6 +299,7 @@ def find_last_event_ns(schedule: Schedule) -> int:
 def describe_stuck_run(world: World) -> str:
     """Return the failure of a run that does not end, with the syncer's rounds in flight and members."""
     state = world.syncer.machine.state
+    # A round's ``t`` is its number and ``p`` its fragment; a member's ``g`` is its global step.
     rounds = [
         (round_.t, round_.p, RoundState(round_.state).name, sorted(round_.contributions), sorted(round_.pulls))
         for round_ in state.rounds.values()
@@ -367,7 +372,7 @@ def _propose_simplifications(schedule: Schedule) -> Iterator[Schedule]:
         yield msgspec.structs.replace(schedule, virtual=schedule.virtual | {"step_model": "fixed"})
 
     for index, fault in enumerate(schedule.faults):
-        if fault.round_state >= 0:
+        if fault.round_state >= 0:  # it waits for a state of a round; with -1 it does not
             faults = list(schedule.faults)
             faults[index] = replace(fault, round_state=-1)
             yield msgspec.structs.replace(schedule, faults=tuple(faults))
@@ -402,7 +407,7 @@ class ExploreReport(NamedTuple):
     schedules, events, merges
         Their total numbers.
     rounds_min
-        The fewest merges of any schedule without a budget.
+        The fewest merges of any schedule without a budget; 2**31 if all had one.
     faults_min
         The fewest faults that had an effect in any schedule.
     failures
@@ -448,7 +453,7 @@ def explore(
     coverage = {kind: {state.name: 0 for state in RoundState} for kind in FAULT_KINDS}
     failures = []
     events = merges = done = 0
-    rounds_min = faults_min = 2**31
+    rounds_min = faults_min = 2**31  # above any count
     gap = 0.0
     for outcome in parallel_map(run_seed, range(first_seed, first_seed + seeds), processes, SEEDS_PER_TASK):
         done += 1
@@ -500,7 +505,10 @@ class ScheduleTrace(NamedTuple):
 
 
 def trace_schedule(schedule: Schedule) -> ScheduleTrace:
-    """Run one schedule and return its trace: membership, settings and faults, and all the last records."""
+    """Run one schedule and return its trace.
+
+    That has the records of membership, settings, the supervisor and the evaluator, and all of the last records.
+    """
     world, checker = build_world(schedule)
     failure = run_world(world, schedule)
 
@@ -533,7 +541,7 @@ def format_record(record: Record) -> str:
         "base": record.base_version,
         "n": record.step,
     }
-    words += [f"{name}={value}" for name, value in columns.items() if value != -1]
+    words += [f"{name}={value}" for name, value in columns.items() if value != -1]  # -1 is unset
     if record.reason:
         words.append(record.reason)
     kind = Kind(record.kind).name.lower()

@@ -38,8 +38,9 @@ class HangChecker:
         self._step_starts_ns[learner, world.learners[learner].number] = world.now
 
     def check_step_end(self, world: World, learner: int) -> None:
-        """Check that no step ends under a hang (22)."""
+        """Check that no step ends under a hang (22), and note the step's length, on which later limits depend."""
         key = (learner, world.learners[learner].number)
+        # A step may still end at the same virtual time as the last event.
         if key in self._blocked and world.now > self._last_event_ns:
             raise_broken("22: a step has ended under a hang", key)
 
@@ -57,6 +58,7 @@ class HangChecker:
         self._follow_hangs(world)
 
         for managed in world.supervisor.learners:
+            # ``hung_number`` is the number of its last process that was ended as hung; 0 for none.
             if managed.hung_number and (managed.learner, managed.hung_number) not in self._hang_targets.values():
                 raise_broken("21: ended as hung without a hang", (managed.label, managed.hung_number))
 

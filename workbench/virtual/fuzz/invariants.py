@@ -5,6 +5,7 @@ with two accounts of its own. `JournalChecks` knows what the journal holds. `Sym
 each fragment and each payload really contains.
 
 A fragment's *base* at a learner is the version that the learner has folded in last, or -1 if it has received none.
+A number in brackets, such as (4), is that of an invariant.
 """
 
 from __future__ import annotations
@@ -210,7 +211,8 @@ class InvariantChecker:
         if len(state.inbox) > self.backend.fragments:
             raise_broken("10: inbox", (learner, len(state.inbox)))
 
-        # A process is healed once it has had a state, and has received every fragment.
+        # Here a process counts as healed once it has had a state, and has received every fragment.
+        # ``restored`` is the number of a checkpoint from which it continues, and negative without one.
         if (state.has_state or state.restored >= 0) and self._processes_with_state.get(learner) != number:
             self._processes_with_state[learner] = number
             self.journal.healed_processes.pop(learner, None)
@@ -220,6 +222,7 @@ class InvariantChecker:
     # Records
 
     def _check_records(self, world: World, process: int, action: act.Append) -> None:
+        """Pass the records that the syncer appends to each checker, and note merges, joins and resumes."""
         for record in action.records:
             self.journal.check_record(world, record)
             self._checkpoint_age.note_record(world, record)
@@ -229,7 +232,7 @@ class InvariantChecker:
                 self.liveness.note_merge()
                 self._merge_rounds[record.fragment, record.version] = record.round
             elif record.kind == Kind.LEARNER_JOINED:
-                joiner = (learner_of(record.peer), int(record.value))
+                joiner = (learner_of(record.peer), int(record.value))  # the value is the number of its process
                 self._has_joined_late.setdefault(joiner, any(self.journal.committed_versions))
             elif record.kind == Kind.SYNCER_STARTED and record.reason == "resume":
                 self._note_resume(record)
@@ -238,7 +241,7 @@ class InvariantChecker:
         """Note that all processes are new, and that a return to a checkpoint undoes the merges after its cut."""
         self._last_bases = {}
         self._last_started_steps = {}
-        cut = record.detail.get("cut")
+        cut = record.detail.get("cut")  # describes the checkpoint, if the run returns to one
         if not cut:
             return
         self._merged_steps = {}
@@ -258,6 +261,7 @@ class InvariantChecker:
 
     def _check_syncer_message(self, message: Any) -> None:
         """Check that a message leaves after the records that it depends on (6), and an UPDATE after its commit (5)."""
+        # The message's vector clock has the last record of each process that it depends on.
         for process, seq in enumerate(message.clock):
             if seq > self.journal.last_seqs.get(process, 0):
                 raise_broken("6: an effect before its record", (type(message).__name__, label_of(process), seq))
@@ -288,12 +292,14 @@ class InvariantChecker:
     def _check_merge(self, world: World, process: int, merge: act.Merge) -> None:
         """Check that a merge has its quorum, each learner once (2), and the settings of its round's opening (14).
 
-        It can only keep old versions that the syncer still has (17).
+        Each contribution is checked too. The old versions that the merge keeps as bases for stale contributions must be
+        among those that the syncer still has (17).
         """
         state = world.syncer.machine.state
         round_ = state.rounds[merge.round]
         if merge.learners != sorted(set(merge.learners)):
             raise_broken("2: a learner twice in a merge", merge.learners)
+        # The last rounds of a spent budget need no quorum. Learners that a guard has refused count toward one.
         quorum = 1 if state.closing else loop_end.required_quorum(state, round_)
         if len(round_.contributions) + len(round_.guarded) < quorum:
             raise_broken("a merge of fewer than K", merge.learners)
@@ -345,6 +351,7 @@ class InvariantChecker:
         repeated = self._merged_steps.setdefault((learner, fragment), set()).intersection(work.steps)
         if repeated:
             raise_broken("2: a step is merged twice", (learner, fragment, sorted(repeated)))
+        # The steps count as merged only once the journal has the merge, which a guard or a kill may still prevent.
         world.at(world.now + 1, self._await_merge, (world, order, learner, work.steps))
 
     def _await_merge(self, world: World, merge: act.Merge, learner: int, steps: tuple[int, ...]) -> None:
@@ -366,7 +373,10 @@ class InvariantChecker:
     # Checkpoints, and states of peers
 
     def _check_checkpoint_start(self, world: World, process: int, action: act.TakeCheckpoint) -> None:
-        """Check that a checkpoint names the versions that the syncer's params really have (12)."""
+        """Check that a checkpoint names the versions that the syncer's params really have (12).
+
+        Note these versions and each learner's last merged step, against which the learners' parts are checked.
+        """
         if action.versions != self.backend.versions:
             raise_broken(
                 "12: a checkpoint of other versions than the slots hold", (action.versions, self.backend.versions)
@@ -379,7 +389,10 @@ class InvariantChecker:
         self._cuts[action.checkpoint] = (list(action.versions), last_merged_steps)
 
     def _check_checkpoint_part(self, world: World, process: int, action: act.KeepCheckpointPart) -> None:
-        """Check that a learner's part holds no version from after the cut, and the cut no step from after it (12)."""
+        """Check that a learner's part and the syncer's versions in a checkpoint are consistent (12).
+
+        The part must hold no later version than those, and they no later step than the part.
+        """
         learner = action.learner
         payload = self.backend.payloads[action.handle]
         assert isinstance(payload, SymbolicState)
@@ -401,7 +414,8 @@ class InvariantChecker:
     def _check_sent_state(self, process: int, message: StateCopy) -> None:
         """Check that a state leaves only after the journal has the records up to its copy (6).
 
-        A state for a peer must also have at least the versions of its request's stamp.
+        A state for a peer must also have at least the versions that the syncer had when it asked: the request's stamp.
+        A version that the donor has received, but could not fold yet, counts.
         """
         if self.journal.last_seqs.get(process, 0) < message.copied:
             raise_broken("6: a state before the records of its boundary", (label_of(process), message.copied))

@@ -1,4 +1,7 @@
-"""Invariants of docs/design/protocol.md that are checked on the journal's records, as the syncer appends them."""
+"""Invariants of docs/design/protocol.md that are checked on the journal's records, as the syncer appends them.
+
+A number in brackets, such as (6), is that of an invariant. `Kind` says what a record's columns mean.
+"""
 
 from __future__ import annotations
 
@@ -114,7 +117,7 @@ class JournalChecks:
 
         Such a return undoes the later versions, rounds and local steps.
         """
-        cut = record.detail.get("cut")
+        cut = record.detail.get("cut")  # describes the checkpoint, if the run returns to one
         if record.epoch != self.epoch + bool(cut):
             raise_broken("1: epoch", (self.epoch, record.epoch))
         self.epoch = record.epoch
@@ -128,6 +131,7 @@ class JournalChecks:
         self._forget_all_rounds()
 
     def on_state_asked(self, world: World, record: Record) -> None:
+        """Note the versions that a peer's state must have at least, by the number of the request."""
         self.stamps[int(record.value)] = record.detail["stamp"]
 
     def on_snapshot_abandoned(self, world: World, record: Record) -> None:
@@ -153,24 +157,25 @@ class JournalChecks:
             raise_broken("11 (section): a learner trains on another's corrupt numbers", (learner, record.step))
 
     def on_fault_applied(self, world: World, record: Record) -> None:
+        """Expect NaN in a learner whose own state a fault has corrupted. A corrupt contribution does not count."""
         is_on_own_state = record.detail["round"] < 0
         if is_on_own_state:
             self.corrupted_processes.add(record.process)
 
     def on_state_adopted(self, world: World, record: Record) -> None:
-        """Expect sound numbers of a learner that holds the run's first weights, or the syncer's versions."""
+        """Expect finite values again once a learner has taken the run's first weights, or the syncer's versions."""
         if record.reason in ("initial", RENEWED):
             self.corrupted_processes.discard(record.process)
 
     def on_restored(self, world: World, record: Record) -> None:
-        """Expect faults in a restored learner: the checkpoint may be from before it noticed them."""
+        """Allow NaN in a learner that continues from a checkpoint, which may hold a corruption not yet noticed."""
         self.corrupted_processes.add(record.process)
 
     def on_learner_joined(self, world: World, record: Record) -> None:
         """Check that each join raises a learner's incarnation by one."""
         learner = learner_of(record.peer)
         last_incarnation = self.incarnations.get(learner, 0)
-        incarnation = record.version
+        incarnation = record.version  # a join has it in this column
         if incarnation != last_incarnation + 1:
             raise_broken("incarnation is not the next", (learner, last_incarnation, incarnation))
         self.incarnations[learner] = incarnation
@@ -197,7 +202,10 @@ class JournalChecks:
         self.open_rounds[record.round] = world.syncer.machine.state.book.merge
 
     def on_round_skipped(self, world: World, record: Record) -> None:
-        """Check that a backlog of rounds is skipped by whole sync intervals. Any other skip closes its round."""
+        """Check that a backlog of rounds is skipped by whole sync intervals. Any other skip closes its round.
+
+        The record of a backlog has the first skipped round, and as its ``value`` the next one to open.
+        """
         if record.reason != "backlog":
             self._close_round(record.round)
         elif (int(record.value) - record.round) % world.fixed.sync_interval:
@@ -206,6 +214,7 @@ class JournalChecks:
     on_round_aborted = on_round_skipped
 
     def on_round_restarted(self, world: World, record: Record) -> None:
+        """Forget the answers to a round that a restarted syncer has found open in the journal."""
         self._forget_contributions(record.round)
         self.refused.pop(record.round, None)
         self.refused_after_arrival.pop(record.round, None)
@@ -220,7 +229,7 @@ class JournalChecks:
         self.from_buffer.pop(round_, None)
 
     def on_quorum_reached(self, world: World, record: Record) -> None:
-        """Check that a round has its quorum only when K learners count toward it."""
+        """Check that a round reaches its quorum only when that many learners count toward it."""
         state = world.syncer.machine.state
         if state.closing:  # the last rounds of a budget need no quorum
             return
@@ -245,7 +254,7 @@ class JournalChecks:
         process = world.learners[learner]
         if process.number != member.process_number:  # the process that the syncer knows is gone, and cannot be asked
             return True
-        return process.machine.state.g >= min(record.round, loop_end.last_step(state))
+        return process.machine.state.g >= min(record.round, loop_end.last_step(state))  # ``g`` is its global step
 
     # Contributions
 
@@ -264,7 +273,7 @@ class JournalChecks:
     def on_fragment_dropped(self, world: World, record: Record) -> None:
         """Note an answer that is not used. Unless a guard has refused it, the learner may be pulled again."""
         learner = learner_of(record.peer)
-        if "buffered_ns" in record.detail:
+        if "buffered_ns" in record.detail:  # it has waited in the buffer of late contributions
             self.buffered.remove((learner, record.fragment))
         if record.reason not in REFUSED:
             self.pulls.discard((record.round, learner, self.incarnations[learner]))
@@ -291,7 +300,7 @@ class JournalChecks:
             raise_broken("2: two fragments of one learner in a round", (round_, learner))
         self.arrived[round_].add(learner)
 
-        if "buffered_ns" in record.detail:
+        if "buffered_ns" in record.detail:  # it has waited in the buffer of late contributions
             self.buffered.remove((learner, record.fragment))
             self.from_buffer[round_].add(learner)
             staleness = self.merged_versions[record.fragment] - record.base_version

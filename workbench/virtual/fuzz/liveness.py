@@ -1,4 +1,7 @@
-"""Liveness, as in docs/design/protocol.md: once K clean learners are ready for a round, a merge follows within B."""
+"""Liveness, as in docs/design/protocol.md: once K clean learners are ready for a round, a merge follows within B.
+
+K is the quorum, and B the time of `compute_bound_ns`. A learner is *clean* if its work may be pulled and merged now.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +75,11 @@ class LivenessChecker:
 
 
 def _is_ready_to_merge(world: World) -> bool:
-    """Return whether the syncer runs, and K clean learners that really run are within a step of its oldest round."""
+    """Return whether the syncer runs, and a quorum of learners is within a step of its oldest round.
+
+    A learner counts if its work on that round's fragment may be merged, and its process really runs. The result is
+    False while no round is open, and once the run is ending or its budget is spent.
+    """
     syncer = world.syncer
     if not syncer.alive or syncer.stops or not syncer.started:
         return False
@@ -80,7 +87,7 @@ def _is_ready_to_merge(world: World) -> bool:
     if state.ending or state.closing or not state.rounds:
         return False
 
-    oldest = state.rounds[min(state.rounds)]
+    oldest = state.rounds[min(state.rounds)]  # of fragment ``p``, due at global step ``t``; a member has reached ``g``
     ready = 0
     for member in state.members.values():
         process = world.learners[member.learner]
@@ -93,8 +100,9 @@ def _is_ready_to_merge(world: World) -> bool:
 def compute_bound_ns(state: SyncerState, now: int) -> int:
     """Return B = (ceil(H / P) + tau + 2) x s_K + grace cap + pull limit + 0.5 s, from the steps known so far.
 
-    s_K is the K-th shortest of the healed learners' longest recent steps. Without K such learners, and with
-    ``grace = all``, there is no bound, and the result is `FOREVER`.
+    B is the longest allowed wait for a merge [ns]. H is the sync interval, P the number of fragments, tau the overlap
+    and K the quorum. s_K is the K-th shortest of the healed learners' longest recent steps. Without K such learners,
+    or with ``grace = all``, there is no bound, and the result is `FOREVER`.
     """
     fixed = state.fixed
     policy = state.book.policy
@@ -117,9 +125,9 @@ def compute_bound_ns(state: SyncerState, now: int) -> int:
 
 
 def compute_link_delay_ns(world: World) -> int:
-    """Return the longest time that faults on links add to a PULL and its fragment.
+    """Return the longest time that faults on links and queued bytes add to a PULL and its fragment [ns].
 
-    The syncer learns of it only from the answer, so B does not have it yet.
+    The syncer learns of it only from the answer, so the bound B on the wait for a merge does not have it yet.
     """
     faults = world.network.active_faults
     delay_max_ns = 0

@@ -35,13 +35,14 @@ class GateChecker:
             self._thinned_rounds.add(record.round)
         elif record.kind == Kind.FRAGMENT_DROPPED:
             self._last_round_quorums.pop(record.round, None)
-            if "guard" in record.detail:
+            if "guard" in record.detail:  # a guard has refused it
                 self._thinned_rounds.add(record.round)
         elif record.kind == Kind.MERGED and world.syncer.machine.state.flags.gates_merges:
             self._check_merge(world, record)
             self._note_merge(record)
 
     def _note_syncer_start(self) -> None:
+        """Forget what a new syncer cannot know, except the unhealthy norms that were merged."""
         # A new syncer may lack healthy norms to compare with, and may still take a large one for a usual one.
         for fragment, norms in self._merged_norms.items():
             self._merged_norms[fragment] = {(learner, norm) for learner, norm in norms if norm != HEALTHY_NORM}
@@ -53,7 +54,7 @@ class GateChecker:
         """Check that a merge has the contributions that its rule needs (23), and that its guards have acted (24)."""
         policy = world.syncer.machine.state.book.policy
         learners = record.detail["learners"]
-        rule = record.reason
+        rule = record.reason  # the name of the merge rule
         num_weighted = sum(weight > 0 for weight in record.detail["weights"])
         num_needed = min_contributions(rule)
         if num_weighted < num_needed:
@@ -71,7 +72,11 @@ class GateChecker:
             raise_broken("24: a flagged learner is merged", (learners, sorted(self._flagged)))
 
     def _check_norms(self, record: Record, guard_norm: float) -> None:
-        """Check that no norm far above the healthy one is merged, if all the guard's others are healthy (24)."""
+        """Check that no norm far above the healthy one is merged (24).
+
+        A contribution is judged only if the fragment's earlier norms and those of the other learners are all healthy.
+        Its limit is ``guard_norm`` times the healthy norm for each of its local steps.
+        """
         detail = record.detail
         norms = list(zip(detail["learners"], detail["norms"], strict=True))
         earlier_norms = self._merged_norms[record.fragment]

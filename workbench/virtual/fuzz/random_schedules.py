@@ -266,7 +266,7 @@ def _draw_settings(rng: random.Random) -> dict[str, Any]:
         "fold_at": rng.choice(("receipt", "receipt", "due")),
         "start_limit_s": rng.choice((0.3, 2.0, 5.0)),
     }
-    if config["grace"] == "all" and config["eligibility"] == "step" and lead is None:
+    if config["grace"] == "all" and config["eligibility"] == "step" and lead is None:  # None sets no limit
         config["eligibility"] = "fresh"  # otherwise the fast learners run ahead of the slowest without limit
     return config
 
@@ -307,7 +307,10 @@ def draw_change(rng: random.Random, learners: int, horizon_s: float, waits_for_s
 def draw_recovery(
     seed: int, config: dict[str, Any], horizon_s: float
 ) -> tuple[tuple[ScheduledOutage, ...], tuple[int, ...]]:
-    """Draw the settings of recovery and checkpoints; return losses of the whole run, and times for checkpoints [ns]."""
+    """Draw the settings of recovery and checkpoints into ``config``.
+
+    Return sudden losses of all processes, and the times at which checkpoints are requested [ns].
+    """
     rng = random.Random(f"recovery {seed}")
     config |= {
         "recovery": rng.choice(("peer", "peer", "peer", "fresh")),
@@ -325,7 +328,7 @@ def draw_recovery(
 
 
 def draw_guards(seed: int, config: dict[str, Any], learners: int, horizon_s: float) -> list[Fault]:
-    """Draw the settings of the guards; return corruptions of contributions that they may refuse."""
+    """Draw the settings of the guards into ``config``; return corruptions of contributions that they may refuse."""
     rng = random.Random(f"guards {seed}")
     config |= {
         "guard_norm": rng.choice((10.0, 10.0, 3.0, 0.0)),
@@ -347,9 +350,10 @@ def draw_guards(seed: int, config: dict[str, Any], learners: int, horizon_s: flo
 def draw_staleness(
     seed: int, config: dict[str, Any], changes: tuple[ScheduledChange, ...], horizon_s: float
 ) -> tuple[list[Fault], tuple[ScheduledChange, ...]]:
-    """Draw the settings of late merges; return faults that make learners lag, and changes of ``max_staleness``.
+    """Draw the settings of late merges into ``config``.
 
-    The pace by arrivals is drawn only if no learner ever waits, which also depends on the schedule's ``changes``.
+    Return faults that make learners lag, and live changes of ``max_staleness``. The pace by arrivals is drawn only if
+    no learner ever waits, which also depends on the schedule's ``changes``.
     """
     rng = random.Random(f"stale {seed}")
     config |= {"max_staleness": rng.choice((0, 1, 1, 2, 4, 16)), "early_pull": rng.random() < 0.85}
@@ -423,7 +427,7 @@ def draw_fault(rng: random.Random, learners: int, horizon_s: float) -> Fault:
         for_ns=for_ns,
         factor=rng.choice((2.0, 5.0)),
         count=rng.choice((1, 1, 3)),
-        round_state=int(rng.choice((-1, -1, *RoundState))),
+        round_state=int(rng.choice((-1, -1, *RoundState))),  # with -1 it waits for none
     )
     if kind == "delay":  # of 20 or 80 ms
         return replace(fault, delay_ns=int((fault.factor - 1.0) * 0.02 * SECOND), jitter_ns=SECOND // 100)
@@ -470,7 +474,7 @@ def draw_unlisted_faults(seed: int, learners: int, horizon_s: float) -> list[Fau
 
 
 def draw_corruptions(seed: int, learners: int, horizon_s: float) -> list[Fault]:
-    """Draw numbers that are not finite, and flipped bits, in learners' params, opt_state and grads."""
+    """Draw faults that put NaN, infinity or flipped bits into learners' params, opt_state and grads."""
     rng = random.Random(f"spoilt {seed}")
     faults = []
     for _ in range(rng.choice((0, 0, 1, 2, 3))):
@@ -523,7 +527,10 @@ def draw_roster(seed: int, learners: int, horizon_s: float) -> list[Fault]:
 
 
 def draw_trigger(rng: random.Random, fault: Fault, again: bool = True) -> Fault:
-    """Return a fault as it is, or tied to a state of a round, a round or a merge. With ``again`` it may repeat."""
+    """Return a fault as it is, at its time, or tied to a random state of a round, to a round or to a merge.
+
+    With ``again`` it may also repeat at an interval.
+    """
     trigger = rng.choice(("time", "state", "state", "round", "merge"))
     if trigger == "state":
         fault = replace(fault, round_state=int(rng.choice(list(RoundState))))
@@ -574,7 +581,7 @@ def _extend(schedule: Schedule, faults: list[Fault], **fields: Any) -> Schedule:
 def _add_faults_in_grace(schedule: Schedule) -> Schedule:
     """Return a schedule in which two of its faults happen once more, inside a grace window, if it can have one.
 
-    Most schedules have none, so the faults that `draw_schedule` ties to a grace window are seldom injected.
+    Most schedules have no such window, so the faults that `draw_schedule` ties to a grace window are seldom injected.
     """
     config = schedule.config
     if config["grace"] == "none" or config["quorum"] == config["learners"] or config.get("pace") == "arrivals":
@@ -600,7 +607,10 @@ def _add_budget(schedule: Schedule) -> Schedule:
 
 
 def _add_defences(schedule: Schedule) -> Schedule:
-    """Return a schedule with guards and a corrupt learner; with three learners or more, usually with a robust rule."""
+    """Return a schedule with guards and a corrupt learner.
+
+    With three learners or more it usually also merges by the median, with a quorum of at least three.
+    """
     rng = random.Random(f"defences {schedule.seed}")
     config = schedule.config | {"guard_norm": 10.0, "guard_cosine": True}
     learners = schedule.config["learners"]
@@ -618,7 +628,7 @@ def _add_defences(schedule: Schedule) -> Schedule:
 
 
 def _add_hangs(schedule: Schedule) -> Schedule:
-    """Return a schedule with hangs below and above a short limit, and without an end.
+    """Return a schedule with a short limit for hung steps, and hangs that end before it, after it or never.
 
     They are fewer than `HANGS_MAX`, after which a learner may stay down, and the run lack its quorum for good.
     """
@@ -627,7 +637,7 @@ def _add_hangs(schedule: Schedule) -> Schedule:
     for _ in range(rng.randint(1, HANGS_MAX - 1)):
         hang = Fault(
             kind=HANG,
-            for_ns=_choose_ns(rng, 0.0, 0.0, 0.05, 1.5, 6.0),
+            for_ns=_choose_ns(rng, 0.0, 0.0, 0.05, 1.5, 6.0),  # 0 has no end
             at_ns=_draw_time_ns(rng, _compute_nominal_s(schedule.config)),
             learner=rng.randrange(schedule.config["learners"]),
         )

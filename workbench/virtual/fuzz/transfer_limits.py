@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from workbench.virtual.world import World
 
 HARMLESS_FAULTS = ("bandwidth", "slow")
-"""Faults that neither lose nor hold up a report or a cancellation."""
+"""Faults that neither lose nor hold up a report of flowing bytes, or the cancellation of a state."""
 SLACK_NS = SECOND // 2
 """Time for a report or a cancellation to arrive."""
 
@@ -113,15 +113,15 @@ class TransferChecker:
         """Check that neither a fragment nor a state times out while its bytes flow."""
         if record.process != SYNCER:
             return
-        if record.kind in (Kind.SELF_STOPPED, Kind.SYNCER_STARTED):
+        if record.kind in (Kind.SELF_STOPPED, Kind.SYNCER_STARTED):  # the first marks the end of a suspension
             self._resumed_at = world.now
         elif record.kind == Kind.LEARNER_LOST:
             learner = learner_of(record.peer)
             for upload in self._uploads.pop(learner, ()):
                 is_flowing = upload.is_on_link(world.now) and self._is_flow_known(world, learner, upload.sent_at)
-                if record.reason == "unanswered" and is_flowing:
+                if record.reason == "unanswered" and is_flowing:  # lost because it did not answer a PULL in time
                     raise_broken("20: a fragment expired while its bytes flowed", record)
-        elif "timed_out" in record.detail:
+        elif "timed_out" in record.detail:  # it holds the number of a request for a state that the syncer has given up
             for (request, _direction), on_link in self._states.items():
                 if request != record.detail["timed_out"] or on_link.flows_since is None:
                     continue
@@ -154,9 +154,9 @@ class TransferChecker:
 
 
 def _is_disturbed(world: World, learner: int) -> bool:
-    """Return whether a learner's reports, or a cancellation for it, may be lost or held up now."""
+    """Return whether a learner's reports of flowing bytes, or a cancellation for it, may be lost or held up now."""
     process = world.learners[learner]
-    if process.stops or process.queue:
+    if process.stops or process.queue:  # it is suspended, or has not caught up with its inputs yet
         return True
     if not process.machine.state.welcomed:  # after a lost WELCOME, this outlasts the fault
         return True
