@@ -26,7 +26,7 @@ class BackgroundSender:
     """The client's only thread. It starts with the first `send`, so a script on a CPU never has it."""
 
     def __init__(self) -> None:
-        self._executor = ThreadPoolExecutor(1)
+        self._executor = ThreadPoolExecutor(max_workers=1)
         self._sending: Future[None] | None = None
 
     def send(self, channel: ScriptChannel, head: MessageHead, transfers: dict[str, Transfer]) -> None:
@@ -48,12 +48,17 @@ class BackgroundSender:
         self._sending = self._executor.submit(wait_and_send)
 
     def wait(self) -> None:
+        """Wait until the last `send`, if any, has finished, and raise its error if it has failed."""
         if self._sending is not None:
             self._sending.result()
 
 
 def can_overlap(state: Any) -> bool:
-    """Return whether all params are whole on one accelerator. On a CPU a device copy costs as much as the transfer."""
+    """Return whether params can be sent to the host during a step: if each is unsharded on one accelerator.
+
+    ``state`` is the script's `ScriptState`. On a CPU nothing is gained, since a device copy costs as much as the
+    transfer.
+    """
     if not hasattr(state, "get_tensor"):  # only the adapters of PyTorch and of JAX pytrees have it
         return False
     tensors = map(state.get_tensor, state.listing.shapes)
@@ -67,7 +72,11 @@ def can_overlap(state: Any) -> bool:
 
 
 def begin_transfer(state: Any, name: str) -> Transfer:
-    """Take a device copy of a tensor or a block of its rows, which the step may then change or donate."""
+    """Copy a tensor on its device, and begin to move that copy to the host as float32.
+
+    ``name`` is that of a tensor of the `ScriptState`, or of a block of its rows. The step may then change or donate the
+    original.
+    """
     tensor_name, rows = split_rows(name)
     tensor = state.get_tensor(tensor_name)
     if state.framework == "torch":

@@ -76,7 +76,11 @@ class BatchReader:
         self._unread: Iterator[Any] = iter(())
 
     def read_batch(self, pass_number: int, position: int) -> Any:
-        """Return the learner's batch at a position of a pass."""
+        """Return the learner's batch at a position of a pass.
+
+        The open pass is read on if it can be. It is opened again to go back, to jump far ahead in a ``DataLoader``, or
+        when an effect has changed the order.
+        """
         must_reopen = pass_number != self._pass_number
         if self._update_fresh_seed() and not must_reopen:
             if isinstance(self._loader, Iterator) or _is_stateful(self._loader):  # it cannot begin this pass again
@@ -94,7 +98,11 @@ class BatchReader:
         return next(itertools.islice(self._batches, gap, None))
 
     def stream(self, start: int) -> Iterator[Any]:
-        """Yield the learner's batches in pass after pass, without the first ``start`` of them."""
+        """Yield the learner's batches in pass after pass, without the first ``start`` of them.
+
+        It never ends normally: a loader that has run out is refused. The turns of a loader without a length go on
+        across its passes, and its batches are shuffled once an effect asks for another order.
+        """
         if self._length:
             for position in itertools.count(start):  # never ends
                 yield self.read_batch(*divmod(position, self._share.count_batches(self._length)))
@@ -113,7 +121,7 @@ class BatchReader:
         raise self._exhausted_refusal()
 
     def _open_pass(self, pass_number: int, position: int) -> Iterator[Any]:
-        """Return the learner's batches of a pass, from a position on."""
+        """Return the learner's batches of a pass, from a position on; in the order of an effect, if one has asked."""
         if self._indexed is not None:
             return self._indexed.read_pass(pass_number, position)
 
@@ -123,7 +131,8 @@ class BatchReader:
             order = self._seeds.draw_fresh_order(len(indices), self._share.learner, pass_number)
             return (self._loader[indices[index]] for index in order[position:])
 
-        limit = None if length == find_length(self._loader) else length  # a whole pass runs to its end, as alone
+        # A whole pass has no limit, so that the loader runs to its end as it does without a run.
+        limit = None if length == find_length(self._loader) else length
         if _is_stateful(self._loader):
             _exhaust(self._unread)
             for skipped_pass in range(self._pass_number + 1, pass_number):
@@ -135,7 +144,7 @@ class BatchReader:
         return itertools.islice(share, position, None)
 
     def _read_pass(self, pass_number: int) -> Iterator[Any]:
-        """Yield all batches of the loader. It draws from generators that are equal in all learners."""
+        """Yield all batches of the loader. It draws from random generators that are equal in all learners."""
         generators = SharedGenerators(self._seeds.derive_seed("pass", pass_number))
         end = object()
         self._seeds.set_loader_epoch(self._loader, pass_number)
@@ -173,9 +182,10 @@ class BatchReader:
     # Fresh data
 
     def _update_fresh_seed(self) -> bool:
-        """Take over the run's seed of fresh data, and return whether it has changed.
+        """Take over the seed with which an effect reorders the batches, and return whether it has changed.
 
-        Batches that have only one order are refused.
+        A change is refused if the order matters: for a recurrent model, or if a learner gets blocks of successive
+        batches.
         """
         if self._seeds.fresh_seed == self._fresh_seed:
             return False
@@ -189,14 +199,17 @@ class BatchReader:
         return True
 
     def _is_shuffled_at(self, position: int) -> bool:
-        """Return whether the learner's batch at a position of a stream is shuffled.
+        """Update the seed of an effect's order; return whether that order applies at a position of a stream.
 
-        Those of the first fresh step are not. A script may have taken them in advance, and a joiner must agree with it.
+        It applies after the step ``fresh_step``. A script may have taken the batches of that step in advance, before it
+        knew the seed, and a joiner must read the same ones.
         """
         self._update_fresh_seed()
         return self._fresh_seed is not None and position >= self._seeds.fresh_step * self._plan.shape.accumulation
 
     def _shuffle(self, batches: Iterable[Any], pass_number: int) -> Iterator[Any]:
+        """Return ``batches`` in the order that an effect asks for, which shuffles them within windows."""
+
         def draw_order(count: int, window: int) -> list[int]:
             return self._seeds.draw_fresh_order(count, self._share.learner, pass_number, window)
 
@@ -224,7 +237,10 @@ def find_length(loader: Any) -> int | None:
 
 
 def _is_stateful(loader: Any) -> bool:
-    """Return whether a loader gets to a pass only through the earlier ones. Accelerate's is told the number."""
+    """Return whether a loader gets to a pass only through the earlier ones.
+
+    Accelerate's loader, which is known by its ``iteration``, does not: it is told the number of the pass.
+    """
     return hasattr(loader, "state_dict") and not hasattr(loader, "iteration")
 
 

@@ -50,7 +50,10 @@ class BatchShare:
         return itertools.islice(share, self.count_batches(length))
 
     def select_from_stream(self, batches: Iterable[Any]) -> Iterator[Any]:
-        """Yield the learner's share. An added learner gets that of an original one, from a later turn on."""
+        """Yield the learner's share: ``block`` batches of every ``block * learners``.
+
+        A learner that was added during the run gets the share of an original one, without its first turns.
+        """
         from_first_turn = itertools.islice(batches, self.learner * self.block, None)
         for index, batch in enumerate(from_first_turn):
             if index // self.block % self.learners == 0:

@@ -65,10 +65,13 @@ class LearnerLoader:
         return self._share.count_batches(self.length)
 
     def __bool__(self) -> bool:
-        return True
+        return True  # else Python would ask `__len__`, which raises for a stream
 
     def __iter__(self) -> Iterator[Any]:
-        """Yield the rest of the epoch for a Trainer, which has declared its loop's shape."""
+        """Yield the rest of the due epoch, or a stream until the run is over.
+
+        Only a Trainer iterates so, after it has declared the shape of its loop.
+        """
         if self.length is None:
             yield from self.read_stream()
         else:
@@ -77,7 +80,7 @@ class LearnerLoader:
             yield from self.read_epoch()
 
     def read_stream(self) -> Iterator[Any]:
-        """Yield batches until the run is over."""
+        """Yield batches until the run is over, from the position that follows from the learner's own step."""
         session = get_session()
         progress = session.progress
         with session.exit_on_refusal():
@@ -88,7 +91,10 @@ class LearnerLoader:
                 yield progress.count_batch(next(self._stream), self)
 
     def read_epoch(self, is_endless: bool = False) -> Iterator[Any]:
-        """Yield batches until the global step has left the epoch, or if ``is_endless`` until the run is over."""
+        """Yield batches until the global step has left the epoch, or if ``is_endless`` until the run is over.
+
+        For an epoch that the learner has missed, it yields only the batches of one step, which the session then undoes.
+        """
         session = get_session()
         with session.exit_on_refusal():
             if isinstance(self.loader, Iterator) and self._has_had_epoch:
@@ -212,6 +218,11 @@ class ScriptBatches:
             self._on_break()
 
     def _read_batches(self) -> Iterator[Any]:
+        """Yield the batches of one ``for`` loop.
+
+        Within `Learner.steps` they go on in the stream that ``next`` reads too. Otherwise they are one pass if the
+        script runs alone, and those of `_begin_loop` in a run.
+        """
         if self._get_loop_kind() == STEPS:
             yield from (batch for batch in self._stream)  # a loop that is left must not close the stream
         elif self._share is None:
@@ -229,13 +240,18 @@ class ScriptBatches:
                 yield batch
 
     def _begin_loop(self, share: LearnerLoader) -> Iterator[Any]:
-        """Declare a loop over the batches, within `Learner.epochs` or as the script's only loop, and return them."""
+        """Declare a loop over the batches to the session, and return them.
+
+        Within `Learner.epochs` they end with the epoch. As the script's only loop they go on until the run is over, and
+        only then may the loader lack a length.
+        """
         session = get_session()
         session.begin_loop()
         progress = session.progress
         is_only_loop = self._get_loop_kind() != EPOCHS
         if share.length is None and is_only_loop:
             return share.read_stream()
+        # `shape.batches` is 0 until a first loop has declared the length of an epoch.
         if not share.length or progress.shape.batches not in (0, share.length):
             message = (
                 f"the {type(self._loader).__name__} has no length, or not always the same, so an epoch has no end; "

@@ -16,6 +16,7 @@ from typing import TypeVar
 
 Item = TypeVar("Item")
 _DROPS_ITERATOR = ("POP_TOP", "POP_ITER")
+"""Instructions with which a ``break`` or a ``return`` discards the iterator of a loop, by the version of Python."""
 _NEVER_FALLS_THROUGH = ("RETURN_", "RAISE_", "RERAISE", "JUMP_FORWARD", "JUMP_BACKWARD", "JUMP_ABSOLUTE")
 
 
@@ -49,7 +50,7 @@ def watch_for_break(items: Iterator[Item], caller: FrameType, on_break: Callable
 def is_result_ignored(code: CodeType, call_offset: int) -> bool:
     """Return whether the call at an offset in ``code`` is a statement of its own.
 
-    A JAX loop that calls `Learner.step` so would train on as if nothing were merged.
+    A JAX loop that drops the result of `Learner.step` would train on as if nothing were merged.
     """
     for instruction in dis.get_instructions(code):
         if instruction.offset > call_offset:
@@ -69,7 +70,10 @@ def _is_at_break(code: CodeType) -> bool:
 
 
 def _is_in_loop(code: CodeType, offset: int) -> bool:
-    """Return whether an instruction can be reached again without an exception, so that the training may go on."""
+    """Return whether the instruction at ``offset`` can be reached again from itself, without an exception.
+
+    If it can, an outer loop may begin the training loop again.
+    """
     instructions = list(dis.get_instructions(code))
     index_by_offset = {instruction.offset: index for index, instruction in enumerate(instructions)}
     start = max(index for begins_at, index in index_by_offset.items() if begins_at <= offset)

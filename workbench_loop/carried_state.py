@@ -37,6 +37,7 @@ from workbench_loop.state import (
 )
 
 REMEMBERED_EPOCHS = 16
+"""Epochs for which `CarriedState.sync_epoch_rates` keeps the learning rates."""
 _CONTAINERS = {"dict": dict, "list": list, "tuple": tuple}
 
 
@@ -77,7 +78,11 @@ class CarriedState:
         self._at_join = copy_flat_state(self._encode_carried(leaves), leaves)
 
     def flatten(self) -> FlatState:
-        """Return the arguments of `restore`. The leaves may change with the next step."""
+        """Return the opt_state and all that travels with it, as the arguments of `restore`.
+
+        If the script has no changing integer buffers, no ``carry=`` and no learning rates set by hand, this is the
+        adapter's opt_state as it is. The leaves may change with the next step.
+        """
         opt_description, leaves = self._state.get_opt_state()
         if not (self._plan.counters or self._objects or self._plan.sets_rates):
             return opt_description, leaves
@@ -97,7 +102,11 @@ class CarriedState:
         return _encode(self._get_object_states(), leaves), leaves
 
     def restore(self, description: Any, leaves: Leaves) -> None:
-        """Load a result of `flatten`; without a description, the state of the time of ``join``."""
+        """Load a result of `flatten`. A bare opt_state is refused if this script carries buffers or objects.
+
+        With None as the description, the opt_state, the integer buffers and the objects go back to the time of
+        ``join``.
+        """
         if description is None:
             self._state.set_opt_state(description=None, leaves=[])
             self._restore_carried(*self._at_join)
@@ -133,7 +142,10 @@ class CarriedState:
         self._fingerprints_after_step = self._compute_fingerprints()
 
     def warn_of_changes_after_step(self) -> None:
-        """Warn of a change between `Learner.step` and the end of the loop's body, which no restored copy makes."""
+        """Warn if the script has changed a learning rate or a carried object since `Learner.step` returned.
+
+        Peers and checkpoints take the state inside that call, so a copy that is restored from it misses the change.
+        """
         before = self._fingerprints_after_step
         if not before:
             return
@@ -156,7 +168,10 @@ class CarriedState:
             )
 
     def _compute_fingerprints(self) -> dict[str, str]:
-        """Return a text for each part of the state that changes with it, under the part's name in the warning."""
+        """Return a text for each watched part of the state, which differs whenever that part has changed.
+
+        The keys are the words by which `warn_of_changes_after_step` names the parts.
+        """
         fingerprints = self._rates.format_lasting_values()
         if self._plan.is_trial and self._objects:  # only there, since they may be as large as the model
             leaves: Leaves = []
@@ -174,6 +189,7 @@ class CarriedState:
         return _encode([counters, self._get_object_states()], leaves)
 
     def _restore_carried(self, description: Any, leaves: Leaves) -> None:
+        """Load a result of `_encode_carried` into the model's integer buffers and the objects of ``carry=``."""
         counters, states = _decode(description, leaves)
         if len(states) != len(self._objects):
             raise opt_state_refusal(f"it carries {len(states)} objects, and the script {len(self._objects)}")
@@ -235,6 +251,7 @@ def _require_state_dict(carried: Any) -> None:
 
 
 def _is_loader(carried: Any) -> bool:
+    """Return whether an object of ``carry=`` yields batches. Dicts and modules such as ``Sequential`` do not."""
     is_iterable = isinstance(carried, Iterable) or hasattr(carried, "__next__")
     return is_iterable and not isinstance(carried, dict) and not hasattr(carried, "forward")
 
@@ -261,7 +278,10 @@ def _encode(value: Any, leaves: Leaves) -> Any:
 
 
 def _decode(value: Any, leaves: Leaves) -> Any:
-    """Return the value that `_encode` was given, with copies of its arrays."""
+    """Return the value that `_encode` was given, with copies of its arrays.
+
+    Any mapping comes back as a plain dict, and a numpy scalar as an array without axes.
+    """
     if not isinstance(value, dict):
         return value
     if "array" in value:

@@ -63,14 +63,14 @@ class DataSeeds:
     fresh_seed
         Seed of another order, while an effect asks for other batches than the run's; else None.
     fresh_step
-        The learner's step from which it does, plus the steps that a resumed Trainer has behind it.
+        The learner's first step with that other order, plus the steps that a resumed Trainer has behind it.
     """
 
     def __init__(self, rank: int) -> None:
         self.run_seed = 0
         self.fresh_seed: int | None = None
         self.fresh_step = 1
-        self._script_seed = rank
+        self._script_seed = rank  # so that the ranks of a script without a seed differ
         self._torch_state_at_join = None
         torch = sys.modules.get("torch")
         if torch is not None and torch.initial_seed() < SEEDS:  # the script has set a seed
@@ -82,7 +82,10 @@ class DataSeeds:
         return sub_seed(self.run_seed, self._script_seed, *purpose) % SEEDS
 
     def draw_fresh_order(self, count: int, *purpose: str | int) -> list[int]:
-        """Return the order in which to read ``count`` of a learner's batches: as they come, unless data is fresh."""
+        """Return a permutation of ``range(count)``, the order in which an effect wants a learner's batches read.
+
+        It depends on ``fresh_seed`` and the ``purpose``. Without that seed it is the identity.
+        """
         if self.fresh_seed is None:
             return list(range(count))
         generator = np.random.RandomState(sub_seed(self.fresh_seed, *purpose) % SEEDS)
@@ -96,7 +99,11 @@ class DataSeeds:
         return SharedGenerators(seed, self._torch_state_at_join)
 
     def set_loader_epoch(self, loader: Any, pass_number: int) -> None:
-        """Set the epoch of a loader that would count its passes, as those of Accelerate do to seed their order."""
+        """Tell a loader of Accelerate the number of its pass, from which it seeds its order; leave any other alone.
+
+        It would count only the passes of this process. A run's seed other than 0 shifts the number, which gives another
+        order.
+        """
         if hasattr(loader, "set_epoch") and hasattr(loader, "iteration"):
             epoch = pass_number
             if self.run_seed:

@@ -21,6 +21,7 @@ from workbench_loop.provenance import LIBRARIES, get_module_file
 LOG_VARIABLE = "WORKBENCH_READS"
 """Environment variable with a file to which all copies append lines of JSON: path, is written, `changed_ns`."""
 FOLDERS_MAX = 1 << 15
+"""Results of `_find_tracked_prefix` that are cached."""
 _ROOT = os.path.dirname(os.path.dirname(os.path.realpath(__file__)))
 _OURS = (os.path.dirname(__file__), os.path.join(_ROOT, "workbench"), os.path.join(_ROOT, "workbench_loop"))
 _IGNORED = (*_OURS, os.path.dirname(os.__file__), "/proc", "/sys")
@@ -47,7 +48,7 @@ def changed_ns(path: str) -> int:
 
 
 def watch_files(note: Callable[[str, bool], None], is_noted: Callable[[object], bool] = lambda target: False) -> None:
-    """From now on, report whenever Python opens, imports, lists or renames something.
+    """From now on, call ``note`` whenever Python opens, imports, lists or renames something.
 
     Parameters
     ----------
@@ -65,6 +66,7 @@ def watch_files(note: Callable[[str, bool], None], is_noted: Callable[[object], 
         if not isinstance(target, (str, bytes, os.PathLike)) or is_view_busy():
             return
         path = os.fsdecode(target)
+        # The third argument of the event "open" has the flags.
         is_written = event == "os.rename" or (event == "open" and bool(arguments[2] & os.O_CREAT))
         try:
             if event == "exec":
@@ -84,7 +86,7 @@ class ReadLog:
 
     def __init__(self, path: str) -> None:
         self._reads: set[str] = set()
-        self._writes = {path}
+        self._writes = {path}  # the log does not list itself
         self._last_real_path = ""
         self._descriptor = posix.open(path, os.O_WRONLY | os.O_APPEND)
 
@@ -96,7 +98,12 @@ class ReadLog:
             self.append_line(path, is_written, changed_ns(path))
 
     def log_load(self, path: str, real_path: str, stamp_ns: int) -> None:
-        """Log an event of `watch_loads`. The real path is another input if only the copy's view leads there."""
+        """Log the first read of a file through the copy's view; a listener of `watch_loads`.
+
+        ``path`` is the script's name for the file, ``real_path`` is where the view leads, and ``stamp_ns`` is its
+        `changed_ns`. If both are one file in a tracked folder, one line is logged. Otherwise each tracked path is an
+        input.
+        """
         self._last_real_path = real_path
         folder, _, name = path.rpartition("/")
         real_folder, _, real_name = real_path.rpartition("/")
@@ -113,7 +120,10 @@ class ReadLog:
             self.append_line(normal_path, is_written=False, stamp_ns=stamp_ns)
 
     def is_last_load(self, target: object) -> bool:
-        """Return whether an audit event belongs to the last `log_load`; nothing else has that very object."""
+        """Return whether the file of an audit event is the one that `log_load` has just logged.
+
+        The view opens the very string object that it passed there, so identity tells this event from any other.
+        """
         return target is self._last_real_path
 
     def append_line(self, path: str, is_written: bool, stamp_ns: int) -> None:
@@ -121,7 +131,7 @@ class ReadLog:
         os.write(self._descriptor, f"[{encode_basestring_ascii(path)}, {flag}, {stamp_ns}]\n".encode())
 
 
-@functools.lru_cache(FOLDERS_MAX)
+@functools.lru_cache(maxsize=FOLDERS_MAX)
 def _find_tracked_prefix(folder: str, real_folder: str) -> str | None:
     """Return a normalised folder with a final slash, if it is tracked and is the ``real_folder`` on disk."""
     folder = os.path.normpath(folder or "/")
@@ -150,4 +160,4 @@ def log_reads() -> None:
             if library in LIBRARIES:  # another version has another folder
                 log.append_line(path, is_written=False, stamp_ns=changed_ns(path))
     watch_loads(log.log_load)
-    watch_files(log.log_access, log.is_last_load)
+    watch_files(note=log.log_access, is_noted=log.is_last_load)

@@ -32,7 +32,9 @@ from workbench_loop.state import (
 STATISTICS_COLLECTION = "batch_stats"
 """Flax Linen's name for running means and variances."""
 SCHEDULE_STATES = ("ScaleByScheduleState", "WrappedScheduleState", "InjectHyperparamsState")
+"""Classes of optax whose ``count`` is the step of a schedule."""
 WEIGHT_COPY_STATES = ("ScheduleFreeState", "LookaheadState")
+"""Classes of optax for optimisers that keep a second copy of the weights."""
 _DETERMINISTIC_FLAG = re.compile(r"--xla_gpu_(deterministic_ops|exclude_nondeterministic_ops)(=true|=1)?(\s|$)")
 
 
@@ -92,7 +94,7 @@ class PytreeState(ScriptState):
                 self._learning_rate_indices.append(index)
 
     def _add_param(self, name: str, index: int, leaf: Any) -> None:
-        """List a leaf of the params as merged or as local."""
+        """List a leaf of the params: as merged if it is a float or one of the plan's statistics, else as local."""
         if name in self._param_indices:
             raise LoopRefusal("same_name", f"two leaves of params have the name {name!r}; rename one")
         self._param_indices[name] = index
@@ -144,6 +146,7 @@ class PytreeState(ScriptState):
         old = self.get_tensor(name)
         if values.dtype != old.dtype:
             if not jnp.issubdtype(old.dtype, jnp.inexact):
+                # A merged statistic of integers arrives as a float32 mean.
                 values = np.rint(values)
             values = values.astype(old.dtype)
         if rows is ALL_ROWS:
@@ -171,8 +174,9 @@ class PytreeState(ScriptState):
             self._opt_state[index] = place_like(self._opt_state[index], np.array(leaf))
 
     def move_schedules(self, progress: LoopProgress) -> None:
+        """Set the count of each schedule to the value that it has at ``progress.schedule_step``."""
         for index, cadence in self._cadences.items():
-            if not cadence:
+            if not cadence:  # None: not observed yet; 0: it does not move with each update
                 continue
             count = self._opt_state[index]
             first_count = self._opt_state_at_join[index]
@@ -181,6 +185,10 @@ class PytreeState(ScriptState):
                 self._opt_state[index] = place_like(count, np.array(due_count, first_count.dtype))
 
     def observe_step(self, progress: LoopProgress) -> float | None:
+        """Learn from the first step how far each schedule's count moves in one update.
+
+        Return the learning rate if the opt_state shows it, as under ``inject_hyperparams``; else None.
+        """
         for index, cadence in self._cadences.items():
             if cadence is None:  # 0 under `optax.MultiSteps`, whose count then only travels
                 self._cadences[index] = int(self._opt_state[index]) - int(self._opt_state_at_join[index])
@@ -240,6 +248,7 @@ class SplitTrainState(PytreeState):
 
 
 def is_train_state(value: Any) -> bool:
+    """Return whether a value looks like a Flax ``TrainState``."""
     return all(hasattr(value, name) for name in ("params", "opt_state", "step", "replace"))
 
 
@@ -274,7 +283,7 @@ def _walk_nodes(tree: Any, path: tuple[Any, ...] = ()) -> Iterator[tuple[Any, An
 
 
 def _format_path(path: Sequence[Any]) -> str:
-    """Return the keys, attributes and indices that lead to a leaf, joined by dots."""
+    """Return the keys, attributes and indices that lead to a leaf, joined by dots; ``params`` for a bare leaf."""
     return ".".join(map(_format_key, path)) or "params"
 
 
@@ -293,7 +302,10 @@ def is_prng_key(leaf: Any) -> bool:
 
 
 def place_like(old: Any, values: Any) -> Any:
-    """Return ``values`` as a leaf with the sharding of ``old``, so that the step is not compiled again."""
+    """Return ``values`` as a leaf of the kind and sharding of ``old``, so that the step is not compiled again.
+
+    A Python number stays one, and for a PRNG key the ``values`` are its key data.
+    """
     if isinstance(old, (bool, int, float)):
         return values.item()
     if is_prng_key(old):

@@ -64,13 +64,13 @@ class Learner:
         self.rate_scale = 1.0
         self.over = False
         self.folder = folder()
-        self._state_alone = state
+        self._state_alone = state  # what `state` returns without a run
         self._session = session
         self._learners = 1
         self._run_seed = 0
         self._steps_made = 0
         self._script_has_state = False  # whether a JAX loop has taken the pytrees that the run may have changed
-        self._loop_kind: str | None = None
+        self._loop_kind: str | None = None  # `STEPS` or `EPOCHS`, once the script has begun such a loop
         self._loop_start = LoopStart()
         self._batches: ScriptBatches | None = None
         if session is not None:
@@ -110,6 +110,7 @@ class Learner:
         return watch_for_break(self._iterate_steps(alone), sys._getframe(1), self._stop_at_break)
 
     def _iterate_steps(self, alone: int | range) -> Iterator[int]:
+        """Yield the steps of `steps`. In a run, refuse a pass of the loop that has not called `step`."""
         session = self._session
         if session is None:
             if isinstance(alone, range):
@@ -160,6 +161,7 @@ class Learner:
         return watch_for_break(self._iterate_epochs(alone), sys._getframe(1), self._stop_at_break)
 
     def _iterate_epochs(self, alone: int | range) -> Iterator[int]:
+        """Yield the epochs of `epochs`. In a run, the session's count from 0 is turned into the script's numbers."""
         epochs = _as_range(alone)
         session = self._session
         self._loop_kind = EPOCHS
@@ -265,7 +267,7 @@ class Learner:
             self._require_valid_step(session.state, state)
             session.state.accept_state(state)
             metrics = {name: require_number(value, f"the measure {name}") for name, value in measures.items()}
-            if session.catch_up_backup is not None:
+            if session.catch_up_backup is not None:  # this step only led through an epoch that the learner had missed
                 session.undo_catch_up_step()
             else:
                 session.report_step(require_number(loss, "the loss"), _require_token_count(tokens), metrics, batch)
@@ -305,6 +307,7 @@ class Learner:
         return self.state
 
     def _stop_at_break(self) -> None:
+        """End the run after a ``break`` out of the training loop; not under the first revision, which lacks `stop`."""
         if self._session is not None and self._session.plan.observes:
             self.stop()
 
@@ -347,7 +350,7 @@ class Learner:
             raise LoopRefusal("bad_argument", f"state must be (params, opt_state), and is a {type(state).__name__}")
 
     def _wait_for_step(self, session: RunSession) -> None:
-        """Wait until the run orders a step or ends, and set the attributes for the script."""
+        """Wait for the run's message that asks for the next step, and set the attributes from it; or set ``over``."""
         order = session.wait_for_step()
         if order is None:
             self.over = True
@@ -433,7 +436,7 @@ def join(
         return Learner((model, optimizer), session=None)
     session = get_session()
     with session.exit_on_refusal():
-        if hasattr(session, "state"):
+        if hasattr(session, "state"):  # `introduce_script` sets it
             raise LoopRefusal("joined_twice", "the script calls join twice; give the first call all that it trains")
         if evaluate is not None and not callable(evaluate):
             raise LoopRefusal("bad_argument", f"evaluate must be a function, and is a {type(evaluate).__name__}")
@@ -443,7 +446,8 @@ def join(
             if name not in state.listing.statistics:
                 raise LoopRefusal("bad_argument", f"statistics= must list buffers of the model, which has no {name!r}")
         session.introduce_script(state, evaluate, has_scheduler=bool(scheduler), carry=as_list(carry))
-        return Learner((None, None), session)  # a reference to the first pytrees would keep them on the device
+        # The session has the state. A reference here to the first pytrees would keep them on the device.
+        return Learner(state=(None, None), session=session)
 
 
 def folder() -> Path:
@@ -463,7 +467,11 @@ def folder() -> Path:
 
 
 def _declare_loop(session: RunSession, alone: int | range, kind: str) -> None:
-    """Declare a loop over `STEPS` or `EPOCHS`. Only a count of steps may be 0 or infinite, for an unknown length."""
+    """Tell the session the start and the length of the script's loop, and refuse an empty one.
+
+    ``alone`` is the argument of `Learner.steps` or `Learner.epochs`, and ``kind`` is `STEPS` or `EPOCHS`. Only a count
+    of steps may be 0 or infinite, for an unknown length.
+    """
     session.begin_loop()
     if isinstance(alone, range):
         numbers = alone
@@ -503,6 +511,7 @@ def _build_adapter(model: Any, optimizer: Any, scheduler: Any, scaler: Any, plan
     if "jax" in sys.modules:
         from workbench_loop.jax_state import PytreeState, SplitTrainState, is_train_state
 
+        # Runs of the first revision treat a TrainState as any other pytree of params.
         if plan.observes and is_train_state(model):
             return SplitTrainState(model, optimizer, plan)
         return PytreeState(model, optimizer, plan)

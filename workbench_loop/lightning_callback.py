@@ -183,6 +183,7 @@ class LightningHooks:
         self._stop_if_asked()
 
     def _check_early_stopping(self, check: Callable[[Any], None], trainer: Any) -> None:
+        """Run the ``check`` of an early stopping callback, and end the run at once if it stops the training."""
         if hasattr(self, "learner"):  # the copy that validates stays in `join`
             check(trainer)
             self._stop_if_asked()
@@ -194,7 +195,11 @@ class LightningHooks:
             self._follow_global_step()
 
     def _follow_global_step(self) -> None:
-        """Set ``trainer.global_step``. It stays below ``max_steps`` until the run is over."""
+        """Set ``trainer.global_step``. It stays below ``max_steps`` until the run is over.
+
+        Once the run is over, also make Lightning stop, and let its checkpoint callbacks save to the script's own
+        folders.
+        """
         trainer = self._trainer
         epoch_loop = trainer.fit_loop.epoch_loop
         progress = get_session().progress
@@ -204,7 +209,7 @@ class LightningHooks:
             epoch_loop.min_steps = None
             for callback, dirpath in self._checkpoint_folders:  # only this copy saves where the script says
                 callback.dirpath = dirpath
-                callback._last_global_step_saved = 0
+                callback._last_global_step_saved = 0  # it would not save twice at one step
             step = progress.loop.to_script_number(progress.final_step)
         else:
             step = _keep_below(progress.loop.to_script_number(progress.step), trainer.max_steps)
@@ -217,7 +222,7 @@ class LightningHooks:
         self._trainer.fit_loop.epoch_progress.current.processed = epoch
 
     def _evaluate(self, module: Any) -> float:
-        """Run the validation loop, and return the logged loss with the shortest name."""
+        """Run the validation loop; of the logged metrics with ``loss`` in their name, return that with the shortest."""
         trainer = self._trainer
         trainer.validating = True
         trainer.fit_loop.epoch_loop.val_loop.run()
@@ -238,6 +243,7 @@ def _declare_loop(trainer: Any, module: Any, has_epochs: bool) -> None:
         progress.declare_loop(LoopStart(), STEPS, steps if math.isfinite(steps) else 0)
         return
 
+    # The Trainer has resumed. Only the plans of later copies have the start of the loop.
     is_first_copy = progress.plan.loop is None
     steps_read = 0  # a stream begins anew, as alone
     if has_epochs:
@@ -260,7 +266,10 @@ def _declare_loop(trainer: Any, module: Any, has_epochs: bool) -> None:
 
 
 def _leave_resumed_epoch(fit_loop: Any) -> None:
-    """Let each copy enter its epoch as a joiner does. Lightning would first finish that of the checkpoint."""
+    """Clear Lightning's marks of a restart, so that a resumed Trainer enters its epoch as a joiner does.
+
+    Lightning would otherwise first finish the epoch of the checkpoint.
+    """
     epochs = fit_loop.epoch_progress.total
     epochs.ready = epochs.started = epochs.completed = epochs.processed
     for loop in (fit_loop, fit_loop.epoch_loop, fit_loop.epoch_loop.val_loop):
@@ -296,7 +305,7 @@ def _refuse_trainer(message: str) -> NoReturn:
 
 
 def _keep_below(count: int, limit: int) -> int:
-    """Return a count that has not reached a limit of the Trainer, where -1 is none."""
+    """Return ``count``, but at most ``limit - 1``, so that the Trainer does not stop. A limit of -1 is none."""
     if limit > 0:
         return min(count, limit - 1)
     return count

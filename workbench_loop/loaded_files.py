@@ -26,13 +26,15 @@ FILES_MAX = 64
 NAMED_MAX = 3
 """Files that a message names."""
 BLOCKS = 16
+"""Evenly spread places at which `BLOCK_BYTES` of a large file enter its digest."""
 BLOCK_BYTES = 1 << 14
 
 
 def digest_loaded_checkpoints() -> dict[str, str]:
     """Return the digests of the last checkpoints that this process has read, by path."""
     checkpoints = [path for path in list_loaded_paths() if _is_checkpoint(path)]
-    # A library may open a file again at the place that the view has named, so only a content's first path is kept.
+    # A library may open a file again under the path to which the view has redirected it.
+    # So only the first path of each content is kept.
     path_by_digest: dict[str, str] = {}
     for path in checkpoints[-FILES_MAX:]:
         with suppress(OSError):
@@ -97,6 +99,7 @@ def _compute_file_digest(path: str) -> str:
 
 
 def _is_checkpoint(path: str) -> bool:
-    name = os.path.join(*path.lower().split(os.sep)[-2:])  # with its folder's
+    """Return whether a path is a file of the user's, with a checkpoint's suffix or with such a word in its name."""
+    name = os.path.join(*path.lower().split(os.sep)[-2:])  # the names of the folder and of the file
     is_named_so = any(word in name for word in ("ckpt", "checkpoint", "snapshot")) and not name.endswith(".py")
     return (is_named_so or name.endswith(CHECKPOINT_SUFFIXES)) and is_tracked(path) and os.path.isfile(path)

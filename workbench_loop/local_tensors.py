@@ -48,6 +48,10 @@ class LocalTensors:
             )
 
     def _compute_checksum(self, name: str) -> int:
+        """Return the checksum of a tensor.
+
+        Unless ``is_exact``, it covers only the first rows, with about `SAMPLED_VALUES` values.
+        """
         shape, _dtype = self._state.listing.local[name]
         rows: object = ALL_ROWS
         if not self._is_exact and math.prod(shape) > SAMPLED_VALUES:
@@ -62,7 +66,7 @@ def is_check_due(steps_made: int) -> bool:
 
 
 def read_local_tensor(state: ScriptState, name: str) -> np.ndarray:
-    """Return a tensor in a dtype that can travel."""
+    """Return a tensor on the host; as float32 if a message cannot hold its dtype, such as bfloat16."""
     values = state.read_tensor(name)
     if values.dtype.kind in "biuf":
         return values

@@ -25,6 +25,7 @@ from workbench_loop.script_warnings import warn
 from workbench_loop.source_analysis import Assignment, VariablePath, find_assignments, find_decisions
 
 RATE_PATH = re.compile(r"(?i)(\b|_)(lrs?|learning_?rates?|step_?sizes?|schedul[a-z]*)(\b|_)|[.']_?rate\b")
+"""Matches an expression that leads through a learning rate or a schedule, such as ``options['lr']``."""
 AVERAGE_CLASS = re.compile(r"AveragedModel|MovingAverage|EMA|Ema(?![a-z])")
 FOLLOWS_LEARNER = rb"\.(batches|indices)\(|learner\.n\b"
 """Source that takes its position in the data from the learner."""
@@ -60,7 +61,11 @@ class LostStateDetector:
         ]
 
     def end_step(self, steps_made: int, has_learning_rate: bool) -> None:
-        """Check after some steps. If the tape has the learning rate, the run itself sees a restart change it."""
+        """Note that a step has ended, and look for lost state if `is_check_due`.
+
+        ``has_learning_rate`` says whether the step's metrics have the learning rate. Numbers that are named as one are
+        then not watched, since the run itself sees on the tape when a restart changes it.
+        """
         self._has_stepped = True
         self._tape_has_learning_rate |= has_learning_rate
         if is_check_due(steps_made):
@@ -164,9 +169,10 @@ class WatchedLoop:
         self._changed: list[str] = []
 
     def find_changed_variables(self, carried_ids: set[int], watches_rates: bool) -> list[str]:
-        """Return the variables that hold the first watched numbers that have changed.
+        """Return the names of the variables in which a watched number has changed since the loop began.
 
-        Unless it ``watches_rates``, it looks only at the variables on which a stop depends.
+        The first result that is not empty is kept, and returned from then on. Unless ``watches_rates``, only the
+        variables on which a stop depends are looked at. ``carried_ids`` has the `id` of each object to leave out.
         """
         if self._changed or not self._roots:
             return self._changed
@@ -206,8 +212,10 @@ class WatchedLoop:
 
         initializers = [each for each in self._before_loop if each.target == path]
         operands = (operand for each in initializers for operand in each.operands)
+        # One that begins as, say, `learner.global_step` is right after a restart.
         if any(len(operand) > 1 and operand[-1] in LEARNER_ATTRIBUTES for operand in operands):
             return False
+        # Between the present line and the loop, a statement such as `bad = 0` may have yet to run.
         gets_constant_later = any(each.line > self._frame.f_lineno and not each.operands for each in initializers)
         return gets_constant_later or ScriptVariable(self._frame, path).is_number()
 
@@ -223,7 +231,12 @@ class WatchedLoop:
         return numbers
 
     def _is_watched(self, root: str, name: str, is_list: bool) -> bool:
-        """Return whether a number in the variable ``root`` counts. What the loop assigns is judged by its source."""
+        """Return whether to watch the number under the expression ``name``, within the variable ``root``.
+
+        It is watched if a stop depends on ``root``, or if ``name`` is that of a learning rate. It is not if it travels,
+        or if the loop assigns it, since `_find_counters` judges those from the source. A plain number is not watched
+        either; if ``root`` is a list, ``name == root`` stands for its length.
+        """
         dotted_name = re.sub(r"\['(\w+)'\]", r".\1", name)
         if dotted_name in self._ignored:
             return False
@@ -233,6 +246,7 @@ class WatchedLoop:
 
 
 def _is_average(value: Any) -> bool:
+    """Return whether a value is a moving average of weights, by its ``load_state_dict`` and the name of its class."""
     kind = type(value)
     return hasattr(kind, "load_state_dict") and any(AVERAGE_CLASS.search(base.__name__) for base in kind.__mro__)
 
@@ -249,9 +263,10 @@ def _is_reset_by(assignment: Assignment, path: VariablePath) -> bool:
 
 
 def _read_variables(frame: FrameType) -> dict[str, Any]:
+    """Return the global and local variables of a frame by name, without those that begin with two underscores."""
     variables = {**frame.f_globals, **frame.f_locals}
     if sys.version_info < (3, 13) and frame.f_code.co_flags & inspect.CO_OPTIMIZED:
-        frame.f_locals.clear()  # there it is a copy, which would keep this step's tensors alive
+        frame.f_locals.clear()  # before 3.13 a function's is a copy, which would keep this step's tensors alive
     return {name: value for name, value in variables.items() if not name.startswith("__")}
 
 

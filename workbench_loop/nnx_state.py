@@ -65,6 +65,7 @@ class NnxState(ScriptState):
         self.listing = TensorListing(shapes=self._pytrees.listing.shapes, statistics=statistics, tied={}, local=local)
 
     def accept_state(self, state: Any) -> None:
+        """Read the values that the step has left in the variables. ``state`` is ignored."""
         self._pytrees.accept_state((_get_values(self._merged), _get_values(self._opt_variables)))
 
     def get_state(self) -> tuple[Any, Any]:
@@ -91,6 +92,7 @@ class NnxState(ScriptState):
         self._assign_opt_state()
 
     def _assign_opt_state(self) -> None:
+        """Write the values that the `PytreeState` has replaced back to the optimisers' variables."""
         _params, opt_state = self._pytrees.get_state()
         for name, value in opt_state.items():
             if value is not _get_value(self._opt_variables[name]):

@@ -48,9 +48,10 @@ class NumpyState(ScriptState):
         shapes = {name: list(params[name].shape) for name in sorted(params)}
         self.listing = TensorListing(shapes=shapes, statistics=[], tied={}, local={})
         self.dtypes = dict.fromkeys(params, "float32")
-        self.accept_state(None)  # for its checks
+        self.accept_state(state=None)  # for its checks
 
     def accept_state(self, state: Any) -> None:
+        """Check names, shapes and dtypes of the params. ``state`` has new dicts, or is None if the old ones go on."""
         if state is not None:
             self._params, self._opt_state = state
         if not isinstance(self._params, Mapping) or self._params.keys() != self.listing.shapes.keys():
@@ -102,7 +103,7 @@ class NumpyState(ScriptState):
                 opt_state[name] = copy.copy(value)
 
     def describe_device(self) -> tuple[str, bool]:
-        return "cpu", True
+        return "cpu", True  # it is deterministic
 
     def evaluate(self, function: Any, seed: int) -> Any:
         return function(self._params)

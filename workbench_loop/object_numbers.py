@@ -70,7 +70,11 @@ def is_skipped(value: Any, skipped_ids: Container[int]) -> bool:
 
 
 def _list_members(value: Any) -> list[tuple[str, Any]]:
-    """Return what a value holds. Its containers are copied first, since a logger's thread may be changing them."""
+    """Return the members of a value, each with the text that selects it, such as ``[0]`` or ``.lr``.
+
+    A container with more than `MEMBERS_MAX` items gives none. Containers are copied before they are read, since a
+    logger's thread may be changing them.
+    """
     kind = type(value)
     if kind is MethodType:
         return [(".__self__", value.__self__)]

@@ -22,6 +22,7 @@ buffers that are merged.
 SECOND_REVISION = 2
 """Behaviour of the client whose copies each had their own start, and whose ranks all got the state of rank 0."""
 REVISION = 3
+"""The present behaviour, with which a new run begins."""
 NEVER_STEPPED = -1
 """Cadence of a scheduler that the script leaves to the client, which steps it once for each update."""
 
@@ -62,6 +63,7 @@ class LoopShape:
         return ceil_div(self.epoch_batches(learners), self.accumulation)
 
     def total_steps(self, learners: int) -> int:
+        """Return the steps of the whole loop with so many learners; 0 if that is unknown."""
         return self.steps or self.epochs * self.epoch_steps(learners)
 
 
@@ -74,7 +76,7 @@ class LoopStart:
     first, stride
         The script numbers its steps or epochs from ``first`` on, ``stride`` apart.
     steps_read
-        Steps whose batches a resumed Trainer has behind it.
+        Steps whose batches a resumed Trainer skips, since it had read them before its checkpoint.
     """
 
     first: int = 0
@@ -130,7 +132,7 @@ class CopyPlan:
     shape
         Length of that loop.
     cadences
-        Steps of each scheduler in one update, or `NEVER_STEPPED`.
+        Steps of each scheduler in one update: 0 for one that is stepped once per epoch, or `NEVER_STEPPED`.
     statistics
         Tensors that change without a gradient, and are merged.
     counters
@@ -140,7 +142,8 @@ class CopyPlan:
     is_recurrent
         Whether its model takes a state from one batch to the next.
     has_splits
-        Whether the copy must report its subsets of data.
+        Whether the first copy made subsets of its data, as ``random_split`` does. This one then sends checksums of
+        its own.
     loop
         Where the first copy's loop began. This copy begins there too.
     start
@@ -178,7 +181,11 @@ class CopyPlan:
         return None
 
     def to_json(self) -> str:
-        """Return the plan without its defaults: an older client beside a script fails on a field that it lacks."""
+        """Return the plan as JSON, with ``revision``, ``shape``, and the fields that differ from their defaults.
+
+        The others are left out, since a script may import an older client, which fails on a field that it does not
+        know.
+        """
         defaults = asdict(DEFAULT_PLAN)
         values = {name: value for name, value in asdict(self).items() if value != defaults[name]}
         return json.dumps({**values, "revision": self.revision, "shape": asdict(self.shape)})

@@ -26,7 +26,11 @@ POLL_INTERVAL_S = 0.01
 
 
 def install_signal_handlers() -> None:
-    """Handle SIGTERM and SIGUSR1, unless the script has a handler of its own."""
+    """Make SIGTERM and SIGUSR1 harmless if they are a notice of preemption to the whole job.
+
+    A handler of the script's own stays, but Lightning's is wrapped. Nothing is installed without `NOTICE_VARIABLE`, or
+    outside the main thread.
+    """
     if NOTICE_VARIABLE not in os.environ:
         return
     for signal_number in (signal.SIGTERM, signal.SIGUSR1):
@@ -49,16 +53,18 @@ def _is_lightning_handler(handler: Any) -> bool:
 
 
 def _restore_handler(signal_number: int, handler: Any, previous: Any) -> None:
+    """Put the ``previous`` handler back in a forked child, unless the script has replaced our ``handler``."""
     if signal.getsignal(signal_number) is handler:
         signal.signal(signal_number, previous)
 
 
 def _has_job_notice() -> bool:
+    """Return whether the parent has created the file which says that the whole job is being preempted."""
     return os.path.exists(os.environ.get(NOTICE_VARIABLE, ""))
 
 
 def _wait_for_job_notice() -> bool:
-    """Return whether the parent reports a notice to the whole job within `SPREAD_S`."""
+    """Wait up to `SPREAD_S` for the parent's file of a preemption, and return whether it has appeared."""
     deadline_s = time.monotonic() + SPREAD_S
     while not _has_job_notice():
         if time.monotonic() > deadline_s:

@@ -89,7 +89,7 @@ class LoopProgress:
 
     @property
     def data_step(self) -> int:
-        """Steps whose batches lie before those of the global step."""
+        """Position in the data, in steps: the global step, plus the steps that a resumed Trainer had read before."""
         return self.loop.steps_read + self.global_step
 
     @property
@@ -106,7 +106,11 @@ class LoopProgress:
 
     @property
     def step(self) -> int:
-        """Global step that the script sees. A trial may be beyond the loop's last step."""
+        """Global step that the script sees, from 0.
+
+        In the trial, and if the run is as long as the script's loop, it stays at the loop's last step when the run asks
+        for later ones.
+        """
         total_steps = self.shape.total_steps(self.plan.learners)
         if total_steps > 0 and (self.plan.ends_with_script or self.plan.is_trial):
             return min(self.global_step, total_steps - 1)
@@ -114,7 +118,11 @@ class LoopProgress:
 
     @property
     def final_step(self) -> int:
-        """Steps of a run that is over. The copy that leaves its loop may have been behind the others."""
+        """Number of steps of a run that is over.
+
+        That is the step at which this copy stopped it, or else the length of the loop if that was the run's. Otherwise
+        it counts up to the last step that this copy was asked for.
+        """
         if self.stopped_at is not None:
             return self.stopped_at
         if self.plan.ends_with_script:
@@ -130,7 +138,10 @@ class LoopProgress:
 
     @property
     def schedule_step(self) -> int:
-        """Step at which the script alone is as far through its epochs: it planned with the whole loader's length."""
+        """Step for the learning rate schedules: `step`, but in a loop over epochs scaled to the whole loader.
+
+        The script planned its schedule for epochs of all batches, and a learner's epoch has only its share of them.
+        """
         if not (self.shape.epochs and self.epoch_steps):
             return self.step
         return self.step * self.shape.epoch_steps(learners=1) // self.epoch_steps
@@ -143,6 +154,7 @@ class LoopProgress:
 
     def require_whole_epoch(self) -> None:
         """Refuse an epoch that the script has cut short, and that would therefore come again."""
+        # `step` and `global_step` differ only beyond the loop's length, where nothing is checked.
         if not self.has_read_epoch and self.due_epoch == self.epoch and self.step == self.global_step:
             raise LoopRefusal(
                 "epoch_left",
@@ -161,7 +173,10 @@ class LoopProgress:
         return batch
 
     def end_step(self) -> None:
-        """Count a step, and compare its number of batches with that on which the length of an epoch rests."""
+        """Count a step. In a loop over epochs, refuse steps that take varying numbers of batches.
+
+        The trial measures here how many batches a step takes, unless a Trainer has declared that along with ``share``.
+        """
         # Outside epochs the first step may have taken a batch in advance.
         measured_step = 0 if self.shape.epochs else 1
         if self.plan.is_trial and self.steps_made == measured_step and not self.shape.share:
@@ -173,6 +188,7 @@ class LoopProgress:
         self.batch = None
 
     def _require_even_steps(self) -> None:
+        """Refuse a step without a batch, and more than `UNEVEN_STEPS_MAX` in a row with an unexpected number."""
         if self.batches_taken == self.shape.accumulation:
             self._uneven_steps = 0
         else:

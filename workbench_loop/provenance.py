@@ -26,8 +26,8 @@ NOT_OWN = ("workbench", "workbench_loop", "_remote_module_non_scriptable")
 """Packages that may lie beside a script; PyTorch writes the last one to a temporary folder."""
 
 # Patterns for `has_match`
-STEPS_SCHEDULER = rb"(?i)sched\w*(\[.*\]|\(\))?\.step\("
-SETS_GROUP_RATE = rb"""\[["']lr["']\]\s*([-+*/]?=[^=]|\.\w+_\()"""
+STEPS_SCHEDULER = rb"(?i)sched\w*(\[.*\]|\(\))?\.step\("  # as in scheduler.step(
+SETS_GROUP_RATE = rb"""\[["']lr["']\]\s*([-+*/]?=[^=]|\.\w+_\()"""  # as in ["lr"] *= or ["lr"].fill_(
 READS_OVER = rb"\.over\b"
 CALLS_STOP = rb"learner\.stop\("
 

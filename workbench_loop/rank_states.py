@@ -64,7 +64,7 @@ def select_rank_state(description: Any, leaves: Leaves, rank: int = 0) -> FlatSt
     description, leaves
         A result of `gather_states`.
     rank
-        The rank. One that the state lacks gets that of another.
+        The rank. If the state has fewer ranks, it is taken modulo their number.
     """
     if not _is_by_rank(description):
         return description, leaves
@@ -74,7 +74,10 @@ def select_rank_state(description: Any, leaves: Leaves, rank: int = 0) -> FlatSt
 
 
 def require_rank_count(description: Any, world_size: int) -> None:
-    """Refuse the state of an optimiser that is divided among another number of ranks."""
+    """Refuse the state of an optimiser that is divided among another number of ranks.
+
+    ``description`` is from `gather_states`. If only the carried state differs between its ranks, any number fits.
+    """
     if not _is_by_rank(description):
         return
     entries = description["ranks"]
@@ -100,6 +103,7 @@ def warn_of_unequal_params(ranks: TorchRanks, state: ScriptState) -> None:
 
 
 def _is_by_rank(description: Any) -> bool:
+    """Return whether a result of `gather_states` has an entry for each rank, since their states differed."""
     return isinstance(description, dict) and "ranks" in description
 
 

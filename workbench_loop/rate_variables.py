@@ -36,6 +36,7 @@ class ScriptVariable(NamedTuple):
     path: VariablePath
 
     def get(self) -> Any:
+        """Return the present value; `_MISSING` if the variable does not exist."""
         return _get_member(self._get_owner(), self.path[-1])
 
     def get_number(self) -> Any:
@@ -51,6 +52,7 @@ class ScriptVariable(NamedTuple):
         return self.get_number() is not _MISSING
 
     def set(self, value: Any) -> None:
+        """Assign a value in the running script, also to a local variable. A numpy float keeps its type."""
         present = self.get()
         if isinstance(present, np.floating) and value is not None:
             value = type(present)(value)
@@ -59,7 +61,7 @@ class ScriptVariable(NamedTuple):
             setattr(owner, self.path[-1], value)
             return
         owner[self.path[-1]] = value
-        if sys.version_info < (3, 13) and self._is_local():  # there, f_locals is a copy
+        if sys.version_info < (3, 13) and self._is_local():  # before 3.13, f_locals is a copy to be written back
             ctypes.pythonapi.PyFrame_LocalsToFast(ctypes.py_object(self.frame), ctypes.c_int(0))
 
     def _is_local(self) -> bool:
@@ -105,7 +107,11 @@ class RateVariables:
         self.restore(self._restored)
 
     def _add_variables(self, frame: FrameType, assignments: list[Assignment]) -> None:
-        """Add a frame's rates, and the changing numbers on which they depend. A constant may differ by rank."""
+        """Add a frame's learning rates to those that travel, and the numbers that decide their values.
+
+        ``assignments`` are those that may run repeatedly. A number that none of them sets is left out: it is a
+        constant, which may differ by rank.
+        """
         pending = [each for each in assignments if each.is_rate and _begins_as_rate(frame, each.target)]
         self._named_rates += [ScriptVariable(frame, each.target) for each in pending if has_rate_name(each.target)]
         for assignment in pending:  # it grows
@@ -126,7 +132,7 @@ class RateVariables:
                     pending.append(other)
 
     def get_values(self) -> dict[str, Any]:
-        """Return the argument of `restore`: the numbers by their keys."""
+        """Return the argument of `restore`: the numbers by their keys. Before `bind`, those that were last restored."""
         if not self._is_bound:
             return self._restored
         values = {key: variable.get_number() for key, variable in self._variables.items()}
@@ -180,7 +186,10 @@ def _find_method_assignments(frame: FrameType, sources: Sources) -> Iterator[Ass
 
 
 def _begins_as_rate(frame: FrameType, path: VariablePath) -> bool:
-    """Return whether a variable has a rate's name, or is a number other than 0, unlike a sum that is divided later."""
+    """Return whether a variable is named as a learning rate, or now holds a number other than 0.
+
+    This leaves out a sum that begins at 0 and is divided later, which in the source looks like a decay.
+    """
     value = ScriptVariable(frame, path).get()
     return has_rate_name(path) or (isinstance(value, _NUMBERS) and bool(value))
 

@@ -44,6 +44,7 @@ def batch_indices(size: int, batch: int, n: int, learner: int, learners: int, se
     indices = np.empty(batch, np.int64)
     for row in range(batch):
         epoch, position = divmod(first + row, size)
+        # The 0 is the shard, of which a script's data has only one.
         indices[row] = _permute((position + start) % size, size, key=sub_seed(seed, "shuffle", 0, epoch))
     return indices
 
@@ -78,7 +79,7 @@ def _permute(index: int, size: int, key: int) -> int:
 
 def _xxh3(first: int, second: int, third: int) -> int:
     """Return the XXH3-64 of three little-endian words of 64 bits."""
-    value = 24 * 0x9E3779B185EBCA87
+    value = 24 * 0x9E3779B185EBCA87  # the length in bytes, times XXH's first prime
     for product in ((first ^ _SECRET[0]) * (second ^ _SECRET[1]), (second ^ _SECRET[2]) * (third ^ _SECRET[3])):
         value += (product & _MASK) ^ (product >> 64)
     value &= _MASK

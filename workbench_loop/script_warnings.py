@@ -17,7 +17,10 @@ _shown_lines: set[str] = set()
 
 
 def warn(code: str, line: str) -> None:
-    """Say, once, in what way this run differs from the script alone; `workbench_loop.codes` has the codes."""
+    """Log a warning, and append it to the file in this copy's folder; each distinct ``line`` only once.
+
+    A warning says in what way the run differs from the script alone. `workbench_loop.codes` declares each ``code``.
+    """
     if line in _shown_lines:
         return
     _shown_lines.add(line)

@@ -1,7 +1,7 @@
 """The script's connection to its run.
 
-The learner process gives the orders, which `workbench_loop.wire` lists, and a `RunSession` answers them. It has control
-whenever the script is inside ``join`` or ``learner.step``:
+An *order* is a message in which the learner process asks the script for something; `workbench_loop.wire` lists them. A
+`RunSession` answers them. It has control whenever the script is inside ``join`` or ``learner.step``:
 
 1. `RunSession.introduce_script` tells the run what the script trains.
 2. `RunSession.wait_for_step` answers orders, such as to read params or to evaluate, until one asks for a step.
@@ -77,6 +77,7 @@ def is_in_run() -> bool:
 
 
 def get_learner_index() -> int:
+    """Return the number of the learner that has started this script; 0 without a run."""
     return int(os.environ.get(wire.LEARNER_VARIABLE) or 0)
 
 
@@ -114,13 +115,13 @@ class RunSession:
         self.catch_up_backup: StateBackup | None = None
         self._rank, self._world_size = get_rank_and_world_size()
         self._ranks: Any = None  # a `TorchRanks`, if there are several
-        self._step_order: MessageHead = {}
+        self._step_order: MessageHead = {}  # the message that has asked for the present step
         self._has_begun_loop = False
         self._is_catching_up = False
         self._needs_catch_up_step = False
-        self._state_for_first_batch: FlatState | None = None
+        self._state_for_first_batch: FlatState | None = None  # `iterate_epochs` saves it, `begin_batches` loads it
         self._sender = background_transfer.BackgroundSender()
-        self._channel = None
+        self._channel = None  # only rank 0 has one
         preemption.install_signal_handlers()
         if self._rank == 0:
             try:
@@ -182,15 +183,21 @@ class RunSession:
         self.carried = CarriedState(state, self.progress, self._rates, carry)
         self.start_check = StartCheck(plan, state, self.carried, self._ranks)
 
+        # Objects that a restart does not lose: those of `carry=`, and a model and optimiser that change in place.
         travelling = list(carry)
         if state.in_place:
             travelling += state.get_state()
         self._lost_state = LostStateDetector(sources if plan.observes else {}, self._rates, travelling)
+        # Integer buffers that travel may change. The first revision checks no local tensor at all.
         unchecked = plan.counters if plan.observes else local_names
         self._local_tensors = LocalTensors(state, unchecked, is_exact=plan.is_trial)
         self._reply(self._describe_script(has_scheduler))
 
     def _connect_ranks(self) -> None:
+        """With several ranks, form their group and check that they hold the same tensors.
+
+        A script under ``torchrun`` that has several ranks and no process group is refused.
+        """
         if self._world_size > 1:
             from workbench_loop.torch_ranks import TorchRanks
 
@@ -229,7 +236,10 @@ class RunSession:
     # Steps
 
     def wait_for_step(self) -> MessageHead | None:
-        """Answer orders; return that of the next step with this rank's seed, or None if the run is over."""
+        """Answer the run's messages until one asks for a step, and return its head with this rank's ``seed``.
+
+        Return None after the message ``finish``: the run is over, and the model has the final weights.
+        """
         while True:
             order = self._receive_order()
             self._write_params(order.params)
@@ -249,6 +259,8 @@ class RunSession:
         self._send_params_in_background(order)
 
         seeds = self.data_seeds
+        # `order_seed` is the run's seed of the batches' order. `run_seed` differs from it only while an effect asks for
+        # the same batches in another order.
         run_seed = order["run_seed"]
         order_seed = order.get("order_seed", run_seed)
         # No share is left for an added learner, so it reads in another order.
@@ -264,7 +276,10 @@ class RunSession:
             self.carried.record_state_after_step()
 
     def _send_params_in_background(self, order: MessageHead) -> None:
-        """Send the params that the run may pull during this step, while it is computed."""
+        """Begin to send the params named in ``read_before``, as they are now, while the script computes its step.
+
+        The syncer may pull them during this step. Only rank 0 sends.
+        """
         if self._channel is None or not order.get("read_before"):
             return
         transfers = {name: background_transfer.begin_transfer(self.state, name) for name in order["read_before"]}
@@ -287,7 +302,7 @@ class RunSession:
         return seed
 
     def report_step(self, loss: float, tokens: int, metrics: dict[str, float], batch: Any) -> None:
-        """Check a step, and report it with the params that the run may pull during the next one.
+        """Check a step, and send its loss to the run, with the params that the syncer may pull during the next one.
 
         Parameters
         ----------
@@ -320,7 +335,10 @@ class RunSession:
         self._reply_to_step(head)
 
     def undo_catch_up_step(self) -> None:
-        """End the step of a missed epoch without reporting it. The run's order stays open for the next step."""
+        """End the single step of a missed epoch, and restore params and opt_state to what they were before it.
+
+        The run gets no reply, so the step that it has asked for is still to come.
+        """
         assert self.catch_up_backup is not None
         self._observe_step()
         self.progress.end_step()
@@ -328,7 +346,10 @@ class RunSession:
         self.catch_up_backup = None
 
     def stop_run(self) -> None:
-        """Tell the run that the script has left its loop; return when the model has the final weights."""
+        """Tell the run that the script has left its loop; return when the model has the final weights.
+
+        Until then, each request for a step is answered with ``stopped``. A step of a missed epoch is undone first.
+        """
         if not self.plan.observes:
             raise LoopRefusal("other_version", "this run began under a workbench that is too old for learner.stop")
         if self.catch_up_backup is not None:
@@ -345,6 +366,7 @@ class RunSession:
             self.wait_for_step()
 
     def _reply_to_step(self, head: MessageHead) -> None:
+        """Send a reply to the request for the present step, with the params that the request names in ``read``."""
         names = self._step_order.get("read", ())
         if names:
             head["slot"] = self._step_order.get("reply_slot", 0)
@@ -352,7 +374,7 @@ class RunSession:
 
     def _observe_step(self) -> float | None:
         """Check the step that has ended, and return its learning rate if that can be seen."""
-        if not self.plan.observes:
+        if not self.plan.observes:  # a run of the first revision
             return None
         learning_rate = self.state.observe_step(self.progress)
         if learning_rate is None:
@@ -379,7 +401,11 @@ class RunSession:
             self._lost_state.bind()
 
     def begin_loop(self) -> None:
-        """Note a loop of the client. One after that which gave the run its length is refused: it would be skipped."""
+        """Note that the script begins a loop over `Learner.steps`, `Learner.epochs` or `Learner.batches`.
+
+        It is refused if the run has ended with an earlier loop, or was stopped in it: this one would be skipped
+        silently.
+        """
         self.bind_script_variables()  # again, since the script may set its first rate after join
         self._has_begun_loop = True
         if self.is_over and (self.plan.ends_with_script or self.progress.stopped_at is not None):
@@ -389,9 +415,13 @@ class RunSession:
             self.refuse_and_exit(LoopRefusal("second_loop", message))
 
     def iterate_epochs(self) -> Iterator[int]:
-        """Begin and yield epochs until the run is over. A script with state of its own catches up on missed ones."""
+        """Begin and yield epochs, counted from 0, until the run is over.
+
+        Missed epochs are skipped, unless the script sets learning rates by hand or has ``carry=``. Then each is yielded
+        for a single step that is undone, so that the script's code between the epochs runs.
+        """
         progress = self.progress
-        has_own_state = self.plan.sets_rates or self._has_carry
+        has_rates_or_carry = self.plan.sets_rates or self._has_carry
         restored_epoch = progress.state_epoch
         if restored_epoch is not None:
             epoch = restored_epoch
@@ -401,13 +431,13 @@ class RunSession:
             epoch = progress.due_epoch
 
         while not self.is_over:
-            self._is_catching_up = has_own_state and epoch < progress.due_epoch
+            self._is_catching_up = has_rates_or_carry and epoch < progress.due_epoch
             self._needs_catch_up_step = self._is_catching_up
             if not self._is_catching_up:
                 epoch = progress.due_epoch
             self.enter_epoch(epoch)
             # A restored state has been through the code before its epoch's first batch, which must not act twice.
-            if has_own_state and epoch == restored_epoch:
+            if has_rates_or_carry and epoch == restored_epoch:
                 self._state_for_first_batch = copy_flat_state(*self.carried.flatten())
             yield epoch
             if not self.is_over:
@@ -423,7 +453,12 @@ class RunSession:
         seed_global_generators(self.data_seeds.derive_seed("epoch", epoch))
 
     def begin_batches(self) -> None:
-        """Prepare the state for the first batch of an epoch."""
+        """Prepare the state for the first batch of an epoch, and seed the step.
+
+        In the epoch of a restored state, that state is loaded again, which undoes the script's code before this batch.
+        In any other, learning rates that are set by hand are recorded, or taken from a peer's record. In a missed
+        epoch, a backup is made for `undo_catch_up_step`.
+        """
         if self._state_for_first_batch is not None:
             self.carried.restore(*self._state_for_first_batch)
         elif self.plan.sets_rates and self._has_begun_loop:
@@ -437,6 +472,10 @@ class RunSession:
     # Other orders
 
     def _answer_order(self, order: wire.WireMessage) -> None:
+        """Carry out and answer a message of the run other than ``step`` and ``exit``.
+
+        `workbench_loop.wire` lists the kinds and their replies.
+        """
         head = order.head
         kind = head["kind"]
         done: MessageHead = {"kind": "done"}
@@ -451,9 +490,9 @@ class RunSession:
             self._reply(done)
         elif kind == "evaluate":
             self._reply(self._run_evaluation(head["seed"]))
-        elif kind == "report":
+        elif kind == "report":  # the run asks what the trial has shown
             self._reply(self._describe_trial())
-        elif kind == "finish":
+        elif kind == "finish":  # the run is over, and this copy goes on to the code after its loop
             self._local_tensors.require_unchanged()
             self._lost_state.warn_of_lost_state()
             if "began_s" in head:
@@ -470,6 +509,10 @@ class RunSession:
         return pack_opt_state(*flat_state)
 
     def _restore_opt_state(self, arrays: Leaves) -> None:
+        """Load this rank's part of a result of `_gather_opt_state`.
+
+        Without arrays, go back to this copy's own state of the time of ``join``.
+        """
         description, leaves = unpack_opt_state(arrays)
         self.start_check.has_own_state = description is None
         require_rank_count(description, self._world_size)
@@ -511,7 +554,11 @@ class RunSession:
         }
 
     def _can_loop_end_with_run(self) -> bool:
-        """Return False for a loop that is known to end only by itself, such as one over a plain range."""
+        """Return False for a loop that is known to end only by itself, such as one over a plain range.
+
+        A loop of the client or of a Trainer ends with the run. Any other is judged by its source, which must read
+        ``learner.over`` or, with a warning, call ``learner.stop``. Without a source the answer is True.
+        """
         if self._has_begun_loop or self.progress.shape.steps or self.progress.shape.share:
             return True
         caller_source = provenance.read_caller_source()
@@ -536,6 +583,7 @@ class RunSession:
         return {name: self.state.read_tensor(*split_rows(name)).astype(np.float32, copy=False) for name in names}
 
     def _write_params(self, params: wire.NamedArrays) -> None:
+        """Copy tensors, or blocks of their rows, into the script's model; refuse an unknown name or another shape."""
         for name, values in params.items():
             tensor, rows = split_rows(name)
             shape = self.state.listing.shapes.get(tensor)
@@ -548,7 +596,10 @@ class RunSession:
             self.state.write_tensor(tensor, rows, values)
 
     def _receive_order(self) -> wire.WireMessage:
-        """Wait for the next order. If the run has closed the socket, end the process."""
+        """Wait for the run's next message, which rank 0 passes on to the other ranks.
+
+        If it is ``exit``, or the run has closed the socket, end the process.
+        """
         if self._channel is None:
             order = self._ranks.receive_order()
         else:
@@ -570,6 +621,7 @@ class RunSession:
     def _reply(
         self, head: MessageHead, params: wire.NamedArrays | None = None, opt_state: Sequence[np.ndarray] = ()
     ) -> None:
+        """Send a message to the run, after any that is being sent in the background. Ranks other than 0 do nothing."""
         if self._channel is not None:
             with suppress(ConnectionError):  # the next `_receive_order` ends all ranks
                 self._sender.wait()

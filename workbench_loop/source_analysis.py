@@ -74,7 +74,11 @@ class Assignment(NamedTuple):
 
     @property
     def is_rate(self) -> bool:
-        """Whether the variable is named as a learning rate, or decays as one does."""
+        """Whether the variable is taken for a learning rate that changes.
+
+        One that is computed from itself must be multiplied or divided, or have a rate's name. Any other must have such
+        a name, and be set in a loop or a class, where that may happen repeatedly.
+        """
         if self.target in self.operands:
             return self.multiplies or has_rate_name(self.target)
         may_repeat = self.context.in_loop or self.context.class_name is not None
@@ -86,7 +90,10 @@ class Assignment(NamedTuple):
         return self.target in self.operands or not self.operands
 
     def rename_self(self, instance: str) -> Assignment:
-        """Return an assignment in a method as a caller sees it, who has the object in the variable ``instance``."""
+        """Return an assignment in a method as a caller sees it, who has the object in the variable ``instance``.
+
+        Operands and conditions that are not members of ``self`` are dropped, since the caller cannot reach them.
+        """
 
         def rename(paths: Iterable[VariablePath]) -> list[VariablePath]:
             return [(instance, *path[1:]) for path in paths if path[0] == "self"]
@@ -118,14 +125,14 @@ def find_assignments(source: bytes) -> list[Assignment]:
     """
     assignments: list[Assignment] = []
     for node, context in _list_statements(source):
-        if context.function.endswith("_init__") and not context.in_loop:
+        if context.function.endswith("_init__") and not context.in_loop:  # __init__ and __post_init__
             continue
         assignments += _read_assignments(node, context)
     return [each for each in assignments if each.target not in each.context.loop_variables]
 
 
 def find_decisions(source: bytes) -> list[Decision]:
-    r"""Return the statements with which the loops of a source stop, differentiate, or report their new state.
+    r"""Return the statements with which the loops of a source stop, call ``backward``, or pass ``state=`` to a step.
 
     >>> decisions = find_decisions(b"for x in data:\n loss.backward()\n if bad > 3: break")
     >>> [(decision.variables, decision.is_stop) for decision in decisions]
@@ -189,6 +196,11 @@ def _read_assignments(node: ast.AST, context: SourceContext) -> Iterator[Assignm
 
 
 def _read_decisions(node: ast.AST, context: SourceContext) -> Iterator[Decision]:
+    """Yield the decision that a statement makes, if any.
+
+    A stop is a ``break``, a ``return``, the test of a ``while``, or a call ``.stop()``. An update is a call
+    ``.backward(...)``, or the argument of ``.step(state=...)``.
+    """
     if isinstance(node, (ast.Break, ast.Return)):
         yield Decision(variables=list(context.conditions), is_stop=True, context=context)
     elif isinstance(node, ast.While):

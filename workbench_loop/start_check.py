@@ -58,8 +58,8 @@ class StartCheck:
         opt_state_digests, other_digests, files_by_rank = zip(*rank_starts)
         self.own = StartState(
             # These are sets, since learners may have different numbers of ranks.
-            moments=_compute_digest(sorted(set(opt_state_digests)), []),
-            others=_compute_digest(sorted(set(other_digests)), []),
+            moments=_compute_digest(sorted(set(opt_state_digests)), leaves=[]),
+            others=_compute_digest(sorted(set(other_digests)), leaves=[]),
             schedules=state.get_schedule_starts(),
             files={path: digest for files in files_by_rank for path, digest in files.items()},
         )
@@ -67,7 +67,11 @@ class StartCheck:
         self._has_loaded_opt_state = plan.is_trial and bool(self.own.files) and _has_seen_gradients(leaves)
 
     def require_same_start(self) -> None:
-        """Refuse a step that would follow from another past than the run's."""
+        """Refuse a copy whose schedules, opt_state or carried state began otherwise than the first copy's.
+
+        The last two count only if the copy has not taken them from a peer or a checkpoint of the run. They are refused
+        only if it has also read other checkpoint files. With the same files, another opt_state gets a warning.
+        """
         own = self.own
         first = self._first
         if own.schedules != first.schedules:
@@ -87,7 +91,11 @@ class StartCheck:
             )
 
     def check_loop_length(self, alone: float | range, unit: str) -> None:
-        """Check the argument of `Learner.steps` or `Learner.epochs`; ``unit`` is the name of that method."""
+        """Check the argument of `Learner.steps` or `Learner.epochs`; ``unit`` is the name of that method.
+
+        A count that differs from the first copy's is refused if this copy has read other checkpoint files. The trial
+        warns of a script that has resumed and passes a count, which begins at 0 again. A range is not checked.
+        """
         if isinstance(alone, range):  # it says where the loop begins
             return
         # A script that counts what is left adds its own offset, which the run cannot set back.
@@ -139,4 +147,5 @@ def _has_seen_gradients(leaves: Leaves) -> bool:
     counts = [leaf for leaf in leaves if leaf.dtype.kind == "i" and leaf.ndim == 0]
     if counts and not any(counts):
         return False
+    # An identity matrix has two distinct values, so more than two come from training.
     return any(len(np.unique(leaf.flat[:SAMPLED_VALUES])) > 2 for leaf in leaves if leaf.dtype.kind not in "biu")

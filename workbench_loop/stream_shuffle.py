@@ -43,7 +43,7 @@ class BufferedBatch:
         torch = sys.modules.get("torch")
         tensors = {}
         self.nbytes = 0
-        for leaf in _walk_leaves(batch, set()):
+        for leaf in _walk_leaves(batch, seen_ids=set()):
             if torch is not None and isinstance(leaf, torch.Tensor):
                 tensors[id(leaf)] = _HostTensor(leaf)
                 self.nbytes += leaf.numel() * leaf.element_size()
@@ -51,13 +51,13 @@ class BufferedBatch:
                 self.nbytes += getattr(leaf, "nbytes", 0) or sys.getsizeof(leaf)
         self._has_tensors = bool(tensors)
         try:
-            self._batch = copy.deepcopy(batch, tensors)
+            self._batch = copy.deepcopy(batch, memo=tensors)  # each tensor is replaced by its `_HostTensor`
         except (TypeError, copy.Error) as error:
             message = f"an effect shuffles copies of a stream's batches, and one cannot be copied ({error})"
             raise LoopRefusal("fixed_order", f"{message}; let the loader yield arrays, numbers and text") from error
 
     def restore(self) -> Any:
-        """Return the batch as the loader gave it."""
+        """Return the batch as the loader gave it. The deep copy turns each `_HostTensor` into a tensor again."""
         return copy.deepcopy(self._batch) if self._has_tensors else self._batch
 
 
@@ -82,6 +82,11 @@ def shuffle_in_windows(
 
 
 def _read_windows(batches: Iterable[Any], accumulation: int) -> Iterator[list[BufferedBatch]]:
+    """Yield copies of the batches in lists of `WINDOW_STEPS` steps, each of ``accumulation`` batches.
+
+    A list ends earlier at `WINDOW_BYTES_MAX`, which is refused if it leaves fewer than `WINDOW_STEPS_MIN` steps. The
+    last list has the rest.
+    """
     window: list[BufferedBatch] = []
     nbytes = 0
     for batch in map(BufferedBatch, batches):

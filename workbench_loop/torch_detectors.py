@@ -40,6 +40,7 @@ class UnsavedBuffers:
         self._checksums_at_join = dict(self._compute_checksums())
 
     def warn_of_changes(self) -> None:
+        """Warn of the first buffer whose values differ from those at ``join``, with the same shape and dtype."""
         for key, checksum in self._compute_checksums():
             if self._checksums_at_join.get(key, checksum) != checksum:
                 name, _shape, _dtype = key
@@ -51,6 +52,7 @@ class UnsavedBuffers:
                 return
 
     def _compute_checksums(self) -> Iterator[tuple[tuple[Any, ...], int]]:
+        """Yield ``(name, shape, dtype)`` and a checksum of the first values, for each dense and unsharded buffer."""
         for prefix, module in self._model.named_modules():
             for attribute in sorted(module._non_persistent_buffers_set):
                 buffer = getattr(module, attribute, None)
@@ -76,6 +78,7 @@ class RecurrenceDetector:
         self._last_step_outputs = [tensor for tensors in self._outputs.values() for tensor in tensors]
 
     def _on_forward(self, module: Any, inputs: Any, outputs: Any) -> None:
+        """Compare a module's inputs with the last step's outputs, and keep its new outputs; a forward hook."""
         compiler: Any = getattr(torch, "compiler", None)  # older versions lack it
         if not module.training or (hasattr(compiler, "is_compiling") and compiler.is_compiling()):
             return
@@ -97,6 +100,7 @@ def _find_tensors(value: Any) -> Iterator[Any]:
 
 def _is_equal_and_nonzero(tensor: Any, other: Any) -> bool:
     is_comparable = tensor.dtype == other.dtype and tensor.device == other.device
+    # Zeros prove nothing, since a state that is reset at each step has them too.
     return is_comparable and torch.equal(tensor, other) and bool(tensor.any())
 
 
@@ -114,6 +118,7 @@ class WeightCopyDetector:
                     self._spreads.append((optimizer, parameter, (values - values.mean()).norm()))
 
     def require_no_copies(self) -> None:
+        """Refuse an optimiser that has a tensor in its state whose first values are near those of the parameter."""
         for optimizer, parameter, spread in self._spreads:
             for key, value in optimizer.state.get(parameter, {}).items():
                 if key in HARMLESS_KEYS or not torch.is_tensor(value):

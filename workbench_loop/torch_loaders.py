@@ -25,7 +25,11 @@ CHUNK_BATCHES = 2048
 
 
 def is_indexed(loader: Any) -> bool:
-    """Return whether the batches are known to be those of the loader's sampler."""
+    """Return whether a loader is a plain ``DataLoader`` of a map-style dataset, bare or in Accelerate's wrapper.
+
+    Its batches are then those of its sampler, so a learner can load its own ones alone. That does not hold for a
+    subclass with its own ``__iter__``, or for a wrapper that skips batches.
+    """
     base = _unwrap_loader(loader)
     is_plain = getattr(type(base), "__iter__", None) is DataLoader.__iter__
     skips_batches = getattr(loader, "skip_batches", 0)

@@ -56,7 +56,7 @@ class TorchOptimizers:
         self._at_join = copy_flat_state(copy.deepcopy(description), leaves)
 
     def flatten(self) -> FlatState:
-        """Return the arguments of `restore`."""
+        """Return the state of the optimisers and the scaler, as the arguments of `restore`."""
         leaves: Leaves = []
         entries = []
         for optimizer, parameters, first_groups in zip(self._optimizers, self._parameters, self._first_groups):
@@ -144,6 +144,7 @@ def set_group_rates(optimizer: Any, rates: list[dict[str, Any]]) -> None:
 
 
 def _as_floats(value: Any) -> Any:
+    """Return a number or a tensor as a float, and a list or tuple of them as a list; None for anything else."""
     if isinstance(value, (list, tuple)):
         return [_as_floats(part) for part in value]
     if hasattr(value, "__float__"):
@@ -152,6 +153,7 @@ def _as_floats(value: Any) -> Any:
 
 
 def _get_group_numbers(group: dict[str, Any]) -> dict[str, Any]:
+    """Return the numbers in a param group, except those that a scheduler sets."""
     return {key: value for key, value in group.items() if key not in SCHEDULED_KEYS and isinstance(value, (int, float))}
 
 

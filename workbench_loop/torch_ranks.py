@@ -46,6 +46,7 @@ class TorchRanks:
         self._broadcast(data)
 
     def receive_order(self) -> WireMessage:
+        """On a rank other than 0, wait for the run's message that rank 0 passes to `broadcast_order`."""
         array_bytes, text_bytes = self._broadcast(np.zeros(2, np.int64)).tolist()
         data = self._broadcast(np.empty(array_bytes + text_bytes, np.uint8))
         head, names, layout = json.loads(data[array_bytes:].tobytes())
@@ -72,9 +73,9 @@ class TorchRanks:
                 continue
             data = torch.from_numpy(np.ascontiguousarray(values).reshape(-1).view(np.uint8))
             if self.rank == 0:
-                dist.recv(data, source, self._group)
+                dist.recv(data, src=source, group=self._group)
             else:
-                dist.send(data, 0, self._group)
+                dist.send(data, dst=0, group=self._group)
         return arrays
 
     def _broadcast_json(self, value: Any, source: int) -> Any:
@@ -87,5 +88,6 @@ class TorchRanks:
         return json.loads(self._broadcast(data, source).tobytes())
 
     def _broadcast(self, values: np.ndarray, source: int = 0) -> Any:
+        """Overwrite ``values`` with those of the rank ``source``, and return them."""
         dist.broadcast(torch.from_numpy(values), source, self._group)
         return values

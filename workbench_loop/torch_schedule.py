@@ -63,7 +63,7 @@ class GlobalStepSchedule:
     def set_step(self, step: int, rate_scale: float) -> None:
         """Set the values of ``step`` steps after ``start``, with ``rate_scale`` as a factor on the learning rates."""
         step = int(min(step, self._last_step))
-        if step <= self._copy_step - len(self._recent_values):
+        if step <= self._copy_step - len(self._recent_values):  # it lies before the steps that are remembered
             self._restart_copy()
         while self._copy_step < step:
             self._copy.step()
@@ -120,14 +120,14 @@ class ObservedSchedule:
         self._name = type(scheduler).__name__
         self._schedule = GlobalStepSchedule(scheduler)
         self.start = self._schedule.start
-        self._calls = 0
-        self._skipped_calls = 0
+        self._calls = 0  # of `step` in this process, with those that it has counted as withheld
+        self._skipped_calls = 0  # that the client adds, for steps or epochs without a call in this process
         self._calls_before_step = 0
         self._epochs_before_step = 0
         self._rate_scale = 1.0
         self._applied = (0, 1.0)  # the step and the rate scale that the param groups have
-        self._interval_epochs = 0
-        self._irregularity: str | None = None
+        self._interval_epochs = 0  # above 0 after `follow_epochs`
+        self._irregularity: str | None = None  # how the calls have deviated, in the words of the refusal
         self._takes_arguments = False
         _observers[id(scheduler)] = self
         _intercept_step(type(scheduler))
@@ -138,7 +138,10 @@ class ObservedSchedule:
         self._interval_epochs = interval_epochs
 
     def handle_call(self, has_arguments: bool) -> bool:
-        """Count a call of ``step``; return False if the scheduler itself must handle it."""
+        """Count a call of ``step`` and set the learning rates; return False if the scheduler itself must handle it.
+
+        It must from the first call with an argument on. After `follow_epochs`, calls without one are ignored.
+        """
         self._takes_arguments |= has_arguments
         if self._takes_arguments:
             self._irregularity = "is stepped with an argument"
@@ -149,25 +152,30 @@ class ObservedSchedule:
         return True
 
     def move_to(self, progress: LoopProgress) -> None:
-        """Set the learning rates for the step or the epoch that begins."""
+        """Set the learning rates for the step or the epoch that begins, making up for calls that the learner missed."""
         if self._interval_epochs:
             self._skipped_calls = progress.due_epoch // self._interval_epochs
             if progress.loop.steps_read:  # a resumed Trainer counts the epochs before its checkpoint too
                 self._skipped_calls -= self.start
         elif self.cadence == NEVER_STEPPED:
             self._skipped_calls = progress.schedule_step
-        elif self.cadence == 0:
+        elif self.cadence == 0:  # it is stepped once per epoch
             epochs_due = max(progress.epoch - progress.first_epoch, 0)
             epochs_made = max(progress.epochs_entered - 1, 0)
             self._skipped_calls = self._epoch_cadence * (epochs_due - epochs_made)
-        elif self.cadence is not None:
+        elif self.cadence is not None:  # it is stepped at each update
             self._skipped_calls = self.cadence * (progress.schedule_step - progress.steps_made)
         self._rate_scale = progress.rate_scale
         if not self._takes_arguments:
             self._apply_rates()
 
     def check_calls(self, progress: LoopProgress, has_overflowed: bool) -> None:
-        """Compare the calls since the last step with the cadence; refuse if skipped calls cannot be made up for."""
+        """Compare the calls since the last step with the cadence; refuse if skipped calls cannot be made up for.
+
+        Irregular calls are allowed only for a single learner that has skipped no step and whose ``rate_scale`` is 1.
+        ``has_overflowed`` says that a loss scaler has just skipped an update, which excuses a missing call. In the
+        trial, a scheduler that the script never steps becomes `NEVER_STEPPED`.
+        """
         if self._interval_epochs:
             return
         if self.cadence == NEVER_STEPPED:
@@ -197,7 +205,11 @@ class ObservedSchedule:
             raise self._cadence_refusal(self._irregularity)
 
     def _compare_with_cadence(self, calls: int, epochs: int, has_overflowed: bool) -> None:
-        """Learn the cadence from a step's calls, or note how they deviate. The step has entered ``epochs`` epochs."""
+        """Learn the cadence from a step's ``calls``, count missing ones as withheld, or note an irregularity.
+
+        ``epochs`` is the number of epochs that have begun since the step before. A step without calls after an overflow
+        of the loss scaler says nothing about the cadence.
+        """
         if self.cadence is None:
             if calls or not has_overflowed:
                 self.cadence = calls
@@ -211,6 +223,7 @@ class ObservedSchedule:
             self._irregularity = f"was stepped {calls} times where {expected} were expected"
 
     def _apply_rates(self) -> None:
+        """Give the param groups the values of the scheduler's due step, if that step or the scale has changed."""
         step = max(self._calls + self._skipped_calls - self.withheld, 0)
         if (step, self._rate_scale) == self._applied:  # a rate that the script has set by hand stays, as it does alone
             return
@@ -242,6 +255,7 @@ def find_unscheduled(optimizers: list[Any], schedulers: list[Any]) -> list[Any]:
 def require_all_schedulers(optimizers: list[Any], schedulers: list[Any]) -> None:
     """Refuse an optimiser whose scheduler ``join`` was not given: after a rejoin it would start again at step 0."""
     for optimizer in find_unscheduled(optimizers, schedulers):
+        # A scheduler marks its optimiser's `step` with one of these, by the version of PyTorch.
         if hasattr(optimizer.step, "_wrapped_by_lr_sched") or hasattr(optimizer.step, "_with_counter"):
             raise LoopRefusal(
                 "scheduler_missing",

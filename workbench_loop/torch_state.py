@@ -96,7 +96,7 @@ class TorchState(ScriptState):
         self._scaler = scaler
         self._loss_scales = deque([scaler.get_scale() if scaler else 1.0], maxlen=3)
         self._steps_without_update = 0
-        self._idle_steps_max = 2
+        self._idle_steps_max = 2  # steps without an update after which `_check_updates` searches
         self._learning_rate: Any = None  # of this step's update, once the first optimiser has made it
         if plan.observes and self._optimizers and hasattr(self._optimizers[0], "_optimizer_step_pre_hooks"):
             self._optimizers[0].register_step_pre_hook(self._record_learning_rate)
@@ -137,6 +137,7 @@ class TorchState(ScriptState):
         self.dtypes[name] = dtype
 
     def _follow_schedulers(self, given_schedulers: list[Any]) -> None:
+        """Make each scheduler follow the global step; refuse an optimiser whose scheduler is not among them."""
         self._schedulers = [_unwrap(each, "AcceleratedScheduler", "scheduler") for each in given_schedulers]
         self.schedules: list[ObservedSchedule] = []
         self._unobserved_schedules = []  # under the first revision, they make one step in each global step
@@ -157,7 +158,10 @@ class TorchState(ScriptState):
     # Tensors
 
     def _reshard(self) -> None:
-        """After a forward pass without a backward one FSDP2 keeps gathered copies, which a write would not reach."""
+        """Make FSDP2 drop its gathered copies of the params, which a write would not reach.
+
+        It keeps them after a forward pass without a backward one.
+        """
         for module in self._fsdp_modules:
             module.reshard()
 
@@ -166,6 +170,10 @@ class TorchState(ScriptState):
         return getattr(*self._owners[name])  # not kept: a module may replace its buffers
 
     def accept_state(self, state: Any) -> None:
+        """Refuse a parameter that was unfrozen after ``join``.
+
+        ``state`` is ignored, since the model changes in place.
+        """
         self._reshard()
         for name, parameter in self._frozen.items():
             if parameter.requires_grad:
@@ -242,6 +250,7 @@ class TorchState(ScriptState):
         return float(learning_rate)
 
     def _record_learning_rate(self, optimizer: Any, *_: Any) -> None:
+        """Keep the learning rate of the first param group; a hook before each step of the first optimiser."""
         self._learning_rate = optimizer.param_groups[0].get("lr")
         if torch.is_tensor(self._learning_rate):
             self._learning_rate = self._learning_rate.clone()
@@ -257,7 +266,10 @@ class TorchState(ScriptState):
             schedule.check_calls(progress, has_overflowed)
 
     def _check_updates(self, progress: LoopProgress, has_updated: bool) -> None:
-        """Look for other optimisers in the trial's second step, and when the first one of ``join`` stays idle."""
+        """Count the steps without an update by the first optimiser, and at times search for one that ``join`` lacks.
+
+        The search runs in the trial's second step, and after 2, 4, 8, ... such steps in a row.
+        """
         if has_updated:
             self._steps_without_update = 0
         else:
@@ -290,13 +302,14 @@ class TorchState(ScriptState):
     def describe_device(self) -> tuple[str, bool]:
         device = self._get_device()
         if device.type == "cpu":
-            return "cpu", True
+            return "cpu", True  # it is deterministic
         only_warns = torch.is_deterministic_algorithms_warn_only_enabled()
         is_strict = torch.are_deterministic_algorithms_enabled() and not only_warns
         kind = torch.cuda.get_device_name(device) if device.type == "cuda" else device.type
         return kind, is_strict and not torch.backends.cudnn.benchmark
 
     def set_seed(self, seed: int) -> None:
+        """Seed the generators of the accelerators. That of the CPU is left to `seed_global_generators`."""
         if self._get_device().type != "cpu":
             torch.manual_seed(seed)
 
@@ -338,6 +351,7 @@ def _count_steps_per_call(scheduler: Any) -> int:
 
 
 def _unwrap(value: Any, wrapper_class: str, attribute: str) -> Any:
+    """Return the ``attribute`` of a wrapper whose class has this name, and any other value as it is."""
     if is_instance_named(value, wrapper_class):
         return getattr(value, attribute)
     return value

@@ -35,11 +35,15 @@ def walk_saved_tensors(module: Any, prefix: str = "") -> Iterator[tuple[str, Any
 
 
 def is_instance_named(value: Any, class_name: str) -> bool:
-    """Return `isinstance` for a class that is dear to import, or that this version of PyTorch lacks."""
+    """Return whether a value's class, or a base of it, has this name.
+
+    It replaces `isinstance` for a class that is slow to import, or that the installed version lacks.
+    """
     return any(base.__name__ == class_name for base in type(value).__mro__)
 
 
 def is_sharded(tensor: Any) -> bool:
+    """Return whether a tensor is a ``DTensor``, as those of FSDP2 are; also one that is only replicated."""
     return hasattr(tensor, "full_tensor")
 
 
@@ -57,7 +61,10 @@ def gather_tensor(tensor: Any) -> Any:
 
 
 def to_host(tensor: Any, rows: Any = ALL_ROWS) -> np.ndarray:
-    """Return rows of a tensor, without a copy on the CPU; as float32 if numpy lacks its type."""
+    """Return rows of a tensor as an array; as float32 if numpy lacks its type.
+
+    The array may share its memory with a tensor on the CPU. For a sharded tensor, all ranks must call this.
+    """
     tensor = gather_tensor(tensor)
     if rows is not ALL_ROWS:
         tensor = tensor[rows]
@@ -150,6 +157,7 @@ def require_data_parallel(name: str, tensor: Any, has_fsdp: bool) -> None:
     """
     if not is_sharded(tensor):
         return
+    # FSDP2 shards along the last axis of its mesh only, and replicates along any other.
     is_sharded_once = all(placement.is_replicate() for placement in tensor.placements[:-1])
     mesh_axes = tensor.device_mesh.mesh_dim_names or ()
     if not (has_fsdp and is_sharded_once) or "tp" in mesh_axes:

@@ -89,11 +89,11 @@ class LearnerCallback(TrainerCallback):
         # The present step
         self._loss: Any = 0.0
         self._tokens = 0
-        self._masked_tokens = 0
+        self._masked_tokens = 0  # from `compute_loss`; if there are any, they replace `_tokens`
         self._main_input: Any = None
 
     def get_train_dataloader(self) -> Any:
-        """Return this learner's share of the Trainer's loader."""
+        """Return this learner's share of the Trainer's loader; under the first revision, `SampledBatches` of it."""
         loader = self._get_train_dataloader()
         args = self._trainer.args
         if not self._plan.observes:
@@ -121,7 +121,10 @@ class LearnerCallback(TrainerCallback):
         return loss
 
     def _count_tokens(self, inputs: Any) -> int:
-        """Return the tokens of a micro-batch without padding; its examples if the input is not text."""
+        """Return the tokens of a micro-batch without padding.
+
+        If its main input is missing or is not text, return the Trainer's batch size.
+        """
         main_input = self._main_input
         if main_input is None or main_input.is_floating_point():
             return self._trainer.args.train_batch_size
@@ -170,6 +173,7 @@ class LearnerCallback(TrainerCallback):
         steps_done = state.global_step
         is_first_copy = self._plan.loop is None
         if steps_done and is_first_copy:
+            # The length is given in epochs, and the checkpoint's epoch does not fit its step in this run.
             if args.max_steps <= 0 and abs(state.epoch * epoch_steps - steps_done) >= 1:
                 saved_epoch_steps = round(steps_done / state.epoch)
                 raise LoopRefusal(
@@ -231,7 +235,10 @@ class LearnerCallback(TrainerCallback):
             self._follow_global_step(state)
 
     def _follow_global_step(self, state: Any) -> None:
-        """Set the Trainer's counters, which would begin anew after a kill."""
+        """Set the Trainer's step and epoch from the global step, since they would begin anew after a kill.
+
+        Once the run is over, also give the script its ``output_dir`` back. Under the first revision it does nothing.
+        """
         if not self._plan.observes:
             return
         progress = get_session().progress
@@ -247,7 +254,10 @@ class LearnerCallback(TrainerCallback):
             state.epoch = (progress.loop.steps_read + step) / progress.epoch_steps
 
     def _evaluate(self, model: Any) -> dict[str, float]:
-        """Return the mean loss over the validation sets, and the accuracy if ``compute_metrics`` gives one."""
+        """Validate, and return the ``loss``, with the ``accuracy`` if ``compute_metrics`` gives one.
+
+        With several validation sets, the loss is the mean of theirs.
+        """
         metrics = self._trainer.evaluate()
         losses = [value for name, value in metrics.items() if name.endswith("_loss")]
         if not losses:
@@ -259,6 +269,7 @@ class LearnerCallback(TrainerCallback):
 
 
 def _is_due(step: int, strategy: Any, interval_steps: int) -> bool:
+    """Return whether a Trainer's ``save_strategy`` or ``eval_strategy`` goes by steps, and is due at this one."""
     return strategy == "steps" and step % interval_steps == 0
 
 

@@ -28,7 +28,7 @@ message ``copied`` ahead of its reply. A script that has left its loop answers e
 the params named in ``read``.
 
 Any order may carry params, which the script takes first. Any reply may be ``refused``, with ``code`` and ``message``;
-the script then ends. So it does when the socket closes.
+the script then ends. So it does when the socket closes, and at the order ``exit``, which alone gets no reply.
 """
 
 from __future__ import annotations
@@ -67,7 +67,10 @@ SHRINK_AFTER_MESSAGES = 64
 """Memory that a whole model or opt_state needed is given back after so many messages that use under half of it."""
 
 KEPT_SLOTS = (1, 2, 3, 4)
-"""Further shared memories of a script. An order names one that nobody looks at, so its arrays need no second copy."""
+"""Further shared memories of a script, in which the learner process keeps a reply's arrays without copying them.
+
+An order names as its ``reply_slot`` one of which no array is still in use.
+"""
 STAGING_SLOTS = (1, 2)
 """Further shared memories of a learner process, into which it copies a fragment while the script is in its step."""
 
@@ -119,13 +122,16 @@ class ScriptChannel:
 
     def stage(self, flat: np.ndarray) -> None:
         """Copy an array that never changes to shared memory, so that a `send` of only its views copies nothing."""
-        if flat.nbytes and self.connection.fileno() >= 0:
+        if flat.nbytes and self.connection.fileno() >= 0:  # a closed socket has -1
             self._make_room(flat.nbytes, self._staging_slot)
             np.copyto(np.frombuffer(self._outgoing[self._staging_slot], flat.dtype, flat.size), flat)
             self._staged = flat
 
     def find_free_slot(self) -> int:
-        """Return one of `KEPT_SLOTS` of which no received array is left, else 0."""
+        """Return one of `KEPT_SLOTS` whose received arrays are all gone, so that the other side may write to it.
+
+        If there is none, return 0, the slot of all other messages, whose arrays must be copied to be kept.
+        """
         for slot in KEPT_SLOTS:
             if slot not in self._viewed:
                 return slot
@@ -138,6 +144,8 @@ class ScriptChannel:
         opt_state: Sequence[np.ndarray] = (),
     ) -> None:
         """Copy the arrays to shared memory and send the head; `OSError` if the other side has ended.
+
+        Nothing is copied if all arrays are views of the one that `stage` was last given.
 
         Parameters
         ----------
@@ -234,6 +242,7 @@ class ScriptChannel:
             for _, _, rights in ancillary:
                 (descriptor,) = struct.unpack("i", rights[:4])
                 try:
+                    # A length of 0 maps the whole file.
                     self._new_memory = mmap.mmap(descriptor, 0, access=mmap.ACCESS_READ)
                 finally:
                     os.close(descriptor)
@@ -244,7 +253,11 @@ class ScriptChannel:
         return b"".join(parts)
 
     def _make_room(self, nbytes: int, slot: int) -> None:
-        """Make new outgoing memory, unless the present one serves."""
+        """Give a slot new outgoing memory of ``nbytes``, if it has too little or has long had far too much.
+
+        The latter is after `SHRINK_AFTER_MESSAGES` messages in a row that used under half of it. The other side gets
+        the new descriptor with the slot's next message.
+        """
         if not nbytes:
             return
         capacity_bytes = len(self._outgoing.get(slot, b""))
@@ -298,7 +311,7 @@ def view_arrays(memory: Any, layout: Sequence[Any]) -> Leaves:
     views = []
     for type_code, shape, offset in layout:
         dtype = np.dtype(type_code)
-        if dtype.kind not in "biuf":
+        if dtype.kind not in "biuf":  # bool, signed and unsigned integer, float
             raise ValueError(f"an array of type {dtype} cannot travel")
         count = math.prod(shape)
         flat = np.frombuffer(memory, dtype, count, offset) if count else np.empty(0, dtype)  # memory may be None
