@@ -325,7 +325,7 @@ class ActiveFaults:
         --------
         >>> faults = ActiveFaults()
         >>> faults.begin(ActiveFault(1, Fault("shrink", 0, 2, share=0.9)))
-        >>> [faults.sequences(2, 8, n) for n in range(1, 6)], faults.sequences(0, 8, 1)
+        >>> [faults.compute_batch_size(2, 8, n) for n in range(1, 6)], faults.compute_batch_size(0, 8, 1)
         ([7, 7, 7, 7, 8], 8)
         """
         share = math.prod(fault.share for fault in self.select(learner, KEPT))
