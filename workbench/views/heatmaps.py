@@ -177,7 +177,7 @@ def staleness(
     work, variable = _select_drawn_work(read_dataset(source, "staleness", measure), measure)
     learners = work["learner"].values
     rounds = work["round"].values
-    is_dropped = work["merge"].values < 0  # -1 stands for no merge
+    is_dropped = ~_find_merged(work)
     values, unit_text = _scale_to_readable_unit(work[variable].values.astype(float), unit)
 
     absences = find_absences(source)
@@ -231,7 +231,14 @@ def _select_drawn_work(data: xr.Dataset, measure: str) -> tuple[xr.Dataset, str]
     """
     if measure == "versions" and "staleness_all" in data:
         return data.isel(contribution=data["fate"].values != OPEN), "staleness_all"
-    return data.isel(contribution=data["merge"].values >= 0), measure
+    return data.isel(contribution=_find_merged(data)), measure
+
+
+def _find_merged(data: xr.Dataset) -> Array:
+    """Return which contributions have entered a merge, (contribution,). Those of weight 0 have not."""
+    if "merged" in data:
+        return data["merged"].values
+    return data["merge"].values >= 0  # a Dataset of an earlier release; -1 stands for no merge
 
 
 def _scale_to_readable_unit(values: Array, unit: str) -> tuple[Array, str]:
