@@ -146,10 +146,11 @@ def draw_mean_losses(
         runs = open_runs(runs)
     if logged:
         variable = logged + SUFFIXES[x]
-        quantity = y_label = plain_name(logged)
+        quantity = y_label = title = plain_name(logged)
     else:
         variable = CURVES[x]
         quantity = "validation loss"
+        title = "Validation loss"
         y_label = plain_name(f"{quantity} [{runs[variable].attrs.get('units', 'nats')}]")
     if x not in runs[variable].dims:
         raise ConfigError(f"one {x} is selected, which leaves no curve to draw; wb.views.effect draws such values")
@@ -175,7 +176,7 @@ def draw_mean_losses(
     empty = "nothing was evaluated"
     if "val_loss" in runs and runs["val_loss"].notnull().any() and not len(points):
         empty = "the curves were not saved, and the runs' folders are gone"
-    return chart(layers, style, "Validation loss", axes, empty=empty)
+    return chart(layers, style, title, axes, empty=empty)
 
 
 def _average_seeds(number: int, label: str, points: Array, curves: Array) -> Series:
