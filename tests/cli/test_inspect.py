@@ -180,11 +180,15 @@ def test_incidents_before_training_have_no_negative_time(
 
 def test_faults_without_effect_are_counted_apart() -> None:
     rows: list[Any] = [
-        {"kind": kind, "effect": effect} for kind, effect in (("kill", True), ("kill", False), ("nan", False))
+        {"kind": kind, "effect": effect, "skipped": False}
+        for kind, effect in (("kill", True), ("kill", False), ("nan", False))
     ]
     assert count_faults_by_kind(rows).endswith(": 1 kill (2 without a target)")
     assert count_faults_by_kind(rows[:1]).endswith(": 1 kill")
     assert count_faults_by_kind(rows[1:2]).endswith(": none (1 without a target)")
+    skipped: Any = {"kind": "kill", "effect": False, "skipped": True}
+    assert count_faults_by_kind([skipped]).endswith(": none (1 skipped)")
+    assert count_faults_by_kind([*rows, skipped]).endswith(": 1 kill (2 without a target, 1 skipped)")
 
 
 @pytest.mark.parametrize("table", TABLES)

@@ -75,14 +75,21 @@ def _limit_lines(lines: list[LabelledLine], rest: str = "") -> Iterator[Labelled
 def count_faults_by_kind(rows: list[FaultOutcome]) -> str:
     """Return the number of injected faults by kind, as in "faults injected: 2 kill, 1 stall".
 
-    Those that had no effect are counted apart, as without a target. ``kill_syncer`` counts as ``kill``.
+    Those that had no effect are counted apart: as skipped if the run was down, and otherwise as without a target.
+    ``kill_syncer`` counts as ``kill``.
     """
     counts = Counter(row["kind"].removesuffix("_syncer") for row in rows if row["effect"])
     kinds = ", ".join(f"{count} {kind}" for kind, count in counts.most_common())
     text = f"faults injected: {kinds or 'none'}"
-    without_target = len(rows) - counts.total()
+    skipped = sum(row["skipped"] for row in rows)
+    without_target = len(rows) - counts.total() - skipped
+    remarks = []
     if without_target:
-        text += f" ({without_target:,} without a target)"
+        remarks.append(f"{without_target:,} without a target")
+    if skipped:
+        remarks.append(f"{skipped:,} skipped")
+    if remarks:
+        text += f" ({', '.join(remarks)})"
     return text
 
 
