@@ -44,6 +44,15 @@ def test_a_negative_loss_that_rises_is_an_alert(later_loss: float, kinds: list[s
     assert [alert.kind for alert in alerts.on_status(status(6.0, 2, {}, val_loss=later_loss))] == kinds
 
 
+def test_a_loss_of_nan_is_compared_only_with_a_loss_that_was_seen() -> None:
+    tracker = AlertTracker()
+    (first,) = tracker.on_status(status(5.0, 1, {}, val_loss=float("nan")))
+    assert first.kind == "diverging" and "inf" not in first.text
+    assert not tracker.on_status(status(6.0, 2, {}, val_loss=2.0))
+    (later,) = tracker.on_status(status(7.0, 3, {}, val_loss=float("nan")))
+    assert later.kind == "diverging" and "2.000" in later.text
+
+
 def test_a_mirror_that_is_far_behind_is_an_alert_and_one_failed_request_is_not() -> None:
     raised = [
         [alert.kind for alert in AlertTracker().on_status(status(5.0, 1, {}, mirror={"lag_s": lag_s, "error": error}))]

@@ -131,7 +131,10 @@ class AlertTracker:
             self._lowest_val_loss = min(self._lowest_val_loss, loss)
             if loss - self._lowest_val_loss <= LOSS_RISE_MAX * abs(self._lowest_val_loss):
                 return
-        yield _make_run_alert("diverging", f"the validation loss is {loss:.3f}, up from {self._lowest_val_loss:.3f}")
+        text = f"the validation loss is {loss:.3f}"
+        if math.isfinite(self._lowest_val_loss):
+            text += f", up from {self._lowest_val_loss:.3f}"
+        yield _make_run_alert("diverging", text)
 
     def _check_learners(self, status: RunStatus) -> Iterator[Alert]:
         """Yield an alert for each learner that has been dead for `DEAD_S`, or keeps missing merges.
