@@ -53,6 +53,15 @@ def test_a_loss_of_nan_is_compared_only_with_a_loss_that_was_seen() -> None:
     assert later.kind == "diverging" and "2.000" in later.text
 
 
+@pytest.mark.parametrize(("merges", "names_a_time"), [(0, False), (1, True)])
+def test_a_stalled_run_names_the_time_of_a_merge_only_if_it_had_one(merges: int, names_a_time: bool) -> None:
+    tracker = AlertTracker()
+    assert not tracker.on_status(status(5.0, merges, {}))
+    (alert,) = tracker.on_status(status(5.0 + STALLED_S, merges, {}))
+    assert alert.kind == "stalled"
+    assert ("4 s" in alert.text) == names_a_time
+
+
 def test_a_mirror_that_is_far_behind_is_an_alert_and_one_failed_request_is_not() -> None:
     raised = [
         [alert.kind for alert in AlertTracker().on_status(status(5.0, 1, {}, mirror={"lag_s": lag_s, "error": error}))]

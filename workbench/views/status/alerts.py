@@ -107,8 +107,11 @@ class AlertTracker:
         if now_s - self._last_progress_s < STALLED_S:
             return
 
-        training_time_s = self._last_progress_s - (status.get("began_s") or 0.0)
-        text = f"no merge since the one at {training_time_s:.0f} s"
+        if status["merges"]:
+            training_time_s = self._last_progress_s - (status.get("began_s") or 0.0)
+            text = f"no merge since the one at {training_time_s:.0f} s"
+        else:
+            text = "no merge yet"
         if reason:
             text += f": {reason}"
         yield _make_run_alert("stalled", text)
