@@ -197,3 +197,21 @@ def test_a_wrong_configuration_is_refused_before_anything_is_loaded(calls: list[
     before = set(sys.modules)
     assert main(["train", *VIRTUAL, "--set", "quorum=9"]) == 2
     assert {name for name in set(sys.modules) - before if name.startswith(("jax", "workbench.simulate"))} == set()
+
+
+@pytest.mark.parametrize(
+    ("flag", "key", "value"), [("--mesh", "inner.mesh", "data=2"), ("--devices", "machine.devices", "0")]
+)
+def test_a_baseline_takes_a_flag_as_it_takes_its_setting(
+    small_run: Path, run_json: Callable[..., dict[str, Any]], flag: str, key: str, value: str
+) -> None:
+    words = ("train", "--baseline", str(small_run), "--keys")
+    by_flag = run_json(*words, flag, value)[key]["value"]
+    assert by_flag == run_json(*words, "--set", f"{key}={value}")[key]["value"]
+    assert by_flag != run_json(*words)[key]["value"]
+
+
+def test_a_baseline_takes_no_more_syncers_than_its_one_fragment(small_run: Path) -> None:
+    words = ["train", "--baseline", str(small_run), "--keys"]
+    assert main([*words, "--syncers", "1"]) == 0
+    assert main([*words, "--syncers", "2"]) == 2

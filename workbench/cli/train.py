@@ -159,9 +159,10 @@ def _build_baseline_config(arguments: argparse.Namespace) -> tuple[RunConfig, Ru
         )
     tape = open_tape(arguments.baseline)
     arguments.clock = arguments.clock or tape.attrs.get("clock") or "real"
+    settings = parse_sets(options.list_assignments(arguments))
     # The sync interval counts as a default, not as given: as with --method data_parallel, real processes may then merge
     # less often than after each step.
-    config = with_adapting(baseline(tape), [SYNC_INTERVAL]).set(parse_sets(arguments.sets))
+    config = with_adapting(baseline(tape), [SYNC_INTERVAL]).set(settings)
     if arguments.trust:  # without it, --set may still replace the stored parts
         admit_parts(tape, trust=True)
     return config, config_of(tape), tape.attrs.get("faults", {}).get("under", "")
