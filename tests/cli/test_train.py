@@ -215,3 +215,16 @@ def test_a_baseline_takes_no_more_syncers_than_its_one_fragment(small_run: Path)
     words = ["train", "--baseline", str(small_run), "--keys"]
     assert main([*words, "--syncers", "1"]) == 0
     assert main([*words, "--syncers", "2"]) == 2
+
+
+@pytest.mark.parametrize("second_file", ["validation.txt", "more.txt"])
+def test_a_corpus_is_described_once(
+    small_words: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str], second_file: str
+) -> None:
+    data = tmp_path / "data"
+    data.mkdir()
+    (data / "train.txt").write_text("abcdefg " * 2000, encoding="utf-8")
+    (data / second_file).write_text("hijklmn " * 2000, encoding="utf-8")
+    words = [*small_words[: small_words.index("--data")], "--data", str(data), "--set", "rounds=2"]
+    assert main(["train", *words, "--out", str(tmp_path / "run")]) == 0
+    assert capsys.readouterr().err.count("training set: ") == 1

@@ -205,7 +205,9 @@ def _train_in_virtual_time(config: RunConfig, out: Path, faults: FaultPlan) -> t
     with kept_corpus(config.data) if opens_corpus(config) else nullcontext() as corpus:
         if corpus is not None and config.data.source == "path" and not config.data.custom:
             check_text(corpus, config)
-            print_note(corpus.describe())
+            is_validation_inferred = bool(corpus.validation_names) and not config.data.validation
+            if not is_validation_inferred:  # otherwise `train_config` logs this line
+                print_note(corpus.describe())
         return watch_virtual_run(out, lambda progress: train_config(config, out, faults, progress))
 
 
