@@ -14,11 +14,12 @@ from tests.analysis.runs import FAULTS, simulated
 from tests.analysis.tapes import taped
 from workbench import views
 from workbench.config import ConfigError
+from workbench.protocol.records import Kind
 from workbench.views.animation import FRAMES_MAX, GridAnimation, svg_text
 from workbench.views.learner_grid import GridFrame, grid_images, grid_svg
 from workbench.views.palette import DARK, LIGHT
 from workbench.views.sources import find_span_s, read_fault_bands
-from workbench.views.status import COLOURS, STATES, make_cell, make_recorded_cells
+from workbench.views.status import COLOURS, STATES, count_recorded_lags, make_cell, make_recorded_cells
 
 NAMES = {"s": "http://www.w3.org/2000/svg"}
 
@@ -99,3 +100,10 @@ def test_invalid_gif_and_svg_arguments_are_refused(tape: xr.DataTree, tmp_path: 
         with pytest.raises(ConfigError, match=message):
             ask()
     assert list(tmp_path.iterdir()) == [] and FRAMES_MAX > 1000
+
+
+def test_recorded_lags_are_weighted_by_the_sizes_of_fragments(tape: xr.DataTree) -> None:
+    commits = np.flatnonzero(tape["events"].dataset["kind"].values == Kind.MERGE_COMMITTED)
+    event = int(commits[5])  # the learners are one version behind in the smallest fragment
+    expected = tape.wb.behind(at=[event])["behind"].values[0]
+    assert list(count_recorded_lags(tape.wb.at(event)).values()) == pytest.approx(expected.tolist())

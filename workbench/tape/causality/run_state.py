@@ -93,6 +93,12 @@ class Moment:
     settings: dict[str, Any]
     validation: tuple[int, float] | None
     _ledger: Callable[[int], dict[str, float]] = field(compare=False)
+    _sizes: IntTuple = field(compare=False)
+
+    @property
+    def sizes(self) -> IntTuple:
+        """Elements of each fragment; one each if they are not known."""
+        return self._sizes
 
     @property
     def ledger(self) -> dict[str, float]:

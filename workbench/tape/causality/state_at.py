@@ -24,7 +24,7 @@ from workbench.tape.causality.restored_versions import NO_VERSION, restored_vers
 from workbench.tape.causality.rollbacks import is_undone, rollbacks_of
 from workbench.tape.causality.run_state import LearnerAtMoment, Moment, RoundAtMoment
 from workbench.tape.errors import TapeError
-from workbench.tape.ledger.vectorized import totals_at
+from workbench.tape.ledger.vectorized import fragment_sizes, totals_at
 from workbench.tape.newer_release import read_recorded_config
 from workbench.tape.slices.tape import SlicedTape, sliced
 
@@ -309,6 +309,8 @@ class TapeStateIndex:
         if tree.attrs.get("config"):
             self.config = read_recorded_config(tree.attrs, tree.name or "the run")
         self.fragments = self.config.fragments if self.config is not None else self.events.highest("fragments", -1) + 1
+        sizes = fragment_sizes(tree) or [1] * self.fragments
+        self._sizes = tuple(sizes[: self.fragments])
         fixed = None if self.config is None else fixed_settings_of(self.config)
         self.learners = LearnerStateIndex(tree, self.fragments, fixed)
         self.rounds = RoundStateIndex(self._tape)
@@ -357,6 +359,7 @@ class TapeStateIndex:
             settings=book.in_force() if book is not None else {},
             validation=self._validation(stop),
             _ledger=lambda event: totals_at(self.tree, event),
+            _sizes=self._sizes,
         )
 
     def _stops(self, event: int) -> Ints:

@@ -148,6 +148,7 @@ def count_recorded_lags(moment: Moment) -> dict[int, float]:
 
 
 def _count_versions_behind(learner: LearnerAtMoment, moment: Moment) -> float:
-    """Return a learner's mean lag over fragments. A fragment that it does not have yet counts as version 0."""
-    held_versions = [max(base, 0) for base in learner.base]
-    return (sum(moment.versions) - sum(held_versions)) / max(len(moment.versions), 1)
+    """Return a learner's mean lag over fragments, weighted by size. One that it lacks counts as version 0."""
+    lags = [version - max(base, 0) for version, base in zip(moment.versions, learner.base, strict=True)]
+    weighted_sum = sum(size * lag for size, lag in zip(moment.sizes, lags, strict=True))
+    return weighted_sum / max(sum(moment.sizes), 1)
