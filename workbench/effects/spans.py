@@ -97,7 +97,7 @@ def _find_recorded_end_ns(recorded: RecordedFault, records: Sequence[Record]) ->
         return recorded.time_ns + fault.for_ns
 
     # A fault that acts on some contributions or messages ends when it is used up.
-    end_record = find_end_record(records, recorded.event, recorded.number)
+    end_record = find_end_record(records, recorded.event)
     if end_record is None:
         return recorded.time_ns + fault.for_ns if has_duration else FOREVER
     return end_record.time_ns

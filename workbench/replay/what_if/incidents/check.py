@@ -13,7 +13,7 @@ from workbench.faults.incident_name import IncidentName
 from workbench.faults.kinds import Fault, get_target_process
 from workbench.protocol.records import FOREVER, SYNCER, Kind, Record
 from workbench.protocol.settings import SECOND
-from workbench.replay.what_if.incidents.faults import RecordedFault
+from workbench.replay.what_if.incidents.faults import RecordedFault, find_causing_fault
 from workbench.replay.what_if.incidents.outages import RecordedOutage
 from workbench.replay.what_if.plan import WhatIfPlan
 from workbench.replay.what_if.records import get_record_id, select_records
@@ -101,8 +101,11 @@ def _check_outages(plan: WhatIfPlan, records: Sequence[Record]) -> Iterator[str]
     incidents = plan.incidents
     left_out = [(recorded.outage, recorded.name) for recorded in incidents.removed_outages]
     if plan.parent.has_outside_world:  # else a long step or a lost heartbeat may be a new draw of the model of time
-        names = {recorded.number: recorded.name for recorded in incidents.removed_faults}
-        left_out += [(row, names[row.fault]) for row in plan.parent.outages if row.fault in names]
+        faults = [*incidents.kept_faults, *incidents.removed_faults]
+        for row in plan.parent.outages:
+            cause = find_causing_fault(plan.parent.records, faults, row)
+            if cause is not None and cause in incidents.removed_faults:
+                left_out.append((row, cause.name))
     if not left_out and not incidents.kept_outages:
         return
 

@@ -17,6 +17,7 @@ from workbench.faults.kinds import (
     PROCESS_ENDED,
     Fault,
     FaultPlan,
+    get_target_process,
     name_kind_and_target,
     read_injected_fault,
 )
@@ -26,6 +27,7 @@ from workbench.protocol.records import SYNCER, Kind, Record, process_of
 from workbench.protocol.settings import SECOND
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.records import select_records
+from workbench.tape.outage_table import Outage
 from workbench.utils.files import parse_toml
 
 SEED_MASK = 0x7FFFFFFFFFFFFFFF
@@ -35,7 +37,7 @@ SEED_MASK = 0x7FFFFFFFFFFFFFFF
 class RecordedFault(NamedTuple):
     """A fault that was injected into the parent."""
 
-    number: int  # unique within the run, from 1
+    number: int  # unique within the run, from 1; its records may have another
     time_ns: int  # of its injection
     event: int  # of its injection
     had_effect: bool  # whether its target was there
@@ -67,15 +69,14 @@ def read_faults(parent: ParentRun) -> list[RecordedFault]:
     for event, record in enumerate(parent.records):
         if record.kind != Kind.FAULT_INJECTED:
             continue
-        recorded_number = int(record.detail.get("fault", len(faults) + 1))
-        number = recorded_number
-        if number in faults:  # a resume of real processes restarts the numbers
+        number = int(record.detail.get("fault", len(faults) + 1))
+        if number in faults:  # an answer may use a number again, if its parent's numbers have a gap
             number = max(faults) + 1
 
         fault = read_injected_fault(record)
         fault = replace(
             fault,
-            for_ns=_measure_duration_ns(parent, event, recorded_number, planned_ns=fault.for_ns),
+            for_ns=_measure_duration_ns(parent, event, planned_ns=fault.for_ns),
             seed=derive_fault_seed(fault, number, parent.config.seed),
         )
         faults[number] = RecordedFault(
@@ -90,25 +91,42 @@ def read_faults(parent: ParentRun) -> list[RecordedFault]:
     return sorted(faults.values(), key=lambda recorded: recorded.time_ns)
 
 
-def find_end_record(records: Sequence[Record], event: int, number: int) -> Record | None:
-    """Return the record that ends the fault which was injected at an ``event`` with this ``number``.
+def find_end_record(records: Sequence[Record], event: int) -> Record | None:
+    """Return the record that ends the fault which was injected at an ``event``.
 
-    It is None if the fault does not end before the tape does, or before a resume gives its number to another.
+    It is None if the fault does not end before the tape does, or before its recorded number is given to another.
     """
+    number = records[event].detail.get("fault")
+    if number is None:
+        return None
     for record in select_records(islice(records, event + 1, None), Kind.FAULT_INJECTED, Kind.FAULT_ENDED):
         if record.detail.get("fault") == number:
             return record if record.kind == Kind.FAULT_ENDED else None
     return None
 
 
-def _measure_duration_ns(parent: ParentRun, event: int, number: int, planned_ns: int) -> int:
+def find_causing_fault(
+    records: Sequence[Record], faults: Iterable[RecordedFault], outage: Outage
+) -> RecordedFault | None:
+    """Return the fault behind an outage, or None. Recorded numbers may repeat, so the time decides too."""
+    candidates = [
+        recorded
+        for recorded in faults
+        if recorded.fault.kind == outage.cause
+        and get_target_process(recorded.fault) == outage.process
+        and records[recorded.event].detail.get("fault", outage.fault) == outage.fault
+    ]
+    return min(candidates, key=lambda recorded: abs(recorded.time_ns - outage.start_ns), default=None)
+
+
+def _measure_duration_ns(parent: ParentRun, event: int, planned_ns: int) -> int:
     """Return how long the fault that was injected at an event lasted; ``planned_ns`` if the tape does not show it.
 
-    ``number`` is the one in its records. A fault that ends a process lasts until the next process starts.
+    A fault that ends a process lasts until the next process starts.
     """
     injection = parent.records[event]
     if injection.reason in LASTING_KINDS:
-        end = find_end_record(parent.records, event, number)
+        end = find_end_record(parent.records, event)
         # A hang that ended with its process was not healed then.
         if end is not None and end.detail.get("why") != PROCESS_ENDED:
             return end.time_ns - injection.time_ns

@@ -7,10 +7,10 @@ from dataclasses import dataclass, replace
 from itertools import islice
 
 from workbench.errors import UNKNOWN_INCIDENT, ConfigError
-from workbench.faults.kinds import NUMBER_KINDS, Fault, get_target_process
+from workbench.faults.kinds import NUMBER_KINDS, Fault
 from workbench.protocol.records import Kind
 from workbench.protocol.settings import SECOND
-from workbench.replay.what_if.incidents.faults import RecordedFault, read_faults
+from workbench.replay.what_if.incidents.faults import RecordedFault, find_causing_fault, read_faults
 from workbench.replay.what_if.incidents.live_changes import RecordedChange, read_live_changes
 from workbench.replay.what_if.incidents.outages import (
     RecordedOutage,
@@ -204,15 +204,10 @@ class _ParentIncidents:
         return faults, outages
 
     def find_cause(self, outage: Outage) -> RecordedFault:
-        """Return the injected fault behind an outage. A resume restarts the numbers, so the time decides too."""
-        candidates = [
-            recorded
-            for recorded in self.faults
-            if recorded.fault.kind == outage.cause
-            and get_target_process(recorded.fault) == outage.process
-            and self._parent.records[recorded.event].detail.get("fault", outage.fault) == outage.fault
-        ]
-        return min(candidates, key=lambda recorded: abs(recorded.time_ns - outage.start_ns))
+        """Return the injected fault behind an outage that has one."""
+        cause = find_causing_fault(self._parent.records, self.faults, outage)
+        assert cause is not None
+        return cause
 
     def check_move(self, number: int, time_s: float, is_removed: bool) -> None:
         """Raise `ConfigError` unless the fault of this number can be moved to a time from the start of training."""

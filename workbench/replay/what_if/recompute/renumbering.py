@@ -23,7 +23,7 @@ from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, Record, entr
 from workbench.protocol.settings import FixedSettings, LearnerSettings
 from workbench.replay.program import ProgramStep
 from workbench.replay.what_if.change_point import ChangePoint
-from workbench.replay.what_if.incidents.faults import RecordedFault
+from workbench.replay.what_if.incidents.faults import RecordedFault, find_end_record
 from workbench.replay.what_if.records import RecordId, begins_process, get_record_id, select_records
 from workbench.tape import Input
 
@@ -199,7 +199,7 @@ class Renumbering:
     ) -> None:
         self._records = records
         self.inserted = inserted
-        self._removed_numbers = {recorded.number for recorded in faults}
+        self._removed_injector_ids = _find_injector_ids(records, faults)
         self._removed_applications = {
             (process_of(recorded.fault.learner), recorded.fault.kind, seed)
             for recorded in faults
@@ -226,8 +226,7 @@ class Renumbering:
         """Return whether a record is the injection or the end of a removed fault, or one of its effects."""
         if record.kind == Kind.FAULT_APPLIED:
             return (record.process, record.reason, record.detail.get("seed")) in self._removed_applications
-        is_of_injector = record.kind in (Kind.FAULT_INJECTED, Kind.FAULT_ENDED)
-        return is_of_injector and record.detail.get("fault") in self._removed_numbers
+        return get_record_id(record) in self._removed_injector_ids
 
     def shift_seq(self, process: int, seq: int) -> int:
         """Return the new number of a process's record."""
@@ -332,6 +331,17 @@ class Renumbering:
             if step.event in boundary_events:
                 translated.append(SettingsChangeStep(-1 - step.event))
         return translated
+
+
+def _find_injector_ids(records: Sequence[Record], faults: Iterable[RecordedFault]) -> set[RecordId]:
+    """Return the ids of the records that inject and end the ``faults``. Other faults may have the same numbers."""
+    ids = set()
+    for recorded in faults:
+        ids.add(get_record_id(records[recorded.event]))
+        end = find_end_record(records, recorded.event)
+        if end is not None:
+            ids.add(get_record_id(end))
+    return ids
 
 
 def _find_donor(record: Record) -> int | None:

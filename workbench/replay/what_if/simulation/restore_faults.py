@@ -70,8 +70,7 @@ def _is_ended_hang(context: BranchContext, recorded: RecordedFault) -> bool:
     """Return whether a fault is a hang that is over. That may be before its time, since it ends with its process."""
     if recorded.fault.kind != HANG:
         return False
-    records = context.parent.records
-    end = find_end_record(records, recorded.event, records[recorded.event].detail["fault"])
+    end = find_end_record(context.parent.records, recorded.event)
     return end is not None and end.time_ns <= context.past_ns
 
 
