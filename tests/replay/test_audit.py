@@ -37,6 +37,16 @@ def test_wrong_bits_that_were_injected_are_found_in_their_steps_and_the_run_repl
     assert audit_report.verdict == "L1 computed wrongly"
 
 
+def test_wrong_bits_that_were_injected_into_a_pending_gradient_are_recognised(
+    corpus_path: Path, tmp_path: Path
+) -> None:
+    config = config_of(corpus_path, audit_every=1, rounds=12).set(method="elastic_data_parallel")
+    run = live(config, [Fault("miscompute", SECOND // 2, learner=1, count=2, share=1.0, part=RESULT)])
+    audit_report = audit(tape_of(run, tmp_path / "run"))
+    assert [(error.process, error.injected) for error in audit_report.wrong] == [("L1", True)] * 2
+    assert audit_report.steps == sum(record.kind == Kind.STEP_ENDED for record in run.records)
+
+
 def _is_step(record: Record, process: int) -> bool:
     return record.kind == Kind.STEP_ENDED and record.process == process
 

@@ -141,7 +141,8 @@ class _AuditedLearner(ReplayedLearner):
         # The result has the digests of the correct tensors. From here on, the audit follows the run's faulty ones.
         for fault in self._deferred_faults:
             assert fault.poison is not None
-            self.executor.faults.poison(fault.record.fragment, fault.poison)
+            self.executor.faults.poison(fault.record.fragment, fault.poison, RESULT)
+            self.executor.faults.inject_result_faults()
             # A copy that the step has made for a later pull must have the faulty values too.
             self.executor.publisher.keep_due(step.record.global_step)
         self._compare_tensors(step, result.measures)
