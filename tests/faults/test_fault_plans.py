@@ -15,6 +15,7 @@ from workbench.config import ConfigError, load
 from workbench.faults.chaos import CHAOS_KINDS, parse_chaos
 from workbench.faults.kinds import FAULT_KINDS, SYNCER_KINDS, Fault, FaultPlan
 from workbench.faults.scenario import build_fault_plan, load_faults
+from workbench.faults.tables import parse_faults
 
 CONFIG = config_of(learners=4, seed=3)
 
@@ -55,6 +56,15 @@ def test_every_kind_can_be_scripted(scenario: Path, kind: str) -> None:
     scenario.write_text(fault_toml(kind=f'"{kind}"', **when))
     (fault,) = load_faults(scenario, CONFIG).faults
     assert fault.kind == kind and fault.learner == (-1 if kind in (*SYNCER_KINDS, "add") else 0)
+
+
+@pytest.mark.parametrize("spelling", ["add", "Add", "ADD"])
+def test_an_added_learner_is_a_target_however_the_kind_is_spelt(spelling: str) -> None:
+    add = {"kind": spelling, "at_s": 1}
+    faults = parse_faults([add, {"kind": "kill", "learner": 4, "at_s": 5}], "faults", CONFIG)
+    assert [(fault.kind, fault.learner) for fault in faults] == [("add", -1), ("kill", 4)]
+    with pytest.raises(ConfigError):
+        parse_faults([add, {"kind": "kill", "learner": 5, "at_s": 5}], "faults", CONFIG)
 
 
 def test_scenario_reads_the_parameters_and_triggers_of_each_kind(scenario: Path) -> None:

@@ -45,13 +45,21 @@ def parse_faults(tables: list[Any], where: str, config: RunConfig) -> tuple[Faul
     """
     learners = config.learners
     for table in tables:
-        if isinstance(table, dict) and table.get("kind") == "add":
+        if _is_add(table):
             times = table.get("times", 1)
             if isinstance(times, int):
                 learners += times
     return sort_by_time(
         parse_fault(table, f"{where}, fault {number}", learners) for number, table in enumerate(tables, 1)
     )
+
+
+def _is_add(table: Any) -> bool:
+    """Return whether a table that has not been checked yet adds learners, in any spelling of its kind."""
+    if not isinstance(table, dict):
+        return False
+    kind = table.get("kind")
+    return isinstance(kind, str) and word_of(kind, tuple(FAULTS)) == "add"
 
 
 def parse_fault(table: Any, where: str, learners: int, *, now: bool = False) -> Fault:
