@@ -6,6 +6,7 @@ on to `workbench_loop.session.RunSession`.
 
 from __future__ import annotations
 
+import itertools
 import math
 import operator
 import os
@@ -86,7 +87,7 @@ class Learner:
             return self._state_alone
         return self._session.state.get_state()
 
-    def steps(self, alone: int | range) -> Iterator[int]:
+    def steps(self, alone: float | range) -> Iterator[int]:
         """Yield the global step until the run is over; without a run, ``range(alone)`` or that range.
 
         The run has so many steps too, unless its length is set. A script that resumes passes ``range(done, total)``.
@@ -94,7 +95,7 @@ class Learner:
         Parameters
         ----------
         alone
-            Number or range of the steps that the script makes when it runs alone.
+            Number or range of the steps that the script makes when it runs alone. ``math.inf`` sets no end.
 
         Yields
         ------
@@ -109,14 +110,14 @@ class Learner:
         self._loop_kind = STEPS
         return watch_for_break(self._iterate_steps(alone), sys._getframe(1), self._stop_at_break)
 
-    def _iterate_steps(self, alone: int | range) -> Iterator[int]:
+    def _iterate_steps(self, alone: float | range) -> Iterator[int]:
         """Yield the steps of `steps`. In a run, refuse a pass of the loop that has not called `step`."""
         session = self._session
         if session is None:
             if isinstance(alone, range):
                 self._loop_start = LoopStart(first=alone.start, stride=alone.step)
                 self.global_step = alone.start
-            yield from self._count_alone(alone)
+            yield from self._count_alone(_list_steps_alone(alone))
             return
 
         _declare_loop(session, alone, STEPS)
@@ -130,9 +131,9 @@ class Learner:
                 message = "the loop went on without learner.step; call it once in each pass, also for a skipped update"
                 session.refuse_and_exit(LoopRefusal("step_missing", message))
 
-    def _count_alone(self, alone: int | range) -> Iterator[int]:
+    def _count_alone(self, numbers: Iterable[int]) -> Iterator[int]:
         """Yield the steps or epochs of a script without a run, until it calls `stop`."""
-        for number in _as_range(alone):
+        for number in numbers:
             if self.over:
                 return
             yield number
@@ -466,7 +467,7 @@ def folder() -> Path:
     return Path(os.environ.get(wire.FOLDER_VARIABLE) or ".")
 
 
-def _declare_loop(session: RunSession, alone: int | range, kind: str) -> None:
+def _declare_loop(session: RunSession, alone: float | range, kind: str) -> None:
     """Tell the session the start and the length of the script's loop, and refuse an empty one.
 
     ``alone`` is the argument of `Learner.steps` or `Learner.epochs`, and ``kind`` is `STEPS` or `EPOCHS`. Only a count
@@ -486,6 +487,15 @@ def _declare_loop(session: RunSession, alone: int | range, kind: str) -> None:
         needs_length = kind == EPOCHS or isinstance(alone, range)
         if needs_length and not getattr(session.progress.shape, kind):
             raise empty_loop_refusal(f"learner.{kind}({alone})")
+
+
+def _list_steps_alone(alone: float | range) -> Iterable[int]:
+    """Return the steps of a script without a run. As in a run, their count may be a float, or infinite."""
+    if isinstance(alone, range):
+        return alone
+    if alone == math.inf:
+        return itertools.count()
+    return range(math.floor(alone))
 
 
 def _as_range(alone: int | range) -> range:

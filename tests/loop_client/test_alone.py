@@ -1,8 +1,10 @@
 """Without a run the client does nothing; and what it needs to run."""
 
 import ast
+import math
 import random
 import sys
+from itertools import islice
 from pathlib import Path
 
 import numpy as np
@@ -32,6 +34,21 @@ def test_calls_do_nothing_without_a_run():
     assert seen == [(0, 0, 1, 0), (1, 1, 2, 1), (2, 2, 3, 2)]
     assert (learner.index, learner.rate_scale, learner.over, learner.folder) == (0, 1, False, Path())
     assert (random.getstate(), np.random.get_state()[1].tolist()) == generators
+
+
+@pytest.mark.parametrize(("count", "steps"), [(1e3, 1000), (2.5, 2), (np.float32(3), 3), (0, 0), (math.inf, 2000)])
+def test_a_count_of_steps_may_be_a_float_as_in_a_run(count, steps):
+    assert list(islice(wl.join({}).steps(count), 2000)) == list(range(steps))
+
+
+def test_stop_ends_an_endless_loop_without_a_run():
+    learner = wl.join({})
+    seen = []
+    for step in learner.steps(math.inf):
+        seen.append(step)
+        if step == 2:
+            learner.stop()
+    assert seen == [0, 1, 2]
 
 
 def test_epochs_and_batches_are_the_scripts_own_without_a_run():
