@@ -110,7 +110,7 @@ class CarriedState:
         if description is None:
             self._state.set_opt_state(description=None, leaves=[])
             self._restore_carried(*self._at_join)
-        elif "carried" in description:
+        elif _has_carried(description):
             self._state.set_opt_state(*extract_opt_state(description, leaves))
             self._restore_carried(description["carried"], leaves)
             self._rates.restore(description["rates"])
@@ -230,7 +230,7 @@ def warn_unless_carried(early_stopping: Any, carry: Sequence[Any]) -> None:
 
 def extract_opt_state(description: Any, leaves: Leaves) -> FlatState:
     """Return the optimiser's own part of a result of `CarriedState.flatten`."""
-    if "carried" not in description:
+    if not _has_carried(description):
         return description, leaves
     return description["optimizer"], leaves[: description["leaves"]]
 
@@ -239,6 +239,11 @@ def extract_counters(description: Any, leaves: Leaves) -> dict[str, np.ndarray]:
     """Return the integer buffers in a result of `CarriedState.flatten`, by name."""
     counters, _object_states = description["carried"]["list"]
     return _decode(counters, leaves)
+
+
+def _has_carried(description: Any) -> bool:
+    """Return whether a state is more than a bare opt_state, whose description may be a list of its leaves' names."""
+    return isinstance(description, dict) and "carried" in description
 
 
 def _require_state_dict(carried: Any) -> None:

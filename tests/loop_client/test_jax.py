@@ -14,10 +14,12 @@ from flax.training.train_state import TrainState
 import workbench as wb
 from tests.loop_client.fake_run import LOOPS, assert_a_joiner_goes_on_as_its_peer, started, write_script
 from workbench.tape.checkpoints.weights import stored_weights
+from workbench_loop.carried_state import CarriedState, extract_opt_state
 from workbench_loop.jax_state import PytreeState, SplitTrainState
 from workbench_loop.nnx_state import NnxState
 from workbench_loop.plan import CopyPlan
 from workbench_loop.progress import LoopProgress
+from workbench_loop.rate_variables import RateVariables
 from workbench_loop.state import ALL_ROWS, LoopRefusal, pack_opt_state, unpack_opt_state
 
 
@@ -54,6 +56,18 @@ def test_a_write_is_a_copy_that_may_be_donated():
     state.accept_state((jax.jit(lambda params: jax.tree.map(jnp.negative, params), donate_argnums=0)(params), ()))
     assert state.read_tensor("w", slice(2, 4)).tolist() == [[-5, -5], [-1, -1]]
     assert state.read_tensor("b", ALL_ROWS).tolist() == [-5, -5]
+
+
+def test_a_leaf_of_the_opt_state_may_be_named_carried():
+    def carry(opt_state):
+        return CarriedState(PytreeState({"w": ones(2)}, opt_state), LoopProgress(CopyPlan()), RateVariables({}), [])
+
+    description, leaves = carry({"carried": 3 * ones(2), "mu": 5 * ones(2)}).flatten()
+    assert extract_opt_state(description, []) == (["carried", "mu"], [])
+    joiner = carry({"carried": ones(2), "mu": ones(2)})
+    joiner.restore(description, leaves)
+    _names, restored = joiner.flatten()
+    assert [leaf.tolist() for leaf in restored] == [[3, 3], [5, 5]]
 
 
 def test_opt_state_of_any_type_travels_and_starts_afresh_after_donation():
