@@ -20,6 +20,7 @@ from workbench.views.incident_text import describe_recovery
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.durations import ConfiguredDurations
 from workbench.virtual.jax_backend import JaxBackend
+from workbench.virtual.lifecycle import lose_everything, resume_run
 from workbench.virtual.world import World
 
 FRAGMENT_BYTES = 100_000
@@ -30,12 +31,17 @@ BANDWIDTH = FRAGMENTS * FRAGMENT_BYTES / COPY_S
 KILL = Fault("kill", 30 * SECOND, learner=1, for_ns=SECOND)
 
 
-def simulate(faults=(KILL,), durations=None, rules=NEWEST, **settings):
+def build_world(faults=(KILL,), durations=None, rules=NEWEST, **settings):
     config = RunConfig(learners=3, rounds=40, period=96, fragments=FRAGMENTS, eval_every=0)
     config = config.set({"virtual.step_s": 0.25, "virtual.bandwidth": BANDWIDTH, "virtual.jitter": 0.0, **settings})
     backend = SymbolicBackend(FRAGMENTS, fragment_bytes=FRAGMENT_BYTES)
     world = World(config, backend, FaultPlan(tuple(faults)), durations=durations and durations(config.virtual, 0))
     world.syncer.machine.state.rules = rules
+    return world
+
+
+def simulate(*arguments, **settings):
+    world = build_world(*arguments, **settings)
     world.run(until_ns=1000 * SECOND)
     assert world.finished == "rounds" and not world.fetches
     return world
@@ -95,6 +101,20 @@ def test_another_peer_serves_if_the_donor_fails_halfway(kind):
     assert list_routes(world)[:2] == [(0, "direct"), (2, "direct")]
     adopted = next(r for r in of_kind(world, Kind.STATE_ADOPTED) if r.reason == "peer")
     assert (adopted.process, adopted.peer) == (process_of(1), process_of(2))
+
+
+@pytest.mark.parametrize("syncer_bandwidth", [0.0, 100 * BANDWIDTH])
+def test_a_fetch_is_lost_with_all_processes(syncer_bandwidth):
+    world = build_world(peer_listen="auto", **{"virtual.syncer_bandwidth": syncer_bandwidth})
+    world.run(until_ns=33 * SECOND)
+    (fetch,) = world.fetches
+    assert fetch.message.handle in world.arithmetic.payloads
+    lose_everything(world)
+    assert world.fetches == []
+    assert fetch.message.handle not in world.arithmetic.payloads
+    resume_run(world)
+    world.run(until_ns=1000 * SECOND)
+    assert world.finished == "rounds"
 
 
 def test_a_slow_direct_transfer_outlasts_the_state_limit():

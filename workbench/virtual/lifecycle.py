@@ -319,6 +319,9 @@ def lose_everything(world: World) -> None:
     for managed in (world.supervisor.syncer, *world.supervisor.learners):
         world.dispatch(ProcessEnded(managed, managed.number, how=""))  # nobody is left who could say how
 
+    for fetch in world.fetches:  # it need not leave its links, which are lost too
+        world.release_payload(fetch.message)
+    world.fetches.clear()
     _cancel_calls_of_processes(world)
     world.syncer_links = world.build_syncer_links()
     world.unwritten_inputs = []
