@@ -40,8 +40,8 @@ def folded(monkeypatch):
     fold = FoldApplier.fold
     decode_update = JaxBackend.decode_update
 
-    def noted_fold(applier, p, theta, version, *arguments):
-        fold(applier, p, theta, version, *arguments)
+    def noted_fold(applier, p, theta, version, *arguments, **keywords):
+        fold(applier, p, theta, version, *arguments, **keywords)
         folds.append((p, version, digest(applier._bases.get(p)[0])))
 
     def checked_decode(backend, learner, message):

@@ -224,7 +224,7 @@ def list_assignments(arguments: argparse.Namespace) -> list[str]:
         key = find_group_key("data", data)  # the value may be a path, a built-in source or a custom function
         if key == "data.path":
             sets.append("data.source=path")
-            data = join_paths(data)
+            data = join_paths(data)  # each made absolute, with ":" between them
         sets.append(f"{key}={data}")
     return sets
 

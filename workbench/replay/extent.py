@@ -160,7 +160,10 @@ class Extents:
         return self._build_extent(programs, before=None, inside=None)._replace(passed_over=tuple(nearer))
 
     def _start_nearest_to_since(self) -> Extent:
-        """Return the report's range, from the newest usable checkpoint that lies wholly before what is compared."""
+        """Return the report's range, from the newest usable checkpoint that lies wholly before what is compared.
+
+        ``since`` and ``upto`` are merges or cuts. "Before" means among the events that led to ``since``.
+        """
         since = self._since
         if since is None or not self.checkpoints:
             return self._start_from_initial_weights()
@@ -170,6 +173,7 @@ class Extents:
         if self._upto is not None:
             last_event = self._find_last_event(self._upto)
             latest_start = min(latest_start, last_event)
+            # By the next checkpoint, all parts of the earlier ones are on the tape.
             stop = self._find_next_checkpoint_event(last_event)
 
         def is_before_range(checkpoint: RecordedCheckpoint) -> bool:

@@ -329,7 +329,7 @@ class Replayed:
         on_merge = partial(self._on_merge, self._main_pass)
         execution.run(self._order, on_merge)
         if self._is_whole:
-            _compare_machine_values(execution.local_findings, self._tape)
+            _compare_values_logged_in_state_machine(execution.local_findings, self._tape)
 
         report = build_report(execution, environment_differences(self._tape))
         self._final_approximation = self._approximation_check.describe(execution.findings)
@@ -432,7 +432,7 @@ class Replayed:
         self.approximation = approximation
 
 
-def _compare_machine_values(findings: DifferenceLog, tape: xr.DataTree) -> None:
+def _compare_values_logged_in_state_machine(findings: DifferenceLog, tape: xr.DataTree) -> None:
     """Check the values that were logged by parts in the syncer's machine, such as a policy or a weight rule.
 
     A replay of the arithmetic never calls those parts. So the machines are run again, if any such value is on the tape.

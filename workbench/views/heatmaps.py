@@ -285,13 +285,17 @@ def _choose_columns(rounds: Array) -> _Columns:
 
 
 def _hatch_cells(is_hatched: Array, x_axis: AxisSpec, theme: Theme) -> hv.Element:
-    """Draw hatching over some cells of a heat map, (row, column), which leaves their colours as they are."""
+    """Hatch the cells of a heat map that stand for dropped contributions, and leave their colours as they are.
+
+    ``is_hatched`` is (row, column), with the first row on top.
+    """
     edges = np.linspace(x_axis.low, x_axis.high, is_hatched.shape[1] + 1)
     corners = [
         (edges[start], bottom, edges[stop], top)
         for start, bottom, stop, top in _find_boxes(is_hatched, half_height=0.5)
     ]
     corners.sort(key=lambda box: box[1])  # from the lowest row up
+    # The four dimensions are left, bottom, right and top.
     boxes = hv.Rectangles(corners, [x_axis.key, "from", "until", "rows"], label="dropped")
     hatch = HatchHook(theme, colour=ORANGE)  # it must show on both ends of the scale
     return fill(boxes, "#00000000", hooks=[hatch])  # transparent

@@ -106,7 +106,7 @@ def _find_effect(parent: Side, lineage: Lineage) -> EffectFinding | None:
     return None
 
 
-def _is_same_question(effect: EffectFinding, lineage: Lineage, tape: xr.DataTree) -> bool:
+def _is_same_question(effect: EffectFinding, lineage: Lineage, parent_tape: xr.DataTree) -> bool:
     """Return whether an effect answers a what-if's question: new settings alone, or one incident left out."""
     removed = lineage["without"]
     if not removed:
@@ -117,8 +117,8 @@ def _is_same_question(effect: EffectFinding, lineage: Lineage, tape: xr.DataTree
     if name is None or name.short != effect.name:
         return False
     # The short name has only kind and target, so the time tells two such incidents apart.
-    time_s = tables_of(tape).since_began(IncidentId.read(effect.incident).time_ns)
-    return bool(abs(time_s - name.time_s) <= NAMED_TIME_S)
+    time_s = tables_of(parent_tape).since_began(IncidentId.read(effect.incident).time_ns)
+    return bool(abs(time_s - name.time_s) <= NAMED_TIME_S)  # a name has a rounded time
 
 
 def _make_effect_row(

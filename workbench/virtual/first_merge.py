@@ -74,6 +74,7 @@ def check_virtual_time_budget(config: RunConfig, param_count: int) -> None:
         expected_s = smallest_s
         if config.work != FIXED:  # a work policy adapts the steps
             expected_s *= WORK_POLICY_STRETCH
+        # The reserve is for late and lost messages, so that the advice holds for other seeds too.
         advised_s = round(expected_s + _estimate_reserve_s(config, expected_s, virtual.step_s), 7)
         raise ConfigError(
             f"a budget of {config.until.seconds:g} s may end the run before a step that can be merged; with "

@@ -43,7 +43,10 @@ def begins_process(record: Record) -> bool:
 
 
 def has_other_schedule(recorded: Record, recomputed: Record) -> bool:
-    """Return whether two records differ in more than their `VALUE_COLUMNS`."""
+    """Return whether two records differ in their schedule, that is, in more than computed values.
+
+    It ignores the `VALUE_COLUMNS`, and in ``detail`` what custom parts logged and the time that they were told.
+    """
     if recorded == recomputed:
         return False
     value_columns = VALUE_COLUMNS.get(recorded.kind, ())

@@ -98,7 +98,10 @@ def _find_switches(plan: WhatIfPlan) -> Iterator[_Switch]:
 
 
 def _apply_live_change(settings: dict[str, Any], requested: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings with those ``requested`` values that concern merges and parts."""
+    """Return the settings with the ``requested`` values for `MERGE_KEYS`, and for the parts that can have a state.
+
+    An option such as ``merge.trim`` is written into the value of its slot, ``merge``. Other keys are ignored.
+    """
     keys = {*MERGE_KEYS, *PARTS}
     values = {key: live_value(key, value) for key, value in requested.items() if (slot_of(key) or key) in keys}
     return settings | with_options(values, lambda slot: settings[slot])

@@ -246,16 +246,16 @@ def run_world(world: World, schedule: Schedule) -> str:
 
 def _run_to_time_limit(world: World, schedule: Schedule) -> None:
     """Run a world to its end, or until `LIMIT_S` after its last fault, plus the waits that the protocol allows."""
-    last_fault_ns = find_last_event_ns(schedule)
+    incidents_over_ns = find_last_event_ns(schedule)
     limit_ns = int(LIMIT_S * SECOND)
-    world.run(until_ns=last_fault_ns + limit_ns)
+    world.run(until_ns=incidents_over_ns + limit_ns)
 
     # The limit is for steps of the usual length, and a work policy may have lengthened them.
     if not (world.failed or world.finished):
         steps = (record for record in world.records if record.kind == Kind.STEP_ENDED)
         slowdown = max((step.detail.get("time_factor", 1.0) for step in steps), default=1.0)
         if slowdown > 1.0:
-            world.run(until_ns=last_fault_ns + int(slowdown * LIMIT_S * SECOND))
+            world.run(until_ns=incidents_over_ns + int(slowdown * LIMIT_S * SECOND))
 
     # Each hang may last until its process is ended as hung.
     hangs = sum(fault.kind == HANG for fault in schedule.faults)

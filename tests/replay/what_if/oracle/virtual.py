@@ -78,7 +78,7 @@ class VirtualOracle:
         parent = self.parent(pair.parent).run
         began_ns = next(r.time_ns for r in parent.records if r.kind == Kind.ROUNDS_BEGAN)
         faults = [replace(fault, at_ns=began_ns + fault.at_ns) for fault in pair.added]
-        for number, fault in enumerate(parent.plan.incidents, 1):
+        for number, fault in enumerate(parent.plan.faults, 1):
             if number in pair.moved:
                 faults.append(replace(fault, at_ns=began_ns + int(pair.moved[number] * SECOND)))
             elif number not in pair.without:

@@ -86,9 +86,10 @@ def list_forced_ends(parent: ParentRun) -> list[RecordedOutage]:
     """Return the outages in which a process ended under a fault that does not end one, such as a stall or a hang.
 
     A real supervisor ended it. A simulation that only injected the fault again would not, so it repeats the end too.
+    A question leaves such an outage out by the number of its fault, which is therefore its name in ``without``.
     The ``interruption`` is None, since the fault itself provides that.
     """
-    if not parent.has_outside_world:
+    if not parent.has_outside_world:  # neither a real run, nor a simulation that repeats one
         return []
     return [
         _complete_outage(parent, outage, without=str(outage.fault))._replace(interruption=None)

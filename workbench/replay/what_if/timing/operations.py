@@ -298,6 +298,7 @@ class OperationMeter:
                 welcomed_ns = arrivals_ns.get(("welcome", learner, join.version), expected_ns)
                 self._keep("adopt", learner, number, welcomed_ns, adopted_ns)
             elif record.reason == "peer":
+                # The state was "fetched" straight from the peer, or "passed" on by the syncer.
                 arrived_ns = arrivals_ns.get(("fetched", learner, number)) or arrivals_ns.get(
                     ("passed", learner, number)
                 )
