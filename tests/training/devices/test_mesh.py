@@ -60,7 +60,7 @@ for mesh in ("", "data=4"):
     learner, program = learner_of(config_of("with_nnx", data=points, **settings))
     shard = program.train_step.put_batch(program.batch(0, 1)).data["x"].addressable_shards[0].data.shape
     report["custom"].append({"shard": shard, "losses": [learner.step(n, n).loss for n in range(1, 4)]})
-from tests.training import test_logical_axes as sharded
+from tests.training.devices import test_logical_axes as sharded
 models = sharded.constrained, sharded.explicit, sharded.initializer, sharded.device_put, sharded.scan
 report["constrained"] = [[sharded.losses_of(model, mesh) for mesh in ("", "data=2,model=2")] for model in models]
 print(json.dumps(report))

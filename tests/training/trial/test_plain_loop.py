@@ -12,11 +12,11 @@ from flax import linen, nnx
 
 import workbench as wb
 from tests.training import author_models as kinds
-from tests.training import test_logical_axes as sharded
 from tests.training import test_model_state as stateful
 from tests.training import test_plain_loop as authors
 from tests.training.author_models import dense, mean_error
 from tests.training.custom_models import points, with_linen, with_nnx, with_seeded_nnx
+from tests.training.devices import test_logical_axes as sharded
 from tests.training.trial.trials import trial_note
 from workbench.config import ConfigError
 from workbench.models import linen_adapter, linen_variables, nnx_adapter, nnx_state, pure_adapter, returned_state

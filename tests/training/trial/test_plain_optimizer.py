@@ -10,9 +10,9 @@ import optax
 import pytest
 
 from tests.training import author_models as kinds
-from tests.training import test_optax_conformance as conformance
-from tests.training import test_optimizer_traits as written
 from tests.training.author_models import dense, keys_of
+from tests.training.optim import test_optax_conformance as conformance
+from tests.training.optim import test_optimizer_traits as written
 from tests.training.test_custom_models import config_of
 from tests.training.test_plain_loop import partitioned, pure, pure_collections, router
 from tests.training.trial.trials import trial_note
