@@ -71,7 +71,7 @@ def test_a_checkpoint_that_proves_insufficient_after_the_branch_leaves_nothing_b
     evaluate = CheckpointBackend.evaluate
 
     def failing(backend):
-        if backend._number == 3:
+        if backend._start_number == 3:
             raise lacks("something")
         return evaluate(backend)
 
