@@ -17,7 +17,7 @@ from tests import fake_accelerators
 from tests.guest.public_calls import FILES, LINES
 from tests.one_worker import ONE_WORKER
 
-MANUAL = Path(__file__).parents[2] / "docs/analyse/python.md"
+MANUAL = Path(__file__).parents[2] / "docs/design/architecture.md"
 ALLOWED = {
     "imports": ("logger:workbench", "logger:param", "sys.meta_path:workbench.*"),
     "registries": (
@@ -81,7 +81,7 @@ def test_every_public_function_is_called():
 
 
 def test_the_manual_lists_the_allowed_changes():
-    section = MANUAL.read_text().partition("## What a call leaves in your process")[2].partition("\n## ")[0]
+    section = MANUAL.read_text().partition("## What a call leaves behind")[2].partition("\n## ")[0]
     assert re.findall(r"^\| (.+?) \|", section, re.MULTILINE)[1:] == list(ALLOWED)
 
 
