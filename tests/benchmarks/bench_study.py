@@ -17,6 +17,7 @@ from workbench.sweeps.conditions import under_conditions
 from workbench.sweeps.planning import plan_sweep
 from workbench.sweeps.run_cache import specify_runs
 from workbench.sweeps.training import RunSpec, train
+from workbench.utils.call_scope import call_scope
 from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.train import prepare_program
 from workbench.virtual.world import World
@@ -32,6 +33,7 @@ def _run_in(folder: str, **changes: int) -> RunSpec:
     return order
 
 
+@call_scope()  # as `train` has, so that both compute with the threads of the run
 def _bare(order: RunSpec) -> float:
     """Train with the state machines alone, and return the final validation loss."""
     config, faults = under_conditions(from_toml(order.toml).set(eval_every=0), order.conditions)
@@ -47,10 +49,11 @@ def _timed(function: Callable[[], float]) -> tuple[float, float]:
     return time.process_time() - began, loss
 
 
-def run(repeats: int = REPEATS) -> list[Row]:
+def run(repeats: int = REPEATS, **changes: int) -> list[Row]:
+    """Measure both ways ``repeats`` times; ``changes`` are arguments of the sweep, such as ``total_steps``."""
     with tempfile.TemporaryDirectory() as folder:
         train(_run_in(folder, total_steps=24))
-        order = _run_in(folder)
+        order = _run_in(folder, **changes)
         pairs = [(_timed(lambda: _bare(order)), _timed(lambda: train(order)["val_loss"])) for _ in range(repeats)]
     (bare_s, bare_loss), (study_s, study_loss) = map(min, zip(*pairs, strict=True))
     assert abs(bare_loss - study_loss) < 1e-6
