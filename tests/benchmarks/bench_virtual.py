@@ -17,6 +17,7 @@ from tests.benchmarks.rows import Row, print_rows
 from workbench.config import RunConfig, preset
 from workbench.datasets import open_text
 from workbench.protocol.records import Kind
+from workbench.training.optim.optimizer_context import NO_POSITION
 from workbench.training.program import TrainingProgram
 from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.world import World
@@ -54,7 +55,7 @@ class SleepingProgram(TrainingProgram):
         self._results = {spec.name: generator.random(spec.shape, np.float32) for spec in self.fragmentation.tensors}
         self.step = self._dispatch
 
-    def fresh_state(self, params: Any) -> Any:
+    def fresh_state(self, params: Any, position: np.ndarray = NO_POSITION) -> Any:
         return ()
 
     def _dispatch(self, *_: Any) -> Any:
