@@ -1,5 +1,7 @@
 """Every plot has an area and marks with the lock's libraries; the plain install does the same tour with the oldest."""
 
+import re
+
 import pytest
 
 from tests.dashboard.every_plot import draw_figures, visit_pages, write_studies
@@ -9,6 +11,8 @@ from tests.dashboard.tabs import FIGURES, Tab, until_equal
 from tests.views.runs import faulty
 from workbench import views
 
+BOKEH_CHECK_CODE = r"\b[EW]-\d{4} \(\w+\)"
+"""What Bokeh logs for a model that fails its validation, such as ``W-1005 (FIXED_SIZING_MODE)``."""
 HIDE_DATA = f"""() => {{
   const isBand = renderer => renderer.glyph.type === "VStrip";
   for (const renderer of {FIGURES}[0].renderers) renderer.visible = isBand(renderer);
@@ -24,6 +28,7 @@ def test_every_page_and_tab_draws_its_plots(browser, tmp_path):
         tab.page.goto(pages.url(pages.control))
         visit_pages(tab, tab.page.url, runs)
         tab.close(pages.port)
+    assert re.findall(BOKEH_CHECK_CODE, (runs / "pages.log").read_text()) == []
 
 
 @pytest.mark.slow

@@ -57,7 +57,7 @@ class Controls:
         self._has_sought_advice = False
         self._actions_pane = style.pane("")
         self._last_click_pane = style.pane("")
-        self._stop_pane = style.pane("")
+        self._stop_pane = style.pane("", sizing_mode=None)  # as wide as its buttons
         self._membership_pane = style.pane("")
         self._clicks_pane = style.pane("")
         self._rule_pane = style.pane("")
@@ -89,7 +89,6 @@ class Controls:
         menu_row = pn.Row(*menus, sizing_mode="stretch_width", margin=0, styles={"gap": f"{style.SPACE}px"})
         no_gap_above = (-style.SPACE, 0, 0, 0)
         self._rule_pane.margin = no_gap_above  # it belongs to the menu above it
-        self._stop_pane.sizing_mode = "fixed"
         last_row = pn.Row(self._last_click_pane, self._stop_pane, sizing_mode="stretch_width", margin=no_gap_above)
         self.side[:] = [self._actions_pane, menu_row, self._rule_pane, last_row]
         self.show_stop_button()
