@@ -22,8 +22,9 @@ PLOTTING = ("bokeh", "datashader", "holoviews", "hvplot", "matplotlib", "panel",
         ("workbench", HEAVY + PLOTTING),
         ("workbench.cli.main, workbench.cli.train, workbench.cli.live, workbench.engine.launch", COMPILERS + PLOTTING),
         ("workbench.engine.supervisor.process", COMPILERS + PLOTTING),  # it reads the run's text while it loads them
+        ("workbench.dashboard.replay.page, workbench.exporters.api", ("jax", "flax", "optax")),
     ],
-    ids=["the package", "what starts a run", "what watches it"],
+    ids=["the package", "what starts a run", "what watches it", "what shows and exports its tape"],
 )
 def test_import_loads_no_unneeded_library(modules: str, unwanted: tuple[str, ...]) -> None:
     """A run's first process begins only when the command has loaded."""

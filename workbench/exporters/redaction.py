@@ -12,9 +12,8 @@ import xarray as xr
 from workbench.analysis.tables import blocks
 from workbench.config import from_toml, to_toml
 from workbench.config.keys import COMMAND
-from workbench.replay.environment import REDACTED
 from workbench.tape.checkpoints.weights import RunWeights
-from workbench.tape.schema import DETAILS, GROUPS, INPUTS, attributes
+from workbench.tape.schema import DETAILS, GROUPS, INPUTS, REDACTED, attributes
 from workbench.utils.files import read_toml, write_toml
 from workbench.utils.keys.redactor import KeyRedactor
 from workbench.utils.keys.search import TextKind

@@ -34,6 +34,7 @@ from workbench.tape.errors import TapeError
 from workbench.tape.newer_release import check_tape_is_known
 from workbench.tape.outages import SIMULATED
 from workbench.tape.recorded_meshes import RecordedMeshes
+from workbench.tape.schema import REDACTED
 from workbench.training.devices.environment import DEVICE_ENTRIES, differing_entries, fingerprint, is_deterministic
 from workbench.training.devices.mesh import reserve
 from workbench.training.devices.placement import available
@@ -46,9 +47,6 @@ from workbench.utils.files import typed
 from workbench.utils.logs import log_notes
 
 logger = logging.getLogger(__name__)
-
-REDACTED = "redacted"
-"""Attribute of an exported tape from whose settings or parts a secret key was removed."""
 
 NAMED_MAX = 3
 """Most files that an error names."""

@@ -15,6 +15,8 @@ from workbench.protocol.records import Kind
 
 SCHEMA_VERSION = 1
 FORMAT_NAME = "workbench-tape"
+REDACTED = "redacted"
+"""Attribute of an exported tape from whose settings or parts a secret key was removed."""
 
 FATES = ("open", "merged", "dropped", "skipped", "aborted", "forgotten")
 """Fates of a contribution: still open; in a merge; dropped with a reason; its round skipped or aborted; or forgotten by
