@@ -109,11 +109,12 @@ def test_no_other_regime_is_worse_than_under_earlier_rules(name):
 )
 def test_the_papers_method_and_other_grace_windows_keep_their_events(values):
     settings, faults = HEALTHY["down for 5"]
-    before, now = (world_in((settings | values, faults), 0, rules) for rules in (BEFORE, NEWEST))
-    for world in (before, now):
+    # Not NEWEST: later revisions change the state that a peer sends, for every method.
+    before, after = (world_in((settings | values, faults), 0, rules) for rules in (BEFORE, HEALTHY_WORK))
+    for world in (before, after):
         world.run(until_ns=60 * SECOND)
         of_kind(world, Kind.SYNCER_STARTED)[0].detail.pop("rules")
-    assert now.records == before.records
+    assert after.records == before.records
 
 
 @pytest.mark.slow

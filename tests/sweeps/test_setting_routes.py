@@ -18,7 +18,13 @@ from workbench.sweeps.training import order_of
 from workbench.training.batches.token_counts import resolve_epochs
 from workbench.utils.files import value_text
 
-FREE_TEXT = {"inner.mesh": "data=2", "machine.cores": "spread", "machine.devices": "share"}
+FREE_TEXT = {
+    "inner.mesh": "data=2",
+    "inner.meshes": "data=1 data=2",
+    "machine.cores": "spread",
+    "machine.devices": "share",
+    "peer_listen": "auto",
+}
 """Values for settings that have neither a range nor choices; the others of that kind name files."""
 BESIDE: dict[str, dict[str, Any]] = {
     "topology": {"max_staleness": 0, "merge": "mean", "weights": "uniform", "outer_rate": 0.3, "outer_momentum": 0.5},

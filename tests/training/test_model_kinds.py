@@ -22,7 +22,7 @@ def changes_of(kind: str, folder: Path) -> dict[str, Any]:
     if kind == "moe":
         return {"model.kind": "moe", "model.experts": 4, "model.capacity": 1.0}
     if kind == "vit":
-        return {"model": "vit", "data.path": "", "inner.batch": 64, "model.width": 32}
+        return {"model": "vit", "data.source": "digits", "data.path": "", "inner.batch": 64, "model.width": 32}
     text = folder / "alphabet.txt"  # a tokenizer needs UTF-8
     text.write_text("abcdefghijklmnopqrstuvwxyz " * 700)
     model = tiny_gpt2.make(folder / "published")
