@@ -23,8 +23,9 @@ PLOTTING = ("bokeh", "datashader", "holoviews", "hvplot", "matplotlib", "panel",
         ("workbench.cli.main, workbench.cli.train, workbench.cli.live, workbench.engine.launch", COMPILERS + PLOTTING),
         ("workbench.engine.supervisor.process", COMPILERS + PLOTTING),  # it reads the run's text while it loads them
         ("workbench.dashboard.replay.page, workbench.exporters.api", ("jax", "flax", "optax")),
+        ("workbench.dashboard.server", ("jax", "numba", "holoviews")),  # so that a page can say why one fails to load
     ],
-    ids=["the package", "what starts a run", "what watches it", "what shows and exports its tape"],
+    ids=["the package", "what starts a run", "what watches it", "what shows and exports its tape", "the server"],
 )
 def test_import_loads_no_unneeded_library(modules: str, unwanted: tuple[str, ...]) -> None:
     """A run's first process begins only when the command has loaded."""

@@ -42,6 +42,8 @@ from workbench.errors import ConfigError
 from workbench.protocol.rules import flags_of
 
 SECOND = 1_000_000_000
+JOIN_AGAIN_NS = SECOND
+"""Time without a WELCOME after which a learner joins again."""
 PROGRESS_REPORTS = 4
 """Times within a time limit that a driver reports flowing bytes."""
 FETCH_SHARE = 0.5

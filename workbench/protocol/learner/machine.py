@@ -12,11 +12,9 @@ from workbench.protocol.actions import Action, Connect, Release, Send
 from workbench.protocol.learner import adoption, boundary, budget, folding, pulls, state_copy
 from workbench.protocol.learner.state import LearnerCore, LearnerState, shift
 from workbench.protocol.records import UNSET, Kind
-from workbench.protocol.settings import SECOND, LearnerSettings
+from workbench.protocol.settings import JOIN_AGAIN_NS, SECOND, LearnerSettings
 from workbench.protocol.syncer.state import LATE_WAKE_NS
 
-JOIN_AGAIN_NS = SECOND
-"""Time without a WELCOME after which a learner joins again."""
 ACK_PATIENCE_NS = SECOND
 """Time without an acknowledgement after which records are sent again."""
 

@@ -8,8 +8,8 @@ from functools import cached_property
 from typing import NamedTuple
 
 from workbench.faults.kinds import FAULTS, FOREVER_NS
-from workbench.protocol.learner.machine import JOIN_AGAIN_NS
 from workbench.protocol.records import Kind
+from workbench.protocol.settings import JOIN_AGAIN_NS
 from workbench.tape.outage_table import outage as signs
 from workbench.tape.outage_table.ends import CLOSING_REASONS
 from workbench.tape.outage_table.injections import STOPS, Injection

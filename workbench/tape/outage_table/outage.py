@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from workbench.faults.kinds import Fault
-from workbench.protocol.learner.machine import JOIN_AGAIN_NS
 from workbench.protocol.records import SYNCER, learner_of
+from workbench.protocol.settings import JOIN_AGAIN_NS
 
 DEATH = "death"
 PREEMPTION = "preemption"
