@@ -80,7 +80,7 @@ def test_scavenged_learners_fetch_their_state_train_and_leave():
     assert 0.75 < joined["time"].item() / alone["time"].item() < 0.85
     steps = wb.open_tape(joined["run"].item())["steps"]
     is_joiner = steps["learner"].values >= 2
-    # They join at step 24. Params and opt_state take three steps of 9 s to the syncer, and three more from there.
+    # They join at step 24. The opt_state takes two steps of 9 s to the syncer, and with the params three from there.
     assert (steps["g"].values[is_joiner].min(), steps["g"].values[is_joiner].max()) == pytest.approx((30, 48), abs=3)
-    assert steps["start_ns"].values[is_joiner].min() / 1e9 > (24 + 6) * 9
+    assert steps["start_ns"].values[is_joiner].min() / 1e9 > (24 + 5) * 9
     assert wb.replay(joined["run"].item()).bit_exact
