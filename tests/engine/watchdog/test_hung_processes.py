@@ -116,8 +116,10 @@ def test_a_learner_writes_its_stack_however_it_hangs(tmp_path: Path, obstacles: 
         await_hangs(run, 4)
         await_return(run, 1)
     assert [hang.reason for hang in hangs_of(run.path)] == ["step", "step", "data", "frozen"]
-    assert read_log(run, "L1").count("in meet_obstacle") == 3
-    assert read_log(run, "L1").count("in _run_training_thread") == 4
+    _before, *dumps = read_log(run, "L1").split("the stacks of its threads follow")
+    assert [dump.count("in _run_training_thread") for dump in dumps] == [1, 1, 1, 1]
+    # The suspension may fall anywhere, also into a look for an obstacle.
+    assert [dump.count("in meet_obstacle") for dump in dumps[:3]] == [1, 1, 1]
     assert replay(run.path, trust=True).bit_exact
 
 
