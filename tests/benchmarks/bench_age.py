@@ -3,7 +3,7 @@
     python -m tests.benchmarks age
     python -m tests.benchmarks.bench_age FOLDER [SHORT LONG]   # keeps the runs there for the next time
 
-Both were lost 300 merges after a checkpoint (`tests.benchmarks.long_runs`); making them takes 20 minutes. Time is
+Both were lost 300 merges after a checkpoint (`tests.benchmarks.long_runs`); making them takes 5 minutes. Time is
 processor time of all processes of the run. Memory is peak RSS, of the reader in which it has grown most.
 """
 

@@ -12,7 +12,7 @@ from tests.views.runs import faulty
 from workbench import views
 
 BOKEH_CHECK_CODE = r"\b[EW]-\d{4} \(\w+\)"
-"""What Bokeh logs for a model that fails its validation, such as ``W-1005 (FIXED_SIZING_MODE)``."""
+"""Pattern of the code that Bokeh logs for an invalid model, such as ``W-1005 (FIXED_SIZING_MODE)``."""
 HIDE_DATA = f"""() => {{
   const isBand = renderer => renderer.glyph.type === "VStrip";
   for (const renderer of {FIGURES}[0].renderers) renderer.visible = isBand(renderer);
