@@ -119,8 +119,9 @@ def test_a_learner_that_hangs_on_a_node_is_replaced(tmp_path: Path) -> None:
         until(lambda: bool(of_kind(journal.records(), Kind.PROCESS_ENDED)), "it is ended", LONG_S)
         run.wait(rounds=run.status()["merges"] + 3, timeout_s=LONG_S)
     assert [(r.peer, r.reason) for r in of_kind(journal.records(), Kind.PROCESS_HUNG)] == [(process_of(0), "frozen")]
-    # The main thread handles the signal. The others run on meanwhile, which may cut their stacks short.
-    assert " in _train\n" in (run.folder.logs / "L0.log").read_text()
+    # Any thread of a woken process may handle the signal. The others run on meanwhile, which may cut their stacks
+    # short, the main thread's too, so no one thread's frames are certain to be in the log.
+    assert "/workbench/engine/learner/" in (run.folder.logs / "L0.log").read_text()
     assert replay(run.path).bit_exact
 
 

@@ -31,7 +31,7 @@ from workbench.engine.processes import child
 from workbench.engine.processes.arguments import ProcessArguments
 from workbench.engine.run_files import read_config, trust_run
 from workbench.engine.transport.control_link import ProcessLink, pair
-from workbench.engine.watchdog.ending import dump_stack_at_hang_signal, send_signal
+from workbench.engine.watchdog.ending import dump_stack_at_hang_signal
 from workbench.errors import ConfigError
 from workbench.host.priority import BATCH_NICE
 from workbench.supervisor.events import ManagedProcess
@@ -208,7 +208,7 @@ class LocalLauncher:
     def signal(self, managed: ManagedProcess, name: str) -> None:
         # A reaped process has pid 0, and `os.kill(0, ...)` would signal the whole process group.
         if managed.pid in self._children:
-            send_signal(managed.pid, signal.Signals[name])
+            os.kill(managed.pid, signal.Signals[name])
             pass_on_signal(managed.pid, signal.Signals[name])
 
     def hand_over(self, managed: ManagedProcess, successor: ManagedProcess) -> None:

@@ -44,7 +44,6 @@ from workbench.engine.remote.ray_nodes import (
 from workbench.engine.run_files import PLAN_FILE, read_config, trust_run
 from workbench.engine.runtime_folder import RuntimeFolder
 from workbench.engine.transport.control_link import ProcessLink, pair
-from workbench.engine.watchdog.ending import send_signal
 from workbench.engine.watchdog.observer import OVERDUE_SHARE, ProcessObserver
 from workbench.errors import ConfigError
 from workbench.protocol.records import label_of, process_of
@@ -187,8 +186,7 @@ class NodeSlot:
             self.link.send(message)
         self.link.flush()
         for number in signals:
-            if self.process.poll() is None:  # once it is reaped, another process may get its pid
-                send_signal(self.process.pid, number)
+            self.process.send_signal(number)
             pass_on_signal(self.process.pid, number)
             if number in (signal.SIGSTOP, signal.SIGCONT):
                 self.is_stalled = number == signal.SIGSTOP

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from contextlib import suppress
 
 from workbench.engine.supervisor.clock import RunClock
 from workbench.engine.supervisor.run_setup import RunSetup
-from workbench.engine.watchdog.ending import ENDING_SIGNALS, STACK_WAIT_S, send_signal
+from workbench.engine.watchdog.ending import ENDING_SIGNALS, STACK_WAIT_S
 from workbench.engine.watchdog.observer import LOOK_EVERY_S, OVERDUE_SHARE, ProcessObserver
 from workbench.supervisor import events as ev
 from workbench.supervisor.events import ManagedProcess
@@ -95,7 +96,7 @@ class Watchdog:
         for number in ENDING_SIGNALS:
             if helper_pid:  # the syncer ends when a merger does
                 with suppress(ProcessLookupError):
-                    send_signal(helper_pid, number)
+                    os.kill(helper_pid, number)
             else:
                 self._signal_process(managed, number.name)
         self._clock.after(STACK_WAIT_S, self._kill_process, managed, managed.number)

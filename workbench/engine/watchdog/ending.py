@@ -6,7 +6,6 @@ import ctypes
 import faulthandler
 import os
 import signal
-import sys
 
 HANG_SIGNAL = signal.SIGUSR2
 """Its default action ends a process without a core dump, which for a learner would take gigabytes."""
@@ -25,17 +24,3 @@ def dump_stack_at_hang_signal() -> None:
         libc = ctypes.CDLL(None)
         libc.signal(HANG_SIGNAL, libc._exit)
     faulthandler.register(HANG_SIGNAL, file=STDERR, all_threads=True, chain=True)
-
-
-def send_signal(pid: int, number: int) -> None:
-    """Send a signal as `os.kill` does, but `HANG_SIGNAL` to the main thread, where the system can address one.
-
-    In a suspended process, the first thread to wake would take the signal. The main thread would then run on while its
-    stack is read, and the log would have only a part of it.
-    """
-    if number == HANG_SIGNAL and sys.platform == "linux":
-        tgkill = getattr(ctypes.CDLL(None), "tgkill", None)  # since glibc 2.30
-        main_thread_id = pid
-        if tgkill is not None and tgkill(pid, main_thread_id, number) == 0:
-            return
-    os.kill(pid, number)

@@ -9,13 +9,7 @@ from collections.abc import Callable
 from functools import partial
 
 from workbench.engine.processes import child
-from workbench.engine.watchdog.ending import (
-    ENDING_SIGNALS,
-    STACK_WAIT_S,
-    STDERR,
-    dump_stack_at_hang_signal,
-    send_signal,
-)
+from workbench.engine.watchdog.ending import ENDING_SIGNALS, STACK_WAIT_S, STDERR, dump_stack_at_hang_signal
 from workbench.engine.watchdog.observer import LOOK_EVERY_S, ProcessObserver
 from workbench.supervisor.hangs import Hang
 from workbench.utils import work_marks
@@ -52,7 +46,7 @@ def _watch(observer: ProcessObserver, report: Callable[[Hang], None]) -> int:
         report(verdict.hang)
     finally:
         for number in ENDING_SIGNALS:
-            send_signal(observer.pid, number)
+            os.kill(observer.pid, number)
     time.sleep(STACK_WAIT_S)  # this process dies with the learner
     os.kill(observer.pid, signal.SIGKILL)
     return 0
