@@ -1,5 +1,5 @@
-# Needs Python 3.11 to 3.14 and make, nothing else: each target installs what it needs into .venv.
-# PYTHON=/path/to/python chooses the interpreter; without it the newest that really runs is taken.
+# Needs make and any Python 3, or uv: each target installs what it needs into .venv.
+# That has the Python of .python-version, which uv finds or downloads. PYTHON=/path/to/python names one instead.
 
 SHELL := /bin/sh
 PYTHON ?=
@@ -19,14 +19,12 @@ CUDA_PLUGIN ?= build/$(CUDA_EXTRA)
 TEST_REPORTS ?= build/test-reports
 PYTEST = $(PY) -m pytest --junitxml="$(TEST_REPORTS)/$@.xml"
 INSTALL_TESTS := tests/test_plain_install.py
-# Digest of the dependencies and the packaging with which all plain installs last passed.
-TESTED_PACKAGING := tests/packaging_digest.txt
 RAY_TESTS := tests/engine/remote/test_on_ray.py tests/sweeps/test_on_ray.py
 SLOW_TESTS = $(or $(addprefix tests/,$(PACKAGE)),tests) $(addprefix --ignore=,$(INSTALL_TESTS) $(RAY_TESTS))
 # pytest's exit code if it selected no test.
 NO_TESTS := 5
 SIDE_BY_SIDE := --dist loadgroup --no-loadscope-reorder
-LOCK_FLAGS := --universal --python-version 3.11 --no-emit-index-url --no-annotate --no-header
+LOCK_FLAGS := --universal --python-version $(shell cat .python-version) --no-emit-index-url --no-annotate --no-header
 LOCK_UPGRADE := $(if $(UPGRADE),$(addprefix --upgrade-package=,$(UPGRADE)),--upgrade)
 
 # An empty value lets Python keep the bytecode it compiles, whatever the calling shell says.
@@ -34,7 +32,7 @@ export PYTHONDONTWRITEBYTECODE :=
 
 .DEFAULT_GOAL := help
 .PHONY: test quick test-rest test-slow test-slow-computing test-slow-real-time
-.PHONY: test-all test-install test-install-all test-ray test-gpu-compile
+.PHONY: test-all test-install test-ray test-gpu-compile
 .PHONY: help setup demo check bench science format docs reference pictures notebooks lock clean
 
 help:
@@ -43,8 +41,7 @@ help:
 	@echo "make test-rest  the other tests of CI: processes, browser, notebooks, released runs, the manual's commands"
 	@echo "make test-slow  the tests that CI leaves out; PACKAGE='replay tape' runs those of these folders of tests/"
 	@echo "make test-all   test, test-rest and test-slow"
-	@echo "make test-install  the main job after one plain install; after all three if the packaging has changed"
-	@echo "make test-install-all  the main job after three plain installs, with the newest and the lowest versions allowed"
+	@echo "make test-install  the main job after installing a wheel outside the checkout, without the lock"
 	@echo "make test-ray   tests on Ray clusters, in a network namespace with only loopback (Linux)"
 	@echo "make test-gpu-compile  compile the self-test and the presets for T4, A100 and H100; needs no GPU (Linux)"
 	@echo "make check   format, lint, words, types, import order"
@@ -60,18 +57,18 @@ help:
 
 setup: $(STAMP)
 
-# A moved folder or a vanished interpreter makes the stamp worthless; PYTHON= may ask for another version.
+# A moved folder or a vanished interpreter makes the stamp worthless.
 READY := $(shell test "$$(head -n 1 $(RUNTIME) 2>/dev/null)" = "$(CURDIR)" && $(PY) -c '' 2>/dev/null && echo yes)
-ifneq ($(READY)$(PYTHON),yes)
+ifneq ($(READY),yes)
 .PHONY: $(STAMP) $(RUNTIME)
 endif
 
-$(STAMP): requirements.lock pyproject.toml .ci/install.py
-	@python="$$(sh .ci/find-python "$(PYTHON)")" && "$$python" .ci/install.py $(if $(PYTHON),explicit)
+$(STAMP): requirements.lock pyproject.toml .python-version .ci/install.py
+	@python="$$(sh .ci/find-python "$(PYTHON)")" && "$$python" .ci/install.py
 
 # Without the test tools and the browser.
-$(RUNTIME): requirements.lock pyproject.toml .ci/install.py
-	@python="$$(sh .ci/find-python "$(PYTHON)")" && "$$python" .ci/install.py runtime $(if $(PYTHON),explicit)
+$(RUNTIME): requirements.lock pyproject.toml .python-version .ci/install.py
+	@python="$$(sh .ci/find-python "$(PYTHON)")" && "$$python" .ci/install.py runtime
 
 # With faster steps the run would be over before its second killed learner is back.
 demo: $(RUNTIME)
@@ -109,16 +106,8 @@ test-slow-real-time: $(STAMP)
 test-all: $(STAMP)
 	@$(MAKE) --no-print-directory --keep-going --jobs=1 test test-rest test-slow
 
-# The lowest versions are furthest from those of the other tests, so a change of the code breaks them first.
 test-install: $(STAMP)
-	if $(PY) -m tests.packaging_digest | cmp -s - $(TESTED_PACKAGING); \
-	then $(PYTEST) -m slow -k wheel-lowest $(INSTALL_TESTS); \
-	else $(MAKE) --no-print-directory test-install-all; fi
-
-# With CI set, an install that lacks its Python fails instead of counting as tested.
-test-install-all: $(STAMP)
-	CI=true $(PYTEST) --numprocesses 3 --dist loadgroup -m slow $(INSTALL_TESTS)
-	$(PY) -m tests.packaging_digest > $(TESTED_PACKAGING)
+	$(PYTEST) -m slow $(INSTALL_TESTS)
 
 test-ray: $(STAMP)
 	$(PY) -m pip -qq --disable-pip-version-check install --constraint requirements.lock ray==$(RAY_VERSION)

@@ -2,10 +2,9 @@
 """Make `.venv` ready: the pinned packages of requirements.lock, this package (editable), their bytecode.
 
 Run by make with the interpreter to use.  Does nothing when all is in place, repairs what an
-interrupted run left, and waits when another one is at work.  The word ``explicit`` as an argument
-says that the interpreter was named by the user, so that an environment of another one is made anew.
-The word ``runtime`` leaves out the test tools and the browser.  With ``accelerator`` it only adds the
-extra for this host's GPU or TPU to a ready environment.
+interrupted run left, replaces an environment of another Python, and waits when another one is at work.
+The word ``runtime`` as an argument leaves out the test tools and the browser.  With ``accelerator`` it
+only adds the extra for this host's GPU or TPU to a ready environment.
 """
 
 from __future__ import annotations
@@ -33,7 +32,6 @@ SKIPPED = r"/(tests?|testing|lib2to3|pip|experimental/jax2tf)/"
 BROWSERS = ("chromium", "chromium-browser", "google-chrome")
 BROWSER_LIMIT_S = 300
 PIP = (PYTHON, "-m", "pip", "-qq", "--disable-pip-version-check", "--no-input", "install", "--no-compile")
-SUPPORTED = ("3.11", "3.12", "3.13", "3.14")
 
 
 def main() -> int:
@@ -48,7 +46,7 @@ def main() -> int:
             add_accelerator()
             return 0
         installed = version_of(PYTHON)
-        keep = installed == own if "explicit" in sys.argv[1:] else installed in SUPPORTED
+        keep = installed == own
         if keep and all(path.is_file() and path.read_text() == stamp(installed) for path in stamps):
             for path in stamps:
                 path.touch()

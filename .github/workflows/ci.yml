@@ -21,7 +21,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: ${{ matrix.target == 'test-slow' && 360 || 90 }}
     container:
-      image: python:3.11-bookworm
+      image: python:bookworm # its Python only installs uv, which gets that of .python-version
       # Tests make network namespaces, and wait until killed processes have been reaped.
       options: --privileged --init --shm-size 2g
     strategy:
@@ -30,14 +30,14 @@ jobs:
         target: >-
           ${{ fromJSON(
             (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch')
-            && '["test-slow", "test-install-all", "demo"]'
+            && '["test-slow", "test-install", "demo"]'
             || '["test", "test-rest", "test-install", "test-ray"]'
           ) }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - name: make check ${{ matrix.target }}
@@ -45,7 +45,7 @@ jobs:
         env:
           TARGET: ${{ matrix.target }}
           UV_TORCH_BACKEND: cpu # a runner has 14 GB of disk
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: always()
         with:
           name: ${{ matrix.target }}
@@ -62,17 +62,17 @@ jobs:
       matrix:
         runner: [macos-latest, ubuntu-24.04-arm]
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       # With CI set, a test would fail where it skips for a call of Linux or for a tool that .ci/run installs.
-      - run: env -u CI make --keep-going demo test PYTHON=python3.13
+      - run: env -u CI make --keep-going demo test
         env:
           PYTEST_ADDOPTS: --hypothesis-seed=0
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: always()
         with:
           name: ${{ matrix.runner }}
