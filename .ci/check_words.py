@@ -4,8 +4,6 @@
 The rules are in ``wording/``. Run by ``make check``; prints one line for each finding.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from pathlib import Path

@@ -129,7 +129,7 @@ def version_of(python: Path) -> str | None:
     code = "import sys; print('{}.{}'.format(*sys.version_info[:2]))"
     try:
         return subprocess.run([python, "-c", code], capture_output=True, text=True, check=True).stdout.strip()
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return None
 
 

@@ -5,8 +5,6 @@ the configuration, the tape and one checkpoint. The times are the same on every 
 norms may differ. ``make_scenes.py`` then computes its effects.
 """
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from pathlib import Path

@@ -5,8 +5,6 @@ Each record holds 8 x 8 grey values from 0 to 255 and the digit, one byte each. 
 scikit-learn distributes them under the BSD licence; their values from 0 to 16 are stretched.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

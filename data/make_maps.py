@@ -4,8 +4,6 @@ A map sets the values of one choice against each other in several regimes. Both 
 and each cell is then trained with ten other seeds. After an interruption the same command continues.
 """
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ first have an effect. Every number in them is measured here. Run this again when
 timeline change.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

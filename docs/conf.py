@@ -4,8 +4,6 @@ The navigation is made from the lists of links in ``index.md``; a page that is n
 The API reference is made from the package's lists of public names, and the notebooks are shown as they are stored.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Iterable, Iterator
@@ -22,6 +20,7 @@ from workbench.analysis.accessor import TapeAnalyses
 from workbench.cluster_sim.sweeps import simulate
 from workbench.config.completion import drop_offered_keywords
 from workbench.replay.exact import replay
+from workbench.utils.signatures import read_signature
 from workbench.views.sharing.scenes import scenes_file
 
 project = "workbench"
@@ -114,7 +113,7 @@ def hide_offered_settings(member: Any) -> None:
         for _name, method in inspect.getmembers(member, inspect.isfunction):
             hide_offered_settings(method)
     elif inspect.isfunction(member) and "__signature__" in vars(member):
-        member.__signature__ = drop_offered_keywords(inspect.signature(member))
+        member.__signature__ = drop_offered_keywords(read_signature(member))
 
 
 def autodoc_directives(members: Iterable[Any]) -> str:

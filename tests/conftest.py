@@ -1,7 +1,5 @@
 """Settings of the whole test run, and its tiers."""
 
-from __future__ import annotations
-
 import gc
 import os
 import resource

@@ -4,8 +4,6 @@ No plugin is ever loaded. The backend logs the set-up of each process, and lets 
 or an exclusive GPU.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -3,8 +3,6 @@
 Each is compiled whole, for each GPU, alone and on a mesh. Nothing runs. Arguments name the GPUs; by default all.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Iterator

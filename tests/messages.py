@@ -1,7 +1,5 @@
 """Assertions on messages to the user that survive a change of wording."""
 
-from __future__ import annotations
-
 import re
 
 NUMBER = re.compile(r"(?<![\w.])-?\d+(?:,\d{3})*(?:\.\d+)?")

@@ -1,7 +1,5 @@
 """Object stores for tests: MinIO on loopback where it is installed, else a folder."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import shutil

@@ -4,8 +4,6 @@ A small process waits for the end of the test run, whichever it is.  Then it end
 run's mark: runs that were started to go on alone, servers of pages, and what these have forked.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

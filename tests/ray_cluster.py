@@ -1,7 +1,5 @@
 """Ray clusters for tests that run only in a network namespace without other interfaces: ``make test-ray``."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Separate source of truth: transformers, lm-eval and TensorBoard, in WORKBENCH_REFERENCE_PYTHON."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

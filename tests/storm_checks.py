@@ -1,7 +1,5 @@
 """Checks of a run under a storm of faults, from its records alone, for virtual time and real processes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 from statistics import median

@@ -3,12 +3,12 @@
 import gzip
 import io
 import zipfile
+from copy import replace
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 import xarray as xr
-from msgspec.structs import replace
 from safetensors import safe_open
 
 import workbench as wb

@@ -3,8 +3,6 @@
 The text is the GNU Collaborative International Dictionary of English, from Debian's package dict-gcide.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import time

@@ -3,8 +3,6 @@
 `test_demo.py` checks what the demo's own model learns.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

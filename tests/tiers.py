@@ -7,8 +7,6 @@
 CI runs the last two. An entry of a table is a folder, a file, a test or one case of a test, as pytest prints it.
 """
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

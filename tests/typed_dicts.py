@@ -1,7 +1,5 @@
 """Comparison of real values with the TypedDicts that declare them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import cache
 from types import UnionType

@@ -9,8 +9,6 @@ Examples
 4
 """
 
-from __future__ import annotations
-
 import importlib
 import time
 from typing import TYPE_CHECKING, Any

@@ -4,8 +4,6 @@ It runs the module as ``python -m`` would, with the workbench that this file bel
 that, but it would let every other file of a checkout hide a module of Python's own.
 """
 
-from __future__ import annotations
-
 import os
 import runpy
 import sys

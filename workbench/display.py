@@ -4,8 +4,6 @@ Any layer may import this module. It imports the upper layers only when somethin
 loads no plotting library. These imports are declared as exceptions in ``pyproject.toml``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """The errors for a request that cannot work and for a run that cannot be reproduced, and the warnings of a run."""
 
-from __future__ import annotations
-
 STORAGE_FULL = "storage_full"
 """Code of a `ConfigError` for a full disk, whose exit code is that of a lost run."""
 NO_SYNCER = "no_syncer"

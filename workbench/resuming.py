@@ -1,7 +1,5 @@
 """Resume of a run on either clock."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from pathlib import Path

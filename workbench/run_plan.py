@@ -1,7 +1,5 @@
 """Plan of a new run: the decisions that the command line, `launch` and `train_virtual` share before it starts."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, Sequence
 from pathlib import Path

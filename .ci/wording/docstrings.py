@@ -3,8 +3,6 @@
 A docstring begins with a verb (function) or a noun (class, constant, module), and says what the thing does or is.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Only names that a file defines count, so a library's names may be used as they are.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from collections import defaultdict

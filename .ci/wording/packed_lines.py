@@ -1,7 +1,5 @@
 """Refuse packed lines: a conditional expression within another, and comments that switch the formatter off."""
 
-from __future__ import annotations
-
 import ast
 import io
 import re

@@ -1,7 +1,5 @@
 """Refuse reads of ``script.command`` where a function of ``workbench/config/capabilities.py`` should be asked."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 

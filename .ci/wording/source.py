@@ -1,7 +1,5 @@
 """A parsed Python file, and a finding in it."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 from typing import NamedTuple

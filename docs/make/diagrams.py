@@ -1,7 +1,5 @@
 """Diagrams of the notebooks. A Markdown cell names one as ``![text](attachment:NAME.png)``, and stores it."""
 
-from __future__ import annotations
-
 import io
 
 import numpy as np

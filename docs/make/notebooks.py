@@ -3,8 +3,6 @@
 A stored notebook shows its results on GitHub, which runs no scripts. Only timelines keep theirs, beside their picture.
 """
 
-from __future__ import annotations
-
 import base64
 import io
 import os

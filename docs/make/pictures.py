@@ -5,8 +5,6 @@ show the demo tape, and so does the animation of the scenes.
 The curve of goodput is a simulation: ``python -m docs.make.pictures goodput`` needs no browser.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The steps that GPUs get, lowered without the plugin; ``make test-gpu-compile`` compiles them."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The estimate of a traced program, against programs that can be counted by hand and against the TPU compiler."""
 
-from __future__ import annotations
-
 import jax
 import jax.numpy as jnp
 import pytest

@@ -1,7 +1,5 @@
 """Short ways to call a merge rule, and the syncer's arithmetic, on small arrays."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

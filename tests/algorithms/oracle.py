@@ -1,7 +1,5 @@
 """Plain numpy forms of the rules, written from the formulas, in float64: what the compiled forms are held against."""
 
-from __future__ import annotations
-
 import numpy as np
 from numpy.typing import ArrayLike
 from scipy import stats

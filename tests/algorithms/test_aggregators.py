@@ -1,7 +1,5 @@
 """Conformance of the merge rules: one table of what each promises, one battery over all."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

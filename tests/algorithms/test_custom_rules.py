@@ -1,7 +1,5 @@
 """Rules of a merge that are plain functions: memory, and what they may not return."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 import time

@@ -1,7 +1,5 @@
 """Contributions as the difference to a version: the bits that they give, and damaged ones."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Fragments of many pieces: checks and merges have the bits of a single pass, in memory and in a mapped file."""
 
-from __future__ import annotations
-
 import math
 from pathlib import Path
 

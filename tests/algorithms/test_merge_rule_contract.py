@@ -1,7 +1,5 @@
 """Promises of every built-in merge rule beyond `wb.testing.check_part` (tests/testing/test_built_ins.py)."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """RDA in plain numpy: it has the values of the formula, and the compiled form agrees with it."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

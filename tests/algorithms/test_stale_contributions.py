@@ -1,7 +1,5 @@
 """Stale contributions in a merge: kept bases, discounts, corrections, and the context of parts."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import jax

@@ -1,7 +1,5 @@
 """A merge on several threads has the bits of that on one."""
 
-from __future__ import annotations
-
 import threading
 
 import numpy as np

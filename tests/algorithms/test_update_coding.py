@@ -1,7 +1,5 @@
 """Versions as compressed differences: a learner's bits, the remainder, and payloads that cannot be used."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import numpy as np

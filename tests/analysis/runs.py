@@ -1,7 +1,5 @@
 """Records for the tests of the analyses: made by hand, or by a run in virtual time with faults."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tapes for the tests of the analyses, laid from records."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from tests.analysis.runs import CONFIG, began, ended, from_outside, joined, lost, rec, simulated, step
 from workbench.analysis.metrics.incidents import dropouts, dropouts_text
 from workbench.analysis.tables import tables_of_records

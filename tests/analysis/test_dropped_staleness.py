@@ -1,7 +1,5 @@
 """Staleness of work that is not merged: against the syncer's own versions, and on every surface."""
 
-from __future__ import annotations
-
 import holoviews as hv
 import numpy as np
 import pytest

@@ -1,7 +1,5 @@
 """The unread and repeated shares of a training set equal what a model that counts its examples has seen."""
 
-from __future__ import annotations
-
 import json
 import logging
 

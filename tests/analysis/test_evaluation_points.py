@@ -1,7 +1,5 @@
 """Runs that differ in how often they were evaluated, and in nothing else."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

@@ -1,9 +1,9 @@
 """Skipped merges, failed parts and a last loss that is not finite, as a tape tells them and as they are shown first."""
 
 import math
+from copy import replace
 
 import pytest
-from msgspec.structs import replace
 
 from tests.analysis.runs import began, ended, joined, rec, step
 from workbench.algorithms.trigger import SUMMARY_ERROR

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from tests.analysis.runs import SECOND, began, ended, fault, healed, joined, merged, rec, step

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from tests.analysis.runs import CONFIG, FAULTS, SECOND, began, ended, fault, joined, merged, rec, simulated

@@ -1,8 +1,6 @@
-from __future__ import annotations
-
 import math
+from copy import replace
 
-import msgspec
 import numpy as np
 import pytest
 
@@ -80,7 +78,7 @@ def test_rolled_back_steps_are_lost_and_removal_ends_the_allocation() -> None:
 def test_a_step_whose_loss_is_nan_is_not_useful() -> None:
     sound = step(0, 0, 1, 1)
     spoilt = step(0, 1, 3, 2)
-    spoilt = msgspec.structs.replace(spoilt, value=math.nan)
+    spoilt = replace(spoilt, value=math.nan)
     foreign = [joined(0), began(), sound, spoilt, ended(4)]
     assert time_shares(tables_of_records(foreign)).goodput == pytest.approx(0.75), (
         "a loss that another trainer did not log"

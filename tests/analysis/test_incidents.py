@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from tests.analysis.runs import began, ended, fault, healed, joined, lost, rec
 from tests.messages import assert_mentions
 from workbench.analysis.metrics.failures import find_failures

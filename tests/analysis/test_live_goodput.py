@@ -1,6 +1,6 @@
 import math
+from copy import replace
 
-import msgspec
 import pytest
 
 from tests.analysis.runs import SECOND, began, ended, joined, step
@@ -11,7 +11,7 @@ from workbench.analysis.tables import tables_of_records
 
 def with_loss(record, loss):
     """Without a batch, a step counts as imported, and NaN as a loss that was not logged."""
-    return msgspec.structs.replace(record, value=loss, detail=record.detail | {"batch": 4})
+    return replace(record, value=loss, detail=record.detail | {"batch": 4})
 
 
 STEADY = [step(0, second, second + 1, second + 1) for second in range(16)]

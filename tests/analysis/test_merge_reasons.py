@@ -1,7 +1,5 @@
 """Explanations of merges: checked against the records of random runs; the sentence, on a run written by hand."""
 
-from __future__ import annotations
-
 import math
 from pathlib import Path
 from typing import Any

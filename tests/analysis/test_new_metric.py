@@ -5,9 +5,9 @@ import os
 import shutil
 import subprocess
 import sys
+from copy import replace
 from pathlib import Path
 
-import msgspec
 import pytest
 
 import workbench
@@ -30,7 +30,7 @@ print(json.dumps([tape.wb.spread(), analysis.spread(tape), analysis.ACCESSORS["s
 
 @pytest.mark.usefixtures("real_processes")
 def test_one_declaration_makes_a_metric_a_method_of_every_tape(tmp_path):
-    steps = [msgspec.structs.replace(step(learner, 0, 1), value=loss) for learner, loss in enumerate((2.0, 2.75))]
+    steps = [replace(step(learner, 0, 1), value=loss) for learner, loss in enumerate((2.0, 2.75))]
     taped(tmp_path / "run", [joined(0), joined(1), began(), *steps, ended(1)])
     package = tmp_path / "workbench"
     shutil.copytree(Path(workbench.__file__).parent, package, ignore=shutil.ignore_patterns("examples"))

@@ -1,7 +1,5 @@
 """The table of outages: a fault without the injector's record reads like the injected one, and health like none."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.analysis.runs import (

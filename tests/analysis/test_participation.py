@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import numpy as np
 
 from tests.analysis.runs import CONFIG, began, ended, fault, healed, joined, lost, merged, rec, simulated

@@ -1,7 +1,5 @@
 """Patterns of interaction on a random run: what is found is what reading the records one by one finds."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from itertools import pairwise
 

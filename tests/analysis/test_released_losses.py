@@ -3,8 +3,6 @@
 ``released.tar.xz`` holds its configuration, its journal and the figures that the release gave (``told.json``).
 """
 
-from __future__ import annotations
-
 import json
 import tarfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Figures of a tape that an earlier release wrote: those that were right stay as they were, to the last digit."""
 
-from __future__ import annotations
-
 import tarfile
 from pathlib import Path
 from typing import Any

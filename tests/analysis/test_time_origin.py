@@ -1,11 +1,9 @@
 """Points in time have one origin, the start of training; causes have one name, whoever tells them."""
 
-from __future__ import annotations
-
 from collections import Counter
+from copy import replace
 from typing import Any
 
-import msgspec
 import pytest
 
 from tests.analysis.runs import CONFIG, SECOND, simulated, with_evals
@@ -24,7 +22,7 @@ def later(record: Record, by_ns: int) -> Record:
         name: value + by_ns if name.endswith("_ns") and name not in LENGTHS and value >= 0 else value
         for name, value in record.detail.items()
     }
-    return msgspec.structs.replace(record, time_ns=record.time_ns + by_ns, detail=moved)
+    return replace(record, time_ns=record.time_ns + by_ns, detail=moved)
 
 
 def rounded(data: Any) -> Any:

@@ -1,7 +1,5 @@
 """Faults of a scenario that lie beyond the end of the run."""
 
-from __future__ import annotations
-
 from tests.analysis.runs import began, ended, joined, merged, rec
 from workbench.analysis.metrics.faults import uninjected_faults
 from workbench.analysis.tables import tables_of_records

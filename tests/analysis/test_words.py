@@ -1,7 +1,5 @@
 """One word, one quantity: API, terminal, sweeps, figures and exports agree on one run."""
 
-from __future__ import annotations
-
 import json
 
 import holoviews as hv

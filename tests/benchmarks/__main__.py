@@ -4,8 +4,6 @@ Exit code 1 if a budget is missed.  Figures depend on the machine; budgets are r
 figures, with what they depend on and how busy the machine was, as JSON.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -5,8 +5,6 @@ the busiest learner of the run made.  That is a recorded figure on the same vali
 ``results/alone*.json``: runs of 300 to 900 steps, each with a schedule of its own length; between them a line).
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Sequence

@@ -7,8 +7,6 @@ Both were lost 300 merges after a checkpoint (`tests.benchmarks.long_runs`); mak
 processor time of all processes of the run. Memory is peak RSS, of the reader in which it has grown most.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess
@@ -18,10 +16,10 @@ import time
 import tracemalloc
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from copy import replace
 from pathlib import Path
 from typing import NamedTuple
 
-import msgspec
 import psutil
 
 from tests.benchmarks.readers import READERS, ReaderCost
@@ -194,8 +192,8 @@ def takeover(source: RunFolder, work: Path) -> Cost:
     folder = standby(log.bucket.url, new_listening("tcp://127.0.0.1:0"), work / "standby", lease_s=30.0).folder
     with ProcessTree(address_of(folder.path).pid).killed_at_end() as tree:
         tree.cost_until(lambda: folder.tape.exists() and tape_offset(folder) == end)
-        released = msgspec.structs.replace(entry.contents, state="released")
-        log.create(number + 1, msgspec.structs.replace(entry, contents=released), b"")
+        released = replace(entry.contents, state="released")
+        log.create(number + 1, replace(entry, contents=released), b"")
 
         def has_taken_over() -> bool:
             newest = log.newest(number)[1]

@@ -4,8 +4,6 @@ The question goes to the queue of a server, and is polled as a page does. It is 
 once after the warm-up that opening the page starts.
 """
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 import time

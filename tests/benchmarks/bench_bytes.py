@@ -8,8 +8,6 @@ messages, and the headers of ZeroMQ, TCP and IP.
 first weights, with those that its topology counts. It takes ``demo`` too.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

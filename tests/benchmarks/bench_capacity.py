@@ -5,8 +5,6 @@ learner sends the whole model as bf16 and gets it back as float32. Each stage mu
 which passes the stages one after the other, must leave room for the grace window. The tightest limit sets the step.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

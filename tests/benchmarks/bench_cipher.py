@@ -4,8 +4,6 @@ Learners connect over loopback, from processes of their own. In each round all s
 Time is the CPU time of each of the syncer's threads, the kernel's included.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import time
 from collections import Counter

@@ -3,8 +3,6 @@
 Run as ``python -m tests.benchmarks.bench_cluster``.
 """
 
-from __future__ import annotations
-
 import time
 import tracemalloc
 

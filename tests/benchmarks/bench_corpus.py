@@ -5,8 +5,6 @@ does. The first counts its peak resident set. The second counts anonymous memory
 pages of the cache. The search for validation text in the training set is compared with tokenizing in CPU time.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

@@ -5,8 +5,6 @@ while a fragment is copied to the host in each step. A learner may add 1 % at mo
 the host only feeds the device. On a CPU both share the cores: the figures are there, without a mark.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import time

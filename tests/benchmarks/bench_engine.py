@@ -10,8 +10,6 @@ pinned, threads that wake up push the step aside although another core is idle; 
 there are threads, syncer and recorder take processor time that the device would use.  Both are printed.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 import time

@@ -3,8 +3,6 @@
 Run as ``python -m tests.benchmarks.bench_explorer [SCHEDULES]``.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 

@@ -4,8 +4,6 @@ The inputs of a run in virtual time are given to a new machine, without sockets 
 turns, and the median of the turns counts.
 """
 
-from __future__ import annotations
-
 import gc
 import time
 from collections.abc import Iterator

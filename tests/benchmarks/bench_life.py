@@ -15,8 +15,6 @@ A line of the table is printed when its stage ends. Memory is that of `tests.ben
 parameter are the slope between the smallest and the largest model, or for one model its whole peak over its size.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import subprocess

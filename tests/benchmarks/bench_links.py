@@ -8,8 +8,6 @@ Real learners compute little and sleep for the rest of a step, as a host does th
 busy learners on two cores would measure how the cores are shared.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

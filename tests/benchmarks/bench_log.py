@@ -6,8 +6,6 @@ A run that logs nothing still opens collectors and looks at each record. That is
 so those calls are counted in a run, and timed alone.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 import tempfile

@@ -1,15 +1,13 @@
 """Tokens a second of a PyTorch script with 20M parameters under the workbench, over those under torchft's DiLoCo.
 
 Run as ``python -m tests.benchmarks loop``, on two idle cores; ``python -m tests.benchmarks.bench_loop calm`` makes only
-the first comparison. ``TORCHFT_PYTHON``, or else ``WORKBENCH_REFERENCE_PYTHON``, is an interpreter with torch and
-torchft. Two learners train with H = 12, and both sides have the same settings of the allocator.
+the first comparison. ``TORCHFT_PYTHON`` is an interpreter with torch and torchft.
+Two learners train with H = 12, and both sides have the same settings of the allocator.
 
 In the calm comparison the workbench has ``method=diloco``, which does torchft's work. Both sides stay alive and take
 turns of one period, because a machine's speed drifts by more than they differ. In the other comparison it has its
 default method, and one learner runs at half speed. A pause would change what that method does, so whole runs alternate.
 """
-
-from __future__ import annotations
 
 import os
 import signal
@@ -144,9 +142,9 @@ def _tokens_per_s(stretch: Stretch) -> float:
 
 @contextmanager
 def _started(launcher: Launcher, arguments: list[str], takes_turns: bool) -> Iterator[RunningSide]:
-    python = os.environ.get("TORCHFT_PYTHON") or os.environ.get("WORKBENCH_REFERENCE_PYTHON")
+    python = os.environ.get("TORCHFT_PYTHON")
     if not python:
-        raise SystemExit("set TORCHFT_PYTHON or WORKBENCH_REFERENCE_PYTHON to an interpreter with torch and torchft")
+        raise SystemExit("set TORCHFT_PYTHON to an interpreter with torch and torchft")
     with tempfile.TemporaryDirectory() as folder:
         logs = [Path(folder, f"steps-{learner}") for learner in range(LEARNERS)]
         turns = Path(folder, "turns")

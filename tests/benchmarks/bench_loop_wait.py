@@ -6,8 +6,6 @@ A single learner sends one. With two, a round may pull a learner that has not re
 in case. On an accelerator the copies that go out would overlap the step, which these do not.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 import timeit

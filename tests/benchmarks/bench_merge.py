@@ -5,8 +5,6 @@ read once, Theta and momentum written once.  Copy and merges run by turns; of a 
 in CPU time of the thread, since neighbours on a busy machine can only add to it; the ratio is the median of the runs.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

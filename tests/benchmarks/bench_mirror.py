@@ -6,8 +6,6 @@ checkpoint costs is measured apart, and spread over the default interval between
 no part of it: a run without a mirror does that too. The store, MinIO if it is installed, runs on the same cores.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 import time

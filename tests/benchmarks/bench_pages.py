@@ -5,8 +5,6 @@ page of a run of two learners is open and closed by turns; within a pair now the
 With the argument ``ticks``, it measures only the CPU time of the live page's update, in about a minute.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

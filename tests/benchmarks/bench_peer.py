@@ -6,8 +6,6 @@ the interpreter of an environment that has torch and torchft, torchft's DiLoCo a
 them in the same run.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -4,8 +4,6 @@
 the live page. `question_cases` asks them.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -4,8 +4,6 @@ The copies are real, with the kernel's guard and the log of a sweep's inputs. Ea
 reads the same files from the page cache, on the same core. A figure is the median ratio of the turns.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import subprocess

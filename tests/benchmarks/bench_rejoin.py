@@ -5,8 +5,6 @@ a plain JAX script of the same size restarts with a warm compile cache, on cores
 ``hosts`` needs root: a learner rejoins over shaped cards in network namespaces, by both routes.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

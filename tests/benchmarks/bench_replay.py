@@ -4,8 +4,6 @@ Run as ``python -m tests.benchmarks.bench_replay [ROUNDS [REPEATS]]``.  Run and 
 machine slows both; a first run, not counted, compiles and reads the text, and workers are asked for merge 0 first.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 import time

@@ -4,8 +4,6 @@ Run as ``python -m tests.benchmarks.bench_runs [RUN]``. One run is trained, with
 ``RUN`` names one. The others are copies, which cost as much to read. Times are processor time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

@@ -4,8 +4,6 @@ Both take turns, from the command's start to the first step in the journal.  It 
 are: they are read once, beside the imports.
 """
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -4,8 +4,6 @@ Run as ``python -m tests.benchmarks.bench_step [speed|memory|engine|compiled ...
 an interpreter with torch and transformers; without it there is no comparison with PyTorch.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -4,8 +4,6 @@ Run as ``python -m tests.benchmarks.bench_study``. It trains the first arm of ``
 short run that compiles the step. That takes about two minutes, and needs Debian's package dict-gcide.
 """
 
-from __future__ import annotations
-
 import tempfile
 import time
 from collections.abc import Callable

@@ -13,8 +13,6 @@ threads copy as many bytes. Of a model of more than `WHOLE_MAX` parameters only 
 takes what they wrote before they are merged again: the system would hold up merges that write more than it buffers.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import sys

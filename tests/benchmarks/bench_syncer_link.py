@@ -6,8 +6,6 @@ The syncer is in one network namespace and its four learners in another. ``tc tb
 between them. Learners compute little and sleep for the rest of a step, so other work on the machine matters little.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

@@ -4,8 +4,6 @@ Each run trains a decoder of 10M parameters over loopback TCP, with an evaluatio
 stop. The figure is the peak of ``workbench syncer`` with all its processes, by `tests.benchmarks.footprint_meter`.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

@@ -3,8 +3,6 @@
 Run as ``python -m tests.benchmarks.bench_tape [EVENTS]``.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

@@ -9,8 +9,6 @@ Log-likelihoods are compared with a third run of the peer, with ``softmax_dtype=
 on a CPU is too high by about 2e-5 for each token of this vocabulary, which adds up over a long text.
 """
 
-from __future__ import annotations
-
 import tempfile
 import time
 from pathlib import Path

@@ -5,8 +5,6 @@ subscribes, as a page does, and leaves by turns; within a pair now the one, now 
 ratio stands the syncer's time on the processor, which a busy machine disturbs less.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import sys

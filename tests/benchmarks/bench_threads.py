@@ -4,8 +4,6 @@ Four learners contribute to a fragment of 16 matrices of 1024 x 1024 in a mapped
 and two threads take turns, and the median of the pairs counts. All digests, norms and cosines must be equal.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 import time

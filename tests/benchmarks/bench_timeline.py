@@ -5,8 +5,6 @@ One tape has 32 learners and 48,000 events, the other a million events. A step i
 next merge with who is in it, and ``explained`` when the server has added the reasons and the arrows.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 import tempfile

@@ -4,8 +4,6 @@ Nothing is compiled or timed: `workbench.accelerator_cost.roofline` counts in th
 budget, which only a measurement could meet.
 """
 
-from __future__ import annotations
-
 import workbench as wb
 from tests.benchmarks.published_tpu_runs import PUBLISHED
 from tests.benchmarks.rows import Row

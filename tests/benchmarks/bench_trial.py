@@ -7,8 +7,6 @@ its first call has other operations than its second, with the same result, so th
 sides.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -8,8 +8,6 @@ the saving comes from the start, and how much from the kind of search.
 The tuned losses are compared on five other seeds. Their noise is the standard deviation over these seeds.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from pathlib import Path

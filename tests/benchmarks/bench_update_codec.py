@@ -5,8 +5,6 @@ RDA with Nesterov momentum. As in a run, slots and remainders lie in files, and 
 The codecs take turns, so that the load of the machine affects all alike.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 import time

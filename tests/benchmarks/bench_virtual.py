@@ -4,8 +4,6 @@ A thread stands in for the device: it takes steps in their order and sleeps for 
 fragments and steps as in ``llama-150m`` on one GPU. Transfers to and from a device are not in the figures.
 """
 
-from __future__ import annotations
-
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from itertools import pairwise

@@ -3,8 +3,6 @@
 Both are measured in warm processes with one thread each. The virtual run has the merges and evaluations of one arm.
 """
 
-from __future__ import annotations
-
 import tempfile
 import time
 from pathlib import Path

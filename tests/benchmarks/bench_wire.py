@@ -5,8 +5,6 @@ it is a bare pair of ZeroMQ sockets that moves the same bytes in messages of 4 M
 end is a process of its own, as it is in a run.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import time
 from collections.abc import Callable

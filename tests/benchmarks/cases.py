@@ -3,8 +3,6 @@
 All run the machines of the protocol in virtual time with real gradients, constant step times and no tape.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 

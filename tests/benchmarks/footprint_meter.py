@@ -4,8 +4,6 @@ Memory is what the system cannot drop: the anonymous part of each process's prop
 Disk space includes temporary files without a name.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

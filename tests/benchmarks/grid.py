@@ -7,14 +7,13 @@ modes (``joint``, ``decoupled``, ``synchronous``, ``outer``, ``inner``) may be n
 Results lie in ``tests/benchmarks/results``, with the command, the versions and the environment they come from.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import platform
 import sys
 import time
-from dataclasses import asdict, replace
+from copy import replace
+from dataclasses import asdict
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any

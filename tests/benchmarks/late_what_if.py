@@ -5,8 +5,6 @@
 The outer learning rate changes `ROUNDS` rounds before the end. The cost includes imports, compilation and workers.
 """
 
-from __future__ import annotations
-
 import json
 import resource
 import shutil

@@ -6,8 +6,6 @@ They are trained in virtual time, which is many times faster, but their header n
 real processes.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -6,8 +6,6 @@ Four learners send a fragment of 16 matrices of 1024 x 1024 as bf16. It is merge
 Nesterov momentum, on one thread.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import tempfile

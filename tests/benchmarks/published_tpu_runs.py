@@ -5,8 +5,6 @@ and training/trillium/Mistral-7B-MaxText. Both recipes keep the results of atten
 again.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import workbench as wb

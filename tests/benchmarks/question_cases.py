@@ -1,7 +1,5 @@
 """The questions of `bench_questions`, as a script that takes a case and a seed and prints JSON."""
 
-from __future__ import annotations
-
 import json
 import sys
 import tempfile

@@ -5,8 +5,6 @@
 Each reader first works on the example tape. So the cost leaves out imports and all else that happens once in a process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

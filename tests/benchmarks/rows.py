@@ -1,7 +1,5 @@
 """Rows of a benchmark's table."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 

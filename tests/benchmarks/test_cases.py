@@ -1,7 +1,5 @@
 """The grid's runs: configurations that fit the question, and one of each kind made small."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """Windows of time in a run of real processes, and what its learners did in them."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

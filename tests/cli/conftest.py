@@ -1,7 +1,5 @@
 """Stand-ins for the work behind the verbs, and one small real run that all tests share."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Every wrong request is one line and code 2, and leaves what is there as it is."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable

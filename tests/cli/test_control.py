@@ -1,7 +1,5 @@
 """Control of real runs from the command line, with a run that only remembers what it is asked."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """``workbench doctor --target``."""
 
-from __future__ import annotations
-
 import json
 
 import jax

@@ -1,7 +1,5 @@
 """A run that ended before it began: its folder says why, wherever one looks."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Runs that end before their end: a full disk, Ctrl-C, kill -9.  What was recorded is told."""
 
-from __future__ import annotations
-
 import errno
 import os
 import resource

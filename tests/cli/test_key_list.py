@@ -1,7 +1,5 @@
 """`workbench train --keys`: every key, its value and what is allowed, as a file that --config takes."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The verbs of runs by hand: what is refused before anything is started, and the command lines that are printed."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import socket

@@ -1,7 +1,5 @@
 """``workbench resume`` and ``workbench snapshot``: what cannot be is one line and exit code 2, and changes nothing."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

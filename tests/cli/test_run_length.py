@@ -1,7 +1,5 @@
 """The length of a run in commands: its flags, its progress, and the limit that ended it."""
 
-from __future__ import annotations
-
 import math
 import re
 

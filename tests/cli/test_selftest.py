@@ -1,7 +1,5 @@
 """``workbench doctor --selftest``."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """``workbench simulate``: its JSON, its refusals, and what Ctrl-C leaves."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """The notes of a run before it trains, and its guard in the first merge."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

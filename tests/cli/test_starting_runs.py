@@ -1,7 +1,5 @@
 """Runs that are still starting, or that ended before anything was recorded: one line, exit code 2, what to do."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Every path argument honours a URL or refuses it: none becomes a local folder named after the scheme."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

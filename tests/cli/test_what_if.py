@@ -1,7 +1,5 @@
 """``workbench what-if``: what it asks for, what it prints, what it refuses."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Rough curves beside the exact ones, and the plan that rests on them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Failure logs in the spellings of public traces: what is read, put right and counted, and what is refused."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Failure logs as faults of a run: which learner is away when, by logs of several forms."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A plan's break-even in tokens, and its recommendation by the time to a loss."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

@@ -1,7 +1,5 @@
 """One outage of a node is one failure, in whichever form a log tells of it."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """The published figures, each from the simulator itself."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """One simulated run: its books, its events, and the protocol's machines under them."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

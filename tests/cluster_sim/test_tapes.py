@@ -1,8 +1,6 @@
 """Tapes of simulated clusters, and real training with their outages."""
 
-from __future__ import annotations
-
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from typing import Any
 

@@ -19,7 +19,11 @@ ROOT = Path(__file__).parents[2]
 
 
 def defined_names(module):
-    return [name for name, value in vars(module).items() if getattr(value, "__module__", "") == module.__name__]
+    return [
+        name
+        for name, value in vars(module).items()
+        if name != "__annotate__" and getattr(value, "__module__", "") == module.__name__
+    ]
 
 
 def test_a_moved_module_gives_the_objects_of_its_successor():

@@ -1,7 +1,5 @@
 """Random valid configurations, for tests of anything that takes one."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A setting means the same under each of its names, on every route."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,8 +1,8 @@
 """Only a built-in optimiser is clipped unasked, however a configuration is built."""
 
 import copy
-import dataclasses
 import pickle
+from copy import replace
 
 import optax
 import pytest
@@ -57,9 +57,9 @@ def test_a_built_in_optimiser_gets_its_clipping_back():
 
 def test_a_choice_outlasts_copies():
     asked = load(grad_clip=1)
-    copies = [pickle.loads(pickle.dumps(asked)), copy.deepcopy(asked), dataclasses.replace(asked, seed=1)]
+    copies = [pickle.loads(pickle.dumps(asked)), copy.deepcopy(asked), replace(asked, seed=1)]
     assert [norm_of(config.set(optimizer="lion")) for config in copies] == [1, 1, 1]
-    unasked = dataclasses.replace(load(), inner=dataclasses.replace(load().inner, batch=2))
+    unasked = replace(load(), inner=replace(load().inner, batch=2))
     assert norm_of(unasked.set(optimizer="lion")) == 0
 
 

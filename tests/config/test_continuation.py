@@ -1,7 +1,5 @@
 """A run that starts from another run names the flags that restore what it has not inherited."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

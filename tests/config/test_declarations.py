@@ -1,7 +1,5 @@
 """A setting is one declaration: everything that is said about it, and everything that takes it, comes from there."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The text of ``machine.cores``, and threads in a configuration."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -3,6 +3,7 @@
 import copy
 import dataclasses
 import pickle
+from copy import replace
 
 import numpy as np
 import optax
@@ -45,7 +46,7 @@ def test_the_record_survives_a_copy(duplicate):
         (load(merge="trimmed_mean", quorum=3).set({"merge.trim": 0.2}), {"merge", "quorum"}),
         (load(method="muloco", until_tokens=5000), {"until.tokens"}),
         (load(model="vit"), {"model.kind"}),
-        (dataclasses.replace(load(seed=0), rounds=7), {"seed", "rounds"}),
+        (replace(load(seed=0), rounds=7), {"seed", "rounds"}),
         (change_config(RunConfig(), {"quorum": 2}, derived={"rounds": 8}), {"quorum"}),
     ],
     ids=range(9),
@@ -60,11 +61,9 @@ def test_the_values_of_a_stored_configuration_tell_the_same(method):
     assert given_keys(stored(config)) == {"seed", "eval_batches"}
 
 
-@pytest.mark.parametrize(
-    "build", [lambda inner: dataclasses.replace(load(), inner=inner), lambda inner: RunConfig(inner=inner)]
-)
+@pytest.mark.parametrize("build", [lambda inner: replace(load(), inner=inner), lambda inner: RunConfig(inner=inner)])
 def test_a_norm_that_comes_with_a_group_outlasts_later_changes(build):
-    kept = build(dataclasses.replace(load().inner, optimizer="sm3"))
+    kept = build(replace(load().inner, optimizer="sm3"))
     assert kept.inner.max_grad_norm == kept.set(seed=1).inner.max_grad_norm == 1
     assert build(InnerConfig(max_grad_norm=1)).set(optimizer="sm3").inner.max_grad_norm == 1
     assert build(InnerConfig(optimizer="sm3")).set(optimizer="adamw").inner.max_grad_norm == 1

@@ -1,7 +1,5 @@
 """Settings without an effect are told, each once, and only those that somebody has set."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,8 +1,8 @@
 """Messages name a setting as the manual does, and `ConfigError.key` as a run stores it."""
 
 import re
+from copy import replace
 
-import msgspec
 import pytest
 
 from workbench.cli.sweep import _parse_pair
@@ -81,7 +81,7 @@ def test_a_replay_accepts_the_earlier_wording_of_a_refusal_only():
     recorded = Record(
         Kind.SETTING_REFUSED, SYNCER, 0, 0, 0, reason="period cannot change", detail={"values": {"period": 3}}
     )
-    reworded = msgspec.structs.replace(recorded, reason="sync_interval cannot change")
+    reworded = replace(recorded, reason="sync_interval cannot change")
     assert first_unlike(recorded, reworded) == ""
-    assert first_unlike(recorded, msgspec.structs.replace(reworded, detail={})) == "detail"
-    assert first_unlike(recorded, msgspec.structs.replace(reworded, kind=Kind.SETTING_CHANGED)) == "kind"
+    assert first_unlike(recorded, replace(reworded, detail={})) == "detail"
+    assert first_unlike(recorded, replace(reworded, kind=Kind.SETTING_CHANGED)) == "kind"

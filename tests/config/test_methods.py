@@ -1,7 +1,5 @@
 """Methods by name among the other sources of a configuration."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A misspelt key is named wherever it stands, and a value that holds ``=`` stays whole."""
 
-from __future__ import annotations
-
 import pytest
 
 from workbench.cli.control import parse_live_settings

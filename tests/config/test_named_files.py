@@ -1,7 +1,5 @@
 """A file of settings says which code it executes, before it does so."""
 
-from __future__ import annotations
-
 import pytest
 
 from workbench.config import ConfigError, load

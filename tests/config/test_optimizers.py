@@ -1,7 +1,5 @@
 """An optimiser of optax given as an object is stored as text, and makes the same steps in another process."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 from typing import Any

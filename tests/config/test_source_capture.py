@@ -1,7 +1,5 @@
 """A function becomes a setting: its source travels with what it uses, or is refused with the variable's name."""
 
-from __future__ import annotations
-
 import io
 import sys
 import textwrap

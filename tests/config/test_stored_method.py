@@ -5,6 +5,7 @@ import dataclasses
 import importlib
 import pickle
 import tomllib
+from copy import replace
 
 import pytest
 
@@ -76,7 +77,7 @@ def test_a_value_that_is_set_under_another_method_stays():
 
 
 def test_an_edit_without_set_counts_as_the_users():
-    edited = dataclasses.replace(preset("llama-150m").set(method="diloco"), overlap=5, rounds=10)
+    edited = replace(preset("llama-150m").set(method="diloco"), overlap=5, rounds=10)
     back = edited.set(method="decoupled")
     assert (back.overlap, back.fragments, back.rounds) == (5, 24, 240)
 

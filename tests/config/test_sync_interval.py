@@ -1,7 +1,5 @@
 """A real data-parallel process merges rarely, and still makes the same steps."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.virtual.worlds import SECOND, of_kind, world_of

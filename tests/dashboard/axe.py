@@ -1,7 +1,5 @@
 """Accessibility findings of axe-core in a page: the rule's name and the element."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import Any

@@ -5,6 +5,7 @@ Pages, tabs and figures are read from the product. One that has no entry here fa
 
 import inspect
 import shutil
+from annotationlib import Format
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlencode, urlsplit
@@ -149,7 +150,11 @@ PANELS = {"loss_against_costs": 2, "training_curves": CURVES}
 def list_figures():
     """Return the names of the functions of `workbench.views` that return a HoloViews object."""
     functions = {name: getattr(wb.views, name) for name in wb.views.__all__ if name != "FIGURES"}
-    names = [name for name, function in functions.items() if "hv." in inspect.signature(function).return_annotation]
+    names = [
+        name
+        for name, function in functions.items()
+        if "hv." in inspect.signature(function, annotation_format=Format.STRING).return_annotation
+    ]
     assert {*wb.views.FIGURES, *SOURCES, *PANELS} <= set(names)
     return names
 

@@ -1,7 +1,5 @@
 """A real JupyterLab on loopback, and a notebook that is open in it."""
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

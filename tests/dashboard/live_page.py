@@ -1,7 +1,5 @@
 """The timeline of a live page in a browser: its data and its pixels."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

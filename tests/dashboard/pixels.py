@@ -1,7 +1,5 @@
 """Measures of what a browser has drawn: a figure can hold data of which no pixel is on the screen."""
 
-from __future__ import annotations
-
 import io
 
 import numpy as np

@@ -1,7 +1,5 @@
 """A server of pages in a process of its own, as ``workbench serve`` starts it but with a tiny model to train."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

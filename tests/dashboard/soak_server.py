@@ -4,8 +4,6 @@ A line on its standard input asks; a line of JSON answers: its processor time an
 sessions.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import subprocess

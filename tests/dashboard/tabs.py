@@ -1,7 +1,5 @@
 """A browser tab under test: its errors, its requests, its content and its screenshots."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Iterator

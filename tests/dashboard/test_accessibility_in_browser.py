@@ -1,7 +1,5 @@
 """All pages in a real browser: what axe finds, focus, both themes, keys, and what they ask of whom."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

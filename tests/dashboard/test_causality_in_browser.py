@@ -1,7 +1,5 @@
 """Arrows of causes and effects, patterns, lanes in links, smoothed lines and tables, on the demo tape in a browser."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The row of a click: it is updated as records come, and says when it is complete."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.analysis.runs import rec

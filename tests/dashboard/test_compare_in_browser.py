@@ -1,7 +1,5 @@
 """Fork from the cursor and the comparison, in a real browser."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Iterator

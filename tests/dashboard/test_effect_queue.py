@@ -3,6 +3,7 @@
 import subprocess
 import sys
 import threading
+from copy import replace
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -99,7 +100,7 @@ def test_a_click_asks_the_next_question_or_completes_the_last(
     monkeypatch.setattr(asking, "answer", Mock(return_value=finding))
     feed, _ = feed_of(queue)
     if known is not None:
-        feed.add_stored([build_effect_track(msgspec.structs.replace(finding, horizon=20, **known))])
+        feed.add_stored([build_effect_track(replace(finding, horizon=20, **known))])
     feed.on_message({"ask": finding.incident})
     until(lambda: not queue.open_questions(), "it is answered")
     asked = asking.answer.call_args.kwargs

@@ -1,7 +1,5 @@
 """The pixels of an effect's band against `wb.effect`, under ``panel serve``, in a replay and live."""
 
-from __future__ import annotations
-
 import re
 
 import numpy as np

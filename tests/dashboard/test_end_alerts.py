@@ -1,7 +1,5 @@
 """Alerts about runs that have ended, which a server finds in their folders."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

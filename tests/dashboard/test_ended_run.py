@@ -1,7 +1,5 @@
 """A run that is over, on the page that watched it."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import threading

@@ -1,7 +1,5 @@
 """Exports of a page in a real browser: every file is opened as its user opens it; links; the view as code."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import json

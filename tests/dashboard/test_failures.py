@@ -1,7 +1,5 @@
 """Errors of a view's callbacks are shown in the view, as text, on a server and in a kernel."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from html import unescape

@@ -1,7 +1,5 @@
 """Pages of a broken installation say why they fail, under ``workbench serve`` and under ``panel serve``."""
 
-from __future__ import annotations
-
 import os
 import re
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The workbench in the cells of a real JupyterLab. The tests share one notebook, in this order."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

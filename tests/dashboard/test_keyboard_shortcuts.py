@@ -1,7 +1,5 @@
 """Every key of a page has one meaning."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -3,8 +3,6 @@
 All look at one run, through one tab of a server that the last test stops.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterator

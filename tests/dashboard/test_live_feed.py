@@ -1,7 +1,5 @@
 """A watcher that follows a journal, and the feed that supplies a tab's timeline from it or from the tape."""
 
-from __future__ import annotations
-
 import shutil
 from concurrent.futures import Future
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The live page's fold over a journal, and the timeline that it draws from it, against what the tape says later."""
 
-from __future__ import annotations
-
 import json
 import pickle
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The live page in a real browser: clicks start a run, inject faults and steer it; the page shows what happened."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

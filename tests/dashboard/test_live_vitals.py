@@ -1,7 +1,5 @@
 """Heading and status of the live page, from a run's status."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.analysis.runs import CONFIG

@@ -1,7 +1,5 @@
 """A component handles the messages of its script in the order in which they reached the server."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 import panel as pn

@@ -1,7 +1,5 @@
 """From an empty folder to "one merge rule is better" without a terminal, behind the path of a proxy as JupyterHub's."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

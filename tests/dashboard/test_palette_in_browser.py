@@ -1,7 +1,5 @@
 """Commands, lanes and a chosen part of the run, on the demo tape in a real browser."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

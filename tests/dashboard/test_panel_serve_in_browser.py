@@ -1,7 +1,5 @@
 """The app under plain ``panel serve``, as a new user opens it."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Under ``panel serve`` no thread is importing when the app returns: Panel would raise if that import failed."""
 
-from __future__ import annotations
-
 from threading import Event
 from types import SimpleNamespace
 

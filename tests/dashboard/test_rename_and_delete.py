@@ -1,7 +1,5 @@
 """Renaming and deleting never lose what the user did not ask to lose."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

@@ -3,8 +3,6 @@
 The tests go on from the page that the one before left.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

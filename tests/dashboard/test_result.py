@@ -1,7 +1,5 @@
 """Result of a recorded run: its numbers, the cost of its faults, what would help."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.tapes import DEMO

@@ -1,13 +1,11 @@
 """Rows of the start page about each run."""
 
-from __future__ import annotations
-
 import os
 import time
+from copy import replace
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
 from tests.analysis.run_sets.made_runs import LONG_ENOUGH, made
 from tests.analysis.runs import CONFIG, simulated

@@ -1,7 +1,5 @@
 """A shared file as a colleague opens it: from disk, with the network off. And the scenes on an empty start page."""
 
-from __future__ import annotations
-
 import re
 import shutil
 

@@ -1,7 +1,5 @@
 """Simulator page without a browser: what its fields stand for, what is wrong with them, the same as code, its runs."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 from types import SimpleNamespace

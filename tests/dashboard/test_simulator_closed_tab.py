@@ -1,7 +1,5 @@
 """A simulation may end after its tab was closed."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Simulator page in a real browser: one page for all tests, in their order."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

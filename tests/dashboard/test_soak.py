@@ -1,7 +1,5 @@
 """Cost of the pages: a run of many learners watched for a minute, fifty visitors, a tape of a million events."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from pathlib import Path

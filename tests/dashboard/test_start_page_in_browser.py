@@ -1,7 +1,5 @@
 """The first page, and what cannot be shown, in a real browser."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The timeline without Python: a file on disk, with the network off. Lines and lanes are checked by their pixels."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

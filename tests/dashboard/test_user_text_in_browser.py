@@ -1,7 +1,5 @@
 """Markup in a user's text stays text on pages and in exports; and such a run can be renamed and deleted."""
 
-from __future__ import annotations
-
 import csv
 import json
 import shutil

@@ -1,7 +1,5 @@
 """Measures of a timeline in a browser, read from the pixels of the screen."""
 
-from __future__ import annotations
-
 import io
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Small corpora in the formats of other tools, and a tokenizer for them."""
 
-from __future__ import annotations
-
 import json
 import struct
 from pathlib import Path

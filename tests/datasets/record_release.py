@@ -3,8 +3,6 @@
 It trains a run on each, which stays in the folder, and prints its configuration and its data manifest.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """Batches: pure functions of (seed, learner, own step n)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

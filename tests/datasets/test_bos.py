@@ -1,7 +1,5 @@
 """The BOS token follows a published model's tokenizer, in training, in sampling and in an export."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

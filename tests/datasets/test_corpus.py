@@ -1,7 +1,5 @@
 """Text: sources, split, manifest, mapped files, and what is refused."""
 
-from __future__ import annotations
-
 import errno
 import os
 import pickle

@@ -1,7 +1,5 @@
 """A text that is too small for the run is refused with what to type instead."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

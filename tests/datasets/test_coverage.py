@@ -1,7 +1,5 @@
 """Spans and their counts equal what the sampler's indices give, one by one."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Files, folders and globs through each entry, and which files are held out."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

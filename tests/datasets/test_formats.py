@@ -1,7 +1,5 @@
 """Every corpus format yields its source's tokens, and a damaged or unknown file is refused by name."""
 
-from __future__ import annotations
-
 import bz2
 import gzip
 import io

@@ -1,7 +1,5 @@
 """Pictures by class: the digits, and a folder with broken and foreign files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

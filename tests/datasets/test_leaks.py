@@ -1,7 +1,5 @@
 """Validation text that is also trained on is found and reported before training."""
 
-from __future__ import annotations
-
 import lzma
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Records that hold token ids or chats."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Runs on a corpus: epochs, and replay, resume and what-if after its cache, tokenizer or Python has changed."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

@@ -1,7 +1,5 @@
 """Sampling without replacement, on a corpus whose tokens are their own positions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Folders of ``save_to_disk`` give the rows that ``load_from_disk`` gives."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 

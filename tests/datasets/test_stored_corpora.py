@@ -1,7 +1,5 @@
 """Runs of release b06c32c keep the files, splits and tokens that it gave them; `record_release.py` wrote them down."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

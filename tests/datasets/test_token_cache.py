@@ -1,7 +1,5 @@
 """The tokenizer setting, and the cache: used again, never stale, never half written."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import json

@@ -1,7 +1,5 @@
 """Documents of random words with a tokenizer of one token a word, so that every count is known in advance."""
 
-from __future__ import annotations
-
 import json
 
 import numpy as np

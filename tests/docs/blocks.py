@@ -1,7 +1,5 @@
 """Commands and code blocks of the README and the manual."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import NamedTuple

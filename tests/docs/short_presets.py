@@ -1,7 +1,5 @@
 """The command with tiny presets: ``python -m tests.docs.short_presets FILE ROUNDS train --preset tiny-4``."""
 
-from __future__ import annotations
-
 import sys
 
 from workbench.cli.main import main

@@ -6,8 +6,6 @@ share one folder with a few runs; a page that is tested alone makes those that i
 whose words are only checked, with the reason.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re
@@ -182,7 +180,7 @@ def _is_under_way(run: str) -> bool:
         if status["merges"] < STARTED or not all(learner["pid"] for learner in status["learners"]):
             return False
         return bool(wb.open_tape(run)["merges"].sizes["merge"])
-    except (wb.ConfigError, TapeError):
+    except wb.ConfigError, TapeError:
         return False
 
 

@@ -1,7 +1,5 @@
 """The examples of docs/extend/custom-models.md train from notebook cells, and replay without them."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The declarations from which reference pages are made are complete, and are those that the running code uses."""
 
-from __future__ import annotations
-
 import ast
 import re
 from dataclasses import dataclass

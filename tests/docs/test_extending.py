@@ -1,7 +1,5 @@
 """The examples of docs/extend/extending.md run: as written, in virtual time."""
 
-from __future__ import annotations
-
 import ast
 import linecache
 from pathlib import Path

@@ -2,7 +2,7 @@
 
 import gzip
 import struct
-from dataclasses import replace
+from copy import replace
 
 import numpy as np
 import pytest

@@ -1,6 +1,6 @@
 """A stored side of the findings counts until one of its inputs changes."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

@@ -1,7 +1,5 @@
 """The manual is whole: reference pages are new, links lead somewhere, and quoted output is real."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Every Python block of the manual compiles, and uses names and keywords that exist, also if it does not run alone."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import inspect

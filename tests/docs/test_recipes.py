@@ -1,7 +1,5 @@
 """Files for SLURM and Kubernetes: shells and YAML read them, and the workbench knows its commands in them."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The manual builds as a site without warnings, with every public name and every notebook."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,8 +1,8 @@
 """Stored findings, bands of unfinished pairs and the told wait, on the pairs that the demo tape ships with."""
 
+from copy import replace
 from unittest import mock
 
-import msgspec
 import numpy as np
 import pytest
 
@@ -67,7 +67,7 @@ def test_stored_tokens_of_progress_are_not_shown(kill, tmp_path):
         "In some pairs that is more than all progress since the fork.",
     ]
     kept = ["That is the equivalent of 9,500 tokens, or 1.9 s of training."]
-    finding = msgspec.structs.replace(kill.build_finding(), notes=[*retired, *kept])
+    finding = replace(kill.build_finding(), notes=[*retired, *kept])
     (tmp_path / "effects" / "key").mkdir(parents=True)
     write_finding(tmp_path, "key", finding)
     assert [stored.notes for stored in read_findings(tmp_path, finding.epoch)] == [kept]
@@ -75,7 +75,7 @@ def test_stored_tokens_of_progress_are_not_shown(kill, tmp_path):
 
 def test_the_texts_of_a_stored_table_stay_text(kill):
     row = CostRow(span="<img>", outcome="<img>", interval=(0.1, None, None))
-    table = build_effect_track(msgspec.structs.replace(kill.build_finding(), rows=[row]))["table_html"]
+    table = build_effect_track(replace(kill.build_finding(), rows=[row]))["table_html"]
     assert table.count("&lt;img&gt;") == 2
     assert Redactor().text(table) == table
 
@@ -99,7 +99,7 @@ def test_the_longest_whole_finding_of_this_run_and_epoch_is_read(kill, tmp_path)
     others = [{"pairs": 2}, {"epoch": 1}, {"run_id": "other"}, {"format": 4}, {"revision": 0}, {"horizon": 3}]
     for key, changes in enumerate([{"horizon": 50}, *({"horizon": 99} | other for other in others), {}]):
         (tmp_path / "effects" / str(key)).mkdir(parents=True)
-        write_finding(tmp_path, str(key), msgspec.structs.replace(finding, **changes))
+        write_finding(tmp_path, str(key), replace(finding, **changes))
     (tmp_path / "effects" / str(key) / "finding.json").write_text("{")
     assert [stored.horizon for stored in read_findings(tmp_path, 0, finding.run_id)] == [50]
 
@@ -144,7 +144,7 @@ def test_workers_beside_a_live_run_get_half_of_the_cores_and_no_gpu_for_a_cpu_ru
 
 def test_pairs_from_another_device_have_a_caveat(kill):
     elsewhere = {"device": "Tesla T4", "device_differences": ["device_kind cpu there, Tesla T4 here"]}
-    pair = {name: msgspec.structs.replace(arm, **elsewhere) for name, arm in kill.pairs[0].items()}
+    pair = {name: replace(arm, **elsewhere) for name, arm in kill.pairs[0].items()}
     mixed = kill._replace(pairs=kill.pairs | {0: pair})
     assert [caveat.code for caveat in mixed.build_effect().caveats if caveat not in kill.build_effect().caveats] == [
         "other_device"
@@ -152,7 +152,7 @@ def test_pairs_from_another_device_have_a_caveat(kill):
 
 
 def test_arms_that_started_from_other_weights_have_a_caveat(kill):
-    pair = {name: msgspec.structs.replace(arm, start_digest=name) for name, arm in kill.pairs[0].items()}
+    pair = {name: replace(arm, start_digest=name) for name, arm in kill.pairs[0].items()}
     assert "unequal_fork" in dict(kill._replace(pairs=kill.pairs | {0: pair}).build_effect().caveats)
 
 

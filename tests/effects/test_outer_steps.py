@@ -1,8 +1,8 @@
 """The measured length of the outer step, and the remarks beside a cost."""
 
+from copy import replace
 from types import SimpleNamespace
 
-import msgspec
 import numpy as np
 import pytest
 import xarray as xr
@@ -96,5 +96,5 @@ def test_every_caveat_of_an_effect_has_a_rank():
 
 
 def test_a_finding_of_an_earlier_release_shows_its_first_caveat():
-    finding = msgspec.structs.replace(read_findings(DEMO, 0)[0], gravest_caveat=None, caveats=["first", "second"])
+    finding = replace(read_findings(DEMO, 0)[0], gravest_caveat=None, caveats=["first", "second"])
     assert build_effect_track(finding)["remarks"] == ["caveat: first"]

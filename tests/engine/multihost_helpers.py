@@ -1,7 +1,5 @@
 """Helpers for multihost runs: the commands as people type them, each in a process of its own."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Helpers for tests with real processes: a tiny run, and waiting for events with a guard against hangs."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

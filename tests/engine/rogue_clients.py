@@ -1,12 +1,10 @@
 """Clients that send whatever they like, and the proof that the others did not notice."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
+from copy import replace
 from typing import Any
 
-import msgspec
 import numpy as np
 import zmq
 
@@ -46,7 +44,7 @@ class Stranger:
         """Become a connection like any other."""
         hello = Hello(RUN, LEARNER, PROCESS, sizes_digest(SIZES), both.syncer.address.startswith("/"))
         for channel in (CONTROL, BULK):
-            self.send(channel, frame(FrameKind.HELLO, msgspec.structs.replace(hello, **changes)))
+            self.send(channel, frame(FrameKind.HELLO, replace(hello, **changes)))
         until(lambda: both.turn().syncer._connections.numbers or changes)
 
     def close(self) -> None:

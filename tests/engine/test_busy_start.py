@@ -1,7 +1,5 @@
 """A start on a busy cluster: learners that load for long are waited for, and a run that begins short says so."""
 
-from __future__ import annotations
-
 import os
 import threading
 from pathlib import Path

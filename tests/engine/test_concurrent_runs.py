@@ -1,7 +1,5 @@
 """Two runs at once on one machine: a fault in one does not touch the other, and both replay."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Requests to a run that no message can carry are refused where they are entered."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

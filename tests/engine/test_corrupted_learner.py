@@ -1,7 +1,5 @@
 """A poisoned learner among four real processes: refused, flagged, quarantined, back again; and all of it replays."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Device kind x role x route: real commands on stand-in hosts, whose backends log how each process was set up."""
 
-from __future__ import annotations
-
 import json
 import socket
 import subprocess

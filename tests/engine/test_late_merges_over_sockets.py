@@ -1,7 +1,5 @@
 """Late merges over real sockets."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

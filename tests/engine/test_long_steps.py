@@ -1,7 +1,5 @@
 """Healthy learners stay connected, and are merged, however long their steps and compilations take."""
 
-from __future__ import annotations
-
 import threading
 import time
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Mistakes in handling a run: two commands at once, at the wrong moment, with the wrong file."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import io
@@ -65,7 +63,7 @@ def named(run: Run, name: str) -> int:
     for stat in Path("/proc").glob("[0-9]*/stat"):
         try:
             comm, _, fields = stat.read_text().partition("(")[2].rpartition(")")
-        except (OSError, IndexError):
+        except OSError, IndexError:
             continue
         if comm == name and fields.split()[1] == str(supervisor):
             return int(stat.parent.name)

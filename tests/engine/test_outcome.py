@@ -1,7 +1,5 @@
 """Last line of a run that has just ended, and a Ctrl-C while it ends."""
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

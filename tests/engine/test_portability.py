@@ -1,7 +1,5 @@
 """Systems without some calls of Linux, file systems without locks, and a broken installation."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Faults of links, steps and numbers on real processes: they act, they end, they are told, and the run replays."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

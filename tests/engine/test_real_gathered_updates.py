@@ -1,7 +1,5 @@
 """UPDATEs of an all-gather between real processes, whose learners repeat the merges."""
 
-from __future__ import annotations
-
 import pytest
 
 import workbench as wb

@@ -1,7 +1,5 @@
 """The fault ``hang`` on real processes, under a quorum that needs every learner."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

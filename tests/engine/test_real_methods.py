@@ -1,7 +1,5 @@
 """Methods on real processes: a kill, the loss of everything, a resume from a checkpoint, a replay."""
 
-from __future__ import annotations
-
 import jax
 import numpy as np
 import optax

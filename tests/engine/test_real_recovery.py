@@ -1,7 +1,5 @@
 """A run of real processes that loses learners, then all of itself, and goes on: peer states, checkpoints, resume."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 

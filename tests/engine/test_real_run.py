@@ -1,7 +1,5 @@
 """Real processes: kills, a killed syncer, a killed supervisor, a dead owner; the tape replays bit for bit."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

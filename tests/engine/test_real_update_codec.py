@@ -1,7 +1,5 @@
 """Compressed updates between real processes: through shared memory, over TCP, and after a failover."""
 
-from __future__ import annotations
-
 import shutil
 
 import numpy as np

@@ -1,7 +1,5 @@
 """A run of real processes that was lost goes on with the rest of its plan of faults."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Learners that are added to a run of real processes, and removed from it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The runtime folder: private, short, and swept when its owner is gone."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

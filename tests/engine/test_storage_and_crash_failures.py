@@ -1,7 +1,5 @@
 """Ground that gives way: no room on the disk, a folder that cannot be written, an error, everything killed at once."""
 
-from __future__ import annotations
-
 import os
 import re
 import resource

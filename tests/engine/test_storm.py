@@ -3,8 +3,6 @@
 Seconds are measured and printed here; they are asserted in virtual time (`tests/virtual/test_storm.py`).
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable

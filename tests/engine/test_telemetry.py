@@ -1,7 +1,5 @@
 """Telemetry: nothing is lost while a subscriber keeps up, everything that is lost is counted, nobody waits."""
 
-from __future__ import annotations
-
 import os
 import signal
 import stat

@@ -1,7 +1,5 @@
 """Learners with their own meshes and batch sizes in real processes: local, standalone, and resumed on others."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import closing

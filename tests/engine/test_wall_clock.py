@@ -1,7 +1,5 @@
 """The wall clock of the machine may jump: it decides nothing in a run, and stands in no time of its tape."""
 
-from __future__ import annotations
-
 import ast
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A run's model comes out of its folder, without steps or corpus, and other libraries agree with it."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

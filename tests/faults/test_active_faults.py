@@ -1,7 +1,5 @@
 """Faults that last: what they do to a learner's messages and steps, alone and together."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from workbench.faults.active import WEIGHTS, ActiveFault, Corruptions
 from workbench.faults.kinds import Fault
 

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from workbench.faults.chaos import RATE_MAX, STORM_KINDS, Storm

@@ -1,7 +1,5 @@
 """The plan of a run's faults: told by the header of its tape, and taken up where the journal ends."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

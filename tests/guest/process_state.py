@@ -111,7 +111,9 @@ class LibraryMembers:
                 self._add_module(name)
         for name, namespace in self._namespaces.items():
             last_values = self._last_values.get(name, ())
-            if len(last_values) == len(namespace) and all(map(operator.is_, last_values, namespace.values())):
+            if len(last_values) == len(namespace) and all(
+                map(operator.is_, last_values, namespace.values(), strict=True)
+            ):
                 continue
             members = dict(namespace)
             self._last_values[name] = tuple(members.values())

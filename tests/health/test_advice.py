@@ -1,10 +1,8 @@
 """Each cause of lost work is named, live and on the tape, and goes away when its advice is followed."""
 
-from __future__ import annotations
-
+from copy import replace
 from functools import cache
 
-import msgspec
 import numpy as np
 import pytest
 
@@ -162,7 +160,7 @@ def test_bandwidth_and_latency_are_told_apart_whatever_the_learners_clock_says(o
         if record.process != process_of(2):
             return record
         times = {key: record.detail[key] + offset_s * SECOND for key in ("start_ns", "end_ns") if key in record.detail}
-        return msgspec.structs.replace(record, time_ns=record.time_ns + offset_s * SECOND, detail=record.detail | times)
+        return replace(record, time_ns=record.time_ns + offset_s * SECOND, detail=record.detail | times)
 
     world.records[:] = map(on_its_clock, world.records)
     row = row_of(2, lost_work(tables_of_world(world)))

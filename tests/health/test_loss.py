@@ -1,7 +1,5 @@
 """The loss decides, not the merged share: `lab-4` over five paired seeds. With ``-s`` the losses are printed."""
 
-from __future__ import annotations
-
 import random
 from statistics import fmean
 

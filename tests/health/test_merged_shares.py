@@ -1,7 +1,5 @@
 """The map of merged work: every healthy learner comes close to the share that an overwriting fold allows."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

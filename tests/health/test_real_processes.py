@@ -1,7 +1,5 @@
 """Long rounds, a narrow link and slow encoding on real processes."""
 
-from __future__ import annotations
-
 import time
 
 import numpy as np

@@ -3,8 +3,6 @@
 A step takes 1 s and a fragment has 1 MB in float32, so times are in steps, and with P = H a link needs 1 MB/s.
 """
 
-from __future__ import annotations
-
 import random
 
 import numpy as np

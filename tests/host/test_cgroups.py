@@ -1,7 +1,5 @@
 """CPU quotas and memory limits, in the layouts of cgroup v1 and v2."""
 
-from __future__ import annotations
-
 import math
 import os
 

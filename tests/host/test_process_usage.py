@@ -1,7 +1,5 @@
 """The waits of a process's threads, as the watchdog reads them."""
 
-from __future__ import annotations
-
 import os
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Two made-up dialects of logs, written for the tests."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime, timedelta

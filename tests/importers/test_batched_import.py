@@ -1,7 +1,5 @@
 """Many lines at once give the same records as one line after the other."""
 
-from __future__ import annotations
-
 import json
 import random
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Logs as trainers write them, imported without a map.  All values are made up for these tests."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import struct

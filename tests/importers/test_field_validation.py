@@ -1,7 +1,5 @@
 """Fields are checked against their values, and usual forms of logs are read. All values are made up."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """A known history, logged in many styles, is imported as that history."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections import Counter

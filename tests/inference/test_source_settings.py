@@ -1,9 +1,7 @@
 """An export and a sample stop where their source stops, and the export keeps the source's settings."""
 
-from __future__ import annotations
-
 import json
-from dataclasses import replace
+from copy import replace
 from types import SimpleNamespace
 
 import pytest

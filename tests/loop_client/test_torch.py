@@ -4,7 +4,7 @@ import json
 import math
 import re
 import subprocess
-from dataclasses import replace
+from copy import replace
 
 import numpy as np
 import pytest

@@ -18,11 +18,8 @@ twice.  What is levelled, and why it cannot matter:
   of the inbox and of waiting updates is the order of arrival and stays.
 """
 
-from __future__ import annotations
-
+from copy import replace
 from typing import Any, get_args
-
-import msgspec
 
 from workbench.protocol.learner.state import LearnerState
 from workbench.protocol.learner.state import shift as shift_learner_times
@@ -42,7 +39,7 @@ LEARNER_MESSAGES = get_args(LearnerMessage)
 
 def tidy_record(record: Record) -> Record:
     """A record without times, clock and cause."""
-    return msgspec.structs.replace(
+    return replace(
         record,
         time_ns=0,
         clock=(),

@@ -5,8 +5,6 @@ arrive at any moment. It has no protocol logic. It leaves out records of the sup
 messages to a connection that its learner has given up (it ignores them).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from tests.model_checking import invariants

@@ -4,8 +4,6 @@ They trust no counter of a machine. `SymbolicBackend` says what a learner's para
 steps are merged, and records say what is journalled.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from workbench.protocol import actions as act

@@ -1,7 +1,5 @@
 """Journals of the small world, identified by the state that a restart makes of them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

@@ -6,8 +6,6 @@ Within a call the driver does at once what the virtual-time driver does at the s
 adopts a state, hands an UPDATE to the transport.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """States and moves of the small world, its bounds, and paths as one line of text."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, fields
 from typing import Any, NamedTuple

@@ -13,8 +13,6 @@ A path is one line of text, and `replay` runs it again:
 (1, 0)
 """
 
-from __future__ import annotations
-
 from array import array
 from collections import Counter
 from collections.abc import Callable, Sequence

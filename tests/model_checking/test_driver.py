@@ -1,8 +1,6 @@
 """The small world's driver does what the virtual-time driver does: same inputs in the same order, same journal."""
 
-from __future__ import annotations
-
-import dataclasses
+from copy import replace
 from typing import Any
 
 from tests.model_checking.node import LEARNERS, Move, Small, move_text
@@ -91,7 +89,7 @@ def kill(world: World, listener: Listener) -> None:
 
 def in_virtual_time(listener: Listener, seed: int) -> list[Record]:
     virtual = VirtualConfig(step_s=0.06, jitter=0.3, delay_s=0.003, start_s=0.02)
-    config = dataclasses.replace(SMALL.config(), virtual=virtual, seed=seed)
+    config = replace(SMALL.config(), virtual=virtual, seed=seed)
     world = World(config, SymbolicBackend(2), observer=listener)
     # no two inputs at one instant: there the order of the event heap would decide
     world.network.active_faults.begin(ActiveFault(1, Fault("delay", 0, 1, delay_ns=900_000)))

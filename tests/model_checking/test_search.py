@@ -1,7 +1,5 @@
 """The breadth-first search: it visits what it claims to, finds planted bugs, and drives machines as the world does."""
 
-from __future__ import annotations
-
 from types import ModuleType
 
 import pytest

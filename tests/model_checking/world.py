@@ -1,7 +1,5 @@
 """Small world of the breadth-first search: the possible events in a state, and the states that follow."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from tests.model_checking import invariants
@@ -198,11 +196,15 @@ class SmallWorld:
     def _check_bases(self, before: Node, node: Node, learner: int) -> None:
         base = self.incarnation(node.incarnations[learner]).base
         invariants.need(
-            all(map(int.__le__, base, node.committed)), "9: base above version", learner, base, node.committed
+            all(map(int.__le__, base, node.committed, strict=True)),
+            "9: base above version",
+            learner,
+            base,
+            node.committed,
         )
         if before.processes[learner] == node.processes[learner] and before.incarnations[learner] != DEAD:
             was = self.incarnation(before.incarnations[learner]).base
-            invariants.need(all(map(int.__ge__, base, was)), "9: base falls", learner, was, base)
+            invariants.need(all(map(int.__ge__, base, was, strict=True)), "9: base falls", learner, was, base)
 
     def _agrees(self, syncer: int, journal: int) -> bool:
         invariants.journal_agrees(self.syncer(syncer).view, self.journal(journal).view)
@@ -258,7 +260,7 @@ class FairRun:
 
     def _went_on(self, before: Node, now: Node) -> bool:
         """Return whether every fragment was merged (of every learner is not promised with K = 1 and H = 2)."""
-        return all(map(int.__lt__, before.committed, now.committed))
+        return all(map(int.__lt__, before.committed, now.committed, strict=True))
 
     def settle(self, node: Node, moves: list[Move] | None = None) -> Node:
         """Let everything happen that needs neither time nor a step."""

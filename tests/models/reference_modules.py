@@ -1,7 +1,5 @@
 """Models as modules, whose loss is an oracle for the compiled step."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import jax

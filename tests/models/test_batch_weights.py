@@ -1,7 +1,5 @@
 """The count by which a loss divides, as people write it."""
 
-from __future__ import annotations
-
 import jax
 import jax.numpy as jnp
 import numpy as np

@@ -1,8 +1,6 @@
 """Decoder: shapes, rotary positions, causality, grouped heads, initial loss."""
 
-from __future__ import annotations
-
-from dataclasses import replace
+from copy import replace
 
 import jax
 import jax.numpy as jnp

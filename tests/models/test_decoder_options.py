@@ -1,10 +1,8 @@
 """The decoder's options: read from a ``config.json`` or refused, counted, and written back."""
 
-from __future__ import annotations
-
 import json
 import math
-from dataclasses import replace
+from copy import replace
 
 import numpy as np
 import pytest

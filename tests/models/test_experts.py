@@ -1,8 +1,6 @@
 """Mixture of experts against a loop over its tokens."""
 
-from __future__ import annotations
-
-from dataclasses import replace
+from copy import replace
 
 import jax
 import jax.numpy as jnp

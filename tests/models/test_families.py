@@ -1,9 +1,7 @@
 """Llama 3.2, Mistral, Qwen2.5 and Qwen3 go in and come out as transformers computes them."""
 
-from __future__ import annotations
-
 import json
-from dataclasses import replace
+from copy import replace
 from types import SimpleNamespace
 
 import numpy as np

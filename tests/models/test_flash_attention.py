@@ -1,13 +1,11 @@
 """Splash attention in Pallas' interpreter against XLA's, and both kernels as their devices get them."""
 
-from __future__ import annotations
-
 import json
 import os
 import re
 import subprocess
 import sys
-from dataclasses import replace
+from copy import replace
 from functools import partial
 
 import jax

@@ -1,7 +1,5 @@
 """Published weights: the loss is that of the model's own makers."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Manifest: stable names, kinds, sizes, and no allocation."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -1,7 +1,5 @@
 """A layer of an NNX module keeps the mode that its author has fixed."""
 
-from __future__ import annotations
-
 import jax
 import numpy as np
 import pytest

@@ -1,6 +1,6 @@
 """Flags of ``model.numerics``: runs of earlier releases have none, new runs all."""
 
-from dataclasses import replace
+from copy import replace
 
 from workbench.config import ModelConfig, load
 from workbench.models.numerics import numerics_of

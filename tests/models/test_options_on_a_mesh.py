@@ -1,7 +1,5 @@
 """The decoder's options train from scratch to the same losses, however the step is computed."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Published checkpoints are read as transformers reads them, or refused by name."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """State in the result of a loss is kept or refused, and what only looks like it is left alone."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import jax

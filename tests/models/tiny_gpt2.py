@@ -1,7 +1,5 @@
 """A made-up GPT-2 checkpoint: the files of a published one, with random weights and a token for each byte."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

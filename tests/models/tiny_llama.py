@@ -1,7 +1,5 @@
 """A made-up Llama checkpoint as transformers lays it out: random bf16 weights in two shards."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -3,8 +3,6 @@
 They share a kernel, which forgets all names between them: imports and compiled steps cost most of a small run.
 """
 
-from __future__ import annotations
-
 import ast
 import json
 import re

@@ -6,8 +6,6 @@ The environment variable STEP_S sets another pace [s], and REMOTE_FOLDER names a
 With SMALL_SOCKETS, the supervisor's links buffer as little as on macOS; it names a file for the actual sizes.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import socket

@@ -1,7 +1,5 @@
 """Small runs, and learners of which only the messages exist."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

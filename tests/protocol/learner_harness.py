@@ -1,7 +1,5 @@
 """A learner machine alone; its syncer is played by hand."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.protocol.fake_learners import STEP_NS, TOKENS, config_of, fixed_of

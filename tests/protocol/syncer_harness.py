@@ -1,7 +1,5 @@
 """Machines driven by hand: a syncer that talks to puppets, or a learner alone; all of it by (now, event)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.protocol.fake_learners import MS, SECOND, STEP_NS, TOKENS, Puppet, config_of, fixed_of, record

@@ -1,7 +1,5 @@
 """Reports of incomplete payloads at both machines (docs/design/protocol.md, "Slow transfers")."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.protocol.syncer_harness import SECOND, Alone, begun

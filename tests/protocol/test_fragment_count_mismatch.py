@@ -1,6 +1,6 @@
 """Messages with lists for another number of fragments: refused by the machine itself, recorded, without effect."""
 
-from __future__ import annotations
+from copy import replace
 
 import msgspec
 import pytest
@@ -50,7 +50,7 @@ def test_a_join_of_another_number_of_fragments_is_refused_and_changes_nothing(
 def test_metadata_of_another_number_of_fragments_counts_for_nothing() -> None:
     talk = begun(period=4, fragments=3)
     before = untouched(talk)
-    metadata = msgspec.structs.replace(talk.puppets[0].metadata(), base=[0, 0], n=9, g=9)
+    metadata = replace(talk.puppets[0].metadata(), base=[0, 0], n=9, g=9)
     talk.says(0, metadata)
     (refused,) = talk.of(Kind.MESSAGE_REFUSED)
     assert_mentions(refused.reason, "METADATA", "base has 2 entries", "3 fragments")

@@ -1,7 +1,5 @@
 """Steps that a learner may run ahead of the oldest open round (docs/design/protocol.md, "Lead")."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

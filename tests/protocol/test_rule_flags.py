@@ -1,7 +1,5 @@
 """Flags of the protocol's rules: each stored revision number keeps its meaning."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The revision of the protocol's rules: recorded with a run, kept over restarts, told to learners."""
 
-from __future__ import annotations
-
 from tests.protocol.syncer_harness import Talk, config_of, fixed_of, settings_book_of
 from workbench.protocol import messages as msg
 from workbench.protocol.records import Kind

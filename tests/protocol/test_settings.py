@@ -1,7 +1,5 @@
 """Classes of live settings, their revisions, and when each acts (docs/design/protocol.md, "Live settings")."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Peer states and checkpoints at the syncer (docs/design/protocol.md, "State of a joining learner")."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.protocol.fake_learners import Puppet

@@ -3,8 +3,6 @@
 Later releases may read such files differently at the start of a run. A stored run has to keep its tokens.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -5,10 +5,7 @@ they are read. After ``--runs`` name only the runs that show a new rule or forma
 stored format. Remove EMPTY_FOLDER afterwards, or a stored script would run in it.
 """
 
-from __future__ import annotations
-
 import argparse
-import dataclasses
 import json
 import linecache
 import lzma
@@ -16,6 +13,7 @@ import os
 import shutil
 import tarfile
 import tempfile
+from copy import replace
 from functools import partial
 from pathlib import Path
 
@@ -246,8 +244,8 @@ def custom_parts(source=CUSTOM, cell=1):
 
 def relocatable(config):
     """Name the published model by a relative path, so that the run works wherever the archive is unpacked."""
-    model = dataclasses.replace(config.model, pretrained=os.path.relpath(config.model.pretrained))
-    return dataclasses.replace(config, model=model)
+    model = replace(config.model, pretrained=os.path.relpath(config.model.pretrained))
+    return replace(config, model=model)
 
 
 def train_optax_switch(small):

@@ -1,7 +1,5 @@
 """Import paths of a release: what its manual, notebooks, apps and stored code import."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -3,8 +3,6 @@
 They are small and of several kinds; `test_stored_runs.py` opens, replays and resumes them with the present code.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

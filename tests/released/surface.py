@@ -4,8 +4,6 @@
 Everything is asked through names that users type, so that it can be asked again when the files behind them have moved.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import importlib

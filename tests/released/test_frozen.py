@@ -1,7 +1,5 @@
 """Releases frozen by `freeze.py` keep their surface, and their runs open, replay and resume."""
 
-from __future__ import annotations
-
 import importlib
 import json
 import os

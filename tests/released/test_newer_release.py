@@ -1,7 +1,5 @@
 """A released run, edited to look as if a newer release had stored it, is refused with that cause and left as it is."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

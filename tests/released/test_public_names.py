@@ -1,5 +1,6 @@
 """Every name that the next release would freeze is either released already or listed in the API reference."""
 
+import inspect
 import re
 
 from packaging.version import Version
@@ -9,6 +10,9 @@ from tests.distribution import PROJECT, ROOT
 from tests.released import imports, surface
 from tests.released.releases import FROZEN
 from tests.tapes import DEMO
+from workbench import tape
+from workbench.analysis.accessor import TapeAnalyses
+from workbench.replay import weights
 
 LAST_WITH_ALL_PATHS = FROZEN["5bbe941"]
 REFERENCE = "".join((ROOT / "docs/reference" / page).read_text(encoding="utf-8") for page in ("api.md", "tables.md"))
@@ -42,6 +46,18 @@ def test_every_new_name_of_the_package_is_in_the_reference():
     names["RunConfig"] = names["RunConfig"].keys() - vars(wb.RunConfig()).keys()  # settings have a page of their own
     added = [(owner, name) for owner in names for name in names[owner] if name not in released.get(owner, ())]
     assert [pair for pair in added if not is_listed(*pair)] == []
+
+
+def test_every_public_signature_can_be_read():
+    """Editors and decorators evaluate annotations, so a name that only a type checker imports must stand in quotes."""
+    members = [getattr(module, name) for module in (wb, wb.views, wb.testing, tape) for name in module.__all__]
+    members.append(weights)
+    classes = [TapeAnalyses, *filter(inspect.isclass, members)]
+    members += [getattr(cls, name) for cls in classes for name in dir(cls) if not name.startswith("_")]
+    functions = list(filter(inspect.isfunction, members))
+    assert len(functions) > 200
+    for function in functions:
+        inspect.signature(function)
 
 
 def test_manual_notebooks_and_apps_import_no_private_name():

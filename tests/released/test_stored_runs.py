@@ -3,8 +3,6 @@
 Schedules, decisions, losses and norms are compared on every machine, and digests in the environment of the runs.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Compatibility with released versions: names may be added, none may vanish or change its meaning."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Runs in virtual time that keep a checkpoint every few merges, and damage to their checkpoints."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Small runs with real gradients in virtual time, kept in memory, with faults and live changes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple

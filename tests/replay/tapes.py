@@ -1,7 +1,5 @@
 """Changing single values of an open tape, where they are stored."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

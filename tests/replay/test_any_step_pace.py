@@ -1,7 +1,5 @@
 """Runs under ``pace = any_step`` replay, resume, and answer what-ifs as a fresh run does."""
 
-from __future__ import annotations
-
 import pytest
 
 import workbench as wb

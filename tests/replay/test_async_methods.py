@@ -1,7 +1,5 @@
 """Runs of the asynchronous methods, against their papers' update rules in float64."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Hardware that computes wrongly is named: learner, step and tensor."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

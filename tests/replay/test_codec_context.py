@@ -1,7 +1,5 @@
 """A codec that declares ``ctx`` sees shaped tensors and a seeded key, and its run replays."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Every value that replay reads of a tape matters, and no other does."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple

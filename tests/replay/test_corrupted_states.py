@@ -1,7 +1,5 @@
 """Bad numbers in weights, moments and gradients of real training: healed, on nobody else, and replayed bit for bit."""
 
-from __future__ import annotations
-
 import math
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Functions of one's own in a run with faults: switched and edited live, broken, killed syncer, replay, what-if."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

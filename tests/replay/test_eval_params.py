@@ -1,7 +1,5 @@
 """A run whose outer optimiser averages is judged, loaded and questioned at its evaluation params."""
 
-from __future__ import annotations
-
 import shutil
 
 import numpy as np

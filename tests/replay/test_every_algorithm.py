@@ -1,7 +1,5 @@
 """Every method, merge rule, weight, outer optimiser and codec: lost, resumed, replayed, with the same bits."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

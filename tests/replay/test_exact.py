@@ -1,12 +1,10 @@
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable
+from copy import replace
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import numpy as np
 import pytest
 import xarray as xr
@@ -99,7 +97,7 @@ def test_a_report_shows_itself_in_one_line(run: Live) -> None:
 @pytest.mark.parametrize("stamp", [lambda seq: 7, lambda seq: 10**9 - seq])
 def test_order_comes_from_versions_and_not_from_clocks(run: Live, stamp: Callable[[int], int]) -> None:
     """all stamps equal; all stamps running backwards."""
-    records = [msgspec.structs.replace(record, time_ns=stamp(i)) for i, record in enumerate(run.records)]
+    records = [replace(record, time_ns=stamp(i)) for i, record in enumerate(run.records)]
     for order in ("journal", 3):
         report = replayed(run, order, records).verify()
         assert report.final_digest == run.digest and report.merges_compared == report.merges > 0
@@ -190,6 +188,6 @@ def test_a_tape_without_what_replay_needs_is_refused(tape: xr.DataTree, run: Liv
     records = run.records
     at = next(event for event, r in enumerate(records) if r.kind == Kind.MERGED)
     old = {key: value for key, value in records[at].detail.items() if key != "weights_rule"}
-    records[at] = msgspec.structs.replace(records[at], detail=old)
+    records[at] = replace(records[at], detail=old)
     with pytest.raises(TapeError, match=rf"event {at}, merged .*syncer.* detail\.weights_rule"):
         replayed(run, records=records)

@@ -1,7 +1,5 @@
 """A replay, and the weights after a merge, from the nearest checkpoint: the bits of a replay from the start."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

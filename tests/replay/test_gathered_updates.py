@@ -1,7 +1,5 @@
 """UPDATEs of an all-gather with real gradients: bytes, faults, live changes, replays and what-ifs."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """A constant global batch: the others take the share of a learner that is gone, and replay and what-if hold."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """``elastic_data_parallel``: learners send gradients, and the syncer has the one opt_state."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

@@ -1,13 +1,11 @@
 """Nothing hangs off the order of sets or of hashes: another process with another hash seed makes the same tape."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys
+from copy import replace
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from tests.replay.runs import FAULTS, SECOND, config_of
@@ -56,4 +54,4 @@ def _without_host(record: Record) -> Record:
     """Without the process id, which no two processes share."""
     if record.kind != Kind.PROCESS_STARTED:
         return record
-    return msgspec.structs.replace(record, detail={k: v for k, v in record.detail.items() if k != "pid"})
+    return replace(record, detail={k: v for k, v in record.detail.items() if k != "pid"})

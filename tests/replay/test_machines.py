@@ -1,7 +1,6 @@
 """The syncer's machine, run again on what it was told, makes its journal once more."""
 
-from __future__ import annotations
-
+from copy import replace
 from pathlib import Path
 from typing import Any
 
@@ -55,7 +54,7 @@ def test_every_column_of_a_syncers_record_is_compared(run: Live, column: str) ->
     at = next(i for i, r in enumerate(run.records) if r.kind == Kind.MERGED and i > len(run.records) // 2)
     records = run.records
     other = OTHER[column] if column in OTHER else getattr(records[at], column) + 1
-    records[at] = msgspec.structs.replace(records[at], **{column: other})
+    records[at] = replace(records[at], **{column: other})
     report = rerun(run, records)
     assert not report.equal
     assert report.compared == at

@@ -1,8 +1,6 @@
-from __future__ import annotations
-
+from copy import replace
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from tests.replay.runs import Live, config_of, live, replayed
@@ -130,5 +128,5 @@ def _renumbered(records: list[Record]) -> list[Record]:
     result = []
     for r in records:
         counts[r.process] += 1
-        result.append(msgspec.structs.replace(r, seq=counts[r.process]))
+        result.append(replace(r, seq=counts[r.process]))
     return result

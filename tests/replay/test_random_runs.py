@@ -1,8 +1,6 @@
 """Random runs with faults and live changes replay bit for bit, in journal order and in another causal order."""
 
-from __future__ import annotations
-
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 
 import pytest

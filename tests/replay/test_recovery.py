@@ -1,7 +1,5 @@
 """States from peers, checkpoints and resumes replay bit for bit, and the machines make their records again."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -4,8 +4,6 @@
 jitter, seed 12).  Learner 2 is 200 ms away, and the syncer is killed at 1.2 s.  Commit e38ff8f wrote it.
 """
 
-from __future__ import annotations
-
 import lzma
 from pathlib import Path
 from typing import Any

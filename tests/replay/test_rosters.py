@@ -1,7 +1,5 @@
 """A run in which learners were added and removed replays bit for bit, and its machine decides again."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.replay.runs import SECOND, config_of, live, replayed

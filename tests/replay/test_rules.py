@@ -1,7 +1,5 @@
 """Small runs of every rule, under faults, replay bit for bit."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A replay as an object: weights as of any merge, cuts, and several processes with the bits of one."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Streaming DiLoCo sends the copy of a round's step: in a run, a resume, a replay and a what-if."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

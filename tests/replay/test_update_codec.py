@@ -1,7 +1,5 @@
 """Compressed updates with real gradients: bytes, faults, resumes, replays and what-ifs."""
 
-from __future__ import annotations
-
 import shutil
 import tomllib
 

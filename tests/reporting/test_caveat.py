@@ -1,7 +1,5 @@
 """Only declared caveats can be made."""
 
-from __future__ import annotations
-
 import pickle
 import re
 from pathlib import Path

@@ -5,10 +5,9 @@ import logging
 import subprocess
 import sys
 import tempfile
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 
-import msgspec
 import numpy as np
 import pytest
 
@@ -145,7 +144,7 @@ def test_the_runs_of_a_seed_share_their_weights_or_the_sweep_names_the_file(capl
     ],
 )
 def test_differences_of_a_standalone_learners_script(changes, kinds):
-    learner = msgspec.structs.replace(FACTS, **changes)
+    learner = replace(FACTS, **changes)
     require_same_start(FACTS, learner)
     assert list(script_differences(FACTS, learner)) == kinds
 
@@ -155,7 +154,7 @@ def test_differences_of_a_standalone_learners_script(changes, kinds):
 def test_a_standalone_learner_that_has_resumed_from_elsewhere_is_refused(first, schedule):
     start = replace(START, schedules=[schedule], files={"/b/last.pt": "1"})
     with pytest.raises(wb.ConfigError, match=r"/b/last\.pt"):
-        require_same_start(FACTS, msgspec.structs.replace(FACTS, loop=LoopStart(first), start=start))
+        require_same_start(FACTS, replace(FACTS, loop=LoopStart(first), start=start))
 
 
 @pytest.mark.slow

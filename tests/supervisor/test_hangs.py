@@ -1,7 +1,5 @@
 """The rule for hung processes: which time counts toward a limit, and what the supervisor's machine does at it."""
 
-from __future__ import annotations
-
 import math
 from heapq import heappop
 

@@ -1,8 +1,7 @@
 """The lease machine's timing; tests/virtual/fuzz/test_failover.py has its races."""
 
-from __future__ import annotations
+from copy import replace
 
-import msgspec
 import pytest
 
 from workbench.supervisor.lease import CreateEntry, Lease, LeaseEntry, MirrorContents, ReadEntry
@@ -11,9 +10,7 @@ CONTENTS = MirrorContents(100, {"setup": "s", "checkpoint-1": "c"}, "tcp://first
 
 
 def standby(**changes):
-    return Lease(
-        "second", 8.0, 4, LeaseEntry(1, "first", 8.0, msgspec.structs.replace(CONTENTS, **changes)), standby=True
-    )
+    return Lease("second", 8.0, 4, LeaseEntry(1, "first", 8.0, replace(CONTENTS, **changes)), standby=True)
 
 
 def first_claim(lease, times, down=()):

@@ -1,7 +1,5 @@
 """Restarts and the end of a run, decided by the supervisor's machine in virtual time."""
 
-from __future__ import annotations
-
 from heapq import heappop, heappush
 from itertools import count
 from typing import Any

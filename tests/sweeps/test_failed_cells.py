@@ -1,7 +1,5 @@
 """Sweeps in real worker processes: a failed run costs only itself, and a changed input is trained again."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

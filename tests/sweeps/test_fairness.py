@@ -1,7 +1,5 @@
 """Budgets, tuning and caveats, with a known loss surface in place of training."""
 
-from __future__ import annotations
-
 import json
 import math
 from pathlib import Path

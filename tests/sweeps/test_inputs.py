@@ -1,7 +1,5 @@
 """The identity of a cached run of a sweep, beside its settings."""
 
-from __future__ import annotations
-
 from workbench.config import load
 from workbench.sweeps.inputs import identities_of
 

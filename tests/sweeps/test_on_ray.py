@@ -1,7 +1,5 @@
 """Sweeps on Ray: a cluster on this machine loses a node, and trains the same bits as this process."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from threading import Thread
 from typing import Any

@@ -1,7 +1,5 @@
 """Every setting and option of a part reaches the run with the same value, by whichever route it is given."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Several runs of a sweep on one GPU, with stand-ins for the host and its workers."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Sweeps: what is trained, what is kept, what is refused."""
 
-from __future__ import annotations
-
 import json
 import pickle
 import shutil

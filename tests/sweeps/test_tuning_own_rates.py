@@ -1,7 +1,5 @@
 """Tuning of optimisers and schedules that have a learning rate of their own, and of options that are momenta."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Verdicts from made-up losses."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,8 +1,6 @@
 """Which message every machine heard, noted beside its clocks: an oracle of the causal order that reads no clock of
 a record, for random runs in virtual time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

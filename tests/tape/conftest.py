@@ -1,7 +1,5 @@
 """A closed tape of a few records."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

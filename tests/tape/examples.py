@@ -1,7 +1,5 @@
 """A small run's records, made by rule: what the machines would journal, without running them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

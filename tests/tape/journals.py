@@ -1,7 +1,5 @@
 """Journals for the ledger's tests: a scripted learner fleet, and a ledger that keeps a fate per single step."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable

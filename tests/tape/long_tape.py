@@ -1,12 +1,9 @@
 """A tape of as many events as one likes: a run in virtual time with faults, laid end to end."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
+from copy import replace
 from pathlib import Path
 from typing import Any
-
-import msgspec
 
 from tests.analysis import runs
 from tests.analysis.runs import SECOND
@@ -89,7 +86,7 @@ def _abort_open_rounds(records: list[Record]) -> Iterator[Record]:
     last = next(record for record in reversed(records) if record.process == SYNCER)
     for seq, opened in enumerate(open_rounds.values(), last.seq + 1):
         clock = tuple(seq if process == SYNCER else known for process, known in enumerate(last.clock))
-        yield msgspec.structs.replace(
+        yield replace(
             opened, kind=Kind.ROUND_ABORTED, seq=seq, clock=clock, cause=None, time_ns=last.time_ns, reason="restart"
         )
 
@@ -127,7 +124,7 @@ class _Shift:
             changed["value"] = record.value + lap * self.incarnations
         if record.kind == Kind.SYNCER_STARTED:
             changed["reason"] = "restart"
-        return msgspec.structs.replace(record, **changed)
+        return replace(record, **changed)
 
     def _known(self, record: Record) -> tuple[int, ...]:
         """Return the clock with an entry for every process: each was known at the end of the lap before."""

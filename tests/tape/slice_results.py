@@ -1,7 +1,5 @@
 """Results of `why`, the replay page and `inspect` as plain values, to compare two ways of reading a tape."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Hypothesis strategies and hand-made examples of journal records."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import strategies as st

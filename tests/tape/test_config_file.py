@@ -1,7 +1,5 @@
 """A run's config.toml beside the configuration that the tape holds."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

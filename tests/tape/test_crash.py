@@ -1,7 +1,5 @@
 """SIGKILL at any moment of recording: what was appended is on the tape, once."""
 
-from __future__ import annotations
-
 import random
 import signal
 import subprocess

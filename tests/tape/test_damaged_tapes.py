@@ -1,7 +1,5 @@
 """Tapes that are damaged, foreign, of another version, or lie about their size: one clear line each."""
 
-from __future__ import annotations
-
 import json
 import random
 import shutil

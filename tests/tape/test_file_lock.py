@@ -1,7 +1,5 @@
 """The lock of a writer, beside readers that ask whether it is held."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 

@@ -1,7 +1,5 @@
 """A process that was forked from one that has opened a tape."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 ``python -m tests.tape.test_golden`` writes the golden tape of the present version, once per version.
 """
 
-from __future__ import annotations
-
 import tempfile
 import zipfile
 from pathlib import Path

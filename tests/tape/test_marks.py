@@ -1,7 +1,5 @@
 """Marks of a tape: all recorded, unless its header says that it is a counterfactual."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,15 +1,13 @@
 """An open tape stays as it was while its recorder goes on and compacts it."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Sequence
+from copy import replace
 from pathlib import Path
 
 import numpy as np
 import pytest
 import xarray as xr
-from msgspec.structs import replace
 
 from tests.analysis.runs import simulated
 from tests.analysis.tapes import taped

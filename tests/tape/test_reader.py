@@ -1,15 +1,13 @@
 """Opening tapes: live, crashed, closed, where nothing can be written, and beside a writer."""
 
-from __future__ import annotations
-
 import json
 import os
 import threading
+from copy import replace
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import numpy as np
 import pytest
 import xarray as xr
@@ -100,7 +98,7 @@ def test_a_torn_tail_is_reported_and_earlier_records_are_read(cut: int, tmp_path
     """opened before and after a writer goes on, and where the tape is new."""
     with JournalWriter(tmp_path / "journal", {"run_id": "r"}) as journal:
         whole = journal.append(RECORDS[:6])
-        end = journal.append([msgspec.structs.replace(RECORDS[6], reason="a last frame of over thirty bytes")])
+        end = journal.append([replace(RECORDS[6], reason="a last frame of over thirty bytes")])
     os.truncate(tmp_path / "journal", end - cut)
     for _ in range(2):
         tree = open_tape(tmp_path)

@@ -1,11 +1,9 @@
 """The recorder: nothing lost, nothing doubled, whatever the journal holds and whenever it dies."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A tape that is read in tiny slices gives what it gives when it is read whole."""
 
-from __future__ import annotations
-
 import shutil
 import tarfile
 from pathlib import Path

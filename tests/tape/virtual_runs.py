@@ -1,7 +1,5 @@
 """Random runs in virtual time with their tapes, and what the machines were on the way."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, NamedTuple
 

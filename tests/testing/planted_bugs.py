@@ -3,8 +3,6 @@
 They were written before the checks of `workbench.testing`, as a measure of those. Do not adapt one to a check.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Parts that look odd, but have no bug. No check of `workbench.testing` may refuse one."""
 
-from __future__ import annotations
-
 import jax
 import jax.numpy as jnp
 import numpy as np

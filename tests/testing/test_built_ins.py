@@ -1,7 +1,5 @@
 """Every built-in part passes `check_part`: a file in the folder of its kind is tested by being there."""
 
-from __future__ import annotations
-
 import pytest
 
 from workbench.config.keys import SETTINGS

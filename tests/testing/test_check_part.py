@@ -1,7 +1,5 @@
 """`check_part` catches faulty parts of every kind, and passes sound ones."""
 
-from __future__ import annotations
-
 import inspect
 import time
 

@@ -1,7 +1,5 @@
 """The test file of docs/extend/testing.md passes, as it stands on the page."""
 
-from __future__ import annotations
-
 import ast
 import re
 import runpy

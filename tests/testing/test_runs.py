@@ -1,7 +1,5 @@
 """`train_tiny`, `recorded_merge` and `assert_replays`, held against real runs."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

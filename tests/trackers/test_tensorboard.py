@@ -1,7 +1,5 @@
 """A log that several followers write in turn has the points of one that a single follower wrote."""
 
-from __future__ import annotations
-
 import os
 import struct
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Models, batches and optimisers of the kinds that Flax and optax users write. Nothing here knows the workbench."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import jax

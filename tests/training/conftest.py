@@ -1,7 +1,5 @@
 """A run small enough to compile in a second, and what is built from it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Custom models as users write them in a file of their own."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import jax.numpy as jnp

@@ -1,7 +1,5 @@
 """The training loops that the authors of `tests.training.author_models` would write, in plain Flax and optax."""
 
-from __future__ import annotations
-
 import inspect
 from functools import partial
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A model and batches of one's own, in virtual time and in replay."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

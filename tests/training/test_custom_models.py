@@ -1,7 +1,5 @@
 """Flax modules and custom batches get all that the built-in ones get."""
 
-from __future__ import annotations
-
 import math
 from pathlib import Path
 

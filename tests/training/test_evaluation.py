@@ -1,7 +1,5 @@
 """Validation loss against the mean of its batches."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

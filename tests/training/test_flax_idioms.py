@@ -1,7 +1,5 @@
 """Idioms of public Flax models and optax recipes."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Inner optimisers and the schedule, against values worked out by hand."""
 
-from __future__ import annotations
-
 import jax.numpy as jnp
 import numpy as np
 import pytest

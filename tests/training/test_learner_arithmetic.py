@@ -1,8 +1,6 @@
 """A learner's arithmetic: publication, capture, folds, moments, state transfer."""
 
-from __future__ import annotations
-
-from dataclasses import replace
+from copy import replace
 
 import numpy as np
 import pytest
@@ -280,7 +278,7 @@ def test_a_renewed_learner_has_what_it_last_folded_and_a_fresh_opt_state(
     arithmetic.state.renew()
     for flat, expected in zip(arithmetic.params.read_fragments(), [theta, *first[1:]], strict=True):
         np.testing.assert_array_equal(flat, expected)
-    assert all(map(np.array_equal, arithmetic.state.read_opt_state(), fresh))
+    assert all(map(np.array_equal, arithmetic.state.read_opt_state(), fresh, strict=True))
     assert np.isfinite(arithmetic.step(3, 3).loss)
 
 

@@ -1,7 +1,5 @@
 """Each kind of model learns, survives a loss of all processes, and replays bit for bit."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The state of a custom model beside its params: kept, or refused."""
 
-from __future__ import annotations
-
 import jax
 import jax.numpy as jnp
 import numpy as np

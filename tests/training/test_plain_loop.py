@@ -1,7 +1,5 @@
 """The contract of custom models: one learner without an outer step equals its author's plain loop."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import jax

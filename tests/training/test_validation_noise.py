@@ -1,7 +1,5 @@
 """A loss that draws noise is validated on other noise in each batch, and on the same in each evaluation."""
 
-from __future__ import annotations
-
 import jax
 import jax.numpy as jnp
 import numpy as np

@@ -1,7 +1,5 @@
 """Tables that figures are drawn from: a faulty run, one with almost nothing, one with a hundred thousand steps."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any
 

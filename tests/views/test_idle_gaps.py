@@ -1,7 +1,5 @@
 """Idle times that are drawn narrow: where they are, and that everything else keeps its length and its order."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import holoviews as hv

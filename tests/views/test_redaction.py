@@ -1,7 +1,5 @@
 """Redaction hides paths, URLs and keys in a shared text, and leaves the rest."""
 
-from __future__ import annotations
-
 import pytest
 
 from workbench.views.markup import html

@@ -1,7 +1,5 @@
 """The shipped scenes are those of the shipped tape; after a change, run ``python data/make_scenes.py``."""
 
-from __future__ import annotations
-
 import json
 
 import numpy as np

@@ -1,15 +1,13 @@
 """The shared file of any run or sweep says what the tape says, and nothing about this machine."""
 
-from __future__ import annotations
-
 import json
 import re
+from copy import replace
 from functools import partial
 from pathlib import Path
 
 import pytest
 from markupsafe import Markup
-from msgspec.structs import replace
 
 import workbench as wb
 from tests.analysis.runs import CONFIG, began, rec, simulated

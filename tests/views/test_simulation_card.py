@@ -1,7 +1,5 @@
 """Cards of simulated clusters: whatever was varied is drawn, and parts of the Dataset show themselves as ever."""
 
-from __future__ import annotations
-
 import holoviews as hv
 import numpy as np
 import pytest

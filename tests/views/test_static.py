@@ -1,7 +1,5 @@
 """Figures saved through matplotlib have the data, colours and labels of the interactive ones."""
 
-from __future__ import annotations
-
 import io
 from pathlib import Path
 

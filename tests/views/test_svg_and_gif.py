@@ -1,7 +1,5 @@
 """Lanes and the learner grid as files: what they say is what the tape says, and what cannot be drawn is refused."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from xml.etree import ElementTree
 

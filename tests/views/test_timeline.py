@@ -1,7 +1,5 @@
 """Data of the timeline, against the tape's own tables and analyses."""
 
-from __future__ import annotations
-
 import json
 
 import numpy as np

@@ -1,7 +1,5 @@
 """One of three learners behind a slow link, in virtual time: how fast the others merge, and whether it takes part."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any, NamedTuple
 

@@ -1,8 +1,7 @@
 """The paper's pace: any learner's step makes a round ready, and only the grace window steadies the merges."""
 
-from __future__ import annotations
+from copy import replace
 
-import msgspec
 import pytest
 
 from workbench.config import InnerConfig, RunConfig
@@ -66,7 +65,7 @@ def test_no_invariant_breaks(seeds):
         schedule = draw_schedule(seed)
         config = schedule.config | {"pace": "any_step", "lead": None, "fold_at": "receipt", "dynamic_steps": False}
         config["fragments"] = config["period"]
-        assert fuzzer.run_schedule(msgspec.structs.replace(schedule, config=config)).failure == "", seed
+        assert fuzzer.run_schedule(replace(schedule, config=config)).failure == "", seed
 
 
 @pytest.mark.parametrize("setting", [{"lead": 1}, {"fold_at": "due"}, {"fragments": 4}])

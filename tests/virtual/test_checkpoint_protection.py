@@ -1,7 +1,5 @@
 """A run always has a checkpoint, and no learner trains on weights that are not the run's."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.virtual.worlds import SECOND, config_of, contributors, finished, of_kind, world_of

@@ -1,7 +1,5 @@
 """Steps run on the device while the host merges, and nothing that a run records or computes shows it."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import jax

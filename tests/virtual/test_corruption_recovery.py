@@ -1,7 +1,5 @@
 """Bad numbers in learners' weights, moments and gradients, with kills and releases between: all get sound again."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

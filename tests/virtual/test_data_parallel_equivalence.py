@@ -1,7 +1,5 @@
 """With H = P = 1, no overlap and no lead the machines are data parallel: M learners equal one on the joint batch."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Every run ends: one that can never merge again has diverged or stalled, and one that can is left alone."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Start, repetition and end of faults in virtual time."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.virtual.worlds import MS, SECOND, config_of, finished, of_kind, world_of

@@ -1,7 +1,5 @@
 """A scenario's times count from the start of training in virtual time too."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

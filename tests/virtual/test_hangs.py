@@ -1,7 +1,5 @@
 """The fault ``hang`` in virtual time: what it blocks, when its process is ended, and what the status says."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

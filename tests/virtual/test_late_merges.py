@@ -1,7 +1,5 @@
 """The work of far and slow learners is merged, within a bound, and holds nobody up; all under the invariants."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

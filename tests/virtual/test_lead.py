@@ -1,7 +1,5 @@
 """Distance between learners with a lead; a lead of 0 is lock-step."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

@@ -1,7 +1,5 @@
 """Settings that are changed while a run goes on: who acknowledges them, and from which round or step they act."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

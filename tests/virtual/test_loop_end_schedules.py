@@ -1,6 +1,7 @@
 """A run whose learners end their loops comes to its end under random rules and faults, and keeps the invariants."""
 
-import msgspec
+from copy import replace
+
 import pytest
 
 from workbench.config import ScriptConfig
@@ -29,7 +30,7 @@ def test_no_round_waits_for_a_step_that_will_not_come(seed, monkeypatch):
     end_loops(seed, monkeypatch)
     schedule = draw_schedule(seed, without=["spoilt"])  # no fault can act on a script's gradients
     config = schedule.config | {"script": ScriptConfig(command=("python",))}
-    assert not fuzzer.run_schedule(msgspec.structs.replace(schedule, config=config)).failure
+    assert not fuzzer.run_schedule(replace(schedule, config=config)).failure
 
 
 @pytest.mark.parametrize("quorum", [3, 4])

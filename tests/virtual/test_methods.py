@@ -1,7 +1,5 @@
 """Methods by name: their limit cases give the same weights, with real gradients in virtual time."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any
 

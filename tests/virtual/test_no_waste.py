@@ -1,7 +1,5 @@
 """The protocol sends no UPDATE twice that has arrived, and does not take a waiting learner for a stalled one."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.virtual.worlds import SECOND, of_kind

@@ -1,7 +1,5 @@
 """Figure 2 of arXiv 2604.21428, worked: M = 2, P = H = 3, tau = 2; the second learner stalls for 3 steps."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Callable
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """The paper's picture of waiting, grace and participation, from the machines alone (arXiv 2604.21428)."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Learners whose machine is taken away, with notice."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

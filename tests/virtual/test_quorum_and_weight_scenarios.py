@@ -1,7 +1,5 @@
 """Faults that users of distributed training report, as small scenarios in virtual time; each names its report."""
 
-from __future__ import annotations
-
 from statistics import median
 from typing import Any
 

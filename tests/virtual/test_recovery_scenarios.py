@@ -1,7 +1,5 @@
 """Faults in recovery that users of distributed training report, in virtual time; each names its report."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Runs in virtual time that are lost and go on: nothing merged is lost, and restored state is really used."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Learners that are added and removed while a virtual run goes on, with their books."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.messages import assert_mentions

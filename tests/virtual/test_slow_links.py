@@ -1,7 +1,5 @@
 """A far learner holds nobody up, takes part where the overlap has room, and is named as starved where not."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.virtual.slow_links import FAR, LINKS, Course, config_of, remedy_of, run

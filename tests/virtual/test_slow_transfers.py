@@ -1,7 +1,5 @@
 """States and fragments that take longer than the default limits (docs/design/protocol.md, "Slow transfers")."""
 
-from __future__ import annotations
-
 import pytest
 
 import workbench as wb

@@ -1,9 +1,8 @@
 """Runs that are stopped in order, or lost with all their processes, at random times, and resumed."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
+from copy import replace
 
 import msgspec
 import pytest
@@ -33,9 +32,9 @@ def short(seed: int) -> Schedule:
     losses = [
         ScheduledOutage(int(s * SECOND), int(rng.choice((0.0, 0.2)) * SECOND), rng.random() < 0.4, True) for s in at
     ]
-    losses += [msgspec.structs.replace(loss, at_ns=int(loss.at_ns * rng.random())) for loss in drawn.losses[:1]]
+    losses += [replace(loss, at_ns=int(loss.at_ns * rng.random())) for loss in drawn.losses[:1]]
     config = {**drawn.config, "rounds": ROUNDS}
-    return msgspec.structs.replace(drawn, config=config, faults=drawn.faults[:FAULTS], losses=tuple(losses))
+    return replace(drawn, config=config, faults=drawn.faults[:FAULTS], losses=tuple(losses))
 
 
 @pytest.mark.slow
@@ -82,7 +81,7 @@ def test_a_syncer_that_is_down_hears_of_the_stop_when_it_is_back() -> None:
     """The stop is asked for while it is killed, and again after one that was killed on the way to its end."""
     from workbench.faults.kinds import Fault
 
-    plain = msgspec.structs.replace(
+    plain = replace(
         short(0),
         config={**short(0).config, "recovery": "peer", "snapshot_every": 0, "snapshot_every_s": 0.0},
         faults=tuple(Fault("kill_syncer", int(at_s * SECOND), for_ns=SECOND // 2) for at_s in (0.5, 1.06)),

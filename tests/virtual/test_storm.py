@@ -1,7 +1,5 @@
 """The storm of five minutes in virtual time: limits in seconds are asserted here."""
 
-from __future__ import annotations
-
 import pytest
 
 import workbench as wb

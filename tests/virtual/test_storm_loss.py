@@ -1,7 +1,5 @@
 """Cost of a storm in validation loss: three pairs of runs with real gradients, in virtual time."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

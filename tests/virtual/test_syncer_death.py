@@ -1,7 +1,5 @@
 """The syncer is killed around a merge, with real weights and outer state in its slots."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,8 +1,8 @@
 """The syncer's link is shared fairly, bounds the merges, and leaves the protocol's invariants intact."""
 
 import math
+from copy import replace
 
-import msgspec
 import pytest
 
 from tests.health.worlds import MB, PATIENT, even_config, fault_at, phased_world
@@ -86,6 +86,6 @@ def test_random_faults_on_a_limited_link_break_no_invariant(seeds):
     for seed in seeds:
         schedule = draw_schedule(seed)
         virtual = schedule.virtual | {"syncer_bandwidth": (3e4, 1e5)[seed % 2]}
-        if failure := fuzzer.run_schedule(msgspec.structs.replace(schedule, virtual=virtual)).failure:
+        if failure := fuzzer.run_schedule(replace(schedule, virtual=virtual)).failure:
             failures[seed] = failure
     assert failures == {}

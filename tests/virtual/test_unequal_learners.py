@@ -1,7 +1,5 @@
 """Learners with their own meshes and batch sizes in virtual time: tokens, data, questions and resumes."""
 
-from __future__ import annotations
-
 import flax.linen as linen
 import numpy as np
 import optax

@@ -1,7 +1,5 @@
 """Choice between differences and the whole fragment, and its effect on a link; without numbers."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Peers that wait for a joiner give it their state (docs/design/protocol.md, "State of a joining learner")."""
 
-from __future__ import annotations
-
 import pytest
 
 import workbench as wb

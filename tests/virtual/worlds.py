@@ -1,7 +1,5 @@
 """Worlds for the tests: small runs in virtual time, without numbers unless they are asked for."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ Users' programs and the code stored with runs import modules and names that have
 them from the tables in `released_paths`. The workbench itself uses today's paths only.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Names about files and folders that releases up to ``5bbe941`` had, and that the workbench no longer uses."""
 
-from __future__ import annotations
-
 import argparse
 import os
 from pathlib import Path

@@ -1,9 +1,7 @@
 """Functions that `workbench.config.methods` exported, and that the workbench no longer uses."""
 
-from __future__ import annotations
-
-import dataclasses
 from collections.abc import Mapping
+from copy import replace
 from typing import Any
 
 from workbench.config.chosen_method import ChosenMethod
@@ -19,5 +17,5 @@ def changed(before: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, 
 def note_given(chosen: ChosenMethod | None, given: Mapping[str, Any]) -> ChosenMethod | None:
     """Return the method to store after the user gave some values: they may fix the sync interval of data_parallel."""
     if chosen is not None and chosen.name == DATA_PARALLEL and counts_on_each_merge(given):
-        return dataclasses.replace(chosen, fixed_period=True)
+        return replace(chosen, fixed_period=True)
     return chosen

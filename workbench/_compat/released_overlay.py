@@ -1,7 +1,5 @@
 """The figures of earlier releases' compare page, for the apps that import them."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import holoviews as hv
@@ -12,9 +10,9 @@ from workbench.analysis.compare.comparison import Comparison
 from workbench.analysis.compare.loss_curves import align_losses
 from workbench.analysis.compare.settings import SEEDS
 from workbench.analysis.statistics import PAIRED
-from workbench.analysis.tables import Array
 from workbench.dashboard.compare.tables import OF_CURVES, LinkedRuns
 from workbench.dashboard.replay.figures import cursor
+from workbench.utils.array_type import Array
 from workbench.views import figure_style
 from workbench.views.curves import X_LABELS
 from workbench.views.figure_style import FigureStyle, Series, axis, chart, line, series_layers

@@ -1,7 +1,5 @@
 """Functions on custom parts, with the results that they had in earlier releases."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from workbench.algorithms.logged.collector import locate_function

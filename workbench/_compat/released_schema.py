@@ -1,7 +1,5 @@
 """Descriptions of a tape's variables that earlier releases had, and that the workbench no longer uses."""
 
-from __future__ import annotations
-
 from workbench.analysis.metrics.contribution_staleness import DEFINITIONS
 from workbench.tape.schema import GROUPS
 

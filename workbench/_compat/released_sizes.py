@@ -1,7 +1,5 @@
 """Names of the memory estimates of earlier releases, on top of `workbench.config.footprint`."""
 
-from __future__ import annotations
-
 from workbench.config import RunConfig
 from workbench.config.footprint import Work
 from workbench.training.devices.room import Demand, refuse_oversized

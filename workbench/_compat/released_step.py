@@ -1,7 +1,5 @@
 """The inner step of earlier releases, on top of `workbench.training.inner_step.step`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The strip under the cursor of earlier releases' compare page, for the apps that import it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Functions of the syncer that returned -1 or "" in earlier releases, where today's return None."""
 
-from __future__ import annotations
-
 from workbench.protocol.messages import Join, Metadata
 from workbench.protocol.records import UNSET
 from workbench.protocol.syncer.guards import describe_fragment_mismatch

@@ -1,7 +1,5 @@
 """Functions of earlier releases whose sentences the workbench no longer prints."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

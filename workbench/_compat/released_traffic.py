@@ -1,7 +1,5 @@
 """The count of a run's traffic from its records, as earlier releases had it. Today it is read from the tables."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from workbench.protocol.records import Kind, Record

@@ -1,7 +1,5 @@
 """Names that the modules of `workbench.replay.what_if` had in earlier releases, and that have no successor there."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 from typing import Any

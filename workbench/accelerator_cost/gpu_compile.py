@@ -1,14 +1,12 @@
 """A learner's step, compiled by XLA for a GPU that is not here. It needs JAX's CUDA plugin, but no driver."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 import jax
 import numpy as np
 from jax.experimental import topologies
-from jax.sharding import Mesh, NamedSharding, PartitionSpec, SingleDeviceSharding
+from jax.sharding import Mesh, NamedSharding, PartitionSpec, make_single_device_sharding
 
 from workbench.accelerator_cost.gpu_facts import Gpu, target_config
 from workbench.config import RunConfig
@@ -104,7 +102,7 @@ def lower_step(config: RunConfig, gpu: Gpu, devices: Sequence[Any]) -> jax.stage
     batch = jax.ShapeDtypeStruct((*micro_batches, inner.batch_size, config.model.seq_len + 1), np.int32)
     options: dict[str, Any] = {"donate_argnums": 1} if step.donates_on("gpu") else {}
     if step.mesh is None:
-        options["in_shardings"] = SingleDeviceSharding(devices[0])
+        options["in_shardings"] = make_single_device_sharding(devices[0])
     else:
         by_sequence = PartitionSpec(*[None for _ in micro_batches], DATA if DATA in step.mesh.shape else None)
         options["in_shardings"] = (*step.shardings, NamedSharding(step.mesh, by_sequence), None, step.frozen_shardings)

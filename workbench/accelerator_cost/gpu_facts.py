@@ -1,7 +1,5 @@
 """NVIDIA GPUs for which a step can be compiled without a device, and their description for XLA."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 KIB = 2**10

@@ -1,7 +1,5 @@
 """Changes of settings with which a run's step and all its learners fit the devices of one host."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import NamedTuple

@@ -5,8 +5,6 @@ work before and after it. A pass takes the longer of its FLOPs at the chip's pea
 (Williams et al., "Roofline", CACM 52(4), 2009). Vector arithmetic is free, so a real program is slower.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterator, Sequence

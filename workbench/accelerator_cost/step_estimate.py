@@ -1,8 +1,6 @@
 """A learner's step on a TPU that is not here: estimates of its memory and its utilisation."""
 
-from __future__ import annotations
-
-from dataclasses import replace
+from copy import replace
 from typing import Any, NamedTuple
 
 import jax

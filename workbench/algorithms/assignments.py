@@ -15,8 +15,6 @@ no incidents, and no differences between runs in a comparison. In a what-if, a c
 from the policy. A change without it is only the first value. The cluster simulator takes no policy.
 """
 
-from __future__ import annotations
-
 import math
 import operator
 from collections.abc import Iterator, Mapping, Sequence

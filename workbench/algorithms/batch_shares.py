@@ -2,8 +2,6 @@
 one stopped. So every step has the whole batch, and all learners have the same load on average.
 """
 
-from __future__ import annotations
-
 
 def dealt(micro_batches: int, learners: int, place: int, steps: int) -> int:
     """Return how many the learner at ``place`` gets in the first ``steps`` steps, of ``micro_batches`` each."""

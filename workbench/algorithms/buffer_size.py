@@ -1,7 +1,5 @@
 """Memory that late contributions can take at the syncer."""
 
-from __future__ import annotations
-
 import os
 
 from workbench.config import RunConfig

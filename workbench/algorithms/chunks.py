@@ -1,7 +1,5 @@
 """Top-k within chunks of each tensor, with decayed error feedback: the common part of DeMo and SparseLoCo."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any, NamedTuple

@@ -3,8 +3,6 @@
 They have the kind ``statistic``, and take the path of `workbench.algorithms.statistic_tensors`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

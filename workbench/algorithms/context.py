@@ -1,7 +1,5 @@
 """Contexts for the parts that declare the argument ``ctx``."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Distance of a contribution to its base, and its digest, in one pass over the memory."""
 
-from __future__ import annotations
-
 import numpy as np
 import xxhash
 

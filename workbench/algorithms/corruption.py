@@ -4,8 +4,6 @@ An update is the difference between a learner's values and the version that it l
 and no arithmetic depends on the thread, so a replay has the same bits.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

@@ -24,8 +24,6 @@ For all codecs but ``f32`` and ``bf16`` the tape records the relative error, whi
 holds earlier residuals.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 import struct

@@ -16,8 +16,6 @@ syncer has merged stay ``merged``. The others are ``blended`` with the reason ``
 fold failed.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import numpy as np

@@ -17,8 +17,6 @@ In a merge with a stale contribution, ``weights`` is called again with ``age = 0
 dropped. The outer gradient shrinks by the ratio of the two sums.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging
@@ -26,7 +24,7 @@ import math
 import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import numpy as np
 from threadpoolctl import ThreadpoolController
@@ -67,7 +65,6 @@ WEIGHT_MAX = 1e200
 """Largest weight of a contribution, so that a sum of weights is finite."""
 _NO_STATE = object()
 """State of a correction that returned none, as opposed to one that returned the state None."""
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 class RuleFailed(ValueError):
@@ -250,7 +247,7 @@ class _OneBlasThread:
 _one_blas_thread = _OneBlasThread()
 
 
-def merge_rule(function: F) -> F:
+def merge_rule[F: Callable[..., Any]](function: F) -> F:
     """Mark a function as a merge rule, for ``wb.launch(merge=function)``.
 
     Parameters

@@ -1,7 +1,5 @@
 """Digests of arrays, by which a difference can be located: at a learner, on the wire or in the merge."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,12 +1,10 @@
 """Trial calls of topology, trigger, work policy, schedule and fold, so that their errors show before a run begins."""
 
-from __future__ import annotations
-
 import logging
 import math
 import re
 from collections.abc import Iterator, Mapping
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 import numpy as np

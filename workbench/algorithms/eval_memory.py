@@ -4,8 +4,6 @@ There they reach checkpoints, mirrors and other processes, and can be read witho
 them, and neither the digest of the outer state nor an UPDATE covers them.
 """
 
-from __future__ import annotations
-
 import struct
 
 import numpy as np

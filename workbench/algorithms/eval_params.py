@@ -3,8 +3,6 @@
 optax's Schedule-Free has them. A custom optimiser declares them in its state, as an entry ``eval_params``.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Iterable, Mapping

@@ -8,8 +8,6 @@ part of this function's state. So each fragment has its own, and the other funct
 has no such rule, and the run warns if ``encode`` changes its variables in the trial call.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from types import CellType, FunctionType

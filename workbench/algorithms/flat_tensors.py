@@ -1,7 +1,5 @@
 """Conversion between tensors by name and the flat vectors of fragments."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from itertools import pairwise
 from typing import Any

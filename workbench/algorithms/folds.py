@@ -1,7 +1,5 @@
 """Folds: ways in which a learner takes in the syncer's fragment. Each returns the learner's params as a new array."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import numpy as np

@@ -5,8 +5,6 @@ One slot is current. A merge writes a free slot, its record goes to the journal,
 the process dies. The arrays may be in a mapped file; zeros are blank slots.
 """
 
-from __future__ import annotations
-
 import errno
 import mmap
 import os
@@ -203,7 +201,7 @@ class RuleMemory:
             with path.open("rb") as file:
                 whole_file = mmap.mmap(file.fileno(), length=0, access=mmap.ACCESS_READ)
                 return memoryview(whole_file)
-        except (FileNotFoundError, ValueError):  # an empty file cannot be mapped
+        except FileNotFoundError, ValueError:  # an empty file cannot be mapped
             return b""
 
     def put(self, fragment: int, version: int, state: bytes | memoryview) -> None:

@@ -4,8 +4,6 @@ Fragmentation rules only assign tensors. Order and layout are the same for all: 
 a fragment form one flat float32 vector.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import accumulate, pairwise

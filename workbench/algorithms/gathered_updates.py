@@ -9,8 +9,6 @@ differences of `workbench.algorithms.update_coding`, whose body is here:
 4. their payloads, in the same order.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping
 from typing import Any, NamedTuple

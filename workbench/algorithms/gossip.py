@@ -5,8 +5,6 @@ are their weighted means: the model that is evaluated, and the row of every lear
 If the outer optimiser averages, the mean of the rows' evaluation params is evaluated instead.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Any, NamedTuple

@@ -15,8 +15,6 @@ Delta    the merged outer gradient, with which the outer optimiser steps Theta
 =======  ==========================================================================================
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping
 from types import MappingProxyType

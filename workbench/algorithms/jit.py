@@ -9,8 +9,6 @@ helpers belong in the same file. The exceptions are `vector` and `workbench.algo
 (``__pycache__``) after changing them.
 """
 
-from __future__ import annotations
-
 import ctypes
 import ctypes.util
 import itertools
@@ -30,12 +28,12 @@ from numba.extending import intrinsic
 def kernel(function: Callable[..., Any]) -> Callable[..., Any]:
     """Return a function that Numba compiles at its first call, and that runs without the GIL."""
     try:
-        return njit(cache=True, nogil=True, error_model="numpy")(function)  # type: ignore[no-any-return]
+        return njit(cache=True, nogil=True, error_model="numpy")(function)
     except RuntimeError:  # no writable place for the cache
-        return njit(nogil=True, error_model="numpy")(function)  # type: ignore[no-any-return]
+        return njit(nogil=True, error_model="numpy")(function)
 
 
-@intrinsic  # type: ignore[arg-type]
+@intrinsic
 def _cast_to_pointer(typing_context: Any, address: Any) -> Any:
     """Convert an int64 address [bytes] to a pointer to float32, inside a kernel."""
     signature = types.CPointer(types.float32)(types.int64)

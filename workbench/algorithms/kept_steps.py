@@ -4,10 +4,8 @@ A learner counts before it computes a fold, so the answer comes from trial calls
 the protocol: other trials need another revision (`workbench.protocol.rules`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from dataclasses import replace
+from copy import replace
 from typing import Any, NamedTuple
 
 import numpy as np

@@ -14,8 +14,6 @@ A first launch waits for these kernels to compile. Numba compiles a callee again
 the two large kernels directly. It also compiles `numpy.empty` for each dtype and rank, so their arrays are all flat.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -146,7 +144,7 @@ def _make_block_kernel(*, with_geometry: bool, has_common_anchor: bool) -> Any:
         Whether all anchors are the same array, which is then read only once. The results are the same.
     """
 
-    @intrinsic  # type: ignore[arg-type]
+    @intrinsic
     def block_kernel(
         typing_context: Any,
         anchors: Any,

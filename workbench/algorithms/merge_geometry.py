@@ -1,7 +1,5 @@
 """Norms, cosines and agreement of the outer gradients in a merge. They are measurements, and no part of the step."""
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

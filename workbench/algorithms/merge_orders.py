@@ -1,7 +1,5 @@
 """The records that a driver exchanges with `workbench.algorithms.syncer_arithmetic`: checks, orders and outcomes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple, Protocol
 

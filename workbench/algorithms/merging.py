@@ -6,8 +6,6 @@ pieces too. Threads may compute the pieces of a large fragment in any order, sin
 taken in order.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor

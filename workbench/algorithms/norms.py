@@ -1,7 +1,5 @@
 """Norms of long vectors with the bits of numpy's pairwise sum, but without temporaries of their length."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

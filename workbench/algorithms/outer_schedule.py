@@ -6,8 +6,6 @@ rate. A function that takes only options returns such a schedule instead, as tho
 A rate outside 0 to 100 skips the round, as any failing part does. The cluster simulator takes no schedule.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -10,8 +10,6 @@ state. A fragment's memory at the syncer has up to five sections, in this order:
 5. the remainder and the newest difference of an update codec (`workbench.algorithms.update_coding`).
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -6,8 +6,6 @@ each would take a third of the merge's time.
 That file uses huge pages where the file system allows them. Before Linux 5.14, a merge spends more time in page faults.
 """
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import sys

@@ -1,7 +1,5 @@
 """The last error of a custom part, with its frames, for a debugger. A tape keeps only its line."""
 
-from __future__ import annotations
-
 import sys
 from collections import deque
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Loading of the parts that settings name, so that their errors show before a run or a live change begins."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Whether a part keeps a state from one merge to the next, which no tape records."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 import numpy as np

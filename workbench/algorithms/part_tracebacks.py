@@ -4,8 +4,6 @@ A record has only an error's line, because a rerun must give equal records on an
 raised keeps the traceback, and writes it to the run's `LOG_FILE`: the line, and below it the indented traceback.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import textwrap

@@ -1,7 +1,5 @@
 """Encoding and decoding of a long vector in pieces that fit the cache, with the bytes of doing it at once."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import numpy as np

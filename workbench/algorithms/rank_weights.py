@@ -1,7 +1,5 @@
 """The weights of a merge rule that keeps some ranks of each parameter, as the median and the trimmed mean do."""
 
-from __future__ import annotations
-
 import numpy as np
 
 PIECE = 16384

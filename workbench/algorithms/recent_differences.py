@@ -3,8 +3,6 @@
 They are kept in the syncer's process only. A restarted syncer sends whole versions until it has new ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Seeds and random numbers that depend only on the run's seed and names, not on the order of drawing."""
 
-from __future__ import annotations
-
 import math
 from hashlib import blake2b
 from struct import pack, unpack

@@ -4,8 +4,6 @@ A block is a tensor of its own to manifest, wire and merge. Its name, such as ``
 belongs.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any

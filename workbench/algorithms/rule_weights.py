@@ -4,8 +4,6 @@ A rule calls `report_weights`, and whoever calls the rule opens a `WeightCollect
 then holds the weights under the key `RULE_WEIGHTS`. They describe a merge, and change nothing in it.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from contextvars import ContextVar

@@ -5,12 +5,10 @@ momentum and error feedback do, counts that gap twice, and can make a variance n
 between values that learners have computed (docs/extend/custom-models.md, "Statistics").
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
-from typing import Any, TypeVar
+from copy import replace
+from typing import Any
 
 import numpy as np
 
@@ -19,8 +17,6 @@ from workbench.algorithms.context import TensorContext
 from workbench.algorithms.fragments import STATISTIC, FragmentLayout, TensorSpec
 from workbench.config.groups import CUSTOM_NUMERICS, NUMERICS_WITH_SOUND_STATISTICS
 from workbench.config.registry import min_contributions, read_part
-
-ContextT = TypeVar("ContextT", bound=TensorContext)
 
 _ROLES = {"merge": "merge rule", "correct": "correction", "codec": "codec"}
 """Settings whose custom parts cannot act on statistics, and what a note calls those parts."""
@@ -46,10 +42,10 @@ def mask_statistics(tensors: FragmentLayout | TensorContext, size: int) -> np.nd
     return is_statistic
 
 
-def drop_statistics(ctx: ContextT) -> ContextT:
+def drop_statistics[ContextT: TensorContext](ctx: ContextT) -> ContextT:
     """Return the context of a fragment without its statistics."""
     kept = [index for index, kind in enumerate(ctx.kinds) if kind != STATISTIC]
-    return replace(
+    return replace(  # type: ignore[return-value]  # mypy forgets the subclass
         ctx,
         names=tuple(ctx.names[index] for index in kept),
         shapes=tuple(ctx.shapes[index] for index in kept),

@@ -13,8 +13,6 @@ meanwhile, since a merge writes a spare slot. But a merge or commit must first w
 that have begun, which read the versions that it replaces.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Time limit for calls of custom functions, so that one that never ends does not hold up the run."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import threading

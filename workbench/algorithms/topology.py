@@ -7,8 +7,6 @@ momentum.
 With a linear outer optimiser, one matrix is the same as mixing the learners after their own outer steps.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple

@@ -9,8 +9,6 @@ few numbers. ``should_merge(summaries)`` runs in the syncer, on a list of those 
 Each of the three may take ``state`` and ``ctx`` (`workbench.config.calling`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple

@@ -15,8 +15,6 @@ skipped with the reason ``rule``. The tape has ``update_bytes`` and ``update_err
 run's folder. In memory it keeps differences of up to 4 bytes per parameter.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterator
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Weight rules for contributions; the module imports nothing heavy, because the syncer's machine calls them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 WeightRule = Callable[[int, int, int], float]

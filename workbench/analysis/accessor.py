@@ -1,13 +1,11 @@
 """``tape.wb``: the analyses of a tape as methods."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from difflib import get_close_matches
 from functools import wraps
-from inspect import Parameter, signature
+from inspect import Parameter
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate
 
 from workbench import display
 from workbench.analysis.coordinates import with_coordinates
@@ -46,9 +44,7 @@ from workbench.tape.causality import queries, state_at
 from workbench.tape.errors import TapeError
 from workbench.utils.completion import ShortListing, list_all_names
 from workbench.utils.scalars import plain_argument, plain_scalar
-
-P = ParamSpec("P")
-R = TypeVar("R")
+from workbench.utils.signatures import read_signature
 
 ACCESSORS: dict[str, Callable[..., Any]] = {}
 """Metrics by name: functions that need only a tape or its tables. `TapeAnalyses` declares them."""
@@ -84,7 +80,7 @@ _LABELLED = ("merge", "event", "a", "b")
 """Parameters that read the labels of an xarray argument, and not only its value."""
 
 
-def _method(
+def _method[**P, R](
     function: Callable[Concatenate[Any, P], R], needs: str = "", name: str | None = None
 ) -> Callable[Concatenate[Any, P], R]:
     """Turn a function of a tape into a method with the same signature and docstring.
@@ -93,7 +89,7 @@ def _method(
     ``name`` is that of the method, if it is not the function's.
     """
     name = name or function.__name__
-    parameters = list(signature(function).parameters.values())[1:]
+    parameters = list(read_signature(function).parameters.values())[1:]
     has_required = any(parameter.default is parameter.empty for parameter in parameters)
 
     @wraps(function)
@@ -101,7 +97,7 @@ def _method(
         if reason := self.unsupported.get(name) or self.unsupported.get(needs):
             raise TapeError(f"this tape has no {name}: {reason}")
         try:
-            call = signature(function).bind(self._tree, *args, **kwargs)
+            call = read_signature(function).bind(self._tree, *args, **kwargs)
             for key in list(call.arguments)[1:]:
                 if key not in _LABELLED:
                     call.arguments[key] = plain_argument(call.arguments[key])
@@ -116,7 +112,7 @@ def _method(
     return method
 
 
-def _metric(function: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Any, P], R]:
+def _metric[**P, R](function: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Any, P], R]:
     """Enter a metric in `ACCESSORS`, and return it as a method whose result has the coordinates of the tape."""
     ACCESSORS[function.__name__] = function
 

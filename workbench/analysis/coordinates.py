@@ -1,20 +1,16 @@
 """Coordinates of metrics: those of the tape's tables, on whatever a row of the metric is."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
-from typing import TypeVar
 
 import numpy as np
 import xarray as xr
 
-from workbench.analysis.tables import Array, tables_of, total_before
+from workbench.analysis.tables import tables_of, total_before
 from workbench.tape.coordinates import ATTRIBUTES, TABLE_COORDINATES
 from workbench.tape.labelled import with_row_selection
 from workbench.tape.row_numbers import NUMBERED, with_row_numbers
 from workbench.tape.step_index import with_step_rows
-
-T = TypeVar("T")
+from workbench.utils.array_type import Array
 
 CONTRIBUTION = NUMBERED["contribution"]
 _TABLES = {"merge": "merges", "contribution": "contributions"}
@@ -25,7 +21,7 @@ _EVALUATED = ("loss", "accuracy")
 """Results of an evaluation; its other variables are axes to draw them over."""
 
 
-def with_coordinates(result: T, tape: xr.DataTree) -> T:
+def with_coordinates[T](result: T, tape: xr.DataTree) -> T:
     """Give the result of an analysis the coordinates that apply to its rows, and selection by them.
 
     What the result has already keeps its values. Anything but a Dataset or DataArray is returned unchanged.

@@ -1,7 +1,5 @@
 """Passes of a run over its training set, and the shares of it that they missed and repeated."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import NamedTuple, TypedDict
 
@@ -9,7 +7,7 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.metrics.ledger import ledger_of
-from workbench.analysis.tables import Array, Tables, TableSource, tables_of
+from workbench.analysis.tables import Tables, TableSource, tables_of
 from workbench.config import RunConfig
 from workbench.config.layouts import get_batch_size
 from workbench.config.length import RunLength
@@ -19,6 +17,7 @@ from workbench.datasets.prepare import count_shard_sequences, epoch_tokens
 from workbench.datasets.sampling import EpochSampler, ReadSpans, split_evenly
 from workbench.protocol.records import Kind
 from workbench.tape.ledger.incremental import pairs
+from workbench.utils.array_type import Array
 
 MISSED_SHARE_MIN = 0.05
 """Share of the training set from which it is worth a warning that a run had the steps to read it, but did not."""

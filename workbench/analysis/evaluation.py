@@ -1,7 +1,5 @@
 """`evaluate`: the validation loss of a recorded run at merges that were not evaluated while it ran."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Sequence
 from contextlib import closing
@@ -24,7 +22,6 @@ from workbench.analysis.metrics.geometry import geometry_of as recorded_geometry
 from workbench.analysis.metrics.merge_costs import count_merges_in_weights
 from workbench.analysis.metrics.validation import efficiency
 from workbench.analysis.tables import (
-    Array,
     RunLike,
     config_of,
     on_validation_set,
@@ -46,6 +43,7 @@ from workbench.tape.run_files import EvaluationRow, add_evaluations, folder_of
 from workbench.training.programs import open_program
 from workbench.training.tensors.initial_weights import initial_weights
 from workbench.training.trainer import Program
+from workbench.utils.array_type import Array
 from workbench.utils.call_scope import call_scope
 from workbench.utils.paths import local_path
 from workbench.utils.progress import resolve_progress

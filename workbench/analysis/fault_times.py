@@ -1,16 +1,15 @@
 """The table of outages of a tape, and the times in which a process was out or under a fault."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import numpy as np
 
 from workbench.analysis.spans import union
-from workbench.analysis.tables import Array, Tables, once
+from workbench.analysis.tables import Tables, once
 from workbench.faults.kinds import FOREVER_NS, MILD_KINDS
 from workbench.tape.outage_table import Observations, Outage, find_outages
 from workbench.tape.outage_table.injections import Injection, read_injections
+from workbench.utils.array_type import Array
 
 
 @once

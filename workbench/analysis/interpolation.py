@@ -1,13 +1,11 @@
 """The validation loss of a run between its evaluations."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 
 import numpy as np
 
-from workbench.analysis.tables import Array
+from workbench.utils.array_type import Array
 
 BISECTIONS = 52
 """Halvings of a bracket, after which a float64 no longer changes."""

@@ -1,7 +1,5 @@
 """Validation loss of merges with and without each contribution, by exact replay."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The table of merges by learners: who was in each merge, why the others were not, and what became of their tokens."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cached_property, partial
 from typing import Any
@@ -13,13 +11,14 @@ from workbench.analysis.merge_reasons import EARLY_PULL, explain_absences, find_
 from workbench.analysis.merge_round import merge_round
 from workbench.analysis.metrics.contribution_staleness import measure_contributions
 from workbench.analysis.metrics.ledger import by_learner, ledger_of
-from workbench.analysis.tables import Array, last_before, tables_of, variable
+from workbench.analysis.tables import last_before, tables_of, variable
 from workbench.tape.labelled import with_row_selection
 from workbench.tape.lazy_variables import lazy_variable
 from workbench.tape.ledger.by_merge import FATES, spread_over_merges
 from workbench.tape.row_numbers import number_rows
 from workbench.tape.schema import CONTRIBUTIONS, MERGED, OPEN
 from workbench.tape.slices.merged_work import read_included
+from workbench.utils.array_type import Array
 
 RECORDED = (
     "weight",

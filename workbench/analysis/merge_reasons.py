@@ -1,7 +1,5 @@
 """Explanation of a merge as data and as a sentence: its contributors, the others, and by how much these missed it."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple, overload
@@ -14,7 +12,7 @@ from workbench.algorithms.statistic_tensors import is_robust_rule
 from workbench.analysis.fault_times import all_faults
 from workbench.analysis.merge_round import MergeRound, merge_round
 from workbench.analysis.merge_selection import read_merges
-from workbench.analysis.tables import NS, Array, at_rows, or_none, tables_of
+from workbench.analysis.tables import NS, at_rows, or_none, tables_of
 from workbench.config.registry import read_part
 from workbench.faults.kinds import ENDING_KINDS
 from workbench.protocol.merged_work import ZERO_WEIGHT
@@ -23,6 +21,7 @@ from workbench.tape import TapeError
 from workbench.tape.causality.state_at import LearnerStanding, TapeStateIndex, index_tape_states
 from workbench.tape.outage_table import DEATH, HANG, PARTITION, PREEMPTION, SILENCE, SUSPENSION
 from workbench.tape.slices.merged_work import read_included, read_rule_weights
+from workbench.utils.array_type import Array
 from workbench.utils.formatting import plural
 from workbench.utils.scalars import plain_scalar
 

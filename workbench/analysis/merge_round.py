@@ -1,7 +1,5 @@
 """One merge with its round, and the chain of causes that decided when it came."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
@@ -9,13 +7,14 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.merge_selection import read_merges
-from workbench.analysis.tables import NS, Array
+from workbench.analysis.tables import NS
 from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, label_of, process_of
 from workbench.tape import TapeError
 from workbench.tape.causality.index import CausalIndex, as_integer
 from workbench.tape.causality.queries import index_of
 from workbench.tape.slices.events import SlicedEvents
 from workbench.tape.slices.tape import SlicedTape, sliced
+from workbench.utils.array_type import Array
 
 
 class MergeRound(NamedTuple):

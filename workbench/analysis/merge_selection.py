@@ -1,7 +1,5 @@
 """Which merges a caller means by a number, a list, a slice, a mask or a selection from a table."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

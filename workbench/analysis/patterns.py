@@ -4,18 +4,17 @@ A pattern matches if its words follow each other in the events of one learner, a
 None of its words may lie between them, and each event must have happened before the next (by the tape's clocks).
 """
 
-from __future__ import annotations
-
 import re
 from itertools import pairwise
 
 import numpy as np
 import xarray as xr
 
-from workbench.analysis.tables import Array, Tables, tables_of, variable
+from workbench.analysis.tables import Tables, tables_of, variable
 from workbench.errors import ConfigError
 from workbench.protocol.records import FIRST_LEARNER, Kind
 from workbench.tape.causality.queries import index_of
+from workbench.utils.array_type import Array
 
 __all__ = ["find"]
 

@@ -1,15 +1,14 @@
 """Time spans in which each learner was alive, connected and healed, from the events."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from workbench.analysis.fault_times import outages_of
 from workbench.analysis.spans import EMPTY, intersect, union
-from workbench.analysis.tables import Array, Tables, once
+from workbench.analysis.tables import Tables, once
 from workbench.protocol.records import FIRST_LEARNER, Kind, process_of
 from workbench.tape.outage_table import DEATH, Outage
+from workbench.utils.array_type import Array
 
 FOREVER = 2**62
 DEATHS = ("exit", "superseded")

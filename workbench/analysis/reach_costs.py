@@ -5,8 +5,6 @@ ahead in every seed, so no interval over seeds could tell. Runs are therefore re
 of the rarer evaluations, and the error that remains widens the interval.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -14,7 +12,7 @@ import numpy as np
 
 from workbench.analysis.interpolation import first_reach, loss_at
 from workbench.analysis.statistics import ConfidenceInterval, log_ratio, mean_difference
-from workbench.analysis.tables import Array
+from workbench.utils.array_type import Array
 
 BRACKET_SHARE_MAX = 0.4
 """Largest distance between the evaluations around a target loss, as a share of the tokens up to the later one."""

@@ -4,10 +4,8 @@ A report answers a reader's first questions (totals, spreads, causes, remedies).
 `workbench.analysis` are the rows behind it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 import numpy as np
 import xarray as xr
@@ -47,8 +45,6 @@ from workbench.analysis.statistics import spread
 from workbench.analysis.tables import NS, Tables, TableSource, or_none, tables_of
 from workbench.faults.plan import read_plan_clock
 from workbench.health.changes import changes_text
-
-SummaryT = TypeVar("SummaryT")
 
 
 class MetricReport(NamedTuple):
@@ -109,7 +105,7 @@ def overview(source: TableSource, *, written: bool = False) -> OverviewReport:
     }
 
 
-def _summarize(report: Mapping[str, object], summary_type: type[SummaryT]) -> SummaryT:
+def _summarize[SummaryT](report: Mapping[str, object], summary_type: type[SummaryT]) -> SummaryT:
     """Return a report with only the keys that the type of its summary declares."""
     return cast(SummaryT, {key: value for key, value in report.items() if key in summary_type.__annotations__})
 

@@ -1,7 +1,5 @@
 """A report of a stored run together with the run's facts and its outcome, as ``workbench inspect`` shows it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any

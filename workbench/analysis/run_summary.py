@@ -1,7 +1,5 @@
 """Facts of a run and its numbers in one dictionary: configuration, how far it came, totals, whether it ended."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple, TypedDict
 
@@ -25,7 +23,6 @@ from workbench.analysis.presence import presences
 from workbench.analysis.statistics import SummaryStatistics, spread
 from workbench.analysis.tables import (
     NS,
-    Array,
     Tables,
     TableSource,
     accuracies,
@@ -42,6 +39,7 @@ from workbench.errors import ConfigError
 from workbench.protocol.records import Kind
 from workbench.protocol.syncer.budget import REACHED
 from workbench.tape.schema import DROPPED
+from workbench.utils.array_type import Array
 
 FINISHED = "finished"
 """The run made all its merges, or spent its budget."""

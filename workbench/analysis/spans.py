@@ -1,12 +1,10 @@
 """Sets of times as sorted, disjoint half-open spans: arrays (span, 2) of int64 ns."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import numpy as np
 
-from workbench.analysis.tables import Array
+from workbench.utils.array_type import Array
 
 EMPTY: Array = np.empty((0, 2), np.int64)
 NEVER = -(2**63)

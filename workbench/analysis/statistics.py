@@ -1,14 +1,12 @@
 """Median, 95th percentile and maximum, of a column or of many groups at once; intervals over seeds."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Any, NamedTuple, TypedDict
 
 import numpy as np
 
-from workbench.analysis.tables import Array
+from workbench.utils.array_type import Array
 
 
 class SummaryStatistics(TypedDict):
@@ -240,7 +238,7 @@ def t_quantile(degrees: float, level: float) -> float:
 
     It is the quantile ``(1 + level) / 2`` of Student's t with so many ``degrees`` of freedom.
     """
-    from scipy.special import stdtrit  # type: ignore[import-untyped]
+    from scipy.special import stdtrit
 
     return float(stdtrit(degrees, 0.5 + level / 2))
 

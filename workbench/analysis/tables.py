@@ -7,13 +7,11 @@ A long run has ten times as many events as steps. So analyses index `Tables.even
 whole columns of ``tables["events"]`` to figures of every event.
 """
 
-from __future__ import annotations
-
 from collections import ChainMap
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property, wraps
 from os import PathLike
-from typing import Any, Concatenate, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, cast
 
 import numpy as np
 import xarray as xr
@@ -36,11 +34,9 @@ from workbench.tape.slices.merged_work import find_weightless_rows, has_entered_
 from workbench.tape.slices.tape import SlicedTape, sliced
 from workbench.tape.store.tables import TapeTables as StoreTables
 from workbench.tape.store.to_records import LazyDetails
+from workbench.utils.array_type import Array
 
-Array = np.ndarray[Any, Any]
 Columns = Mapping[str, Array]
-T = TypeVar("T")
-P = ParamSpec("P")
 NS = 1e-9
 """Seconds in a nanosecond."""
 
@@ -206,7 +202,7 @@ class Tables(dict[str, Columns]):
         return np.bincount(merge, np.maximum(tokens, 0), count).astype(np.int64)
 
 
-def once(function: Callable[Concatenate[Tables, P], T]) -> Callable[Concatenate[Tables, P], T]:
+def once[**P, T](function: Callable[Concatenate[Tables, P], T]) -> Callable[Concatenate[Tables, P], T]:
     """Keep the results of a function of the tables of a run; callers share them and must not change them."""
 
     @wraps(function)

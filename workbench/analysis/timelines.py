@@ -1,7 +1,5 @@
 """Timelines of a cursor on a tape: wall time, tokens, rounds, or causal rank."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import numpy as np

@@ -1,15 +1,14 @@
 """The usual curves of a training run, and their mean over seeds."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 
 import numpy as np
 
 from workbench.analysis.metrics.loss_curves import read_loss_and_costs
-from workbench.analysis.tables import NS, Array, Tables
+from workbench.analysis.tables import NS, Tables
 from workbench.protocol.records import Kind
+from workbench.utils.array_type import Array
 
 STEP_COLUMNS = {"train_loss": "loss", "learning_rate": "learning_rate", "grad_norm": "grad_norm"}
 X_AXES = ("tokens_processed", "time_s", "merges", "rounds")

@@ -1,7 +1,5 @@
 """Model FLOPs utilisation (MFU): the FLOPs that a step needs, over those that its device can do."""
 
-from __future__ import annotations
-
 import re
 import time
 

@@ -1,7 +1,5 @@
 """Verb ``bench``."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

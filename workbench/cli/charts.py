@@ -1,7 +1,5 @@
 """Bars, sparklines and curves that are drawn with block characters."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Verb ``compare``. Its tables name the runs by ``letters``: A is the reference, B the second run, and so on."""
 
-from __future__ import annotations
-
 import argparse
 import math
 from collections.abc import Iterator

@@ -1,10 +1,7 @@
 """Verbs that act on a running run: ``control``, ``checkpoint`` and ``stop``."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Mapping
-from inspect import signature
 from typing import TYPE_CHECKING, Any, cast
 
 from workbench.cli import options
@@ -12,6 +9,7 @@ from workbench.cli.options import Parser
 from workbench.cli.output import console, print_result
 from workbench.errors import ConfigError
 from workbench.utils.formatting import plural
+from workbench.utils.signatures import read_signature
 
 if TYPE_CHECKING:
     from workbench.engine.run import Run
@@ -171,7 +169,7 @@ def read_action_flags(arguments: argparse.Namespace) -> dict[str, Any]:
     from workbench.engine.run import Run
 
     spellings = {name: usage.split()[0] for name, (usage, _, _) in FLAGS.items()} | {"persistent": "--persistent"}
-    parameters = signature(getattr(Run, arguments.action)).parameters
+    parameters = read_signature(getattr(Run, arguments.action)).parameters
     flags = options.omit_none(**{name: getattr(arguments, name) for name in spellings})
     for name in flags:
         if name not in parameters:

@@ -3,8 +3,6 @@
 Of the packages that it checks it imports only `packaging`, so it works while the others are broken.
 """
 
-from __future__ import annotations
-
 import importlib.metadata
 import importlib.util
 import shlex

@@ -3,8 +3,6 @@
 It has to work on a broken machine, so each check reports its own error, and JAX is first loaded in another process.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib.util
 import os

@@ -1,7 +1,5 @@
 """Diagnostics of ``workbench doctor`` for a whole host: whether all learners of a run fit its devices."""
 
-from __future__ import annotations
-
 from workbench.accelerator_cost.host_fit import DeviceHost, fit_this_host
 from workbench.cli.doctor_report import Diagnostic
 from workbench.config import RunConfig

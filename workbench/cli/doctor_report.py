@@ -1,7 +1,5 @@
 """A line of the report of ``workbench doctor``."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -1,7 +1,5 @@
 """``workbench doctor --target``: what a learner needs on a GPU or TPU, before one is rented."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``workbench examples``: copy notebooks, Panel app, example tape and training loops out of the package."""
 
-from __future__ import annotations
-
 import argparse
 import filecmp
 import os

@@ -5,8 +5,6 @@ Every third schedule has equal steps, rounds longer than a step, and a narrow li
 events, and takes a fraction of a second. The tests run the first 400 seeds, and every seed that has revealed a bug.
 """
 
-from __future__ import annotations
-
 import argparse
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ Rich narrows the widest columns until a table fits, whatever they hold. Here a c
 word, and the columns for which no room is left continue in a further table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from typing import NamedTuple

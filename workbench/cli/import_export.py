@@ -1,7 +1,5 @@
 """Verbs ``import`` and ``export``: tapes from the logs of other trainers, and in the formats of other programs."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Iterator
 from pathlib import Path

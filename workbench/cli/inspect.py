@@ -1,7 +1,5 @@
 """Verbs ``inspect`` and ``evaluate``: the tables of a run, and its loss at more merges or its task scores."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Watch a run of real processes to its end: with a display that redraws itself on a terminal, else with plain lines."""
 
-from __future__ import annotations
-
 import shlex
 import signal
 import sys

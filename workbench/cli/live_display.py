@@ -4,8 +4,6 @@ The display has a heading and a line for each learner, within the terminal's wid
 that nothing moves but the digits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 

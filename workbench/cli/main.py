@@ -1,7 +1,5 @@
 """Dispatcher of the ``workbench`` command: it runs a verb, and turns errors into one line and an exit code."""
 
-from __future__ import annotations
-
 import argparse
 import atexit
 import errno

@@ -1,7 +1,5 @@
 """Verbs of a run with standalone learners, on any machine: ``syncer``, ``learner`` and ``keys``."""
 
-from __future__ import annotations
-
 import argparse
 import time
 from contextlib import suppress

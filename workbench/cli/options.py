@@ -1,7 +1,5 @@
 """The argument parser, the flags that several verbs share, and the functions that read those flags."""
 
-from __future__ import annotations
-
 import argparse
 import math
 import sys

@@ -4,8 +4,6 @@ Progress and warnings go to stderr, so ``--json`` leaves nothing but JSON on std
 function ``draw_*`` returns one thing to print, and ``render_*`` yields several.
 """
 
-from __future__ import annotations
-
 import codecs
 import io
 import json

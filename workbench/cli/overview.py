@@ -3,8 +3,6 @@
 An argument ``run`` is the result of `workbench.analysis.run_summary.facts`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Rows of a Dataset as ``workbench inspect --rows`` prints them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Verbs ``replay`` and ``audit``: a run recomputed from its tape."""
 
-from __future__ import annotations
-
 import argparse
 import re
 from collections.abc import Iterator, Mapping

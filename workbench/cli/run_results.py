@@ -1,7 +1,5 @@
 """Progress of a run in virtual time, and the summary that ends every verb which trains."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Verb ``sample``."""
 
-from __future__ import annotations
-
 import argparse
 import re
 

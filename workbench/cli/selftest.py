@@ -1,7 +1,5 @@
 """``workbench doctor --selftest``: a short real run on this host's own devices, with a kill, a replay and speeds."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 import time

@@ -1,7 +1,5 @@
 """Verb ``simulate``. Here ``numbers`` are parameters of the cluster by name, each a value or a list of values."""
 
-from __future__ import annotations
-
 import argparse
 import logging
 import math

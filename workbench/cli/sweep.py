@@ -1,7 +1,5 @@
 """Verb ``sweep``."""
 
-from __future__ import annotations
-
 import argparse
 import tomllib
 from collections.abc import Collection, Iterator

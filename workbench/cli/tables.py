@@ -4,8 +4,6 @@ Each function of `RENDERERS` takes the report of its name in `workbench.analysis
 terminal [cells]. It yields what to print.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any

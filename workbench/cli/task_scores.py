@@ -1,7 +1,5 @@
 """``evaluate --tasks``: the scores of runs on the tasks of lm-eval."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """One training step for ``workbench doctor``, in a process of its own: a broken JAX may abort the one that loads it."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from collections.abc import Iterator

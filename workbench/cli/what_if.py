@@ -1,7 +1,5 @@
 """Verb ``what-if``."""
 
-from __future__ import annotations
-
 import argparse
 import math
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Failures of a cluster's nodes, as a distribution of repair times, as another cluster or as faults of a run."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 from typing import Any
@@ -18,9 +16,9 @@ from workbench.faults.kinds import FaultPlan
 from workbench.faults.scenario import format_scenario
 from workbench.faults.tables import parse_faults
 from workbench.training.batches.token_counts import estimate_seconds
+from workbench.utils.array_type import Array
 from workbench.utils.limits import DRAWN_FAULTS_MAX, check_total
 
-Array = np.ndarray[Any, np.dtype[Any]]
 DAY_S = 86_400.0
 DOWN_MIN_S = 0.001
 """Shortest time away [s]; 0 would mean for ever."""

@@ -1,7 +1,5 @@
 """Faults for a run from a file of either kind: a scenario, or a cluster's failure log."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from workbench.config import RunConfig

@@ -4,13 +4,12 @@ Each number is a field with its unit, its range and the source of its default. P
 figures.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 import math
 import re
 from contextlib import suppress
+from copy import replace
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -128,7 +127,7 @@ class Cluster:
         for name in numbers:
             if name not in known:
                 raise ConfigError(f"a cluster has no {name!r}; allowed: {', '.join(known[:-1])}")
-        return dataclasses.replace(self, **numbers)
+        return replace(self, **numbers)
 
     def with_scavenged(self) -> Cluster:
         """Return the cluster with its extra chips added as whole learners, or added to its only learner."""
@@ -221,7 +220,7 @@ def _checked(spec: dataclasses.Field[Any], value: Any) -> float:
     is_integer = isinstance(spec.default, int)
     try:
         number = float(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         number = math.nan
     if isinstance(value, bool) or not low <= number <= high or (is_integer and number != int(number)):
         kind = "whole numbers from " if is_integer else ""

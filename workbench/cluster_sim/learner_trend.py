@@ -1,7 +1,5 @@
 """Time to a loss by number of learners: the tokens that a user's runs needed, over the simulated goodput."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple

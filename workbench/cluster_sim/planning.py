@@ -3,8 +3,6 @@
 `sketch` estimates such a curve in some tens of milliseconds, for the sliders of the simulator page.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -17,9 +15,10 @@ import xarray as xr
 from workbench import display
 from workbench.cluster_sim.hardware import Cluster, cluster_of
 from workbench.cluster_sim.protocol_rounds import RoundRules
-from workbench.cluster_sim.runs import DAY_S, Array, ClusterRun, LearnerLifecycle, failures_expected, mean_shares
+from workbench.cluster_sim.runs import DAY_S, ClusterRun, LearnerLifecycle, failures_expected, mean_shares
 from workbench.cluster_sim.sweeps import Simulation, SimulationTask, labelled, simulate
 from workbench.errors import ConfigError
+from workbench.utils.array_type import Array
 from workbench.utils.formatting import listed, plural
 from workbench.utils.progress import ProgressCallback
 from workbench.utils.scalars import plain_scalar

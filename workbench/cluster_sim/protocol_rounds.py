@@ -5,8 +5,6 @@ learner is a stall of its process; one that lacks slices has a smaller batch. `w
 outages of a tape.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable

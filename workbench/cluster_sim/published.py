@@ -1,7 +1,5 @@
 """The published goodput and uptime tables (Tables 1a and 1b of arXiv 2604.21428) beside the simulated ones."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

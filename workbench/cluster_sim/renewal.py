@@ -3,8 +3,6 @@
 The cost is linear in the number of failures: steps without failures are skipped, and the number of chips is irrelevant.
 """
 
-from __future__ import annotations
-
 from heapq import heappop, heappush
 from typing import Any
 

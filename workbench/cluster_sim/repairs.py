@@ -1,17 +1,15 @@
 """Distributions of repair times, and their fit to measured times."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
 import numpy as np
 
 from workbench.config.typed_numbers import seconds_of
 from workbench.errors import ConfigError
+from workbench.utils.array_type import Array
 
-Array = np.ndarray[Any, np.dtype[Any]]
 LONGEST_S = 3.2e9
 """A hundred years [s]."""
 
@@ -192,7 +190,7 @@ def fit_repair(times_s: Array, open_s: Array, distribution: str) -> RepairFit:
 
 
 def _weibull(times: Array, ages: Array) -> WeibullRepair:
-    from scipy.optimize import minimize  # type: ignore[import-untyped]
+    from scipy.optimize import minimize
 
     scale = float(np.median(times))
 

@@ -1,10 +1,7 @@
 """One simulated run: every learner of a cluster with its failures, and the resulting shares of the time."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
-from typing import Any
 
 import numpy as np
 
@@ -13,9 +10,9 @@ from workbench.cluster_sim import renewal
 from workbench.cluster_sim.hardware import YEAR_S, Cluster
 from workbench.config.methods import SYNONYMS
 from workbench.errors import ConfigError
+from workbench.utils.array_type import Array
 from workbench.utils.limits import CHIP_FAILURES_MAX, check_total
 
-Array = np.ndarray[Any, np.dtype[Any]]
 METHODS = {
     "data_parallel": "one learner of all chips, which restarts after each failure",
     "elastic_data_parallel": "one learner of all chips, which resizes",

@@ -1,7 +1,5 @@
 """Failure logs and simulations as plain data."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from workbench.cluster_sim.failures import FailureLog

@@ -1,12 +1,11 @@
 """Simulations over chips, learners, methods and seeds, as one labelled Dataset."""
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import logging
 import math
 from collections.abc import Mapping, Sequence
+from copy import replace
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -220,7 +219,7 @@ def _run_task(task: SimulationTask, workers: WorkerPool) -> tuple[ClusterRun, Ro
         more = simulate_run(larger, task.method, days=task.days, seed=task.seed)
         speed = more.goodput * larger.chips / (run.goodput * task.cluster.chips)
         part = task.cluster.scavenged_work
-        run = dataclasses.replace(run, relative_time=part / speed + 1 - part)
+        run = replace(run, relative_time=part / speed + 1 - part)
     if not task.rounds:
         return run, None
     return run, workers.run(simulate_rounds, task.cluster, task.method, task.rounds, task.rules, task.seed)

@@ -1,7 +1,5 @@
 """Settings as users type them: other spellings of keys and choices, and several settings in one text."""
 
-from __future__ import annotations
-
 import dataclasses
 import difflib
 import re

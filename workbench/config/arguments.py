@@ -1,11 +1,9 @@
 """A configuration and its changes, in the forms in which a caller passes them to a public function."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, TypeAlias, TypeGuard
+from typing import Any, TypeGuard
 
 from workbench.config.changes import NO_CHANGES, change_config
 from workbench.config.keys import quote_value
@@ -15,7 +13,7 @@ from workbench.config.schema import RunConfig
 from workbench.config.typed_settings import read_settings
 from workbench.errors import ConfigError
 
-ConfigLike: TypeAlias = RunConfig | PresetName | str | os.PathLike[str] | Mapping[str, Any]
+type ConfigLike = RunConfig | PresetName | str | os.PathLike[str] | Mapping[str, Any]
 """A configuration, the name of a preset, a TOML file of settings, or settings by key."""
 
 

@@ -1,7 +1,5 @@
 """Choice of the attention kernel: which one a device has, and which models each can take."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from workbench.config.groups import ModelConfig

@@ -7,8 +7,6 @@ The first parameter after the inputs may have any name in ``merge``, ``outer``, 
 the state, and in ``topology``, ``work`` and ``summarize``, where it is the context.
 """
 
-from __future__ import annotations
-
 import copy
 import functools
 from collections.abc import Callable, Hashable, Mapping, Sequence

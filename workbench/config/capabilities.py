@@ -4,8 +4,6 @@ Code asks for the ability that it needs, and not whether there is a script. ``ma
 for docs/reference/differences.md. There, the second paragraph of its docstring says what follows without the ability.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from workbench.config.examples import names_examples

@@ -10,10 +10,8 @@ A file, flags, keywords, a sweep and the form all end in `ConfigDraft.change`. I
 `ConfigDraft.build` then checks the result.
 """
 
-from __future__ import annotations
-
-import dataclasses
 from collections.abc import Mapping
+from copy import replace
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
@@ -129,7 +127,7 @@ class ConfigDraft(NamedTuple):
         method = self.method
         if method is not None:
             is_fixed = method.name == DATA_PARALLEL and SYNC_INTERVAL in self.given_keys
-            method = dataclasses.replace(method, fixed_period=is_fixed)
+            method = replace(method, fixed_period=is_fixed)
 
         config = build_config(self.values, method)
         record_given_keys(config, self.given_keys)

@@ -3,8 +3,6 @@
 No user asked for these. So they replace no timed checkpoint, and runs that are made by the hundred go without them.
 """
 
-from __future__ import annotations
-
 from workbench.config.given_keys import given_keys
 from workbench.config.length import is_limit
 from workbench.config.length.conversions import horizon_of

@@ -1,7 +1,5 @@
 """The method that a configuration stores; `workbench.config.methods` reads and changes it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Settings with which a topology, a trigger or a work policy cannot work; checked at launch and at a live change."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any

@@ -8,18 +8,15 @@ Three kinds of tool each look in another place, and `workbench.config.keywords` 
   ignores ``Unpack``, but follows ``**settings`` into a call such as ``collect_run_settings(**settings)``.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 from collections.abc import Callable
-from typing import Any, TypeVar, cast, dataclass_transform
+from typing import Any, cast, dataclass_transform
 
-FunctionT = TypeVar("FunctionT", bound=Callable[..., Any])
-ClassT = TypeVar("ClassT", bound=type)
+from workbench.utils.signatures import read_signature
 
 
-def collect_keywords(declaration: FunctionT) -> FunctionT:
+def collect_keywords[FunctionT: Callable[..., Any]](declaration: FunctionT) -> FunctionT:
     """Give a function without a body one that returns its keyword arguments, in the caller's order."""
 
     @functools.wraps(declaration)
@@ -29,11 +26,11 @@ def collect_keywords(declaration: FunctionT) -> FunctionT:
     return cast(FunctionT, collect)
 
 
-def offer_keywords_of(collector: Callable[..., Any]) -> Callable[[FunctionT], FunctionT]:
+def offer_keywords_of[FunctionT: Callable[..., Any]](collector: Callable[..., Any]) -> Callable[[FunctionT], FunctionT]:
     """Return a decorator that adds the keywords of ``collector`` to a signature which ends in ``**settings``."""
 
     def extend_signature(function: FunctionT) -> FunctionT:
-        written = inspect.signature(function)
+        written = read_signature(function)
         *arguments, settings = written.parameters.values()
         offered = [
             inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=...)
@@ -70,11 +67,11 @@ class _SignatureWithSettings(inspect.Signature):
         return str(drop_offered_keywords(self))
 
     def format(self, **options: Any) -> str:
-        """Return the text that ``help()`` prints from Python 3.13 on."""
-        return drop_offered_keywords(self).format(**options)  # type: ignore[attr-defined]
+        """Return the text that ``help()`` prints."""
+        return drop_offered_keywords(self).format(**options)
 
 
 @dataclass_transform(kw_only_default=True, frozen_default=True)
-def fields_for_type_checkers(cls: ClassT) -> ClassT:
+def fields_for_type_checkers[ClassT: type](cls: ClassT) -> ClassT:
     """Let type checkers read the attributes of a base class as fields of a dataclass; at run time they are none."""
     return cls

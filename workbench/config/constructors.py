@@ -3,13 +3,9 @@
 `workbench.config.given_keys` reads the record, and `workbench.config.changes` continues it.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 from typing import Any
-
-from workbench.config.declaration import ConfigT
 
 
 class GivenKeysRecord:
@@ -37,7 +33,7 @@ def record_given_keys(config: GivenKeysRecord, keys: frozenset[str] | None) -> N
     object.__setattr__(config, "_given_keys", keys)
 
 
-def recording_arguments(cls: type[ConfigT]) -> type[ConfigT]:
+def recording_arguments[ConfigT](cls: type[ConfigT]) -> type[ConfigT]:
     """Let the constructor of a dataclass record its arguments, since only the call shows which of them were given."""
     init = cls.__init__
     names = [spec.name for spec in dataclasses.fields(cls)]  # type: ignore[arg-type]

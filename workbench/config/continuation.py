@@ -1,7 +1,5 @@
 """Warnings for a run that starts from the weights of another, but leaves its other settings at their defaults."""
 
-from __future__ import annotations
-
 import shlex
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """Settings that a custom model or custom data cannot follow. Those of a script are in `script_limits`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """The value of ``data.path``: one file, folder or glob, or several absolute ones joined by colons."""
 
-from __future__ import annotations
-
 import glob
 import os
 import re

@@ -1,15 +1,14 @@
 """Declaration of a setting: a field of a dataclass, with its range, its spellings and when it may change."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import math
 import operator
 from collections.abc import Mapping
+from copy import replace
 from dataclasses import dataclass, field
 from types import NoneType
-from typing import Any, Literal, TypeVar, get_args
+from typing import Any, Literal, get_args
 
 from workbench.errors import ConfigError
 
@@ -132,13 +131,10 @@ def declared(spec: dataclasses.Field[Any], annotation: Any, of: dataclasses.Fiel
     if of is not None:
         inherited = {name: value for name, value in of.metadata["shared"].items() if not getattr(declaration, name)}
     kind, *rest = get_args(annotation) or (annotation,)
-    return dataclasses.replace(declaration, kind=kind, optional=NoneType in rest, several=Ellipsis in rest, **inherited)
+    return replace(declaration, kind=kind, optional=NoneType in rest, several=Ellipsis in rest, **inherited)
 
 
-ConfigT = TypeVar("ConfigT")
-
-
-def with_documented_names(cls: type[ConfigT]) -> type[ConfigT]:
+def with_documented_names[ConfigT](cls: type[ConfigT]) -> type[ConfigT]:
     """Make each `Setting.name` of a configuration class an attribute and an argument, beside the field's name."""
     stored_names: dict[str, str] = {}
     for spec in dataclasses.fields(cls):  # type: ignore[arg-type]

@@ -1,7 +1,5 @@
 """The values that settings have unless the user gives them. Those of a kind of model are in `derived`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

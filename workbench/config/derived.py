@@ -1,7 +1,5 @@
 """Defaults that depend on the kind of model and its data."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Any

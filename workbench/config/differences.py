@@ -1,7 +1,5 @@
 """Differences of a configuration from another one, and from the preset that it began from."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from workbench.config.attention import XLA, depends_on_device

@@ -1,7 +1,5 @@
 """Labels of a result whose method is partly emulated (docs/reference/methods.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ They are stored as a part whose function returns them, and so is their validatio
 ``data.validation``. `workbench.training.batches.example_batches` makes the batches.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import re

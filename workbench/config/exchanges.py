@@ -4,8 +4,6 @@ An exchange takes its bytes over a link's bandwidth, and the link's one-way dela
 really carries when it relays an exchange between peers is no part of this.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,8 +1,6 @@
 """The settings of a run whose model cannot fill the default number of fragments."""
 
-from __future__ import annotations
-
-import dataclasses
+from copy import replace
 
 from workbench.config.changes import ConfigDraft
 from workbench.config.given_keys import given_keys
@@ -51,7 +49,7 @@ def with_fewer_fragments(config: RunConfig, fragments: int) -> RunConfig:
     changes |= {key: convert_merges(key, count, before | changes) for key, count in counts.items()}
 
     # With the counts, the stored run still tells that these values are its preset's.
-    method = dataclasses.replace(method, counts={**method.counts, **counts})
+    method = replace(method, counts={**method.counts, **counts})
     return ConfigDraft(before | changes, method, given | {"fragments"}).build()  # no later call fits them again
 
 

@@ -1,7 +1,5 @@
 """The difference between a custom and a built-in fold that is not in their formulas."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from workbench.config.custom_code.sources import list_custom_names

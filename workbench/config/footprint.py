@@ -4,8 +4,6 @@
 of it that is certain, by which work is refused. ``python -m tests.benchmarks.bench_life`` measures both on a CPU.
 """
 
-from __future__ import annotations
-
 import math
 from enum import StrEnum
 from functools import partial

@@ -1,7 +1,5 @@
 """Which settings the user gave. A default adapts to other settings, and a given value never does."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """A duration as the value of ``grace``, which stands for ``grace = fixed`` and its ``grace_s``."""
 
-from __future__ import annotations
-
 import datetime
 import numbers
 import re

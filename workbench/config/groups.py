@@ -1,8 +1,7 @@
 """Nested groups of a run's settings, whose keys are written ``group.key``: model, data, inner optimiser and others."""
 
-from __future__ import annotations
-
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 
 from workbench.config.clipping import BUILT_IN_MAX_GRAD_NORM, default_max_grad_norm
 from workbench.config.clipping import BUILT_IN_OPTIMIZERS as BUILT_IN_OPTIMIZERS

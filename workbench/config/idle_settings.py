@@ -1,7 +1,5 @@
 """Notes on settings that the user gave, and that have no effect beside the others."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Any

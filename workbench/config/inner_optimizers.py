@@ -1,8 +1,5 @@
 """Values of ``inner.optimizer`` and ``inner.lr_schedule`` beyond the built-in words: those of optax, and functions."""
 
-from __future__ import annotations
-
-import inspect
 from collections.abc import Callable
 from typing import Any
 
@@ -15,6 +12,7 @@ from workbench.config.registry import FINISHED_BY as FINISHED_BY
 from workbench.config.registry import PartSpec
 from workbench.config.stored_keys import INNER_LR_SCHEDULE
 from workbench.errors import ConfigError
+from workbench.utils.signatures import read_signature
 
 OPTIMIZER = "inner.optimizer"
 EXAMPLES = {
@@ -119,7 +117,7 @@ def _read_text(key: str, built_in: tuple[str, ...], text: str) -> PartSpec:
             key=key,
         )
 
-    _learning_rate, *parameters = inspect.signature(factories[part.name]).parameters.values()
+    _learning_rate, *parameters = read_signature(factories[part.name]).parameters.values()
     defaults = {parameter.name: parameter.default for parameter in parameters}
     for option in part.options:
         if option not in defaults:
@@ -145,7 +143,4 @@ def optax_optimizers() -> dict[str, Callable[..., Any]]:
 
 
 def _takes_learning_rate_first(function: Any) -> bool:
-    try:
-        return next(iter(inspect.signature(function).parameters), None) == "learning_rate"
-    except ValueError:  # a type alias is callable too, and has no signature in Python 3.11
-        return False
+    return next(iter(read_signature(function).parameters), None) == "learning_rate"

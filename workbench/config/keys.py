@@ -1,7 +1,5 @@
 """Settings as a flat table of dotted keys, made from their declarations: names, types, ranges, values."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import datetime
@@ -478,5 +476,5 @@ def _read_scalar(key: str, kind: type, text: str) -> Any:
         return number_of(key, text, kind)
     except ConfigError:  # also a ValueError, but it says more
         raise
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return text

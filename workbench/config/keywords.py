@@ -6,17 +6,17 @@ This file is generated from the declarations of the settings by ``make reference
 from collections.abc import Callable, Iterable, Sequence
 from datetime import timedelta
 from os import PathLike
-from typing import Any, Literal, SupportsFloat, TypeAlias, TypedDict
+from typing import Any, Literal, SupportsFloat, TypedDict
 
 from workbench.config.completion import collect_keywords, fields_for_type_checkers
 
-Duration: TypeAlias = SupportsFloat | str | timedelta
+type Duration = SupportsFloat | str | timedelta
 """Seconds, or a text with a unit, such as ``"200ms"``."""
-Part: TypeAlias = str | Callable[..., Any] | tuple[Any, ...]
+type Part = str | Callable[..., Any] | tuple[Any, ...]
 """A name with options, a custom function, or several functions such as an optax optimiser."""
-Text: TypeAlias = str | PathLike[str]
+type Text = str | PathLike[str]
 
-PresetName: TypeAlias = Literal["tiny-4", "small-8", "lab-4", "storm", "llama-20m", "llama-150m", "llama-1b"]
+type PresetName = Literal["tiny-4", "small-8", "lab-4", "storm", "llama-20m", "llama-150m", "llama-1b"]
 
 
 class LiveKeywords(TypedDict, total=False):

@@ -1,9 +1,7 @@
 """The layout of each learner: its mesh and its batch size (``inner.meshes``, ``inner.batch_sizes``)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 from typing import NamedTuple
 
 from workbench.config.schema import RunConfig

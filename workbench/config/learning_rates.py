@@ -1,7 +1,5 @@
 """The settings that have an effect on a run, and the learning rates among them."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Any
 

@@ -3,8 +3,6 @@
 All sources have the same dotted keys (``learners``, ``model.width``). A later source overrides an earlier one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Unpack

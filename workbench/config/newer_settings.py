@@ -1,7 +1,5 @@
 """Stored configurations with a revision, a key or a word that only a newer release knows."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """Values of ``outer_learning_rate`` that are no numbers: schedules of optax, and functions."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Changes of settings that also change the length of the outer step, and so act like another learning rate."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any

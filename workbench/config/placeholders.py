@@ -8,12 +8,10 @@ its setting to 0. A run stores both values, so a resume, replay, what-if or effe
 counts the run's own steps, so a script that loads a checkpoint must add it to the step at which it begins.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 
 from workbench.config.groups import ScriptConfig
 from workbench.errors import ConfigError

@@ -1,7 +1,5 @@
 """Presets: named starting points for a configuration."""
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 

@@ -6,8 +6,6 @@ Reading configurations and tapes never executes it. Only `function_of` does, for
 trusted folders. The code itself is the job of `workbench.config.custom_code`, for which this module is the entry.
 """
 
-from __future__ import annotations
-
 import ast
 import functools
 import importlib.util
@@ -347,7 +345,7 @@ def function_of(folder: str, part: PartSpec) -> Callable[..., Any]:
     module = f"{PACKAGE}.{folder}"
     if (_PACKAGE_FOLDER / folder).is_dir():
         module += f".{part.name}"
-    return getattr(importlib.import_module(module), part.name)  # type: ignore[no-any-return]
+    return getattr(importlib.import_module(module), part.name)
 
 
 def where(folder: str, part: PartSpec, error: BaseException | None = None) -> str:

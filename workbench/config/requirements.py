@@ -1,7 +1,5 @@
 """Values that a part requires of other settings, and the error if one of them differs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -6,8 +6,6 @@ settings, what-if classes, hints, forms, ``workbench train --keys`` and ``docs/r
 declarations.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from dataclasses import InitVar, dataclass, field
@@ -405,7 +403,7 @@ class RunConfig(GivenKeysRecord, RunConfigNames):
         in_baseline=False,
         unclaimed="pull",
     )
-    # `dataclasses.replace` reads this from the original and passes it on, so the copy continues its record.
+    # `copy.replace` reads this from the original and passes it on, so the copy continues its record.
     _original: InitVar[object] = property(lambda self: self)  # noqa: RUF009
 
     def __repr__(self) -> str:
@@ -439,7 +437,7 @@ class RunConfig(GivenKeysRecord, RunConfigNames):
         check(self)
 
     def _adapt_to_arguments(self, original: object) -> None:
-        """Record the keys given to the constructor or to `dataclasses.replace`, and adapt the other defaults."""
+        """Record the keys given to the constructor or to `copy.replace`, and adapt the other defaults."""
         from workbench.config.defaults import preset_defaults
         from workbench.config.given_keys import list_arguments
         from workbench.config.keys import flatten

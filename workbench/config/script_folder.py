@@ -1,7 +1,5 @@
 """Present place of a script's working folder, for a run from another machine or a project that has moved."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

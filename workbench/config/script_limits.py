@@ -5,8 +5,6 @@ the factor ``learner.rate_scale``, if it reads that. A batch size and a length r
 `workbench.config.placeholders`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 

@@ -5,8 +5,6 @@ user types after ``--`` or gives as ``script=[...]`` is trusted in that process.
 message is not, until the user says so. The working folder counts too: it decides what ``python train.py`` means.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 from typing import Any

@@ -1,7 +1,5 @@
 """Changed settings in words, as a user would choose or type them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Sizes of a model and of its training, from the settings or from the header of a run; nothing here loads JAX."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any, NamedTuple

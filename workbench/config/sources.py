@@ -1,7 +1,5 @@
 """The sources of a new configuration: a preset, a TOML file, and what the user typed beside them."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path

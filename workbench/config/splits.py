@@ -1,7 +1,5 @@
 """Names of dataset splits, and the layout of a folder of images."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection
 from pathlib import Path

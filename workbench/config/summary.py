@@ -1,7 +1,5 @@
 """A configuration in short: its preset, and what differs from it under the documented names."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from workbench.config.aliases import documented_key

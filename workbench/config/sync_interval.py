@@ -1,7 +1,5 @@
 """Rare hand-overs of a real data-parallel process: it needs its syncer only for tape, evaluations and checkpoints."""
 
-from __future__ import annotations
-
 import math
 
 from workbench.config.capabilities import sets_lr_schedule

@@ -1,7 +1,5 @@
 """A configuration as the text of a run's ``config.toml``."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

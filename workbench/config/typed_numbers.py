@@ -1,7 +1,5 @@
 """Numbers as users type them: with a suffix such as ``4.1M``, with commas, or with a unit of time."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Settings as a user types them, read into values of the right type under their stored keys."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Checks of a configuration: an impossible one is refused."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Checks of the devices and cores that a configuration gives its learners."""
 
-from __future__ import annotations
-
 import math
 
 from workbench.config.aliases import documented_key

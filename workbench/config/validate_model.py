@@ -1,7 +1,5 @@
 """Checks of a configuration's model, and of the data from which it learns."""
 
-from __future__ import annotations
-
 from workbench.config.derived import DIGITS_SIDE
 from workbench.config.groups import ModelConfig
 from workbench.config.requirements import conflict

@@ -1,7 +1,5 @@
 """Alerts that leave the server: how runs have ended, and the delivery to a command or a webhook."""
 
-from __future__ import annotations
-
 import json
 import logging
 import shlex

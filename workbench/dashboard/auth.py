@@ -4,8 +4,6 @@ A browser exchanges the control token for a cookie and a read-only token, and co
 safe to show. The cookie alone opens nothing, since browsers also send it to other ports, and for pages on other ports.
 """
 
-from __future__ import annotations
-
 import hmac
 import ipaddress
 import logging

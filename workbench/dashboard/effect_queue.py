@@ -1,7 +1,5 @@
 """The questions "What if not?" of all tabs of a server, which one thread answers in turn."""
 
-from __future__ import annotations
-
 import logging
 import re
 import threading

@@ -3,8 +3,6 @@
 This module imports only Panel and the markup, so that it works when the rest of the package cannot be imported.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 import traceback

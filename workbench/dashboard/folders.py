@@ -1,7 +1,5 @@
 """Files of the pages: runs below the given folders, the demo tape, tables that survive a restart."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Sequence
@@ -90,7 +88,7 @@ class RunDirectories:
         try:
             path = (root / rest).resolve() if rest else root
             inside = path.is_relative_to(root) and _is_run(path)
-        except (OSError, RuntimeError):
+        except OSError, RuntimeError:
             inside = False
         if not inside:
             raise refused

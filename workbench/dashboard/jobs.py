@@ -1,7 +1,5 @@
 """Long work requested by a page (what-ifs, sweeps), each in a process of its own that yields to the pages."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

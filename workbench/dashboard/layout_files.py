@@ -1,7 +1,5 @@
 """Layout files, which the pages of earlier releases saved. One is opened as an address of today's page."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Annotated, Any, Literal, NamedTuple
 

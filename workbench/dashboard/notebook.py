@@ -1,7 +1,5 @@
 """The replay page and the live page as Panel objects, for a notebook cell or a custom app."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import chain
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Set-up under ``panel serve``, which has no flags of ours: from the environment and from Panel's command line."""
 
-from __future__ import annotations
-
 import argparse
 import logging
 import os

@@ -1,7 +1,5 @@
 """Server of the pages: it listens on loopback by default, and requires a token."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """One browser tab: its address, its role and its page."""
 
-from __future__ import annotations
-
 import logging
 from asyncio import wrap_future
 from collections.abc import Callable, Sequence

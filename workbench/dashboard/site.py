@@ -1,7 +1,5 @@
 """Resources that one server shares among its sessions: runs, tokens, and threads that wait for runs."""
 
-from __future__ import annotations
-
 import os
 import re
 import threading

@@ -1,7 +1,5 @@
 """Start of the dashboard's server, which keeps the port and the tokens of the last server for the same folders."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from urllib.parse import urlsplit

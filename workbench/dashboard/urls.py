@@ -1,7 +1,5 @@
 """Addresses of pages: they hold the view (page, runs, cursor, selection), never an action."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 from urllib.parse import parse_qs, urlencode

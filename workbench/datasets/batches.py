@@ -1,7 +1,5 @@
 """Batches by index, as bytes or a published model's tokens; the validation set; and checks of the size of a corpus."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The user's cache of tokenized corpora and of checksums. Everything in it can be computed again."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os
@@ -27,7 +25,7 @@ def read_json(path: Path) -> Any:
     """Return an entry; None if it is missing or damaged."""
     try:
         return json.loads(path.read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

@@ -1,7 +1,5 @@
 """Streaming decompression of gzip, bzip2, xz and zstd."""
 
-from __future__ import annotations
-
 import bz2
 import gzip
 import io
@@ -35,14 +33,14 @@ def import_pyarrow() -> Any:
     return pyarrow
 
 
-def open_content(raw: io.BufferedReader[Any]) -> AbstractContextManager[Any]:
+def open_content(raw: Any) -> AbstractContextManager[Any]:
     """Return the content of a file that is open at its start, compressed or not."""
     head = raw.peek(ZSTD_HEADER_BYTES)
     compression = COMPRESSED.match(head)
     if not compression:
         return nullcontext(raw)
     if compression.lastgroup != "zstd":
-        return OPENERS[compression.lastgroup](raw)  # type: ignore[no-any-return]
+        return OPENERS[compression.lastgroup](raw)
     if _zstd_window_bytes(head) > PYARROW_WINDOW_BYTES_MAX:
         return _zstd_program(raw)
     return io.BufferedReader(import_pyarrow().CompressedInputStream(raw, "zstd"))
@@ -61,7 +59,7 @@ def _zstd_window_bytes(head: bytes) -> int:
 
 
 @contextmanager
-def _zstd_program(raw: io.BufferedReader[Any]) -> Iterator[Any]:
+def _zstd_program(raw: io.BufferedReader) -> Iterator[Any]:
     """Decompress through a pipe. The program shares the file's offset, so ``raw.tell()`` follows its progress."""
     program = shutil.which("zstd")
     if program is None:

@@ -1,11 +1,9 @@
 """Corpus of a run: training files, validation files, and their manifest."""
 
-from __future__ import annotations
-
 import lzma
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import replace
+from copy import replace
 from operator import itemgetter
 from pathlib import Path
 from typing import Any

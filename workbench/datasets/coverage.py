@@ -3,8 +3,6 @@
 The cost grows with the number of steps, and not with the size of the training set.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import NamedTuple

@@ -17,8 +17,6 @@ An unknown binary, or a text with a NUL byte in its first 16 kB, is refused ther
 files, or is over ten times as large as the rest of the corpus.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import string

@@ -1,7 +1,5 @@
 """Streaming readers of documents: text, JSONL, JSON and CSV, each plain or compressed; Parquet and Arrow."""
 
-from __future__ import annotations
-
 import codecs
 import csv
 import io
@@ -28,7 +26,7 @@ PARQUET_BATCH_ROWS = 256
 
 
 @contextmanager
-def decompressed(file: SourceFile) -> Iterator[tuple[io.BufferedReader[Any], Callable[[], int]]]:
+def decompressed(file: SourceFile) -> Iterator[tuple[io.BufferedReader, Callable[[], int]]]:
     """Open a file; give its content, and a function for the position in the file itself [bytes].
 
     Errors of reading and parsing within the context become a `ConfigError` that names the file.
@@ -62,13 +60,13 @@ def holds_token_ids(file: SourceFile, field: str) -> bool:
     return bool(cached_until_changed([file.location], ["token ids", file.location, field], read))
 
 
-def _text(content: io.BufferedReader, field: str) -> Generator[Document, None, None]:
+def _text(content: io.BufferedReader, field: str) -> Generator[Document]:
     if content.peek(3).startswith(codecs.BOM_UTF8):
         content.read(3)
     yield iter(partial(content.read, BLOCK_BYTES), b"")
 
 
-def _json(content: io.BufferedReader, field: str) -> Generator[Document, None, None]:
+def _json(content: io.BufferedReader, field: str) -> Generator[Document]:
     """Read JSONL, or one array of objects: both go by the name ``.json``."""
     head = content.peek(256)[:256]
     encoding = encoding_of(head)
@@ -91,7 +89,7 @@ def _parse(text: str, where: str) -> Any:
         raise ConfigError(f"{where} is truncated or not JSON ({error.msg}); expected an object on each line") from error
 
 
-def _csv(content: io.BufferedReader, field: str) -> Generator[Document, None, None]:
+def _csv(content: io.BufferedReader, field: str) -> Generator[Document]:
     csv.field_size_limit(max(csv.field_size_limit(), RECORD_BYTES_MAX))
     with io.TextIOWrapper(content, encoding_of(content.peek(256)[:256]), newline="") as text:
         header = text.readline(BLOCK_BYTES)
@@ -103,14 +101,14 @@ def _csv(content: io.BufferedReader, field: str) -> Generator[Document, None, No
             yield from documents_in(dict(zip(fields, row, strict=True)), field, f"row {number}")
 
 
-def _parquet(content: io.BufferedReader, field: str) -> Generator[Document, None, None]:
+def _parquet(content: io.BufferedReader, field: str) -> Generator[Document]:
     # Without a buffer size, a whole row group is read at once.
     table = import_pyarrow().parquet.ParquetFile(content, buffer_size=1 << 20, pre_buffer=False)
     columns = fields_to_read(field, table.schema_arrow.names, "the table")
     yield from _rows(table.iter_batches(PARQUET_BATCH_ROWS, columns=columns, use_threads=False), columns, field)
 
 
-def _arrow(content: io.BufferedReader, field: str) -> Generator[Document, None, None]:
+def _arrow(content: io.BufferedReader, field: str) -> Generator[Document]:
     if content.peek(6).startswith(b"ARROW1"):
         reader = import_pyarrow().ipc.open_file(content)
         batches = map(reader.get_batch, range(reader.num_record_batches))
@@ -119,13 +117,13 @@ def _arrow(content: io.BufferedReader, field: str) -> Generator[Document, None, 
     yield from _rows(batches, fields_to_read(field, reader.schema.names, "the table"), field)
 
 
-def _rows(batches: Iterable[Any], columns: list[str], field: str) -> Generator[Document, None, None]:
+def _rows(batches: Iterable[Any], columns: list[str], field: str) -> Generator[Document]:
     for batch in batches:
         for row in batch.select(columns).to_pylist():
             yield from documents_in(row, field, "the table")
 
 
-READERS: dict[str, Callable[[io.BufferedReader, str], Generator[Document, None, None]]] = {
+READERS: dict[str, Callable[[io.BufferedReader, str], Generator[Document]]] = {
     "text": _text,
     "compressed text": _text,
     "JSONL": _json,

@@ -5,8 +5,6 @@ The end-of-document token is the ``eos_token`` of ``tokenizer_config.json``, or 
 tokenizer, a blank line follows each record, and any encoding with one byte per character works.
 """
 
-from __future__ import annotations
-
 import codecs
 import re
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """The format of a corpus file, from its first bytes and its name, and the split that its name gives."""
 
-from __future__ import annotations
-
 import codecs
 import json
 import os
@@ -111,6 +109,6 @@ def _is_jsonl(head: bytes) -> bool:
         return len(head) == HEAD and re.match(rb'\{\s*"[^"]*"\s*:', first) is not None
     try:
         json.loads(first.decode(errors="replace"), strict=False)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return rest.lstrip().startswith(b"{")

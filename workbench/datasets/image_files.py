@@ -4,8 +4,6 @@ Images are rotated by their EXIF tag before they are cropped. 16-bit images are 
 scaled by the range of values over all of them. Transparent pixels become grey.
 """
 
-from __future__ import annotations
-
 import io
 import warnings
 

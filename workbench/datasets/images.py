@@ -1,7 +1,5 @@
 """Images with their classes: the digits in this repository, or a folder with a subfolder for each class."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple

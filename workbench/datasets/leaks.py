@@ -10,8 +10,6 @@ Padding does not count, and shards without a tokenizer are searched by windows o
 the 40 MB of the GCIDE dictionary is 0.3 %.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections import Counter

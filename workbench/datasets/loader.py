@@ -1,7 +1,5 @@
 """Training and validation batches of a run's dataset."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from workbench.config import RunConfig

@@ -1,7 +1,5 @@
 """Detection of padding among the tokens of a corpus, where no attention mask has marked it."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from workbench.datasets.streams import TokenStream

@@ -1,9 +1,7 @@
 """Preparation of a new run's data: settings that depend on it, and the files that the run keeps."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from typing import Any
 

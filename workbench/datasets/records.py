@@ -4,8 +4,6 @@ Empty and null documents are skipped, and an unpaired surrogate in JSON becomes 
 ids, ``data.text_field=input_ids`` selects the ids.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Collection, Iterable, Iterator, Mapping

@@ -12,8 +12,6 @@ a quarter, with four times for an eighth, and with up to twice the learners for 
 added learner with the number m gets the files of learner m mod M, in another order.
 """
 
-from __future__ import annotations
-
 import math
 import struct
 from collections.abc import Iterable, Iterator, Mapping

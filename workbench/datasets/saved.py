@@ -3,8 +3,6 @@
 Saving again leaves the shards and splits of the earlier dataset in the folder. Only its manifest tells them apart.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

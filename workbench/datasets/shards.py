@@ -1,7 +1,5 @@
 """Token shards of nanoGPT, llm.c, NumPy and Megatron, which are mapped where they are."""
 
-from __future__ import annotations
-
 import math
 import os
 import struct

@@ -1,7 +1,5 @@
 """Files on disk: walking a folder, and telling from their first bytes which can be used."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterator, Sequence

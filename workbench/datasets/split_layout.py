@@ -22,8 +22,6 @@ doubtful name such as ``form-validation.jsonl``, ``my_test.jsonl`` or ``holdout.
 so.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Sequence

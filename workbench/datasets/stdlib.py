@@ -4,8 +4,6 @@ A run keeps the corpus ``stdlib`` as ``stdlib.zip``, so that it replays and resu
 Runs on the same file system as the cache share one copy.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import sysconfig

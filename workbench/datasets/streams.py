@@ -1,7 +1,5 @@
 """Files of tokens, read as one sequence without loading them. The tokens of a plain text are its bytes."""
 
-from __future__ import annotations
-
 import mmap
 import os
 from collections.abc import Iterable, Iterator, Sequence
@@ -128,7 +126,14 @@ class FileSet:
         return len(self.names)
 
     def __iter__(self) -> Iterator[TextFile]:
-        return map(TextFile, self.names, self.locations, *(column.tolist() for column in self._numbers), self.dtypes)
+        return map(
+            TextFile,
+            self.names,
+            self.locations,
+            *(column.tolist() for column in self._numbers),
+            self.dtypes,
+            strict=True,
+        )
 
     def __getitem__(self, index: int) -> TextFile:
         start, size, place, offset = [column.item(index) for column in self._numbers]

@@ -5,8 +5,6 @@ dtype and counts. The key depends on the content of the sources, so a corpus may
 without it an entry does not exist.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import socket

@@ -1,7 +1,5 @@
 """The width of token ids in a file without a header, as far as their values tell it."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from workbench.datasets.sources import HEAD, SourceFile

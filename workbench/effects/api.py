@@ -1,10 +1,8 @@
 """`effect`: the cost of a fault or a change of settings, with a confidence interval."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 from functools import partial
 from typing import Any, Unpack
 

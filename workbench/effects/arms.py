@@ -1,9 +1,7 @@
 """Training of one arm: a what-if's simulation on a pair's own data, without journal or tape."""
 
-from __future__ import annotations
-
 import math
-from dataclasses import replace
+from copy import replace
 from heapq import heapify
 from pathlib import Path
 

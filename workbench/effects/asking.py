@@ -1,10 +1,8 @@
 """The answer to "What if not?": the effect of one fault or live change, reported while it is computed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Protocol

@@ -1,19 +1,17 @@
 """The band that a timeline draws: the cost of a change at each compared merge, with its interval."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 
 import numpy as np
 
 from workbench.analysis.statistics import mean_interval
-from workbench.analysis.tables import Array
 from workbench.effects.costs import get_cost_sign
 from workbench.effects.design import Design
 from workbench.effects.differences import compute_differences
 from workbench.effects.findings import CostBand
 from workbench.effects.store import Pair
+from workbench.utils.array_type import Array
 
 
 def estimate_band(

@@ -3,8 +3,6 @@
 They are trained and stored as the pairs of any effect, and serve all questions about the run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from pathlib import Path
 

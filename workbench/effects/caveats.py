@@ -1,7 +1,5 @@
 """Checks of an effect's arms against each other and against the recording."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping
 

@@ -1,7 +1,5 @@
 """One change of a run with the pairs that it has so far, and what they show."""
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Mapping, Sequence

@@ -3,8 +3,6 @@
 A ``row`` is the effect of one change, over its trained pairs.
 """
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING, NamedTuple
 

@@ -1,7 +1,5 @@
 """Design of one comparison: where its arms fork, how far they train, and when they are evaluated."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import fields

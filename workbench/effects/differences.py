@@ -1,7 +1,5 @@
 """Differences between the two arms of each pair, as a Dataset."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import NamedTuple
@@ -10,11 +8,12 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.interpolation import loss_at
-from workbench.analysis.tables import Array, variable
+from workbench.analysis.tables import variable
 from workbench.effects.design import Design
 from workbench.effects.logged import compute_logged_differences
 from workbench.effects.store import ARMS, CHANGED, FINISHED, UNCHANGED, ArmCurve, ArmPoint, Pair, list_arms
 from workbench.protocol.divergence import DIVERGED
+from workbench.utils.array_type import Array
 
 OF_PAIRS = ("pair",)
 CURVES = ("pair", "merge")

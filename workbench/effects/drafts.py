@@ -1,7 +1,5 @@
 """Drafts: how far the arms in training are. Workers write them into a temporary folder, which the caller polls."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ Both arms of a pair share their draws, so that most noise cancels in their diffe
 an interval over the pairs would take the luck of a shared draw for an effect.
 """
 
-from __future__ import annotations
-
 from workbench.algorithms.rng import sub_seed
 from workbench.datasets.sampling import FreshData
 from workbench.effects.design import Design

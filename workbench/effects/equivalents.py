@@ -10,8 +10,6 @@ N is the run's own length. The slope is measured between N and one shorter lengt
 of `LENGTH_RATIO_MAX`. A difference d in loss then equals the share 1 - n / N = 1 - exp(-d / slope) of the run.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from statistics import fmean

@@ -3,11 +3,10 @@
 Reading one needs neither JAX nor a plan, and writes nothing.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from contextlib import suppress
+from copy import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -175,7 +174,7 @@ def add_interim(run: Path, finding: EffectFinding) -> EffectFinding:
         return finding
     for stored in read_findings(run, finding.epoch, finding.run_id):
         if stored.incident == finding.incident:
-            return msgspec.structs.replace(finding, interim=stored.interim, interim_rows=stored.interim_rows)
+            return replace(finding, interim=stored.interim, interim_rows=stored.interim_rows)
     return finding
 
 
@@ -238,7 +237,7 @@ def _mark_if_outdated(finding: EffectFinding) -> EffectFinding:
     changed_names = changed_inputs(finding.inputs)
     if not changed_names:
         return finding
-    return msgspec.structs.replace(
+    return replace(
         finding,
         is_outdated=True,
         sentence=state_claim(finding.sentence, is_outdated=True),

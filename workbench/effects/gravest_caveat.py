@@ -1,7 +1,5 @@
 """The one caveat of an effect that stands beside its cost, where there is room for a few words only."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from workbench.reporting.caveat import Caveat

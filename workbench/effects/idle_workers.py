@@ -1,7 +1,5 @@
 """Small workers on a CPU stay for a while after an effect, so that the next one starts warm."""
 
-from __future__ import annotations
-
 import atexit
 import threading
 from collections.abc import Hashable

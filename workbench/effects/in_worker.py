@@ -1,7 +1,5 @@
 """The functions that a worker process runs for an effect."""
 
-from __future__ import annotations
-
 import gc
 import os
 from functools import cache

@@ -1,7 +1,5 @@
 """The incidents of a run, which a question can leave out: faults, outages from outside, and live changes."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from workbench.effects.findings import identify_change, identify_fault

@@ -1,7 +1,5 @@
 """The job that a worker gets for the arms of one effect."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Logged values in an effect: what an arm keeps of them, and their differences between the arms."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
@@ -12,8 +10,9 @@ import xarray as xr
 
 from workbench.algorithms.logged.scalars import ScalarReader
 from workbench.analysis.metrics.logged_series import sorted_names
-from workbench.analysis.tables import Array, variable
+from workbench.analysis.tables import variable
 from workbench.effects.store import ARMS, FINISHED, ArmCurve, ArmMetric, ArmPoint, Pair, list_arms
+from workbench.utils.array_type import Array
 
 
 class ArmLog:

@@ -1,7 +1,5 @@
 """The effect of a change on one logged value. Its better direction is unknown, so no word implies one."""
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

@@ -1,11 +1,8 @@
 """Observation of an arm while it trains: its curve, when it has to stop, and its outcome."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
-
-import msgspec
+from copy import replace
 
 from workbench.analysis.metrics.exclusions import describe_exclusion
 from workbench.analysis.run_sets.records import has_loss_exploded
@@ -216,7 +213,7 @@ class ArmObserver:
         now_ns = self._world.now
         downtime_ns = measure_overlap(self._downtimes_ns, self._start_ns, now_ns)
         time_s = (now_ns - self._start_ns - downtime_ns) / SECOND
-        self.points.append(msgspec.structs.replace(self._sums, merges=merges, time_s=time_s))
+        self.points.append(replace(self._sums, merges=merges, time_s=time_s))
         if is_due:
             self._evaluate_last_point()
         self._draft.report(merges, self.points)

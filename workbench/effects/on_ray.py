@@ -1,7 +1,5 @@
 """Pairs of an effect on a Ray cluster. Both arms of a pair train on one machine, so that they round alike."""
 
-from __future__ import annotations
-
 import io
 import re
 import tarfile

@@ -1,7 +1,5 @@
 """Length of the outer step: measured in each arm, and compared between the arms."""
 
-from __future__ import annotations
-
 import math
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """Training of the pairs that a call of `workbench.effect` lacks, on this machine or on Ray."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from workbench.config.footprint import Work

@@ -1,7 +1,5 @@
 """From a run and a question to a comparison that is ready to be trained."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Hashable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Result of `workbench.effect`: a Dataset that shows as its finding."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import TypedDict, cast

@@ -1,7 +1,5 @@
 """The tokens that the changed arm of an effect saves in reaching a loss."""
 
-from __future__ import annotations
-
 import numpy as np
 import xarray as xr
 

@@ -3,13 +3,10 @@
 An arm is taken only if training it again would give the same bits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
+from copy import replace
 from itertools import compress
 from pathlib import Path
-
-import msgspec
 
 from workbench.algorithms.digest import digest
 from workbench.analysis.run_sets.records import has_loss_exploded
@@ -64,7 +61,7 @@ def find_shared_arms(
         for stored_arm in read_unchanged_arms(run, number, spec.fork):
             arm = _fit_arm(stored_arm, plan, design, spec)
             if arm is not None and not changed_inputs(arm.inputs, {DEVICES: devices}):
-                shared_arms[number] = msgspec.structs.replace(arm, spec=spec, reason=plan.reason)
+                shared_arms[number] = replace(arm, spec=spec, reason=plan.reason)
                 break
     return shared_arms
 
@@ -111,7 +108,7 @@ def _shorten_arm(arm: ArmCurve, design: Design) -> ArmCurve | None:
         if point.merges in needed_merges:
             points.append(point)
         elif point.merges <= design.last_merge:  # the shorter arm would not have been evaluated here
-            points.append(msgspec.structs.replace(point, loss=None))
+            points.append(replace(point, loss=None))
     fork_loss = points[0].loss or 0.0
     last_loss = points[-1].loss or 0.0
     if has_loss_exploded(fork_loss, last_loss):  # an arm that ended here might count as diverged
@@ -124,4 +121,4 @@ def _shorten_arm(arm: ArmCurve, design: Design) -> ArmCurve | None:
         if values[-1] is None:  # it may have been logged only later, so that a shorter arm would lack its name
             return None
         logged[name] = ArmMetric(values=values, is_validation=metric.is_validation)
-    return msgspec.structs.replace(arm, points=points, logged=logged)
+    return replace(arm, points=points, logged=logged)

@@ -1,7 +1,5 @@
 """The time for which the subject of a question lasted, by the tape alone."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The effects of several changes as one result."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Trained pairs beside their run: ``effects/KEY/pair-N.json``, each whole or absent."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -143,7 +141,7 @@ def read_unchanged_arms(run: Path, number: int, fork: str) -> Iterator[ArmCurve]
     for path in sorted(RunFolder(run).effects.glob(f"*/pair-{number}.json")):
         try:
             stored = msgspec.json.decode(path.read_bytes(), type=_PairFile)
-        except (OSError, ValueError, msgspec.MsgspecError):  # `read_pairs` warns those who ask its question
+        except OSError, ValueError, msgspec.MsgspecError:  # `read_pairs` warns those who ask its question
             continue
         arm = stored.arms.get(UNCHANGED)
         if stored.format != FORMAT or arm is None or arm.spec is None:

@@ -1,7 +1,5 @@
 """The subject of a question in words."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

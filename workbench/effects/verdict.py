@@ -1,7 +1,5 @@
 """The verdict on a change in loss, by the judge that also compares runs and the cells of sweeps."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 import numpy as np
@@ -10,9 +8,9 @@ import xarray as xr
 from workbench.analysis.compare.gaps import Gap
 from workbench.analysis.compare.judge import LAST_LOSS, Criterion, Judge
 from workbench.analysis.compare.sides import Side, SideRun
-from workbench.analysis.tables import Array
 from workbench.effects.codes import BETTER, NO_DIFFERENCE, UNDECIDED, WORSE
 from workbench.effects.store import CHANGED, UNCHANGED
+from workbench.utils.array_type import Array
 
 HIGHER = "higher"
 LOWER = "lower"

@@ -1,7 +1,5 @@
 """The wait of a page's question until a live run has made enough merges to answer it."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from pathlib import Path

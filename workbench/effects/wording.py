@@ -3,8 +3,6 @@
 A ``row`` is the effect of one change, over its trained pairs.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import TYPE_CHECKING

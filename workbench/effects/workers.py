@@ -1,7 +1,5 @@
 """Training of pairs on this machine, with one arm at a time in each worker process."""
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Mapping, Sequence
@@ -22,7 +20,7 @@ from workbench.replay.environment import recorded_workload
 from workbench.replay.what_if.plan import WhatIfPlan
 from workbench.sweeps.inputs import devices_of
 from workbench.sweeps.recording import is_fresh
-from workbench.sweeps.runner import Key, TrainingTask, run_tasks
+from workbench.sweeps.runner import TrainingTask, run_tasks
 from workbench.sweeps.workers import SweepWorkers
 from workbench.tape.run_files import folder_of
 from workbench.training.devices.placement import available
@@ -118,7 +116,7 @@ def train_here(
             keep_idle_workers(setup, workers)
 
 
-def run_every_task(
+def run_every_task[Key: Hashable](
     tasks: Mapping[Key, TrainingTask],
     workers: SweepWorkers | None,
     on_result: Callable[[Key, Any], object],

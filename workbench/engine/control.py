@@ -1,7 +1,5 @@
 """Control socket of a run: clients with its token (0600) can watch, kill, stop and change settings."""
 
-from __future__ import annotations
-
 import hmac
 import math
 import os

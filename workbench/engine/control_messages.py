@@ -1,7 +1,5 @@
 """Requests and answers on the control socket of a run."""
 
-from __future__ import annotations
-
 from typing import Any, Literal, TypedDict
 
 from workbench.supervisor.status import RunStatus

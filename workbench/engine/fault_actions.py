@@ -1,7 +1,5 @@
 """The methods of a `Run` that inject and heal faults."""
 
-from __future__ import annotations
-
 import logging
 import re
 from abc import ABC, abstractmethod

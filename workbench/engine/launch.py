@@ -1,7 +1,5 @@
 """Runs of real processes from Python, for scripts, notebooks and the command line: `launch`, `attach`."""
 
-from __future__ import annotations
-
 import logging
 import subprocess
 from pathlib import Path

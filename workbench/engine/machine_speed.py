@@ -1,7 +1,5 @@
 """Speed of this machine without a run: the training step, a merge, and the transfer of a fragment."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from typing import Any

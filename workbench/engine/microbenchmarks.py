@@ -5,8 +5,6 @@ For the step, as many processes as learners make the same steps at the same time
 copy of the same bytes.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import tempfile

@@ -1,7 +1,5 @@
 """Warnings about custom parts on real processes, where each process has its own instance of a part."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 from pathlib import Path

@@ -1,14 +1,10 @@
 """Resume of a real run: its starting point is checked and prepared before any process starts."""
 
-from __future__ import annotations
-
 import logging
 import secrets
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from typing import Any
-
-import msgspec
 
 from workbench.config import registry
 from workbench.config.footprint import Work
@@ -147,7 +143,7 @@ def resume_stored(
         # The checks above ran without the lock, so another resume may have continued the run meanwhile.
         if not stored.is_current:
             stored, cut = find(stored, request)
-        request = msgspec.structs.replace(
+        request = replace(
             request, settings=replacements(stored, cut, settings), unusable=stored.unusable, meshes=meshes
         )
         log_notes(logger, describe_changed_parts(stored.header, stored.config, request.settings), logging.WARNING)
@@ -159,7 +155,7 @@ def resume_stored(
         log_notes(logger, [rollback_warning(stored, cut, request.checkpoint is not None)], logging.WARNING)
         if mirrored is not None and cut is not None and (listening := read_listening(folder.path)):
             # Learners that are still there hold newer weights. Another instance tells them to go back too.
-            save(folder.path / LISTENING_FILE, msgspec.structs.replace(listening, instance=secrets.token_hex(4)))
+            save(folder.path / LISTENING_FILE, replace(listening, instance=secrets.token_hex(4)))
         return _begin(stored, request, detach, mirrored)
 
 

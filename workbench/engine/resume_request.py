@@ -1,7 +1,5 @@
 """The request that a resume leaves in a run's folder for its supervisor."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

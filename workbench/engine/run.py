@@ -1,7 +1,5 @@
 """The handle of a run of real processes: its status, its live settings and learners, waiting and stopping."""
 
-from __future__ import annotations
-
 import logging
 import subprocess
 import time
@@ -162,7 +160,7 @@ class Run(FaultActions, ShortListing):
         """
         return self._ask({"verb": "status"})["status"]
 
-    def telemetry(self) -> Telemetry:
+    def telemetry(self) -> "Telemetry":  # noqa: UP037
         """Subscribe to events from now on: records as they are journalled, status four times a second.
 
         Returns

@@ -1,9 +1,7 @@
 """Files of a real run besides journal and tape."""
 
-from __future__ import annotations
-
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -19,8 +17,6 @@ from workbench.utils.stored_versions import check_json_format
 
 CONTROL_FILE = "control.json"
 PLAN_FILE = "plan.json"
-
-Kind = TypeVar("Kind")
 
 
 class ControlAddress(msgspec.Struct, frozen=True):
@@ -38,7 +34,7 @@ def save(path: Path, value: Any) -> None:
     write_private(path, msgspec.json.encode(value))
 
 
-def stored(path: Path, kind: type[Kind], newest_format: int | None = None) -> Kind | None:
+def stored[Kind](path: Path, kind: type[Kind], newest_format: int | None = None) -> Kind | None:
     """Return the content of such a file, None if there is none; `ConfigError` if it is damaged or too new."""
     try:
         content = read_run_file(path)

@@ -4,8 +4,6 @@ Paths of unix sockets may have about 100 characters, and fragments should never 
 folder of their own, outside the run folder.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

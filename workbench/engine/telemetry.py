@@ -7,8 +7,6 @@ knows how many it missed, also across a restart of the syncer, and finds them in
 never sees telemetry.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -195,7 +193,7 @@ class Telemetry:
     def _batch(self, data: bytes) -> TelemetryBatch | None:
         try:
             frame = self._decode(data)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             self.refused += 1
             return None
         missed = max(0, frame.first - self._expected) if self._expected >= 0 else 0

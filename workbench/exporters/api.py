@@ -4,8 +4,6 @@ Tables become a folder of CSV files, or one NetCDF-4 file with a group for each.
 traces, `workbench.inference` models.
 """
 
-from __future__ import annotations
-
 import csv
 import fnmatch
 import json

@@ -1,7 +1,5 @@
 """Files of the exports that are folders. Other programs use the same names, so the content has to tell."""
 
-from __future__ import annotations
-
 import json
 import re
 from functools import partial

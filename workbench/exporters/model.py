@@ -1,7 +1,5 @@
 """A run's weights as a transformers folder or an Orbax checkpoint."""
 
-from __future__ import annotations
-
 import errno
 import json
 import logging

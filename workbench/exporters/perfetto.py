@@ -6,8 +6,6 @@ its merge, and from a merge to its folds. Faults and incarnations are separate s
 event, so only the merges must fit into memory.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import math

@@ -1,7 +1,5 @@
 """Tapes and weights without the keys of their run, as they are exported."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@
 lose or delay, and a learner how to change its steps. Every random draw is a function of a fault's seed and a counter.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, deque
 from collections.abc import Iterable

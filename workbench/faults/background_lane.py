@@ -4,8 +4,6 @@ It models the lane for states of `workbench.engine.transport.transfers.SendQueue
 ``free_at`` is the time at which the link's other messages have left, or the present if there are none.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

@@ -4,10 +4,8 @@
 run goes on, so that the user can change their rate.
 """
 
-from __future__ import annotations
-
 import re
-from dataclasses import replace
+from copy import replace
 from itertools import count
 from typing import NamedTuple
 

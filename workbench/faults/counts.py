@@ -1,7 +1,5 @@
 """The check that a new run or a what-if has no more faults than it can work through."""
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Warnings about faults that end after a default duration, because the user has given none."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

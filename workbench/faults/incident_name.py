@@ -1,7 +1,5 @@
 """The name of something that a what-if can leave out: a fault, an outage, or a live change."""
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -5,10 +5,8 @@ it the run's next number, starts its effect, and is recorded as FAULT_INJECTED. 
 FAULT_ENDED. Like the rest of the supervisor, the injector does no I/O: it only queues actions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from dataclasses import replace
+from copy import replace
 from typing import TYPE_CHECKING, NamedTuple
 
 from workbench.faults.active import ActiveFault, ActiveFaults, derive_fault_seed

@@ -4,8 +4,6 @@ Faults are not part of the protocol: the state machines of learner and syncer do
 and records them. Scenarios, ``--chaos``, forms, storms and ``docs/faults/fault-kinds.md`` are made from the table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal, NamedTuple

@@ -7,11 +7,10 @@ effect, like any fault whose target is gone, and marked as skipped.
 Throughout, ``clock`` is `REAL` or ``virtual``.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping
-from dataclasses import fields, replace
+from copy import replace
+from dataclasses import fields
 from typing import Any, NamedTuple
 
 import msgspec

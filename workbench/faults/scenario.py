@@ -4,8 +4,6 @@ A scenario has ``[[fault]]`` tables, which `workbench.faults.tables` reads. A fi
 which give some learners a slow or lossy link for the whole run.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections import Counter

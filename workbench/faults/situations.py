@@ -1,7 +1,5 @@
 """Situations from which a live run starts. In each of them, one control of the live page changes the loss."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, NamedTuple, Unpack
 

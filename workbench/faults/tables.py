@@ -4,8 +4,6 @@ A table such as ``{"kind": "kill", "learner": 1, "at_s": 4, "down_s": 2}`` comes
 checked. Throughout, ``where`` names the table or its file at the start of an error's message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any
 

@@ -5,8 +5,6 @@ there and back within an eighth of the sync interval. If even ``int4`` needs mor
 the interval, the interval grows, as long as the run keeps eight of them.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ link the sum is steady. If all learners always send together, both are, and no t
 limits that the run has set itself decide. Without any, one narrow link is likelier than many that are equally narrow.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Changes of settings that advice may propose: only those that differ, and that the run's other settings allow."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any

@@ -10,8 +10,6 @@ Latency is measured on small messages, and bandwidth on the further time that fr
 Above 100,000 events in a sync interval, only the tape is judged.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """The failures of a run in words: a last loss that is not finite, skipped merges, and failed parts."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from workbench.utils.formatting import listed, plural

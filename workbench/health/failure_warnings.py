@@ -1,7 +1,5 @@
 """Python's warnings of failed parts, and of a last loss that is not finite."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -5,8 +5,6 @@ the run says so before it trains. Real processes without ``machine.min_step_s`` 
 print the shortest step that the link allows.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The ``bandwidth`` faults of a journal, which tell the diagnosis that a learner's own link is narrow."""
 
-from __future__ import annotations
-
 import math
 
 from workbench.protocol.records import Kind, Record, learner_of

@@ -1,7 +1,5 @@
 """Latency and bandwidth of a learner's link, from the times in the records of both of its ends."""
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Diagnosis of a run while it trains, from a window that moves on by one sync interval at a time."""
 
-from __future__ import annotations
-
 import logging
 import math
 from collections import Counter, deque

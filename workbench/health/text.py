@@ -1,7 +1,5 @@
 """Lost work and long rounds in words, for the terminal, the pages and alerts alike."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 

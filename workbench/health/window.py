@@ -1,7 +1,5 @@
 """Measurements of a window: the records of a few sync intervals in which the settings stayed the same."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from itertools import pairwise

@@ -9,8 +9,6 @@ on the CPU, or with ``JAX_PLATFORMS=cuda,cpu`` or ``tpu,cpu`` on whatever JAX fi
 So a process gets its GPUs by UUID, or else with `listed_order`.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import math
 import os

@@ -1,7 +1,5 @@
 """The chip of a Mac, which has no ``/proc/cpuinfo``, and whose GPU only scripts use."""
 
-from __future__ import annotations
-
 import ctypes
 
 MPS = "mps"

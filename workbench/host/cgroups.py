@@ -1,7 +1,5 @@
 """Limits of this process's control groups (Linux, v1 and v2), as containers and SLURM set them."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from contextlib import suppress

@@ -6,8 +6,6 @@ Claimed memory counts against the machine, and against the control groups of its
 each have their own memory, while two steps share that of their job.
 """
 
-from __future__ import annotations
-
 import fcntl
 import math
 import os
@@ -17,6 +15,7 @@ import uuid
 import weakref
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from copy import replace
 from enum import StrEnum
 from pathlib import Path
 from tempfile import gettempdir
@@ -67,7 +66,7 @@ class Claim:
     """A holder's entry, until it is released or collected. Without a usable temporary folder nobody sees it."""
 
     def __init__(self, holder: Holder) -> None:
-        self.holder = msgspec.structs.replace(holder, cgroups=_own_limits())
+        self.holder = replace(holder, cgroups=_own_limits())
         stack = ExitStack()
         self.release = weakref.finalize(self, stack.close)
         with suppress(OSError):

@@ -1,7 +1,5 @@
 """The workbench's cache of compiled programs: its folder, its size limit, and who uses it."""
 
-from __future__ import annotations
-
 import os
 import stat
 import sys
@@ -35,7 +33,7 @@ def compiled() -> Path:
 def _has_stdlib_zstd() -> bool:
     """Return whether this is Python 3.14 or later, built with libzstd; JAX makes the same import."""
     try:
-        from compression import zstd  # type: ignore[import-not-found]  # noqa: F401
+        from compression import zstd  # noqa: F401
     except ImportError:
         return False
     return True

@@ -1,7 +1,5 @@
 """Cores and devices of each learner, and the user's cache folder."""
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Sequence

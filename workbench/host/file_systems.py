@@ -1,7 +1,5 @@
 """The kind of file system on which a path lies: in memory, on another machine, or on a local disk."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import NamedTuple

@@ -6,8 +6,6 @@ Any release of JAX may change these names, so look here first when its range in 
 Processes that must not load JAX import this module too, so each function imports what it needs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """The libraries whose versions decide a result, for a run's fingerprint and for the inputs of a stored result."""
 
-from __future__ import annotations
-
 from workbench.host.plugins import package_version
 
 LIBRARIES = ("jax", "jaxlib", "flax", "optax", "numpy", "numba")

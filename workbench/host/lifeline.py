@@ -4,8 +4,6 @@
 a thread that watches the parent, which cannot run while native code holds the interpreter lock.
 """
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import os

@@ -3,8 +3,6 @@
 pip moves JAX without its plugin unless the command names the extra, and installs one CUDA's plugin beside another's.
 """
 
-from __future__ import annotations
-
 from importlib.metadata import PackageNotFoundError, requires, version
 
 JAX_EXTRAS = {"jax-cuda12-plugin": "cuda12", "jax-cuda13-plugin": "cuda13", "libtpu": "tpu"}

@@ -1,7 +1,5 @@
 """Counters of a process's use of cores and storage. Only Linux has those of threads and of bytes."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from contextlib import suppress

@@ -5,8 +5,6 @@ script needs no ``__main__`` guard, workers can differ in their environment, and
 No worker outlives the process that started it, even if that is killed.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import pickle
@@ -19,7 +17,7 @@ from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, CancelledError, Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from workbench.host.cores import usable_cores
 from workbench.host.lifeline import exit_on_close, open_lifeline
@@ -115,11 +113,7 @@ def serve() -> None:
         answers.flush()
 
 
-Task = TypeVar("Task", bound=Hashable)
-Result = TypeVar("Result")
-
-
-def parallel_map(
+def parallel_map[Task: Hashable, Result](
     function: Callable[[Task], Result], tasks: Sequence[Task], processes: int, chunk_size: int = 1
 ) -> Iterator[Result]:
     """Yield ``function(task)`` for all tasks, in their order.
@@ -149,11 +143,11 @@ def parallel_map(
             workers.close()  # before the threads are joined: each waits for its worker
 
 
-def _map_chunk(function: Callable[[Task], Result], chunk: Sequence[Task]) -> list[Result]:
+def _map_chunk[Task: Hashable, Result](function: Callable[[Task], Result], chunk: Sequence[Task]) -> list[Result]:
     return [function(task) for task in chunk]
 
 
-def on_all_cores(
+def on_all_cores[Task: Hashable, Result](
     tasks: Sequence[Task],
     do: Callable[[Task, WorkerPool], Result],
     done_so_far: Callable[[int], None],
@@ -186,7 +180,7 @@ def on_all_cores(
     return done, is_interrupted
 
 
-def run_in_threads(
+def run_in_threads[Task: Hashable, Result](
     tasks: Sequence[Task],
     do: Callable[[Task], Result],
     threads: int,

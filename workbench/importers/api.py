@@ -1,7 +1,5 @@
 """`import_logs`: a tape from the event logs of another trainer."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime

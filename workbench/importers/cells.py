@@ -1,7 +1,5 @@
 """Cells of trainers' logs and failure logs: which are empty, and what is said about one that is in doubt."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from workbench.config.keys import quote_value

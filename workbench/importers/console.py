@@ -1,7 +1,5 @@
 """Fields of a line that a trainer printed to its console."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

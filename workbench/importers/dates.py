@@ -1,7 +1,5 @@
 """Dates as people and spreadsheets write them, for trainers' logs and failure logs alike."""
 
-from __future__ import annotations
-
 import re
 import warnings
 from collections.abc import Sequence
@@ -11,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from workbench.importers.cells import CellError, CellNote
 
 if TYPE_CHECKING:
-    import pandas as pd  # type: ignore[import-untyped]
+    import pandas as pd
 
 MONTHS = 12
 EXAMPLE = "2026-03-31 14:05:00"

@@ -4,13 +4,12 @@ Trainers log every n-th step and write running totals, so a line's values are no
 (line,), in the replica's order; ``first`` marks the first line of each of its incarnations.
 """
 
-from __future__ import annotations
-
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
 
-Array = np.ndarray[Any, Any]
+from workbench.utils.array_type import Array
+
 TOTAL = "total"
 PER_STEP = "per_step"
 PER_LINE = "per_line"

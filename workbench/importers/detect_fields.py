@@ -1,7 +1,5 @@
 """Recognition of a log's fields: by the names that trainers usually give them, and checked against their values."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator, Sequence
@@ -14,11 +12,12 @@ import numpy as np
 from workbench.config.keys import quote_value
 from workbench.importers.cells import is_missing
 from workbench.importers.console import AFTER_LAST_STEP, fields_of
-from workbench.importers.deltas import RISES_MIN, TOTAL, Array
+from workbench.importers.deltas import RISES_MIN, TOTAL
 from workbench.importers.field_map import FILE, ISO, LogMap, toml_of
 from workbench.importers.numbers import is_clock_reading, parse_duration, parse_number
 from workbench.importers.parsers import CONSOLE, PROBE_BYTES, LogFile
 from workbench.tape.errors import TapeError
+from workbench.utils.array_type import Array
 
 SAMPLE = 2000
 """Number of steps by whose values a field is checked."""
@@ -344,7 +343,7 @@ def _float(value: Any) -> float:
         return next(iter((parse_number(value) or parse_duration(value)).values()), np.nan)
     try:
         return float(value)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return np.nan
 
 

@@ -1,7 +1,5 @@
 """Map of another trainer's log fields: a small TOML file; and the logs in a folder."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ A text has a reading for each decimal mark with which it is a number. Only one s
 ``86,400``, gives two different readings. The other cells of its column then decide.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import unicodedata
@@ -17,8 +15,8 @@ import numpy as np
 
 from workbench.config.typed_numbers import SECONDS
 from workbench.importers.cells import CellError, CellNote, is_missing
+from workbench.utils.array_type import Array
 
-Array = np.ndarray[Any, Any]
 Readings = dict[str, float]
 """Value of a text by decimal mark; empty if it is no number."""
 

@@ -6,8 +6,6 @@ participant did not log the sync, the timestamps of its steps are compared with 
 importer counts these cases.
 """
 
-from __future__ import annotations
-
 import math
 from array import array
 from collections import Counter
@@ -18,16 +16,10 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from workbench.importers.deltas import (
-    Array,
-    durations_per_line,
-    logging_interval,
-    steps_per_line,
-    token_kind,
-    tokens_per_line,
-)
+from workbench.importers.deltas import durations_per_line, logging_interval, steps_per_line, token_kind, tokens_per_line
 from workbench.tape.errors import TapeError
 from workbench.tape.journal.file import PROCESSES_MAX
+from workbench.utils.array_type import Array
 
 NUMBER_MAX = 2**53
 TIME_NS_MAX = 2**62

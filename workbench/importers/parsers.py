@@ -4,8 +4,6 @@ JSON lines, one JSON array or document, JSON documents one after another, CSV, t
 event files.
 """
 
-from __future__ import annotations
-
 import codecs
 import csv
 import io
@@ -383,7 +381,7 @@ def _json_lines(log: LogFile) -> Iterator[tuple[int, dict[str, Any]]]:
         wrong = ""
         try:
             row = decode(raw)
-        except (msgspec.DecodeError, RecursionError):
+        except msgspec.DecodeError, RecursionError:
             row, wrong = _loosely(raw)
         if isinstance(row, dict):
             yield number, row

@@ -4,8 +4,6 @@ A replica's events are ordered, and the syncs are ordered by their numbers. A sy
 before it, and their next steps follow the sync. Everything else is concurrent.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from collections.abc import Iterator
@@ -26,6 +24,7 @@ from workbench.protocol.records import (
     process_of,
 )
 from workbench.tape.store.batches import StepColumns
+from workbench.utils.array_type import Array
 
 LEFT = "left"
 """Reason for the loss of a replica: its log ends."""
@@ -34,7 +33,6 @@ BLOCK = 8192
 CELLS = 1 << 20
 """Most entries of their vector clocks."""
 _STEP_COLUMNS = ("process", "incarnation", "seq", "time_ns", "step", "tokens", "start_ns")
-Array = np.ndarray[Any, Any]
 
 
 def records_of(history: LogHistory) -> Iterator[Record | StepColumns]:
@@ -310,7 +308,7 @@ class _RecordBuilder:
         yield self._record(Kind.RUN_ENDED, SYNCER, close, reason="log_ends", value=float(len(self.syncs)))
 
     def _merge_clock(self, process: int, other: int) -> None:
-        self.clocks[process] = list(map(max, self.clocks[process], self.clocks[other]))
+        self.clocks[process] = list(map(max, self.clocks[process], self.clocks[other], strict=True))
 
     def _record(
         self,

@@ -1,7 +1,5 @@
 """Content of a log's rows: steps, syncs and evaluations, each value checked."""
 
-from __future__ import annotations
-
 import math
 import os
 from collections import Counter
@@ -24,6 +22,7 @@ from workbench.importers.ordering import NUMBER_MAX, TIME_NS_MAX, LogLines
 from workbench.importers.parsers import CONSOLE, LogFile, unreadable
 from workbench.tape.errors import TapeError
 from workbench.tape.journal.file import PROCESSES_MAX
+from workbench.utils.array_type import Array
 from workbench.utils.files import READ_ERRORS, unpacked_size
 
 FILES_MAX = 4096
@@ -32,7 +31,6 @@ FILE_BYTES_MAX = 1 << 30
 NAME_MAX = 200
 WORDS = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
 """Truth as text."""
-Array = np.ndarray[Any, Any]
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
 
@@ -214,7 +212,7 @@ class _RowReader:
         if str in set(map(type, numbers)):
             numbers = [None if is_missing(number) else number for number in numbers]
         for at, values in enumerate(zip(*(_getter(path)(rows) for path in when), strict=True)):
-            if numbers[at] is not None and not all(map(_same, values, when.values())):
+            if numbers[at] is not None and not all(map(_same, values, when.values(), strict=True)):
                 self.others[name][" ".join(map(_short, values))] += 1
                 numbers[at] = None
         self.counted[name] += len(numbers) - numbers.count(None)
@@ -369,7 +367,7 @@ class _RowReader:
         """Return the nanoseconds since 1970 of a time that is text."""
         try:
             timestamp = datetime.fromisoformat(value.strip().removesuffix(" UTC"))
-        except (AttributeError, TypeError, ValueError):
+        except AttributeError, TypeError, ValueError:
             self.bad("time", at, value, "a time such as 2026-01-31T12:00:00.5Z")
         self.dates.observe_zone(value, self.numbers[at], has_zone=timestamp.tzinfo is not None)
         timestamp = timestamp if timestamp.tzinfo else timestamp.replace(tzinfo=UTC)

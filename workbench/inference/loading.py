@@ -1,7 +1,5 @@
 """Weights, tokenizer and context length of a run's model, without its corpus."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Text from a run's model."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from itertools import islice

@@ -1,7 +1,5 @@
 """Stop tokens, generation settings and tokenizer settings of the published model that a run's weights descend from."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """One interface for the forms of a custom model, and the arguments of its loss."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Collection, Mapping
 from functools import partial

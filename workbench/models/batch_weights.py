@@ -5,8 +5,6 @@ traced loss, since only that knows whether it averages over tokens, over example
 That is a guess, which `workbench.training.batches.batch_splits` checks by numbers.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import operator

@@ -1,7 +1,5 @@
 """A stack of equal blocks: unrolled or scanned, with or without rematerialisation."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Kinds of model; weights by name, with their shapes and initial values; and losses as functions of these weights."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Any, NamedTuple

@@ -1,14 +1,12 @@
 """Custom models (``model.custom``): what the user's function returns, loaded into an adapter."""
 
-from __future__ import annotations
-
-import inspect
 import pickle
 import random
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
@@ -36,6 +34,7 @@ from workbench.models.pure_adapter import EQUINOX_RECIPE, PARTITION_ADVICE, from
 from workbench.models.refusals import ModelProblems, model_name, model_refusal
 from workbench.models.variables import check_exact
 from workbench.utils.call_scope import call_setup
+from workbench.utils.signatures import read_signature
 from workbench_loop.data_seeds import SEEDS, SharedGenerators
 
 STATISTICS = "statistics"
@@ -218,7 +217,7 @@ def _adapt(factory: Callable[..., Any], config: ModelConfig) -> tuple[Model, Mod
     adapters = _adapters_of(numerics)
     pass_mode = partial(with_mode, keeps_bound=numerics.keeps_fixed_modes)
     metrics = LossMetrics(config)
-    if "rngs" in inspect.signature(factory).parameters:
+    if "rngs" in read_signature(factory).parameters:
         return _adapt_seeded_nnx(factory, adapters, metrics, pass_mode)
 
     model = _call_factory(factory)

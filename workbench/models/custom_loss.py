@@ -1,7 +1,5 @@
 """The loss of a custom model, as a function of a run's tensors in the run's dtype."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import Any

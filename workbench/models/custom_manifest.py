@@ -1,7 +1,5 @@
 """The tensors of a custom model: their kinds, layers and dtypes, and which of them are frozen."""
 
-from __future__ import annotations
-
 import glob
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence, Set, ValuesView
@@ -74,7 +72,7 @@ def _reads_layers(pattern: Any, names: Collection[str]) -> bool:
     try:
         for name in names:
             layer_of(name, pattern)
-    except (re.error, TypeError, ValueError, IndexError):
+    except re.error, TypeError, ValueError, IndexError:
         return False
     return True
 

@@ -1,7 +1,5 @@
 """A traced function as a graph of values, which tells what depends on what. Tracing computes nothing."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -7,8 +7,6 @@ gradients as ``xla``, and it lowers for a TPU, both on one chip and on a mesh. X
 A100 and an H100, but cuDNN builds its own kernel only on the device.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from functools import cache, partial

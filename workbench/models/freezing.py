@@ -1,7 +1,5 @@
 """Selection of frozen tensors by patterns on their names (``model.frozen``)."""
 
-from __future__ import annotations
-
 import fnmatch
 import re
 from collections.abc import Iterable, Sequence

@@ -4,8 +4,6 @@ The gradient of a gather is a scatter-add. Unless its indices are marked unique,
 with one iteration for each index.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import jax

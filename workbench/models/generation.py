@@ -1,9 +1,7 @@
 """Logits and autoregressive sampling of the built-in language models."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 from functools import lru_cache
 from typing import Any
 

@@ -1,7 +1,5 @@
 """GPT-2, with the names and shapes of its published weights."""
 
-from __future__ import annotations
-
 import jax
 import jax.numpy as jnp
 from flax import nnx

@@ -1,7 +1,5 @@
 """Names and axes of our tensors in a transformers checkpoint."""
 
-from __future__ import annotations
-
 LLAMA_NAMES = {
     "embedding": "embed_tokens",
     "attention_norm": "input_layernorm",

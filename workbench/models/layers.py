@@ -1,7 +1,5 @@
 """Parts of models: parameters with their initial values, attention, mixture of experts."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext

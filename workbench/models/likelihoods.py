@@ -1,7 +1,5 @@
 """Log-likelihoods of continuations under a built-in language model, in batches of few shapes."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """A Flax Linen module as a `ModelAdapter`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial

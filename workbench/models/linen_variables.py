@@ -1,7 +1,5 @@
 """The variables of a Linen module: which of them last from step to step, and their initial values."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial

@@ -4,8 +4,6 @@ A model written for its author's mesh cannot be traced without those axes. Here 
 gives it, and otherwise size 1, so a constraint changes where arrays lie and never what is computed.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Metrics of a custom loss: those that it returns, and those that it or its model logs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

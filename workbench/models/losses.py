@@ -1,7 +1,5 @@
 """Cross entropy, also for vocabularies whose logits do not fit into memory at once."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import jax

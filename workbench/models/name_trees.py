@@ -1,7 +1,5 @@
 """Pytrees whose leaves are the names of a model's tensors. A name is the keys of a path, joined by dots."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Any
 

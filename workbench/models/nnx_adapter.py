@@ -1,7 +1,5 @@
 """A Flax NNX module as a `ModelAdapter`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Training and evaluation mode of an NNX module, in which a layer may be fixed to evaluation by its author."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """The variables and arrays that an NNX module holds, by name."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import jax

@@ -1,7 +1,5 @@
 """Revisions of the inner step (``model.numerics``) as flags: a stored run keeps its revision, and so its bits."""
 
-from __future__ import annotations
-
 import functools
 from typing import Final
 

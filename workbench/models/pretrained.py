@@ -1,7 +1,5 @@
 """Initial weights from a checkpoint: a published model in one or several safetensors files, or a run's export."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Two pure functions, ``init`` and the loss, as a `ModelAdapter`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Kind and layer of a custom model's tensors, from the names that Flax, Haiku and Hugging Face models use."""
 
-from __future__ import annotations
-
 import re
 
 KINDS = ("embedding", "head", "matrix", "vector")

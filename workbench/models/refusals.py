@@ -1,7 +1,5 @@
 """Refusals of a custom model. Its user should learn of all problems at once, not of one in each attempt."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

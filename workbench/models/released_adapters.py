@@ -4,8 +4,6 @@ They are frozen: mend nothing here. Before a change to a function that they impo
 into this file. The runs in ``tests/released`` tell whether it does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import Any

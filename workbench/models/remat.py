@@ -1,7 +1,5 @@
 """Policies of rematerialisation (``model.remat_policy``): what a layer keeps for the backward pass beside its input."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ Metrics can have that structure too, and tensors beside ``params`` may be traine
 silently only if the trace shows that it is state. One that may be either is refused, or gets a note.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Evidence from the trace of a training step on whether tensors are state or params."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import Any, NamedTuple
 

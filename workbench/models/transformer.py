@@ -1,7 +1,5 @@
 """Llama's decoder (RMSNorm, rotary grouped-query attention, gated MLP), and a vision transformer of the same blocks."""
 
-from __future__ import annotations
-
 import math
 
 import jax

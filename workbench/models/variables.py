@@ -1,7 +1,5 @@
 """A model's variables that are no params, as the float32 tensors that fragments and checkpoints hold."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

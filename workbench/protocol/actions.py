@@ -1,7 +1,5 @@
 """Actions that a machine returns to its driver, in the order of their execution."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -4,8 +4,6 @@ Any key may be absent: imported tapes and those of earlier releases have fewer. 
 Times are on the run's clock.
 """
 
-from __future__ import annotations
-
 from typing import Any, NotRequired, TypedDict
 
 

@@ -4,8 +4,6 @@ The detector reads the journal and owns no clock. Its driver ends the run with `
 input, so the end replays under any revision of the rules.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

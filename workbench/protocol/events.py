@@ -1,7 +1,5 @@
 """Inputs of the state machines: events of a process."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

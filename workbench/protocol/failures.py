@@ -3,8 +3,6 @@
 `workbench.analysis.metrics.failures.find_failures` answers the same for a tape.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from workbench.algorithms.trigger import SUMMARY_ERROR

@@ -6,8 +6,6 @@ leaves out those of weight 0, so whatever reports merged work must leave them ou
 All others enter the merge. Whether the merge rule then used them is known only if it has reported its weights.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from workbench.protocol.details import Detail
@@ -41,7 +39,8 @@ def weightless_work(detail: Detail) -> list[ListedWork]:
     weightless = weightless_learners(detail)
     if not weightless:
         return []
-    listed = map(ListedWork, detail["learners"], detail.get("steps_captured", ()), detail.get("c_tokens", ()))
+    columns = detail["learners"], detail.get("steps_captured", ()), detail.get("c_tokens", ())
+    listed = map(ListedWork, *columns, strict=False)
     return [work for work in listed if work.learner in weightless]
 
 

@@ -4,8 +4,7 @@ Arrays are never in a header: ``handle`` is the number under which the receiving
 the seq of the sender's record that caused a message.
 """
 
-from __future__ import annotations
-
+from copy import replace
 from typing import Any
 
 import msgspec
@@ -201,7 +200,7 @@ def records_ahead(message: StateCopy) -> tuple[Heartbeat, StateCopy]:
         records=message.records,
         inputs=message.inputs,
     )
-    return ahead, msgspec.structs.replace(message, records=[], inputs=[])
+    return ahead, replace(message, records=[], inputs=[])
 
 
 class Welcome(FromSyncer, tag="welcome", gc=False):

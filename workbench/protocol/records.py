@@ -7,8 +7,6 @@ Every process numbers its records, keeps them until they are acknowledged, and s
 (docs/design/protocol.md, "Log before effect").
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Any, TypedDict, Unpack
 
@@ -243,7 +241,7 @@ def same(a: Any, b: Any) -> bool:
     if isinstance(a, dict) and isinstance(b, dict):
         return a.keys() == b.keys() and all(same(a[key], b[key]) for key in a)
     if isinstance(a, list | tuple) and isinstance(b, list | tuple):
-        return len(a) == len(b) and all(map(same, a, b))
+        return len(a) == len(b) and all(map(same, a, b, strict=True))
     return bool(a != a and b != b)
 
 

@@ -7,8 +7,6 @@ The machines store the number as ``state.rules``, and read only its flags, such 
 To change a rule, add the next number, make it `NEWEST`, and add a flag to `RuleFlags` for each thing that changes.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable
 from typing import Final

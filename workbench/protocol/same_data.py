@@ -4,8 +4,6 @@ Such a run looks healthy and learns what one learner would. Like `workbench.prot
 journal, and a driver ends the run.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 

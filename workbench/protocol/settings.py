@@ -1,9 +1,8 @@
 """Live settings by the time of their effect, their revisions, and the fixed settings of a run."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
+from copy import replace
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -172,7 +171,7 @@ class FixedSettings(msgspec.Struct, gc=False, frozen=True):
 
     def fit_to_learner(self, settings: LearnerSettings, learner: int) -> LearnerSettings:
         """Return the settings of all learners with the batch size of one."""
-        return msgspec.structs.replace(settings, batch=self.get_batch_size(learner, settings.batch))
+        return replace(settings, batch=self.get_batch_size(learner, settings.batch))
 
     @property
     def fragments(self) -> int:

@@ -1,7 +1,5 @@
 """Keys of the status that the syncer sends to the supervisor and to telemetry. Times are on the run's clock."""
 
-from __future__ import annotations
-
 from typing import Any, NotRequired, TypedDict
 
 

@@ -1,7 +1,5 @@
 """Bytes of fragments between learners and the syncer, counted from records."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

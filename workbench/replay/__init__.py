@@ -36,8 +36,6 @@ The remaining modules support these:
 The package `what_if` builds on replay. It shares a run's past, and continues it with a change.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import TYPE_CHECKING
 
@@ -55,7 +53,7 @@ __all__ = ["weights"]
 sys.modules[__name__].__class__ = CallablePackage  # ``wb.replay`` is both this package and the function
 
 
-def weights(tree: xr.DataTree, merge: int | None = None) -> dict[str, np.ndarray]:
+def weights(tree: "xr.DataTree", merge: int | None = None) -> "dict[str, np.ndarray]":  # noqa: UP037
     """Return the global weights just after a merge by tensor name (float32); by default those at the end of the tape.
 
     The final weights are read from the run's folder, if it stores them. Otherwise the first call replays from the

@@ -1,7 +1,5 @@
 """Results of a replay in another environment than the run's, whose rounding leads to slightly different weights."""
 
-from __future__ import annotations
-
 import math
 from functools import cached_property
 

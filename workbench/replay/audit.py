@@ -5,8 +5,6 @@ recorded them. Faults that were injected into the result of a step stand in for 
 too, because it injects them only after it has compared the correct result.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from operator import itemgetter
 from pathlib import Path

@@ -4,8 +4,6 @@ The tape has only the local step and the digest of such a state. So a replay kee
 that step.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from workbench.protocol.records import Record, adopts_autosave

@@ -10,10 +10,9 @@ be encoded again (docs/design/protocol.md, "Checkpoints and resume").
 If anything else is missing, `UnusableCheckpoint` is raised before a step is executed, so the caller can try another.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
+from copy import replace
 from typing import Any, NamedTuple
 
 import msgspec
@@ -347,7 +346,7 @@ class _StartBuilder:
         part_step, *later_steps = steps
         self._check_part_suffices(process, later_steps)
 
-        restored = msgspec.structs.replace(part_step.record, kind=Kind.RESTORED, digest=part.digest)
+        restored = replace(part_step.record, kind=Kind.RESTORED, digest=part.digest)
         program = [ProgramStep(part.event, restored)]
         if setting_change is not None:
             program.append(setting_change)

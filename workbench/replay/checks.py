@@ -1,7 +1,5 @@
 """The three checks of a stored run, which are of its weights, its protocol and its journal, and their joint result."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import xarray as xr

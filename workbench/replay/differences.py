@@ -4,8 +4,6 @@ Everything is compared bit for bit. For real numbers the log also keeps how far 
 of another machine from a replay that has diverged.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Any, NamedTuple

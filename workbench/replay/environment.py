@@ -8,8 +8,6 @@ flags. The functions here serve everything that recomputes a run, in three stage
 3. Name what still differs: `environment_differences`, and `device_differences` for what matters most.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import platform

@@ -3,8 +3,6 @@
 An evaluation is in no program, since training never reads its result. A replay repeats only those that logged values.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 

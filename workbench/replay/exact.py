@@ -3,8 +3,6 @@
 This module opens the run and sets its executions up. `workbench.replay.session` runs them when results are asked for.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import Any

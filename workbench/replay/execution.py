@@ -5,8 +5,6 @@ replay have in common: the syncer, which always runs in this process. `Replay` a
 `workbench.replay.parallel.ParallelReplay` in workers.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cached_property

@@ -4,8 +4,6 @@ Processes run side by side, so an end of a range is no single event. It is a *cu
 causes of each. A merge stands for the cut of itself and all that led to it. Cuts are handled as masks over /events.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

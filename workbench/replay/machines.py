@@ -7,8 +7,6 @@ run is also a test of the machines (docs/design/protocol.md, "Invariants").
 `Rerun` adds the learners' machines and the comparison.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from copy import deepcopy

@@ -7,8 +7,6 @@ executes next, and sends along what those steps need from others. `workbench.rep
 contributions in the middle of a batch, and must inherit this process's set-up of JAX to compute the same bits.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import socket
@@ -110,7 +108,7 @@ class ParallelReplay(Execution):
             )
             for processes in _distribute_learners(programs, workers)
         ]
-        self._workers = list(map(_WorkerHandle, setups, _build_environments(config, setups)))
+        self._workers = list(map(_WorkerHandle, setups, _build_environments(config, setups), strict=True))
         self._end_workers = weakref.finalize(self, _end_workers, self._workers)
         super().__init__(config, programs, before, run)
 

@@ -7,8 +7,6 @@ comes from one record of the journal. Two things differ from the journal's order
 - A capture is recorded late, when it is encoded. It is moved back to where its values were copied.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple

@@ -1,7 +1,5 @@
 """The report of a replay: whether it reproduced the run, where it first differs, and the weights that it ended with."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 

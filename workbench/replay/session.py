@@ -3,8 +3,6 @@
 A run is recomputed only as far as its results are asked for, and from the nearest checkpoint where they allow it.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from functools import partial

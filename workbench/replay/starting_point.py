@@ -1,7 +1,5 @@
 """The checkpoint at which a recomputation began. The dashboard imports this, so it loads neither numba nor JAX."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 

@@ -4,8 +4,6 @@ The tape has only their digests. So a replay copies a state when it reaches the 
 it for the record that adopts it.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import numpy as np

@@ -4,13 +4,11 @@ Nothing in a file is trusted. Arrays must have the digest that the tape records,
 the tape itself.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import cached_property
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 import numpy as np
@@ -40,7 +38,6 @@ from workbench.training.checkpoints.states import (
 
 logger = logging.getLogger(__name__)
 
-Result = TypeVar("Result")
 
 INPUT_EVENTS = 1 << 14
 """Number of events whose inputs are read at a time."""
@@ -131,7 +128,7 @@ class StoredCheckpoints:
         """Return the recorded checkpoints whose files were kept, newest first."""
         return [checkpoint for checkpoint in reversed(self.recorded.values()) if self._is_on_disk(checkpoint.number)]
 
-    def try_in_turn(
+    def try_in_turn[Result](
         self, candidates: Iterable[RecordedCheckpoint], begin: Callable[[RecordedCheckpoint], Result]
     ) -> tuple[Result | None, tuple[PassedOver, ...]]:
         """Try checkpoints in turn until one can be used, and log a warning for each that cannot.

@@ -8,8 +8,6 @@ A run that returns to a checkpoint uses the same rounds and versions again. The 
 counted from 0 at the start of the replay, and the epoch is part of every key here.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence

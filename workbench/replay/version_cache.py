@@ -1,7 +1,5 @@
 """Cache of the fragments that a replay has merged, which gives earlier weights without recomputing them."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

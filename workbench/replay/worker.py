@@ -11,8 +11,6 @@ It talks only to the merging process (`workbench.replay.parallel`), over a socke
 It ends when the socket is closed, or after it has sent `WorkerFailed`.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from copy import copy
@@ -220,7 +218,7 @@ def main(descriptor: int) -> int:
         worker = ReplayWorker(connection, connection.recv())
         while True:
             connection.send(worker.execute(connection.recv()))
-    except (EOFError, ConnectionError):
+    except EOFError, ConnectionError:
         return 0
     except Exception as error:  # the merging process reports it, since nobody reads this process's traceback
         connection.send(WorkerFailed(f"{type(error).__name__}: {error}"))

@@ -1,7 +1,5 @@
 """The caveats that an answer can carry. ``make reference`` writes docs/reference/caveats.md from these tables."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple, Self
 

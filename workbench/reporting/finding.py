@@ -1,7 +1,5 @@
 """The answer to a comparison, as verdicts, what-ifs, pages and the terminal show it."""
 
-from __future__ import annotations
-
 import math
 from typing import Any, NamedTuple
 

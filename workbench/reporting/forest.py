@@ -1,7 +1,5 @@
 """The layout of a forest plot, which HTML and text share: one linear axis, and a mark for each row."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from statistics import median_low

@@ -1,7 +1,5 @@
 """The numbers of a result: a row for each side, with a difference and its interval."""
 
-from __future__ import annotations
-
 import math
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """The table and the forest plot of a result as lines of text."""
 
-from __future__ import annotations
-
 import math
 import textwrap
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Side effects of a change of settings, with which an answer must not credit the change itself."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

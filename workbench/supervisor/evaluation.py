@@ -1,7 +1,5 @@
 """Part of the supervisor's machine that knows whether evaluations work, and why a validation loss is missing."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from workbench.supervisor import events as ev

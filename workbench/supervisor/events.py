@@ -3,8 +3,6 @@
 The docstring of an input says what has happened, that of an action what the driver has to do.
 """
 
-from __future__ import annotations
-
 import signal
 from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple

@@ -3,8 +3,6 @@
 All times are those in which the process could have worked, and in which its watcher was awake.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Literal, NamedTuple
 

@@ -10,8 +10,7 @@ A standby only measures how long it has seen no new entry. It resets this timer 
 store does not cause a failover. A syncer that hangs stops renewing the lease, even if its host is up.
 """
 
-from __future__ import annotations
-
+from copy import replace
 from typing import Literal, NamedTuple
 
 import msgspec
@@ -126,7 +125,7 @@ class Lease:
             claim = MirrorContents(self.contents.journal_bytes, self.contents.bundles)
             return CreateEntry(self.number + 1, LeaseEntry(term + 1, self.holder, self.lease_s, claim))
         grown = wanted.journal_bytes > self.contents.journal_bytes
-        urgent = backlog or msgspec.structs.replace(wanted, journal_bytes=self.contents.journal_bytes) != self.contents
+        urgent = backlog or replace(wanted, journal_bytes=self.contents.journal_bytes) != self.contents
         if urgent or (now >= self._renew_at and (alive or grown)):
             return CreateEntry(self.number + 1, LeaseEntry(term, self.holder, self.lease_s, wanted))
         return None

@@ -4,8 +4,6 @@ It owns no process, socket or clock. `workbench.engine.supervisor.driver` carrie
 `workbench.virtual.lifecycle` in virtual time. Faults are in `workbench.faults.injector`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Literal, Unpack
 

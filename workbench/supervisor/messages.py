@@ -4,8 +4,6 @@ A message is a dict that is known by its first key. The classes are final, so th
 An ``object`` is sent as structs and arrives as plain data, which its reader passes to `msgspec.convert`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NotRequired, TypedDict, final
 

@@ -3,8 +3,6 @@
 The limit itself is in `workbench.supervisor.hangs`.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple, cast
 
 from workbench.supervisor.hangs import Hang, HungPart, compute_limit_s

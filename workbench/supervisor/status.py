@@ -1,7 +1,5 @@
 """Keys of `Run.status`. Those inherited from the syncer's status are absent until it has reported them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TypedDict
 

@@ -1,7 +1,5 @@
 """The argument ``along`` of a sweep: the points at which its arms are compared. Reading it executes no code."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple

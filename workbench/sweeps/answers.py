@@ -1,7 +1,5 @@
 """The verdicts that sum up a sweep, and the check before training that its metric can decide them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

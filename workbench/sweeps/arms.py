@@ -1,7 +1,5 @@
 """Arms: named configurations of a sweep, which may differ in any settings and conditions at once."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 

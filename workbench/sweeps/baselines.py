@@ -1,7 +1,5 @@
 """The topology of a sweep's baselines: a method that all-reduces in practice pays a ring, and not a syncer's star."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from workbench.config import RunConfig

@@ -1,8 +1,6 @@
 """Outages of a simulated cluster for a sweep's run; runs with the same seed and learners lose the same chips."""
 
-from __future__ import annotations
-
-from dataclasses import replace
+from copy import replace
 
 from workbench.cluster_sim.hardware import Cluster
 from workbench.cluster_sim.runs import DAY_S, FEWER_OUTAGES, ClusterRun, simulate_outages

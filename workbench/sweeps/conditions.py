@@ -1,7 +1,5 @@
 """Conditions of a sweep's runs that are not settings: their length in steps, and what happens to their learners."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import math

@@ -1,7 +1,5 @@
 """The values of one setting as the sides of a comparison."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The runs of a sweep as tasks of the runner: checked, measured, placed and trained."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """A rough estimate of how long an experiment takes on this machine's CPU, from its arithmetic and a short timing."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Evaluations at equal tokens, although ``eval_every`` counts merges, whose tokens differ between configurations."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from fractions import Fraction

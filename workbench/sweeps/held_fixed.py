@@ -4,8 +4,6 @@
 tell what was planned; the amounts come from the runs' records. An amount that a record lacks gets no caveat.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import permutations

@@ -1,13 +1,11 @@
 """The inputs that follow from a question before anything trains: its data, and the devices that would train it."""
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import json
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from typing import Any
 

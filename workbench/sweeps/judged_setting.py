@@ -1,9 +1,7 @@
 """The values of one setting before the judge, whose rulings become findings and verdicts."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 from functools import partial
 from typing import Any
 

@@ -7,11 +7,10 @@ or doubled, or the outer learning rate changed by a factor of 1.41. A change of 
 learning rate in the opposite direction, because good values lie along that ridge.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from statistics import fmean
 
 from workbench.config.learning_rates import OUTER_LEARNING_RATES

@@ -1,7 +1,5 @@
 """Maps: studies of two settings, in which the values of a choice are compared within each regime."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Each run reserves its threads and accelerators as a learner does. If a machine h
 another corpus, the sweep stops and names that machine.
 """
 
-from __future__ import annotations
-
 import io
 import shutil
 import tarfile

@@ -1,7 +1,5 @@
 """Outdated runs in the folder of a sweep: they are kept and marked, and shown only until a valid one exists."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Mapping
 from contextlib import suppress

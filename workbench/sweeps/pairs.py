@@ -1,7 +1,5 @@
 """The two values of a verdict, found among a sweep's labels however they are spelled."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import Any
@@ -56,7 +54,7 @@ def find_pair(column: xr.DataArray, keys: Sequence[str], between: Any) -> tuple[
         raise ConfigError(_describe_no_match(column, keys, values))
 
     # The numbers 1 and 2 mean a setting with these numbers rather than one with the texts "1" and "2".
-    exact_keys = [key for key in matching_keys if all(map(_is_exact_label, labels_by_key[key], values))]
+    exact_keys = [key for key in matching_keys if all(map(_is_exact_label, labels_by_key[key], values, strict=True))]
     if exact_keys:
         matching_keys = exact_keys
     key = matching_keys[0]

@@ -1,7 +1,5 @@
 """The parameter count of a run's model, before it trains. Importing this does not import JAX."""
 
-from __future__ import annotations
-
 from workbench.algorithms.fragments import STATISTIC
 from workbench.config import ModelConfig, RunConfig
 from workbench.config.capabilities import builds_model, is_built_in_model

@@ -1,7 +1,5 @@
 """Parity: two sides are equally good if the whole interval of their difference lies within a margin."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """`SweepPlan`: the runs of a sweep, and the steps that tune, train and label them."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Hashable, Mapping
 from contextlib import suppress

@@ -3,8 +3,6 @@
 They come before training, and not while planning, because a page plans a stored sweep again to read its results.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Iterable, Sequence

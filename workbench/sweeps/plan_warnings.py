@@ -1,7 +1,5 @@
 """Warnings about a sweep that are known before training: settings without effect, and unfair comparisons."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from itertools import chain

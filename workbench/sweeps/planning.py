@@ -1,7 +1,5 @@
 """Planning of a sweep: from the caller's arguments, a file or a study to its axes, seeds and runs."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -283,7 +281,7 @@ def list_seeds(seeds: int | Sequence[int], first: int) -> list[int]:
     try:
         # One more than the limit is enough to refuse a huge range.
         seed_list = [int(seed) for seed in islice(candidates, SEEDS_MAX + 1)]
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         seed_list = []  # refused below
 
     has_duplicates = len(set(seed_list)) < len(seed_list)

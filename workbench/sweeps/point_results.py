@@ -1,7 +1,5 @@
 """The variables that a sweep along an axis adds to its Dataset: parameter counts and tuning trials."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import numpy as np

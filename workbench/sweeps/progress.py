@@ -1,7 +1,5 @@
 """Progress of a sweep, read from the folders of its runs."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Published figures and the margin of parity of a sweep's file, attached to its runs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import xarray as xr

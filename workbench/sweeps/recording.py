@@ -1,7 +1,5 @@
 """The record of a result's inputs, made by the process that trains it."""
 
-from __future__ import annotations
-
 import ast
 import functools
 import json
@@ -138,7 +136,7 @@ def _variable_inputs(names: Iterable[str], environment: Mapping[str, str]) -> di
 def _nodes(source: str | bytes) -> Iterable[ast.AST]:
     try:
         return ast.walk(ast.parse(source))
-    except (SyntaxError, ValueError):  # a script may have another Python
+    except SyntaxError, ValueError:  # a script may have another Python
         return ()
 
 

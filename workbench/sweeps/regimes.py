@@ -1,7 +1,5 @@
 """One column of a map, or one point of a trend: how each choice did against the reference."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any, NamedTuple

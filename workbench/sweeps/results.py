@@ -1,7 +1,5 @@
 """The results of a sweep's runs as a labelled Dataset."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 

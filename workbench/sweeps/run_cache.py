@@ -1,7 +1,5 @@
 """A sweep's folder as a cache of runs: finished ones are read, and only the others are trained."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The result of one run of a sweep, as its worker returns it and ``result.json`` stores it."""
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 from workbench.analysis.run_sets.logged import LoggedMetric

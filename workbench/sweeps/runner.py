@@ -1,9 +1,7 @@
 """The runner of sweeps and effects: independent tasks, in workers of this machine or on a Ray cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Mapping
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from workbench.config.footprint import Work
 from workbench.engine.remote.ray_nodes import init_ray, load_ray, options_of, task_needs
@@ -15,8 +13,6 @@ from workbench.utils.interrupts import Terminated, first_interrupt
 RETRIES = 3
 """Further attempts at a task whose worker or node on Ray died."""
 
-Key = TypeVar("Key", bound=Hashable)
-
 
 class TrainingTask(NamedTuple):
     """A call of a module's function, and what it needs."""
@@ -26,7 +22,7 @@ class TrainingTask(NamedTuple):
     arguments: tuple[Any, ...]
 
 
-def run_tasks(
+def run_tasks[Key: Hashable](
     tasks: Mapping[Key, TrainingTask],
     workers: SweepWorkers | None,
     keep: Callable[[Key, Any], None],
@@ -76,7 +72,9 @@ def joined_ray() -> Any:
     return ray
 
 
-def _run_on_ray(tasks: Mapping[Key, TrainingTask], keep: Callable[[Key, Any], None], poll: Callable[[], None]) -> bool:
+def _run_on_ray[Key: Hashable](
+    tasks: Mapping[Key, TrainingTask], keep: Callable[[Key, Any], None], poll: Callable[[], None]
+) -> bool:
     ray = joined_ray()
     waiting = _submit(ray, tasks)
     try:
@@ -91,7 +89,7 @@ def _run_on_ray(tasks: Mapping[Key, TrainingTask], keep: Callable[[Key, Any], No
     return bool(waiting)
 
 
-def _submit(ray: Any, tasks: Mapping[Key, TrainingTask]) -> dict[Any, Key]:
+def _submit[Key: Hashable](ray: Any, tasks: Mapping[Key, TrainingTask]) -> dict[Any, Key]:
     """Submit all tasks, unless one is refused; return their keys by their object references."""
     kinds = {(task.workload, task.function) for task in tasks.values()}
     has_one_setup = len({setup_of(workload.config) for workload, _ in kinds}) == 1

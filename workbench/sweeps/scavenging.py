@@ -1,7 +1,5 @@
 """Scavenging: further learners join a run for the middle half of its tokens, and then leave."""
 
-from __future__ import annotations
-
 from workbench.config import RunConfig
 from workbench.errors import ConfigError
 from workbench.faults.counts import check_added_learners

@@ -1,7 +1,5 @@
 """Parts that both searches for hyperparameters share: the runs of a point, the ranges of keys, and the result."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import NamedTuple

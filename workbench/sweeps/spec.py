@@ -1,7 +1,5 @@
 """The description of a sweep, as a TOML file gives it."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The check that the runs of a sweep with one script and one seed begin alike, so that they can be compared."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Hashable
 from pathlib import Path

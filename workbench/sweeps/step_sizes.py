@@ -1,7 +1,5 @@
 """The work in a step of each configuration of a sweep, in one unit for all."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple

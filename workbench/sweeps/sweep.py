@@ -3,8 +3,6 @@
 `workbench.sweeps.planning` turns the arguments into runs, and `workbench.sweeps.plan` tunes and trains them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A sweep's results as a table of text, for the terminal and for pages."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 

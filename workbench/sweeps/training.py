@@ -1,7 +1,5 @@
 """One run of a sweep: trained in its own process, with its numbers stored beside its tape."""
 
-from __future__ import annotations
-
 import functools
 import gc
 import itertools
@@ -168,7 +166,7 @@ def axis_of(key: str, values: Any) -> SweepAxis:
     if len({str(value) for value in converted}) != len(converted):
         raise ConfigError(f"{name} = {values!r:.60} holds a value twice; allowed: each once", key=key)
     if key == GRACE:
-        converted = tuple(map(_keep_unit, plain, converted))
+        converted = tuple(map(_keep_unit, plain, converted, strict=True))
     return SweepAxis(key, converted, labels_of(key, converted))
 
 
@@ -447,7 +445,7 @@ def read_run_progress(order: RunSpec) -> tuple[int, float]:
     try:
         rounds, share = (Path(order.folder) / MERGES).read_text(encoding="utf-8").split()
         return int(rounds), float(share)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0, 0.0
 
 
@@ -573,7 +571,7 @@ def _trained(order: RunSpec, config: RunConfig) -> SweepRunResult:
         result = result_from(record)
     except RunFailed as failure:
         result = SweepRunResult(outcome=failure.outcome, lost=str(failure))
-    except (StorageFull, DiskTooSmall, FilesAtRisk):  # no other run would fare better
+    except StorageFull, DiskTooSmall, FilesAtRisk:  # no other run would fare better
         raise
     except Exception as error:
         result = store_crash(order, registry.line_about(error))

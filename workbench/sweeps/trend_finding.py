@@ -1,7 +1,5 @@
 """The words and the table of a verdict along an axis."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple

@@ -1,13 +1,11 @@
 """The estimator of a trend: how a paired gap changes for each doubling of an axis."""
 
-from __future__ import annotations
-
 from typing import Literal, NamedTuple
 
 import numpy as np
 
 from workbench.analysis.statistics import PAIRED, UNKNOWN, ConfidenceInterval, mean_interval, widened_level
-from workbench.analysis.tables import Array
+from workbench.utils.array_type import Array
 
 POINTS_MIN = 3
 

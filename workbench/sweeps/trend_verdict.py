@@ -1,9 +1,7 @@
 """The verdict along an axis: each point is judged alone, and a trend is fitted to the gaps."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 import xarray as xr

@@ -1,7 +1,5 @@
 """Trends: the gap between an arm and the reference at each point of an axis, and how it changes along it."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
@@ -13,8 +11,8 @@ from workbench.analysis.compare.gaps import Gap
 from workbench.analysis.compare.judge import Judge, Ruling
 from workbench.analysis.run_sets.labels import are_numbers
 from workbench.analysis.statistics import UNKNOWN, ConfidenceInterval
-from workbench.analysis.tables import Array
 from workbench.sweeps.trend_fit import POINTS_MIN, TrendFit, TrendOutcome, combine_gaps, fit_trend
+from workbench.utils.array_type import Array
 
 ROUNDING = 1e-12
 """Share of the compared values by which the arithmetic of a fit may be off. Gaps without noise need this room."""

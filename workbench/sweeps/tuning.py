@@ -1,11 +1,10 @@
 """Tuning: each side of a sweep gets the hyperparameters that suit it, chosen on seeds of their own."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from statistics import fmean
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A swept setting and its values, as sentences name them."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

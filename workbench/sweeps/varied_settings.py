@@ -1,7 +1,5 @@
 """All that changes along the axis of a map or a trend, read from the records of its runs."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The runs and the variable of a verdict, checked and put on a grid of settings and seeds."""
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Mapping, Sequence

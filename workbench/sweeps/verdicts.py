@@ -1,7 +1,5 @@
 """Verdicts: which values of a setting are ahead over the same seeds, and by how much."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

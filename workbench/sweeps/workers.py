@@ -1,7 +1,5 @@
 """Worker processes of sweeps and effects on this machine, placed by `workbench.training.devices.scheduler.place`."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from concurrent.futures import CancelledError

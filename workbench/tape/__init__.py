@@ -6,8 +6,6 @@ opens those, and `accessor` navigates them. `run_folder` has the layout of a run
 Names load their module at first use, so a process that only appends to a journal loads no store.
 """
 
-from __future__ import annotations
-
 import importlib
 from typing import TYPE_CHECKING, Any
 

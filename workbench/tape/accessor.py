@@ -1,7 +1,5 @@
 """``tree.wb``: navigation of a tape."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
@@ -171,7 +169,7 @@ class TapeAccessor:
         return self._kept[make]
 
 
-@xr.register_datatree_accessor("wb")  # type: ignore[no-untyped-call]
+@xr.register_datatree_accessor("wb")
 def _accessor(tree: xr.DataTree) -> TapeAccessor:
     """Return the analyses of a tape."""
     return _import_analyses()(tree)

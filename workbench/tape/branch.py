@@ -3,8 +3,6 @@
 Icechunk never changes a file, so the two runs cannot affect each other, and either can be deleted.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Mapping
 from pathlib import Path
@@ -57,7 +55,7 @@ def share_past(tape: xr.DataTree, parent: RunFolder, branch: RunFolder, header: 
     try:
         link_tape(parent.tape, branch.tape)
         _cut_tape(tape, branch, states)
-    except (OSError, TapeError):
+    except OSError, TapeError:
         shutil.rmtree(branch.tape, ignore_errors=True)
     return branch.journal.stat().st_size
 

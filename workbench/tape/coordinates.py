@@ -4,8 +4,6 @@ They are stored columns, or derived from those when first looked at. So the stor
 it reads no column.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import cached_property
 from typing import Any
@@ -19,8 +17,8 @@ from workbench.protocol.records import FIRST_LEARNER
 from workbench.tape.row_numbers import NUMBERED, number_rows
 from workbench.tape.schema import GROUPS, MERGED
 from workbench.tape.store.to_records import find_origin_ns
+from workbench.utils.array_type import Array
 
-Array = np.ndarray[Any, Any]
 TableVariables = Mapping[str, Mapping[str, xr.Variable]]
 """Stored variables by table and name."""
 

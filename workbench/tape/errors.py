@@ -1,7 +1,5 @@
 """Errors of the tape: one clear line each, whichever library below failed."""
 
-from __future__ import annotations
-
 import errno
 import json
 import shutil
@@ -84,7 +82,7 @@ def reading(what: str | Path) -> Iterator[None]:
         raise
     except MemoryError as error:
         raise TapeError(f"{what} holds an array that does not fit into memory") from error
-    except (KeyboardInterrupt, SystemExit, GeneratorExit):
+    except KeyboardInterrupt, SystemExit, GeneratorExit:
         raise
     except BaseException as error:
         raise TapeError(

@@ -1,7 +1,5 @@
 """Comparison of two tapes by the evaluation params of their outer optimisers, which may differ at equal weights."""
 
-from __future__ import annotations
-
 import numpy as np
 import xarray as xr
 

@@ -5,12 +5,10 @@ serve the tables, but ``to_dataframe`` leaves indexed coordinates out, and they 
 unless the index does it all. Here the coordinates stay plain, so every other method is xarray's own.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Hashable, Mapping
 from functools import wraps
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import numpy as np
 import pandas as pd
@@ -26,8 +24,6 @@ from workbench.tape.row_numbers import NUMBERED, align_slices, note_slices, with
 from workbench.tape.schema import FORMAT_NAME
 from workbench.tape.step_index import aligned_by_step, has_step_rows, with_step_rows
 
-T = TypeVar("T")
-
 SELECTION = "selection"
 """Attribute of a tape from which rows were selected; it holds the selections as text."""
 _VALUES = "<values>"
@@ -38,7 +34,7 @@ class _RowPlots(DataArrayPlotAccessor):
 
     __slots__ = ()
 
-    def __call__(self, **kwargs: Any) -> Any:  # type: ignore[override]
+    def __call__(self, **kwargs: Any) -> Any:
         if self._splits(kwargs.get("hue")):
             return self.line(**kwargs)
         return super().__call__(**kwargs)
@@ -258,7 +254,7 @@ class RowDatasetView(OwnName, DatasetView, _HoloViewsTable):
     """`RowDataset` that is part of a tree, and so cannot be changed."""
 
     __slots__ = ()
-    sel = RowDataset.sel  # type: ignore[assignment]
+    sel = RowDataset.sel
     isel = RowDataset.isel
     diff = RowDataset.diff
     astype = RowDataset.astype
@@ -278,13 +274,13 @@ class RowDatasetView(OwnName, DatasetView, _HoloViewsTable):
         return RowDataset._construct_direct(*args, **kwargs)  # xarray makes every result of a view with this
 
 
-def _as(subclass: type[T], data: Any) -> T:
+def _as[T](subclass: type[T], data: Any) -> T:
     """Turn an object that nobody else holds into one of a subclass without further slots; nothing is copied."""
     data.__class__ = subclass
     return data
 
 
-def with_row_selection(data: T) -> T:
+def with_row_selection[T](data: T) -> T:
     """Turn a new Dataset or DataArray into a `RowDataset` or `RowArray`, in place; return other values unchanged.
 
     Stored pickles call this function by its name.

@@ -1,7 +1,5 @@
 """Variables whose values are computed when they are looked at, and only where they were selected."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -10,7 +8,8 @@ import xarray as xr
 from xarray.backends import BackendArray
 from xarray.core import indexing
 
-Array = np.ndarray[Any, Any]
+from workbench.utils.array_type import Array
+
 ComputeBlock = Callable[..., Array]
 """Function of the positions along each dimension that returns the values at all their combinations."""
 

@@ -4,8 +4,6 @@ The run names it in ``slots.json``, and it names the run in turn, which tells a 
 crash, since it may hold the only copy of the last merges (docs/design/files.md, "Local slots").
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import socket
@@ -58,7 +56,7 @@ def read_link(run: RunFolder) -> SlotsLink | None:
         content = path.read_bytes()
         check_json_format(path, content, LINK_FORMAT)
         return msgspec.json.decode(content, type=SlotsLink)
-    except (FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return None
 
 

@@ -3,8 +3,6 @@
 It lies in the run's folder, or in the user's cache if that folder cannot be written. All of it can be computed again.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -88,7 +86,7 @@ class LossGainFile:
             text = read_run_file(path) if path.name == FILE else path.read_bytes()  # the cache is ours
             check_json_format(path, text, FORMAT)
             contents = msgspec.json.decode(text, type=_LossGainContents)
-        except (FileNotFoundError, NotADirectoryError, PermissionError):
+        except FileNotFoundError, NotADirectoryError, PermissionError:
             return []
         except (OSError, msgspec.DecodeError) as error:
             raise TapeError(f"{path} cannot be read ({error}); remove it, and it is computed again") from error

@@ -3,8 +3,6 @@
 See docs/reference/compatibility.md, "Runs of a newer release".
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 import re

@@ -1,7 +1,5 @@
 """The user's note on a run or a sweep: a line of text in its folder."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from workbench.utils.ownership import foreign_files

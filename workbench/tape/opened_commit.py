@@ -4,8 +4,6 @@ A recorder only appends rows, and changes none that is settled. So a later commi
 unsettled rows, which the reader keeps in memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -27,8 +25,8 @@ from workbench.tape.store.columns import (
     read_columns,
     read_root_group,
 )
+from workbench.utils.array_type import Array
 
-Array = np.ndarray[Any, Any]
 _TRIES = 3
 _MUTABLE = {group.where for group in GROUPS.values() if group.mutable}
 

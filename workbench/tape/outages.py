@@ -1,8 +1,6 @@
 """Outages of a simulated cluster or of a recorded run, as the faults of a training that runs under them."""
 
-from __future__ import annotations
-
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The names under which the workbench's subclasses of xarray's types are shown and pickled."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Opening of a tape: checked before anything large is read, lazy, with every failure a `TapeError`."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any, NamedTuple, cast

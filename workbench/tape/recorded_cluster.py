@@ -1,8 +1,6 @@
 """A recorded run as a cluster, under whose outages another run can train."""
 
-from __future__ import annotations
-
-from dataclasses import replace
+from copy import replace
 
 import numpy as np
 import xarray as xr

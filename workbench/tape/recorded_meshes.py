@@ -1,7 +1,5 @@
 """The mesh on which each incarnation of a learner computed, which its fingerprint records."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Checks of a stored run before it is read: that it has recorded something, and that its journal matches its tape."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

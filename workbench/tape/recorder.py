@@ -4,8 +4,6 @@ Every commit holds the journal's offset that it reaches, in the same transaction
 nothing and doubles nothing. All state can be read back from the tape.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -4,16 +4,12 @@ Tables align by these numbers. The exception is arithmetic between two slices by
 ``norm[1:] - norm[:-1]``, which would be zero then.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 import pandas as pd
 import xarray as xr
-
-Data = TypeVar("Data", xr.Dataset, xr.DataArray)
 
 NUMBERED = {
     "merge": "number of the merge, from 0",
@@ -65,7 +61,7 @@ def count_from_end(numbers: np.ndarray[Any, Any], label: Any) -> Any:
     return np.where(labels < 0, ascending[np.minimum(labels, -1)], labels)
 
 
-def note_slices(selected: Data, positions: Mapping[Any, Any]) -> Data:
+def note_slices[Data: (xr.Dataset, xr.DataArray)](selected: Data, positions: Mapping[Any, Any]) -> Data:
     """Note on the result of ``isel`` which of its numbered dimensions were cut by a slice."""
     for dim, position in positions.items():
         is_slice = isinstance(position, slice)

@@ -3,8 +3,6 @@
 The configuration on the tape is the valid one; the file is for readers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -55,14 +53,14 @@ def with_place_of(folder: RunFolder, recorded: str) -> str:
             return recorded
         config = from_toml(recorded)
         place = from_toml(text).data.path
-    except (OSError, UnicodeDecodeError, ConfigError):
+    except OSError, UnicodeDecodeError, ConfigError:
         return recorded
     if config.data.source != "path" or place in ("", config.data.path):
         return recorded
     return to_toml(config.set({CORPUS_PLACE: place}))
 
 
-def config_difference(run: str | Path, tape: xr.DataTree) -> str | None:
+def config_difference(run: str | Path, tape: "xr.DataTree") -> str | None:  # noqa: UP037
     """Return a line if ``config.toml`` of a run no longer matches the run: the first key that differs, and both values.
 
     None if all are equal, and for a tape's own folder. Layout and comments do not matter.
@@ -79,7 +77,7 @@ def check_unchanged(folder: RunFolder, recorded: str) -> None:
     """
     try:
         changes = diff(from_toml(recorded), from_toml(folder.read_config_text()))
-    except (OSError, UnicodeDecodeError, ConfigError):
+    except OSError, UnicodeDecodeError, ConfigError:
         return
     fixed = [key for key in changes if key not in (*LIVE_KEYS, CORPUS_PLACE)]
     if fixed:

@@ -1,7 +1,5 @@
 """The run folder: ``config.toml``, ``journal``, ``tape/``, ``snapshots/``, ``logs/``, ``parts/``."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import json
@@ -346,7 +344,7 @@ def _how_far(folder: RunFolder) -> tuple[str, bool]:
         for _, records in iter_record_frames(folder.journal):
             kinds.update(record.kind for record in records)
             tokens += sum(record.tokens for record in records if record.kind == Kind.STEP_ENDED)
-    except (TapeError, OSError):
+    except TapeError, OSError:
         return "", False
     if not kinds or Kind.RUN_ENDED in kinds:
         return ("", False) if kinds else ("cut off before its first record", bool(header.get("parent")))
@@ -360,7 +358,7 @@ def _how_far(folder: RunFolder) -> tuple[str, bool]:
 def _read_length(header: Any) -> RunLength:
     try:
         return RunLength.of(from_toml(header["config"]))
-    except (ConfigError, KeyError, TypeError):
+    except ConfigError, KeyError, TypeError:
         return RunLength()
 
 
@@ -415,7 +413,7 @@ def read_outcome(run: Path) -> tuple[int, str] | None:
     try:
         outcome = json.loads(read_run_file(run / OUTCOME_FILE))
         return int(outcome["code"]), str(outcome["line"])
-    except (OSError, KeyError, TypeError, ValueError):
+    except OSError, KeyError, TypeError, ValueError:
         return None
 
 
@@ -427,7 +425,7 @@ def read_checkpoint_failure(run: Path) -> str:
     """Return why the last checkpoint of a real run that is over failed; "" if it did not."""
     try:
         return str(json.loads(read_run_file(run / OUTCOME_FILE))[CHECKPOINT_FAILED])
-    except (OSError, KeyError, TypeError, ValueError):
+    except OSError, KeyError, TypeError, ValueError:
         return ""
 
 

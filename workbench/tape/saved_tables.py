@@ -1,10 +1,8 @@
 """Tables and tapes that xarray has read from a NetCDF file or a Zarr store, with their selection of rows restored."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import xarray as xr
 
@@ -20,13 +18,11 @@ from workbench.tape.labelled import (
 from workbench.tape.row_numbers import with_row_numbers
 from workbench.tape.step_index import with_step_rows
 
-Data = TypeVar("Data", bound=xr.Dataset | xr.DataArray | xr.DataTree)
-
 JSON_ATTRIBUTES = "json_attributes"
 """Attribute of a NetCDF export that lists the attributes which are stored as JSON."""
 
 
-def restore_selection(data: Data) -> Data:
+def restore_selection[Data: xr.Dataset | xr.DataArray | xr.DataTree](data: Data) -> Data:
     """Return a plain xarray object, such as a table that was saved and loaded, with the ``sel`` of a tape.
 
     Parameters
@@ -66,7 +62,7 @@ def restore_selection(data: Data) -> Data:
         restored = _restore_table(data)
     else:
         raise TypeError(f"{data!r:.60} is no Dataset, DataArray or DataTree; open a file with xarray first")
-    return restored  # type: ignore[no-any-return]
+    return restored
 
 
 def decode_export(tree: xr.DataTree) -> xr.DataTree:

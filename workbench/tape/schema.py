@@ -4,8 +4,6 @@ Every variable has a dtype, a fill value for "has none", ``units`` and ``long_na
 ``flag_values`` and ``flag_meanings``. Each change that an older reader would misread raises the schema version.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

@@ -4,8 +4,6 @@ A pandas index refuses lists for repeated labels and slices for unsorted ones, a
 dimension in a call. Rows of a tape need all three.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Hashable, Iterable, Mapping
 from typing import Any
 
@@ -17,9 +15,9 @@ from workbench.config.aliases import SEVERAL_MEANINGS, known_key
 from workbench.config.keys import SETTINGS
 from workbench.tape.row_numbers import NUMBERED, count_from_end, has_row_numbers, note_slices, with_row_numbers
 from workbench.tape.step_index import aligned_by_step
+from workbench.utils.array_type import Array
 from workbench.utils.scalars import plain_scalar
 
-Array = np.ndarray[Any, Any]
 Indexers = Mapping[Any, Any]
 
 _IDS = ("learner", "fragment")

@@ -1,7 +1,5 @@
 """The cluster that a training runs under: a simulated one, or a recorded run."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from workbench.config import RunConfig

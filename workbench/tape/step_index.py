@@ -1,7 +1,5 @@
 """The two indexes of the dimension ``step``: rows of the table combine by position, and selected rows by local step."""
 
-from __future__ import annotations
-
 from typing import Any, NoReturn
 
 import xarray as xr

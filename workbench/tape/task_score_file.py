@@ -1,7 +1,5 @@
 """``task_scores.json``: what lm-eval has measured on a run's weights after their last merge."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -145,7 +143,7 @@ def _read_contents(run: Path) -> _TaskScoreContents | None:
         text = read_run_file(path)
         check_json_format(path, text, FORMAT)
         return msgspec.json.decode(text, type=_TaskScoreContents)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except (OSError, msgspec.DecodeError, UnicodeDecodeError) as error:
         raise TapeError(f"{path} cannot be read ({error}); move it away, and score the run again") from error

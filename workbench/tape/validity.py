@@ -3,8 +3,6 @@
 `changed_inputs` lists the inputs.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import os

@@ -3,20 +3,15 @@
 xarray imports this module whenever it opens anything, so the reader is imported only for a tape.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from os import PathLike, fspath
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import xarray as xr
 from xarray.backends import BackendEntrypoint
 
 from workbench.tape.errors import TapeError
-
-if TYPE_CHECKING:
-    from workbench.tape.saved_tables import Data
 
 DECODERS = ("mask_and_scale", "decode_times", "decode_timedelta", "use_cftime", "concat_characters", "decode_coords")
 """xarray's keywords for CF decoding, which generic code passes to every backend. A tape holds nothing to decode."""
@@ -93,7 +88,9 @@ def _is_saved(location: Any) -> bool:
     return path.is_file() or any((path / name).is_file() for name in ("zarr.json", ".zgroup"))
 
 
-def _open_saved(open_plain: Callable[..., Data], location: Any, group: str | None, **options: Any) -> Data:
+def _open_saved[Data: xr.Dataset | xr.DataTree](
+    open_plain: Callable[..., Data], location: Any, group: str | None, **options: Any
+) -> Data:
     from workbench.tape.saved_tables import restore_selection
 
     path = Path(location).expanduser()

@@ -1,10 +1,8 @@
 """For each kind of part, a caller that passes it rounds through the engine's own functions, and keeps its states."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
-from dataclasses import replace
+from copy import replace
 from typing import Any, NamedTuple
 
 import numpy as np

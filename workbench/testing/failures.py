@@ -1,7 +1,5 @@
 """The error of a failed check."""
 
-from __future__ import annotations
-
 
 class CheckFailed(AssertionError):
     """A failed check of `workbench.testing`; its attribute ``check`` has the name of the check.

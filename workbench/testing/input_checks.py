@@ -1,7 +1,5 @@
 """Checks that a part takes the inputs of a run with faults, and that a replay or a resume gets the same from it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """Made-up rounds for a part under test."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple

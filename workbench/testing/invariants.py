@@ -1,10 +1,7 @@
 """The fuzzer's invariants, on a run that trains a model."""
 
-from __future__ import annotations
-
+from copy import replace
 from typing import Any
-
-import msgspec
 
 from workbench.config import RunConfig
 from workbench.protocol import actions as act
@@ -20,7 +17,7 @@ class _TrainingJournalChecks(JournalChecks):
 
     def on_merged(self, world: World, record: Record) -> None:
         stand_in = digest_merge(record.fragment, record.version, record.detail["learners"])
-        super().on_merged(world, msgspec.structs.replace(record, digest=stand_in))
+        super().on_merged(world, replace(record, digest=stand_in))
 
     def on_step_ended(self, world: World, record: Record) -> None:
         self.corrupted_processes.add(record.process)  # a real loss can become NaN without any fault

@@ -1,9 +1,7 @@
 """`check_part`, and the table of its checks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping
-from dataclasses import replace
+from copy import replace
 from typing import Any, NamedTuple
 
 from workbench.algorithms.codecs import load_codec

@@ -1,7 +1,5 @@
 """Checks on a recorded run, which recompute it by exact replay."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ A part may be biased, noisy, or favour some learners. So each check looks for th
 compares a result with the mean.
 """
 
-from __future__ import annotations
-
 import ast
 import math
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """The settings on which the checks work, unless the caller gives others."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

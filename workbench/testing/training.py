@@ -1,7 +1,5 @@
 """`train_tiny`: a run in virtual time that raises where an ordinary one would warn and go on."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import shutil

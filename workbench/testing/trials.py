@@ -1,7 +1,5 @@
 """One check of a part on one fragment: it calls the part, and words the failures."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """TensorBoard scalars from a run's records, written while it runs or afterwards. The x axis is the global step."""
 
-from __future__ import annotations
-
 import logging
 import os
 import time
@@ -188,7 +186,7 @@ class TensorBoardFollower:
             progress = msgspec.json.decode((logdir / PROGRESS_FILE).read_bytes(), type=LogProgress)
             has_files = all((logdir / name).stat().st_size >= size for name, size in progress.sizes.items())
             has_journal = digest_journal_at(self._folder.journal, progress.offset) == progress.journal_digest
-        except (OSError, ValueError, msgspec.MsgspecError):
+        except OSError, ValueError, msgspec.MsgspecError:
             return None
         return progress if has_files and has_journal else None
 

@@ -7,8 +7,6 @@ Saving a checkpoint or sending state to a joining learner takes no extra device 
 until params and opt_state have been copied to the host. They are then checked and sent while training continues.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress

@@ -1,9 +1,7 @@
 """The arrays behind a learner's state machine: its steps, and the jobs of `workbench.training.learner` between them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from dataclasses import replace
+from copy import replace
 from functools import cached_property
 
 from workbench.algorithms.fragments import Fragmentation

@@ -1,13 +1,11 @@
 """Compiled functions and the corpus, which all learners of one process share, and the cache of compiled programs."""
 
-from __future__ import annotations
-
 import fcntl
 import math
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import replace
+from copy import replace
 from functools import cached_property, partial
 from operator import itemgetter
 from pathlib import Path

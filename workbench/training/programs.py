@@ -1,7 +1,5 @@
 """Choice of a run's `workbench.training.trainer.Program`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Interfaces between a run's bookkeeping and the code that makes its steps."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol

@@ -1,7 +1,5 @@
 """The validation loss of a model's params."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Hashable, Sequence
 from contextlib import ExitStack
 from functools import lru_cache

@@ -7,8 +7,6 @@ variables and JAX options hold in its own thread, until it returns. So code that
 Importing this module does not import JAX.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

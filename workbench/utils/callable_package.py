@@ -4,14 +4,13 @@ Importing ``workbench.replay.exact`` binds the package to ``workbench.replay``, 
 public, so the package takes on the function's call, signature and docstring.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 
 import workbench
+from workbench.utils.signatures import read_signature
 
 
 class CallablePackage(ModuleType):  # noqa: D101  # __doc__ is a property
@@ -23,7 +22,7 @@ class CallablePackage(ModuleType):  # noqa: D101  # __doc__ is a property
 
     @property
     def __signature__(self) -> inspect.Signature:
-        return inspect.signature(self._function())
+        return read_signature(self._function())
 
     @property
     def __doc__(self) -> str:  # type: ignore[override]

@@ -1,7 +1,5 @@
 """A short list for Tab, on an object that has more public names than a newcomer needs."""
 
-from __future__ import annotations
-
 from abc import ABCMeta
 from collections.abc import Iterable
 from typing import ClassVar

@@ -1,7 +1,5 @@
 """Exact reading of a decimal number that has a suffix or a unit."""
 
-from __future__ import annotations
-
 import math
 from decimal import MAX_PREC, Context, Decimal
 

@@ -4,8 +4,6 @@ A notebook may replay a run and then launch another. What was set for the first 
 in the second.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Text files in all common encodings and compressions, with size limits; and TOML, with helpful errors."""
 
-from __future__ import annotations
-
 import bz2
 import codecs
 import errno

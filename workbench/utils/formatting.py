@@ -1,7 +1,5 @@
 """Numbers, shares, times and sizes as text, the same on the terminal, in pages and in messages."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any

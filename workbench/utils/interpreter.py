@@ -1,7 +1,5 @@
 """The command of every Python interpreter that the workbench starts for itself."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Ctrl-C and SIGTERM as requests that long work can finish cleanly."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

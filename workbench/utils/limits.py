@@ -1,15 +1,11 @@
 """Limits on the counts in a request, as docs/reference/limits.md states them. They do not apply to stored runs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice
 from numbers import Integral
-from typing import Any, SupportsFloat, TypeVar
+from typing import Any, SupportsFloat
 
 from workbench.errors import ConfigError
-
-T = TypeVar("T")
 
 SEEDS_MAX = 1_000
 """Seeds of a sweep or a what-if, and pairs of an effect."""
@@ -62,7 +58,7 @@ def check_total(what: str, total: float, limit: int, key: str, advice: str = "")
         raise ConfigError(f"{line} ({advice})" if advice else line, code="out_of_range", key=key)
 
 
-def take_values(key: str, values: Iterable[T], limit: int) -> list[T]:
+def take_values[T](key: str, values: Iterable[T], limit: int) -> list[T]:
     """Return the values of an argument as a list; refuse more than ``limit`` without reading the rest."""
     try:
         first_values = islice(values, limit + 1)

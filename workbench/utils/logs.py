@@ -4,8 +4,6 @@ Notes have the level INFO and are shown by default. ``logging.getLogger("workben
 them. An application that wants its own format removes that logger's handler and sets ``propagate = True``.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Iterable
@@ -17,7 +15,7 @@ NO_PREFIX = {"prefix": ""}
 _package_logger = logging.getLogger("workbench")
 
 
-class StderrHandler(logging.StreamHandler):  # type: ignore[type-arg]
+class StderrHandler(logging.StreamHandler):
     """Handler that writes ``workbench: MESSAGE`` to stderr, and passes the record on to an application's log files."""
 
     def __init__(self) -> None:

@@ -1,7 +1,5 @@
 """A full disk under Orbax, as the `OSError` that everything else raises for it."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

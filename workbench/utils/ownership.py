@@ -4,8 +4,6 @@ A layout needs no record of what was written, so it also holds for the folders o
 after a crash. No symbolic link is followed.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re
@@ -15,7 +13,7 @@ from contextlib import suppress
 from enum import Enum, auto
 from itertools import count
 from pathlib import Path
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from workbench.utils.formatting import listed, printable
 
@@ -46,7 +44,7 @@ class OnlyIf(NamedTuple):
     layout: FileLayout
 
 
-FileLayout: TypeAlias = EntryKind | Callable[[Path], bool] | Mapping[str, "FileLayout"] | OnlyIf | None
+type FileLayout = EntryKind | Callable[[Path], bool] | Mapping[str, "FileLayout"] | OnlyIf | None
 """Our content at a path: a kind of entry, a file whose content passes a test, a folder, or nothing.
 
 A folder maps regular expressions for whole names to their layouts.
@@ -72,7 +70,7 @@ def is_own(path: Path, layout: FileLayout) -> bool:
         return path.is_dir()
     try:
         return path.is_file() and (not callable(layout) or layout(path))
-    except (OSError, ValueError):  # unreadable, or of another format
+    except OSError, ValueError:  # unreadable, or of another format
         return False
 
 

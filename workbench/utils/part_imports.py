@@ -4,8 +4,6 @@ A part may import in any later call, so a finder stays at the end of `sys.meta_p
 it only for modules that are nowhere else, and it answers only while a part runs.
 """
 
-from __future__ import annotations
-
 import os
 import site
 import sys

@@ -1,7 +1,5 @@
 """Local paths and URLs: an argument honours a URL or refuses it, and never takes one for a folder named ``s3:``."""
 
-from __future__ import annotations
-
 import os
 import re
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Progress of long work on stderr: a bar on a terminal or in a notebook, else a line now and then."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """Arguments of public functions that also go by the name with which they were released."""
 
-from __future__ import annotations
-
 from workbench.errors import ConfigError
 
 

@@ -4,8 +4,6 @@ A name that is missing here counts as the user's, and is never deleted. So does 
 `workbench.utils.run_signatures` recognises the file. `docs/design/files.md` explains the files.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Each test holds for the files of every release, and reads only a small part of a large file.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable

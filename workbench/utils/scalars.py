@@ -1,13 +1,8 @@
 """Arguments that come out of numpy, xarray or JAX, as Python's own values."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import wraps
-from typing import Any, ParamSpec, TypeVar
-
-P = ParamSpec("P")
-R = TypeVar("R")
+from typing import Any
 
 
 def plain_scalar(value: Any) -> Any:
@@ -24,12 +19,12 @@ def plain_argument(value: Any) -> Any:
     return plain_scalar(value)
 
 
-def takes_table_values(function: Callable[P, R]) -> Callable[P, R]:
+def takes_table_values[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Let a function of a run take values from a tape's tables, in all arguments after the first."""
 
     @wraps(function)
     def wrapper(*args: Any, **kwargs: Any) -> R:
         plain_kwargs = {name: plain_argument(value) for name, value in kwargs.items()}
-        return function(*args[:1], *map(plain_argument, args[1:]), **plain_kwargs)  # type: ignore[arg-type]
+        return function(*args[:1], *map(plain_argument, args[1:]), **plain_kwargs)
 
     return wrapper

@@ -1,7 +1,5 @@
 """The one check of a stored format, revision or release against the newest that this release knows."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec
@@ -47,6 +45,6 @@ def check_json_format(where: str | Path, content: bytes, newest: int) -> None:
     """
     try:
         stored = msgspec.json.decode(content, type=_Versioned).format
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return
     check_known(where, "format", stored, newest)

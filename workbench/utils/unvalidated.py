@@ -4,13 +4,10 @@ When msgspec decodes a TypedDict, it drops unknown keys and converts values. A f
 back as it was written, also by another release.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Annotated, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any
 
 if TYPE_CHECKING:
-    _Keys = TypeVar("_Keys")
-    Unvalidated: TypeAlias = Annotated[_Keys, "unvalidated"]
+    type Unvalidated[Keys] = Annotated[Keys, "unvalidated"]
 else:
 
     class Unvalidated:

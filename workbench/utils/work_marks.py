@@ -4,8 +4,6 @@ They are stores into shared memory, so they cost no system call, and can be read
 while native code holds its interpreter lock. `workbench.supervisor.progress_watch` judges them.
 """
 
-from __future__ import annotations
-
 import math
 import mmap
 import os

@@ -5,8 +5,6 @@ The first argument is an open tape, a run folder, a run, or the Dataset that the
 plotting library.
 """
 
-from __future__ import annotations
-
 import importlib
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Describe a figure with a sentence and a table of its numbers, and save figures as a page or an image."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from os import PathLike
 from pathlib import Path
@@ -115,7 +113,7 @@ def _format_cell(value: Any) -> str:
     return "–"
 
 
-def described(name: str, source: FigureSource, **options: Any) -> pn.Column:
+def described(name: str, source: FigureSource, **options: Any) -> "pn.Column":  # noqa: UP037
     """Return a figure with a sentence about it and a table of its numbers that unfolds.
 
     Parameters

@@ -1,7 +1,5 @@
 """Lanes and the learner grid as files, through matplotlib: SVG, and a GIF of the grid over time."""
 
-from __future__ import annotations
-
 import tomllib
 from collections.abc import Iterable, Iterator, Sequence
 from os import PathLike

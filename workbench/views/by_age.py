@@ -1,7 +1,5 @@
 """Figures over the staleness of contributions: its distribution, and how useful stale work is."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import holoviews as hv
@@ -9,9 +7,9 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.metrics.usefulness import gains_within_merges, loss_gain_by_staleness
-from workbench.analysis.tables import Array
 from workbench.errors import ConfigError
 from workbench.tape.schema import OPEN
+from workbench.utils.array_type import Array
 from workbench.views.figure_style import (
     AxisSpec,
     FigureStyle,

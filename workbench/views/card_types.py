@@ -1,7 +1,5 @@
 """The notebook card of each type of object."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ A card is HTML without scripts, made of the blocks in `workbench.views.markup`. 
 here too, and the terminal and the dashboard use the same.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from string import ascii_uppercase

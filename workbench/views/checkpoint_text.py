@@ -1,7 +1,5 @@
 """Ages of a live run's checkpoints in words, from its status."""
 
-from __future__ import annotations
-
 from workbench.supervisor.status import RunStatus
 from workbench.utils.formatting import seconds
 

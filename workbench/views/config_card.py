@@ -1,7 +1,5 @@
 """The notebook card of a configuration: what differs from its preset, and all settings folded by group."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from workbench.config import RunConfig

@@ -1,7 +1,5 @@
 """Validation loss of several methods against time and against bytes, in several scenarios."""
 
-from __future__ import annotations
-
 import holoviews as hv
 import numpy as np
 import pandas as pd

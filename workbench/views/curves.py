@@ -1,7 +1,5 @@
 """Figures of lines over the run: losses, norms, learners in merges, step times, versions behind, waits."""
 
-from __future__ import annotations
-
 import os
 from functools import partial
 from typing import NamedTuple
@@ -14,10 +12,11 @@ from workbench.analysis import spans
 from workbench.analysis.metrics.availability import fleet_of, self_stops
 from workbench.analysis.metrics.loss_curves import AXES, interpolate_cost
 from workbench.analysis.statistics import grouped_spread
-from workbench.analysis.tables import NS, Array, Tables, tables_of, unit_of
+from workbench.analysis.tables import NS, Tables, tables_of, unit_of
 from workbench.analysis.training_metrics import MetricCurve
 from workbench.config import RunConfig
 from workbench.errors import ConfigError
+from workbench.utils.array_type import Array
 from workbench.utils.formatting import percent
 from workbench.views.figure_style import (
     AxisPair,

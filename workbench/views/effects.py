@@ -1,7 +1,5 @@
 """Figure and notebook card of a `workbench.effect`."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import holoviews as hv
@@ -9,11 +7,11 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.statistics import mean_interval
-from workbench.analysis.tables import Array
 from workbench.effects.costs import get_cost_sign, has_happened
 from workbench.effects.result import Effect
 from workbench.effects.wording import label_change
 from workbench.errors import ConfigError
+from workbench.utils.array_type import Array
 from workbench.utils.formatting import plural
 from workbench.views import markup
 from workbench.views.figure_style import AxisPair, FigureStyle, Layers, axis, chart, dims, fill, line

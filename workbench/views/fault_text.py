@@ -1,7 +1,5 @@
 """The faults of a run in a few words, for lists of runs, studies and comparisons."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any

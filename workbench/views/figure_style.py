@@ -4,12 +4,10 @@ A figure chooses its two axes with `axis`, draws its data as layers (`line`, `dr
 hands both to `chart`. That adds the size, the theme, the bands of faults, and a text if there are no data.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, Literal, NamedTuple, ParamSpec, TypeVar
+from typing import Any, Literal, NamedTuple
 
 import holoviews as hv
 import numpy as np
@@ -18,8 +16,8 @@ from bokeh.models import BasicTicker, BasicTickFormatter, Node, NumeralTickForma
 from bokeh.models.annotations import Label
 from bokeh.models.glyph import Glyph
 
-from workbench.analysis.tables import Array
 from workbench.protocol.records import label_of
+from workbench.utils.array_type import Array
 from workbench.views.jupyter import ensure_scripts
 from workbench.views.palette import VERMILLION, Theme, apply_theme, get_theme, line_colour, line_dash
 from workbench.views.sources import SETTING, EventBand
@@ -64,15 +62,13 @@ ROWS_AROUND = 105
 """Height of such a figure above and below its rows [pixels]."""
 TOOLS = ["xpan", "xwheel_zoom", "box_zoom", "reset", "save"]
 
-Arguments = ParamSpec("Arguments")
-Drawn = TypeVar("Drawn")
 
 hv.renderer("bokeh")  # registers the backend's options
 if not hv.extension._loaded:  # else the user has chosen a backend
     hv.Store.set_current_backend("bokeh")
 
 
-def public_figure(draw: Callable[Arguments, Drawn]) -> Callable[Arguments, Drawn]:
+def public_figure[**Arguments, Drawn](draw: Callable[Arguments, Drawn]) -> Callable[Arguments, Drawn]:
     """Decorate a figure of `workbench.views`, so that it tells a user of matplotlib what to type in place of ``ax``."""
 
     @functools.wraps(draw)

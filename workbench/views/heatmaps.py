@@ -1,7 +1,5 @@
 """Figures with a row for each learner: contributions to merges, and their staleness."""
 
-from __future__ import annotations
-
 import math
 from functools import partial
 from typing import NamedTuple
@@ -11,9 +9,9 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.metrics.contribution_staleness import DEFINITIONS
-from workbench.analysis.tables import Array
 from workbench.errors import ConfigError
 from workbench.tape.schema import OPEN
+from workbench.utils.array_type import Array
 from workbench.views.figure_style import (
     AxisSpec,
     FigureStyle,

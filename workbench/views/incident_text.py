@@ -5,8 +5,6 @@ each, and list at most `FAULTS_MAX` of one kind. Their argument ``rest`` ends th
 says where to find them.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any

@@ -4,8 +4,6 @@ They are inlined, so that figures need no network, and live in the output of one
 deleting it removes them from the notebook, and every figure would be blank after a reload. So they are published again.
 """
 
-from __future__ import annotations
-
 import base64
 import gzip
 import os

@@ -5,8 +5,6 @@ one kind of thing into it. To draw idle times narrow, `squeeze_tables` first mov
 picture, so that the functions that draw need not know of it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
@@ -15,7 +13,7 @@ import numpy as np
 from bokeh.palettes import interp_palette
 
 from workbench.analysis.spans import union
-from workbench.analysis.tables import NS, Array, Tables
+from workbench.analysis.tables import NS, Tables
 from workbench.errors import ConfigError
 from workbench.protocol.merged_work import ZERO_WEIGHT
 from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, learner_of, process_of
@@ -23,6 +21,7 @@ from workbench.tape.outage_table import HANG, SUSPENSION
 from workbench.tape.outage_table.injections import STOPS
 from workbench.tape.schema import DROPPED
 from workbench.tape.slices.merged_work import has_entered_merge
+from workbench.utils.array_type import Array
 from workbench.utils.scalars import takes_table_values
 from workbench.views.figure_style import (
     FigureStyle,

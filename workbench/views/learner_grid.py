@@ -1,7 +1,5 @@
 """The learner grid as a matplotlib figure: a cell for each learner, with its state, step and loss."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from math import ceil
 from typing import NamedTuple

@@ -1,13 +1,11 @@
 """Arithmetic on the points of a line: downsampling that keeps its picture, and moving averages."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np
 
-from workbench.analysis.tables import Array
 from workbench.errors import ConfigError
+from workbench.utils.array_type import Array
 
 POINTS_MAX = 2000
 """Most points of one line: two for each pixel of a wide screen."""

@@ -4,8 +4,6 @@ A map has a column for each regime and a row for each choice. The first row is t
 tile says how its choice did against the reference in that regime.
 """
 
-from __future__ import annotations
-
 from workbench.reporting.finding import PROVISOS, Finding
 from workbench.reporting.result_table import INCONCLUSIVE
 from workbench.sweeps.maps import StudyMap

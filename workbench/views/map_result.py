@@ -1,7 +1,5 @@
 """The answer of a map as HTML, for the study page and a shared file: one line, its figure, and the verdicts."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The figure of a map: a tile for each choice in each regime."""
 
-from __future__ import annotations
-
 import math
 import textwrap
 from typing import Any

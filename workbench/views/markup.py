@@ -4,8 +4,6 @@
 inline styles and no scripts. `data_table` is for pages, which have a style sheet.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from functools import lru_cache

@@ -3,8 +3,6 @@
 The two tapes are one draw of batches and timing, so their difference has no interval. An effect has several draws.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from itertools import permutations
 from typing import Any

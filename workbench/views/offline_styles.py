@@ -3,8 +3,6 @@
 Panel 1.9, the newest for Python 3.11, links to its CDN for some of them, and whenever a pane changes.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

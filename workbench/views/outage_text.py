@@ -1,7 +1,5 @@
 """Outages in words: what was seen, for how long, and what it cost in merges."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 

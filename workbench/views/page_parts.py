@@ -3,8 +3,6 @@
 They are plain HTML that loads nothing, with every text escaped. `PARTS_CSS` styles them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Literal, NamedTuple

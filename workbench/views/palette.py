@@ -3,8 +3,6 @@
 Colour never stands alone: states also have a sign and a word, lines have a name, late contributions are hatched.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from workbench.errors import ConfigError

@@ -4,8 +4,6 @@ The plot consists of boxes with inline styles, because Jupyter removes SVG and s
 trusted yet. Texts inherit their colour, and the marks stand out on light and on dark backgrounds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from markupsafe import Markup

@@ -1,7 +1,5 @@
 """The notebook card of a run of real processes, drawn without waiting for the run, and a pane that refreshes it."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

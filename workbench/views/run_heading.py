@@ -1,7 +1,5 @@
 """The heading of a recorded run: its state, one sentence of result, and loss, goodput and tokens merged."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 

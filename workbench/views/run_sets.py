@@ -1,7 +1,5 @@
 """Figures of many runs, from `workbench.open_runs` or a sweep: the loss by setting, and the effect of a setting."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
@@ -19,12 +17,12 @@ from workbench.analysis.run_sets.points import without_axis
 from workbench.analysis.run_sets.released_studies import update_study
 from workbench.analysis.run_sets.saved import is_saved, load_saved, refuse_repeated_runs
 from workbench.analysis.statistics import mean_interval
-from workbench.analysis.tables import Array
 from workbench.config.aliases import documented_key
 from workbench.config.learning_rates import LEARNING_RATES
 from workbench.errors import ConfigError
 from workbench.sweeps.pairs import find_dimension
 from workbench.sweeps.verdicts import pair_level, read_judged_losses, verdict
+from workbench.utils.array_type import Array
 from workbench.views.effects import draw_costs
 from workbench.views.figure_style import (
     AxisPair,

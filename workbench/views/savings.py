@@ -1,7 +1,5 @@
 """The figure of a verdict's sample efficiency: the tokens that each side saves to reach a loss."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

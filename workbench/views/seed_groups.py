@@ -1,7 +1,5 @@
 """Group runs by their settings, so that a figure draws the seeds of one setting as one line."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Notebook cards of simulated clusters: a figure of goodput over what was varied, with the numbers below it."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Hashable, Mapping

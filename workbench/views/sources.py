@@ -4,8 +4,6 @@ A figure accepts a tape, a run folder, a run, or the Dataset of the analysis tha
 beyond its variables, so a figure that is drawn from one has no bands of faults.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from os import PathLike
@@ -22,10 +20,11 @@ from workbench.analysis.metrics.incidents import settings_changed
 from workbench.analysis.run_sets.dataset import open_runs
 from workbench.analysis.run_sets.figures import RUN_RECORD
 from workbench.analysis.run_sets.saved import is_saved
-from workbench.analysis.tables import NS, Array, Tables, tables_of
+from workbench.analysis.tables import NS, Tables, tables_of
 from workbench.errors import ConfigError
 from workbench.protocol.records import SYNCER
 from workbench.tape import open_tape
+from workbench.utils.array_type import Array
 from workbench.utils.formatting import printable
 from workbench.views import tape_text
 from workbench.views.staleness_text import format_staleness

@@ -1,15 +1,13 @@
 """Figures of stacked shares over the run: goodput and badput, tokens by fate, bytes on the wire."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import holoviews as hv
 import numpy as np
 
 from workbench.analysis.metrics.exchanges import has_syncer, link_bytes
-from workbench.analysis.tables import Array
 from workbench.tape.slices.merged_work import has_entered_merge
+from workbench.utils.array_type import Array
 from workbench.utils.formatting import speed_unit
 from workbench.views.figure_style import (
     AxisPair,

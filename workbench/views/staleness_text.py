@@ -1,7 +1,5 @@
 """Staleness by learner in words and table cells, for the terminal, cards and pages."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING

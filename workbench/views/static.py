@@ -4,8 +4,6 @@ A figure is defined once, with Bokeh options. `render` translates those of each 
 itself what the Bokeh hooks of `workbench.views.figure_style` would: the theme, hatching, and the names of faults.
 """
 
-from __future__ import annotations
-
 import base64
 import io
 import math

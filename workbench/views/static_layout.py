@@ -1,7 +1,5 @@
 """Legends and labels of a matplotlib panel, placed so that they fit a figure as narrow as a paper's column."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Mapping
 from typing import Any

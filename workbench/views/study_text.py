@@ -1,7 +1,5 @@
 """Words about a study beside its result: the names of its settings, and the faults of its runs."""
 
-from __future__ import annotations
-
 import numpy as np
 import xarray as xr
 
@@ -9,8 +7,8 @@ from workbench.analysis.run_sets.figures import RUN_RECORD
 from workbench.analysis.run_sets.grid import SEED
 from workbench.analysis.run_sets.run_entries import decode_entry, list_texts
 from workbench.analysis.run_sets.sweep_files import CHAOS
-from workbench.analysis.tables import Array
 from workbench.config.aliases import documented_key
+from workbench.utils.array_type import Array
 from workbench.utils.formatting import quote_labels
 from workbench.views.fault_text import describe_faults
 

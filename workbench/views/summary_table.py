@@ -1,7 +1,5 @@
 """A run's summary: the label, unit and help of each quantity, and its rows for the terminal and for pages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 

@@ -3,8 +3,6 @@
 HoloViews takes any xarray object for a grid, so it would not find ``learner``, or cross it with other coordinates.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Words for the contents of a tape: reasons, learners, changes of settings, validation sets."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Task scores in words, for the terminal and for pages."""
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING
 

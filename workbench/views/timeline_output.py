@@ -1,7 +1,5 @@
 """A timeline as the output of a notebook cell. It holds its data, its script and a picture, and needs no kernel."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """Bokeh draws a title on one line, and cuts it off at the figure's edge. Only the browser knows where that is."""
 
-from __future__ import annotations
-
 from bokeh.models import CustomJS, Plot
 
 CALLBACK_NAME = "wrap_title"

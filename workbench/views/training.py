@@ -1,7 +1,5 @@
 """The grid of training curves: losses, learning rate, gradient norm and throughput of any number of runs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

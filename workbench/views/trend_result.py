@@ -1,7 +1,5 @@
 """A verdict along an axis as HTML, for the study page and a shared file: its claim, its figure, and its table."""
 
-from __future__ import annotations
-
 from markupsafe import Markup
 
 from workbench.analysis.run_sets.rules_of_thumb import RuleOfThumb

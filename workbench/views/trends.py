@@ -1,7 +1,5 @@
 """The figure of a trend: the gap to the reference over an axis, as a line with a band."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import holoviews as hv

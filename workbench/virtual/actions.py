@@ -6,8 +6,7 @@ That one does the arithmetic and tells the machine, unless the process has died 
 A parameter ``order`` is the action that is being carried out.
 """
 
-from __future__ import annotations
-
+from copy import replace
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -255,7 +254,7 @@ def _shrink_batch(world: World, learner: int, order: act.StartStep) -> act.Start
     batch_size = world.network.active_faults.compute_batch_size(learner, order.batch, order.step)
     if batch_size == order.batch:
         return order
-    return msgspec.structs.replace(order, batch=batch_size)
+    return replace(order, batch=batch_size)
 
 
 def finish_step(world: World, process: VirtualLearner, token: int) -> None:

@@ -13,8 +13,6 @@ An autosave has to wait for steps and commits. So its functions are generators, 
 process one more event.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Iterator

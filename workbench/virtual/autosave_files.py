@@ -5,8 +5,6 @@ the length of the journal when it was written [bytes]. A part is valid while the
 and the run has not gone back to a checkpoint.
 """
 
-from __future__ import annotations
-
 import logging
 import shutil
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ A world knows no arrays. It calls a `Backend` whenever an action needs some. `Sy
 tokens, which is enough to test the protocol. `workbench.virtual.jax_backend` trains a model.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Sequence

@@ -7,8 +7,6 @@ While a payload takes long, its receiver gets a *report* at intervals: the input
 the sender up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any

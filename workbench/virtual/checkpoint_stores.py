@@ -1,7 +1,5 @@
 """Checkpoints in virtual time: those of a run in its folder, and temporary ones for a what-if."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import weakref
@@ -104,7 +102,7 @@ class DiskCheckpointStore:
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             write_state(path, state.pieces, self._make_room)
             data = StateFile(path).data
-        except (OSError, ValueError):  # `write` tries again, and reports the cause
+        except OSError, ValueError:  # `write` tries again, and reports the cause
             return state.to_bytes()
         self._staged[id(data)] = path
         weakref.finalize(data, self._remove_staged_file, id(data))

@@ -7,11 +7,8 @@ A `DirectFetch` has one passage for each of these links that has a limit. It che
 other traffic can change its end at any time.
 """
 
-from __future__ import annotations
-
+from copy import replace
 from typing import TYPE_CHECKING, NamedTuple, Protocol
-
-import msgspec
 
 from workbench.faults.active import TO_LEARNER, TO_SYNCER
 from workbench.protocol.actions import CancelState
@@ -274,7 +271,7 @@ class DirectFetch:
         """Deliver the header without a payload (handle -1), unless the fetch has ended."""
         if self in self._world.fetches:
             self.cancel()
-            self._arrive(self._world, self._joiner_connection, msgspec.structs.replace(self.message, handle=-1))
+            self._arrive(self._world, self._joiner_connection, replace(self.message, handle=-1))
 
     def _end(self) -> None:
         self._leave_links()

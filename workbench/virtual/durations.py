@@ -4,11 +4,9 @@
 answers from a tape. A configured step time is a pure function of the seed, the learner and its local step.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 from workbench.algorithms import rng

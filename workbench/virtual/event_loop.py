@@ -1,7 +1,5 @@
 """Event loop of a run in virtual time: it steps the world to its end, and stops a run that cannot succeed."""
 
-from __future__ import annotations
-
 import logging
 import time
 import weakref
@@ -82,7 +80,7 @@ def run_world(
         writer.make_room = partial(_free_disk_space, writer.folder, weak_world)
         with first_interrupt() as is_interrupted, keep_last_error() as part_errors:
             stop_cause = _process_events(world, writer, progress, is_interrupted, part_errors, autosaves)
-    except (KeyboardInterrupt, ScriptError):
+    except KeyboardInterrupt, ScriptError:
         writer.close()
         raise
     except BaseException:

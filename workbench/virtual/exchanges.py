@@ -4,8 +4,6 @@ The syncer relays an exchange between peers by METADATA, PULL, FRAGMENT and UPDA
 the UPDATE takes the time of their whole exchange, and the other messages take none.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from workbench.config.combinations import ALWAYS, STAR

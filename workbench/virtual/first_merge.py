@@ -4,8 +4,6 @@ A budget is refused if it is too small on a network that behaves as usual. The b
 a reserve for late and lost messages, so that it holds for other seeds. Injected faults do not count.
 """
 
-from __future__ import annotations
-
 import math
 from statistics import fmean
 

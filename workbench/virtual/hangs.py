@@ -4,8 +4,6 @@ Only the fault ``hang`` can block a virtual step, and every other step has a kno
 while a step is blocked, and a run without that fault has no event of this module.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from typing import TYPE_CHECKING

@@ -3,8 +3,6 @@
 `workbench.virtual.backend.Backend` documents the methods that a world calls.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple

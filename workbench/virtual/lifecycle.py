@@ -3,8 +3,6 @@
 The supervisor asks for most of these (`workbench.virtual.supervisor_actions`). What-ifs and the fuzzer also call them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from heapq import heapify
 from typing import TYPE_CHECKING

@@ -10,8 +10,6 @@ A message takes the first of these routes that applies:
 A payload stays in the backend, and its message carries a handle. A message that is lost must release that handle.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 

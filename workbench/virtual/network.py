@@ -5,8 +5,6 @@ payloads. A message waits for the earlier ones on its channel, takes the time of
 later. No message overtakes another on its channel.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

@@ -3,8 +3,6 @@
 An autosave writes them to disk. A what-if saves them again where its parent's autosave did.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from workbench.protocol.events import Adopted

@@ -3,8 +3,6 @@
 A process here is a state machine, with what the operating system and the real driver would know of it besides.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, cast

@@ -1,7 +1,5 @@
 """Progress, result and errors of a run in virtual time."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple

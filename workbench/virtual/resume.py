@@ -1,12 +1,10 @@
 """Resume of a run in virtual time, from its last merge, an autosave or a checkpoint."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Mapping
 from contextlib import closing
-from dataclasses import replace
+from copy import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple

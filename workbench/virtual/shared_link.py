@@ -4,8 +4,6 @@ Connections that have bytes to send get equal rates, as TCP flows roughly do. Wh
 own link is narrower, goes to the others.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import Any, Literal

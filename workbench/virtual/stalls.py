@@ -3,8 +3,6 @@
 With real processes such a run waits for its operator. In virtual time there is none, and all future faults are known.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from workbench.protocol.settings import SECOND

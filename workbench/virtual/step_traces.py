@@ -1,7 +1,5 @@
 """Reader of the file ``virtual.trace``, which has one step time on each line: ``seconds`` or ``learner,seconds``."""
 
-from __future__ import annotations
-
 import logging
 import re
 from itertools import chain

@@ -1,7 +1,5 @@
 """Actions of the supervisor in virtual time: it starts and signals processes, injects faults, and makes records."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from workbench.faults.kinds import SCENARIO, Fault

@@ -6,8 +6,6 @@ is scheduled only when its last byte has left. Control messages are small, and d
 `workbench.virtual.shared_link` computes the rates. This module ties them to the world's clock, faults and machines.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any

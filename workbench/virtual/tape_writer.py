@@ -1,7 +1,5 @@
 """Journal and tape of a run in virtual time, and a monitor that reads the records as they are written."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

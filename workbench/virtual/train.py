@@ -3,15 +3,13 @@
 This module sets up a new run. `workbench.virtual.event_loop` runs it, and `workbench.virtual.resume` continues one.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import socket
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
-from dataclasses import replace
+from copy import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Unpack

@@ -3,10 +3,8 @@
 It has no protocol logic. It passes inputs to the machines, and carries out their actions in order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from copy import deepcopy
+from copy import deepcopy, replace
 from functools import partial
 from heapq import heappop, heappush
 from typing import TYPE_CHECKING, Any, Protocol, Unpack
@@ -278,7 +276,7 @@ class World:
             process.corruptions.fresh_seed = self._fresh_seed
         else:
             state = process.machine.state
-            state.fixed = msgspec.structs.replace(state.fixed, seed=self._fresh_seed)
+            state.fixed = replace(state.fixed, seed=self._fresh_seed)
 
     # The clock and the heap
 

@@ -1,7 +1,5 @@
 """Write docs/results/findings.md anew. What the stored results lack is trained first."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Sections on the paper's ablations: merge rules, codecs and the grace window."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from docs.make.findings.design import (

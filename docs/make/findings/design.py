@@ -1,9 +1,7 @@
 """The sides of every study. `STUDIES` has them in the order in which they train."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 from docs.make.findings import fashion_mnist

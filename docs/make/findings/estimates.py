@@ -1,7 +1,5 @@
 """Means over seeds, paired differences, and the verdicts that their intervals allow."""
 
-from __future__ import annotations
-
 import functools
 import math
 from collections.abc import Iterable, Sequence

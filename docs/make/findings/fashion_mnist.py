@@ -3,8 +3,6 @@
 The dataset is by Han Xiao, Kashif Rasul and Roland Vollgraf (arXiv 1708.07747), under the MIT licence.
 """
 
-from __future__ import annotations
-
 import gzip
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Figures of the page of findings, as SVG. Margins are fixed, so that the same numbers give the same file."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple

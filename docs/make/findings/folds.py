@@ -1,7 +1,5 @@
 """Section on the fold: keeping the steps of an exchange, against overwriting them."""
 
-from __future__ import annotations
-
 from docs.make.findings.design import FOLD_BATCH, FOLD_LEARNERS, FOLDS, ROUND_STEPS, STEPS, folding
 from docs.make.findings.estimates import Gap, gap, loss, table, tuned_values
 from docs.make.findings.results import Results

@@ -1,7 +1,5 @@
 """Section on Adam's momentum, through which overwritten steps can still reach the model."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from docs.make.findings.design import BETA1S, GRACES, MOMENTUM_BATCH, MOMENTUM_STEPS, with_beta1

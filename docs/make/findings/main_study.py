@@ -1,7 +1,5 @@
 """Sections of the main study: Decoupled DiLoCo against data parallel, with and without failures."""
 
-from __future__ import annotations
-
 import numpy as np
 from scipy.interpolate import PchipInterpolator
 

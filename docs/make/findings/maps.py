@@ -1,7 +1,5 @@
 """The section on the stored maps, which ``data/make_maps.py`` trains."""
 
-from __future__ import annotations
-
 import math
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """Section on the neighbouring methods, and the curves that the methods notebook draws."""
 
-from __future__ import annotations
-
 import pandas as pd
 
 import workbench as wb

@@ -1,7 +1,5 @@
 """Sections that repeat the main study on other models: a larger one, a mixture of experts, a vision transformer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any

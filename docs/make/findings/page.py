@@ -1,7 +1,5 @@
 """Write docs/results/findings.md and its figures from the results. A study that lacks runs is left out, and named."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Callable, Iterator, Mapping

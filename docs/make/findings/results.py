@@ -1,7 +1,5 @@
 """The file of results: the numbers of each side's runs, which `workbench.sweep` trained."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import math

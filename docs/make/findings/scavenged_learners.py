@@ -1,7 +1,5 @@
 """Section on scavenging: further learners join a run for half of its tokens."""
 
-from __future__ import annotations
-
 from docs.make.findings.design import (
     ELASTIC,
     PAPER,

@@ -1,7 +1,5 @@
 """The parts of the page: a section for each study, and its rows in the table of claims."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """A side of a comparison on the page, and the arm of a sweep that it is."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from importlib.resources import files

@@ -1,7 +1,5 @@
 """Sections on stale contributions: with nothing else changed, and behind real links."""
 
-from __future__ import annotations
-
 from itertools import takewhile
 
 from docs.make.findings.design import DROPPED, LAGS, SMALL_BATCH, STALE_STEPS, STALENESS, lagging, stale

@@ -1,11 +1,9 @@
 """Sides as calls of `workbench.sweep`, and the numbers that the page takes from their tapes."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from typing import Any
 

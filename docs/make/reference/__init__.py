@@ -1,7 +1,5 @@
 """Reference pages from the code itself: ``make reference`` writes them, and a test fails when they are old."""
 
-from __future__ import annotations
-
 import os
 import re
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """Write the reference pages: ``python -m docs.make.reference``, or only some, as with ``settings api``."""
 
-from __future__ import annotations
-
 import sys
 
 from docs.make.reference import PAGES, keywords, made

@@ -1,7 +1,5 @@
 """The pages of the public names: those of the package, and the tables of ``tape.wb``."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterator
 from types import ModuleType
@@ -16,6 +14,7 @@ from workbench.analysis.accessor import FURTHER
 from workbench.cluster_sim.sweeps import simulate
 from workbench.effects.result import Effect
 from workbench.utils.completion import list_all_names
+from workbench.utils.signatures import read_signature
 
 FIRST_NAMES = ("preset", "launch", "open_tape", "what_if", "effect", "sweep", "verdict", "views")
 FIRST_ANALYSES = ("summary", "merge_learner", "why", "goodput", "explore")
@@ -96,7 +95,7 @@ def _first_rows(variable: str, owner: object, names: tuple[str, ...]) -> Iterato
 
 
 def _needs_arguments(method: Callable[..., Any]) -> bool:
-    return any(parameter.default is parameter.empty for parameter in inspect.signature(method).parameters.values())
+    return any(parameter.default is parameter.empty for parameter in read_signature(method).parameters.values())
 
 
 def _result(method: Callable[..., Any]) -> Any:

@@ -1,7 +1,5 @@
 """The page of the caveats."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from docs.make.reference.markdown import MADE, code_list

@@ -1,7 +1,5 @@
 """The page of the commands, from their parsers."""
 
-from __future__ import annotations
-
 import argparse
 from collections import defaultdict
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The page of what custom code is told: the context of a part, and the learner of a script."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from docs.make.reference.declarations import attributes, fields

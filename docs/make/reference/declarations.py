@@ -1,10 +1,9 @@
 """Meanings of fields and constants, read from the comments and docstrings with which the source declares them."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re
+from annotationlib import Format, get_annotations
 from collections.abc import Iterator, Sequence
 from itertools import pairwise, takewhile
 from types import ModuleType
@@ -22,7 +21,9 @@ def fields(cls: type) -> dict[str, str]:
     """
     meanings = _entries(cls) | _comments(cls)
     described = {name for names in meanings for name in names.split(", ")}
-    if missing := [name for name in inspect.get_annotations(cls) if name[0] != "_" and name not in described]:
+    if missing := [
+        name for name in get_annotations(cls, format=Format.FORWARDREF) if name[0] != "_" and name not in described
+    ]:
         raise LookupError(f"the manual prints the meaning of {cls.__name__}.{missing[0]}; give it a comment")
     return {name: text for name, text in meanings.items() if name[0] != "_"}
 

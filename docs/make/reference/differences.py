@@ -1,7 +1,5 @@
 """The page of what differs from the guides: the code's own predicates, evaluated on each kind of configuration."""
 
-from __future__ import annotations
-
 import inspect
 from collections import defaultdict
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The module ``workbench/config/keywords.py``: the table of settings in the form that editors read."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import textwrap
@@ -27,15 +25,15 @@ This file is generated from the declarations of the settings by ``make reference
 from collections.abc import Callable, Iterable, Sequence
 from datetime import timedelta
 from os import PathLike
-from typing import Any, Literal, SupportsFloat, TypeAlias, TypedDict
+from typing import Any, Literal, SupportsFloat, TypedDict
 
 from workbench.config.completion import collect_keywords, fields_for_type_checkers
 
-Duration: TypeAlias = SupportsFloat | str | timedelta
+type Duration = SupportsFloat | str | timedelta
 """Seconds, or a text with a unit, such as ``"200ms"``."""
-Part: TypeAlias = str | Callable[..., Any] | tuple[Any, ...]
+type Part = str | Callable[..., Any] | tuple[Any, ...]
 """A name with options, a custom function, or several functions such as an optax optimiser."""
-Text: TypeAlias = str | PathLike[str]
+type Text = str | PathLike[str]
 '''
 
 WIDER_TYPES = {
@@ -61,7 +59,7 @@ def make_module() -> str:
         ("WhatIfKeywords", "collect_what_if_settings", "that a what-if or an effect can change", what_if_keys),
         ("RunKeywords", "collect_run_settings", "of a new run", TYPED),
     ]
-    lines = [HEADER, f"PresetName: TypeAlias = {_literal(PRESETS)}"]
+    lines = [HEADER, f"type PresetName = {_literal(PRESETS)}"]
     for class_name, function_name, which, members in kinds:
         keys = [key for key in TYPED if key in members]
         lines += _typed_dict(class_name, f"Settings {which}.", keys)

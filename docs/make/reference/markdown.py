@@ -1,7 +1,5 @@
 """Paths and pieces of Markdown that all reference pages use."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -9,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from workbench.config.completion import drop_offered_keywords
+from workbench.utils.signatures import read_signature
 
 DOCS = Path(__file__).parents[2]
 DEMO = DOCS.parent / "data" / "demo-tape"
@@ -80,7 +79,7 @@ def glossary(column: str, meanings: Mapping[str, str]) -> str:
 
 def signature(function: Callable[..., Any], *, method: bool = False) -> str:
     """Return the parameters of a function with their defaults, without types."""
-    original = drop_offered_keywords(inspect.signature(function))
+    original = drop_offered_keywords(read_signature(function))
     kept = [parameter.replace(annotation=parameter.empty) for parameter in original.parameters.values()][method:]
     kept = [
         parameter.replace(default=...) if len(repr(parameter.default)) > DEFAULT_MAX else parameter

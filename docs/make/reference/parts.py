@@ -1,7 +1,5 @@
 """The page of the built-in parts."""
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Iterator
 

@@ -1,8 +1,6 @@
 """The page of refusals and warnings, from their codes and from the checks of a configuration."""
 
-from __future__ import annotations
-
-import inspect
+from annotationlib import Format, get_annotations
 from collections.abc import Iterator
 from types import ModuleType
 from typing import Any
@@ -99,7 +97,9 @@ def _message(values: dict[str, float], is_able: bool) -> str:
 def _requirements() -> Iterator[tuple[str, ...]]:
     for module in (combinations, validate):
         docstrings = constants(module)
-        for name in (name for name, kind in inspect.get_annotations(module).items() if kind == "Requirements"):
+        for name in (
+            name for name, kind in get_annotations(module, format=Format.STRING).items() if kind == "Requirements"
+        ):
             subject = inline(docstrings[name]).removeprefix("Requirements of ").rstrip(".")
             for key, (allowed, reason) in getattr(module, name).items():
                 values = " or ".join("unset" if value == "" else f"`{value}`" for value in allowed)

@@ -1,7 +1,5 @@
 """The page of the revisions that a stored run keeps, from the flags that the machines and the trainer read."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import count
 

@@ -1,7 +1,5 @@
 """The page of the settings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from operator import attrgetter
 from typing import Any

@@ -1,7 +1,5 @@
 """The page of the keys of a run's status, from the types that the supervisor and the syncer fill."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import get_args, get_origin, get_type_hints, is_typeddict
 

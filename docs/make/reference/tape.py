@@ -1,7 +1,5 @@
 """The page of the tape's schema."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from docs.make.reference.markdown import MADE

@@ -1,7 +1,5 @@
 """The page of the variables and codes of sweeps, verdicts and effects, from the Datasets that the code builds."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import numpy as np

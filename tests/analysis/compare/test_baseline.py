@@ -1,7 +1,5 @@
 """A decoupled run, its data-parallel baseline, and what `compare` says of the two."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

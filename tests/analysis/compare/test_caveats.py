@@ -1,7 +1,5 @@
 """The same caveats in a verdict and in a comparison, on every surface."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Custom validation batches that depend on the seed: runs of different seeds do not pass as evaluated alike."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Run folders with given validation losses, laid from records."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """`open_runs` against the raw rows of each tape."""
 
-from __future__ import annotations
-
 import logging
 import shutil
 import tarfile

@@ -1,7 +1,5 @@
 """A proxy on loopback before an S3 server, which answers a share of the requests with 503."""
 
-from __future__ import annotations
-
 import random
 import threading
 from collections import Counter

@@ -1,7 +1,5 @@
 """A mirrored run as people start it: a syncer, learners that connect through the mirror, and standbys."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """A relay on loopback before a syncer's two ports, which limits the bytes a second in each direction."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

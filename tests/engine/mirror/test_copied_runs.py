@@ -3,9 +3,9 @@
 import os
 import shutil
 import time
+from copy import replace
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from tests.planted_files import changed, plant
@@ -70,7 +70,7 @@ def test_a_link_that_is_younger_than_the_mirrors_last_entry_is_a_copy(original, 
     own = stored(path, MirrorSettings)
     sample = stored(SAMPLES / f"mirror-link-{version}.json", MirrorSettings)
     assert sample.format == version
-    save(path, msgspec.structs.replace(sample, url=own.url, holders=own.holders, inode=sample.inode and own.inode))
+    save(path, replace(sample, url=own.url, holders=own.holders, inode=sample.inode and own.inode))
     written_s = time.time() + (-60 if is_copy else 60)
     os.utime(tmp_path / "mirror/log/0000000001", (written_s, written_s))
     assert (continued_mirror(original, len(JOURNAL)) is None) == is_copy

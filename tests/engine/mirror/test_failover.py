@@ -1,7 +1,5 @@
 """A mirrored run outlives two syncers: one is suspended past its lease, the next is lost with its disk."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

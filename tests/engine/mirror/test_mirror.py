@@ -1,7 +1,5 @@
 """Mirrors of a run that a release has stored: what is uploaded, what is read back, and what is refused."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import tarfile

@@ -1,7 +1,5 @@
 """Resume on another host, from the run's mirror."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import suppress
 

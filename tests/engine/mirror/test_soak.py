@@ -3,8 +3,6 @@
 WORKBENCH_SOAK_MINUTES sets another length. ``pytest -m slow -s`` prints what happens, and the memory of each process.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

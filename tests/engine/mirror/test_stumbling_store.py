@@ -1,7 +1,5 @@
 """Stores as they behave: errors that pass, requests without an answer, folders of a console, and power cuts."""
 
-from __future__ import annotations
-
 import os
 import re
 import threading

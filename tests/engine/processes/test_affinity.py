@@ -1,7 +1,5 @@
 """Threads and cores of the processes of a run, as asked for, as recorded, and as the operating system sees them."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from math import inf, prod

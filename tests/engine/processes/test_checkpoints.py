@@ -1,7 +1,5 @@
 """The syncer's part in checkpoints: one may begin with the news that the former lies on disk."""
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 from typing import Any

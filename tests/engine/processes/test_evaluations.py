@@ -1,7 +1,5 @@
 """The evaluator beside a run that is faster: requests wait, the oldest give way, and the last merge is evaluated."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 from pathlib import Path

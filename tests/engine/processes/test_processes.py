@@ -1,7 +1,5 @@
 """Starts and restarts: backoff, ends, timers, plans."""
 
-from __future__ import annotations
-
 import ctypes
 import re
 import subprocess

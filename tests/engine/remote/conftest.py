@@ -1,7 +1,5 @@
 """Fixtures of the tests across machines."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

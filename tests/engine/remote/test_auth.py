@@ -1,7 +1,5 @@
 """Keys, their files, the list of clients, and where one may listen without."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A learner in the foreground: what it says, when it gives up, and with which code it ends."""
 
-from __future__ import annotations
-
 import signal
 from types import SimpleNamespace
 from typing import Any

@@ -1,16 +1,14 @@
 """Questions of a learner started by hand to the syncer before it joins."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from copy import replace
 from types import SimpleNamespace
 
 import pytest
-from msgspec import structs
 
 from tests.engine.mirror.slow_link import slow_link
 from tests.engine.rogue_clients import expect, still_works, stranger
@@ -70,7 +68,7 @@ def test_the_clock_is_read_from_the_answer_that_came_quickest(monkeypatch: pytes
     monkeypatch.setattr(handshake, "time", clock)
 
     def answer(question: RunInfoRequest) -> RunInfo:
-        facts = structs.replace(FACTS, now_ns=clock.now_ns - origin_ns)
+        facts = replace(FACTS, now_ns=clock.now_ns - origin_ns)
         clock.now_ns += delays_ns.pop(0)
         return facts
 

@@ -1,7 +1,5 @@
 """Orders of any size reach a learner's other hosts, however slow the link, while the leader goes on polling."""
 
-from __future__ import annotations
-
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager

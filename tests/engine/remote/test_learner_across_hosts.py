@@ -1,7 +1,5 @@
 """A learner over two hosts: they agree, train as one, and go down together."""
 
-from __future__ import annotations
-
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A run over tcp whose learners people start: keys, garbage, kills, two of one number, Ctrl-C, the end, replay."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os
@@ -12,10 +10,10 @@ import signal
 import socket
 import time
 from collections.abc import Iterator
+from copy import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import msgspec
 import psutil
 import pytest
 import zmq
@@ -202,7 +200,7 @@ def frames_of_one_with_a_key(hand: ByHand, times: int) -> None:
             client.connect(place)
             sockets.append(client)
         for channel in (CONTROL, BULK):
-            sockets[channel].send(frame(FrameKind.HELLO, msgspec.structs.replace(hello, learner=99)))
+            sockets[channel].send(frame(FrameKind.HELLO, replace(hello, learner=99)))
             sockets[channel].send(frame(FrameKind.HELLO, hello))
         for client in sockets:
             client.rcvtimeo = int(1e3 * GUARD_S)
@@ -218,8 +216,8 @@ def frames_of_one_with_a_key(hand: ByHand, times: int) -> None:
                     Join(1, 0, 0, zeros, zeros, zeros, False, False, {"pid": [1]}, learner=1),
                 ),
             ),
-            (frame(FrameKind.MESSAGE, msgspec.structs.replace(good, codec="f64")), encode(Chunked(1, 8))),
-            (frame(FrameKind.MESSAGE, msgspec.structs.replace(good, fragment=10**6)), encode(Chunked(1, 8))),
+            (frame(FrameKind.MESSAGE, replace(good, codec="f64")), encode(Chunked(1, 8))),
+            (frame(FrameKind.MESSAGE, replace(good, fragment=10**6)), encode(Chunked(1, 8))),
             (frame(FrameKind.MESSAGE) + b"\xdd\xff\xff\xff\xff",),
             (frame(FrameKind.MESSAGE) + pickle.dumps(os.system),),
             (frame(FrameKind.MESSAGE) + bytes(1 << 14),),

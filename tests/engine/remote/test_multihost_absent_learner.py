@@ -1,7 +1,5 @@
 """Exit code of a run whose learners are started by hand, when one of them does not come."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.engine.multihost_helpers import ByHand

@@ -1,7 +1,5 @@
 """A run whose learners are started by hand takes one more in, and lets one go."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Learners on two nodes of a Ray cluster on this machine, one of which dies without warning."""
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Checks before learners start on a Ray cluster, and what travels there; no cluster is needed here."""
 
-from __future__ import annotations
-
 import hashlib
 import socket
 import sys

@@ -1,7 +1,5 @@
 """States and fragments on a link that the kernel has narrowed (``tc tbf``), between two network namespaces."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 

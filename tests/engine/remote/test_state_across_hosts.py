@@ -1,7 +1,5 @@
 """The state of a learner over two hosts: what of it travels, over a slow link, and after a failover."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

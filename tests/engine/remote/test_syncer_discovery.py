@@ -1,10 +1,8 @@
 """Finding a syncer: how long, what is said meanwhile, and what is no matter of waiting."""
 
-from __future__ import annotations
-
+from copy import replace
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from tests.engine.real_runs import tiny
@@ -74,7 +72,7 @@ def test_learner_retries_until_a_syncer_answers_and_reports_the_wait(
 
 
 def test_a_learner_does_not_join_a_run_with_newer_rules(script: Script) -> None:
-    script.answers = [HandshakeReply(msgspec.structs.replace(FACTS, rules=NEWEST + 1), 5)]
+    script.answers = [HandshakeReply(replace(FACTS, rules=NEWEST + 1), 5)]
     with pytest.raises(NewerRelease) as refusal:
         SyncerHandshake(ADDRESS, None, 1, NamedTimeout("connect_limit_s", 60.0)).agree({})
     assert (refusal.value.stored, refusal.value.newest) == (NEWEST + 1, NEWEST)

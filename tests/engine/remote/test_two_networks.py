@@ -1,7 +1,5 @@
 """Two hosts with networks of their own: a run by hand over keys, its link cut and healed."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator

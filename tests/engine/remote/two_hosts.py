@@ -3,8 +3,6 @@
 Host 0 prints as JSON what travelled and what came of it. FOLDER holds checkpoint 1.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

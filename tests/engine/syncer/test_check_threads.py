@@ -1,7 +1,5 @@
 """Checks of large contributions in threads."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from concurrent.futures import wait

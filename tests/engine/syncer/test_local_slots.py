@@ -1,7 +1,5 @@
 """Local slots of a run in a remote folder: their copies, what a crash leaves, and who removes that."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -1,7 +1,5 @@
 """One process or several: the same contributions give the same bits."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

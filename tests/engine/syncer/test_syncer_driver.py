@@ -1,7 +1,5 @@
 """The syncer's driver: log before effect, waiting for room, links that take nothing."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Status of a resumed run until its learners have joined."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """With keys, each learner's bulk connection has a thread of its own at the syncer."""
 
-from __future__ import annotations
-
 import re
 import sys
 from contextlib import ExitStack, closing, suppress

@@ -1,7 +1,5 @@
 """The filter at each end of a link, on a clock of the test's own."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

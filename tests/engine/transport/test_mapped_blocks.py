@@ -1,7 +1,5 @@
 """Mapped blocks: whole or refused, whatever becomes of the writer."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

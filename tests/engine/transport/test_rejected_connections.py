@@ -1,7 +1,5 @@
 """Reports about rejected connections, and their timing."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import zmq

@@ -3,8 +3,8 @@
 import socket
 import time
 from contextlib import closing
+from copy import replace
 
-import msgspec
 import numpy as np
 import pytest
 import zmq
@@ -59,7 +59,7 @@ def test_a_stranger_and_a_learner_that_was_not_named_get_no_byte(tmp_path):
     with open_server() as server:
         served = server.offer(1, STATE)
         for secret in (make_keys().secret, client_keys(tmp_path / "keys", 2).own.secret):
-            assert_gets_nothing(msgspec.structs.replace(served, ticket=secret))
+            assert_gets_nothing(replace(served, ticket=secret))
 
         context = make_context()
         plain = make_socket(context, zmq.DEALER, BULK)
@@ -109,7 +109,7 @@ def test_the_bytes_on_the_wire_are_encrypted():
     state = np.frombuffer(b"second moments " * 1000, np.uint8)
     with open_server() as server, socket.create_server(("127.0.0.1", 0)) as tap:
         served = server.offer(1, state)
-        fetch = start_fetch(msgspec.structs.replace(served, address=f"tcp://127.0.0.1:{tap.getsockname()[1]}"))
+        fetch = start_fetch(replace(served, address=f"tcp://127.0.0.1:{tap.getsockname()[1]}"))
         seen = b""
         with tap.accept()[0] as joiner, socket.create_connection(("127.0.0.1", port_of(served))) as donor:
             while not fetch.is_over:
@@ -146,7 +146,7 @@ def test_an_injected_limit_paces_the_donor():
 @pytest.mark.parametrize("address", ["ipc:///state", "tcp://127.0.0.1:99999"])
 def test_a_joiner_connects_to_nothing_but_a_tcp_address(address):
     with open_server() as server:
-        assert_gets_nothing(msgspec.structs.replace(server.offer(1, STATE), address=address))
+        assert_gets_nothing(replace(server.offer(1, STATE), address=address))
 
 
 def test_a_port_that_is_taken_is_refused_and_a_closed_one_is_free_again():

@@ -1,7 +1,5 @@
 """Framed messages between a supervisor and its processes."""
 
-from __future__ import annotations
-
 import socket
 import struct
 import threading

@@ -1,7 +1,5 @@
 """Messages and payloads over both transports, with and without keys."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -1,7 +1,5 @@
 """Greetings that open a connection, and the answers to all others."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

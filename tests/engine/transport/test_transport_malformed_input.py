@@ -1,16 +1,14 @@
 """Garbage at the syncer's ports is dropped and counted; memory does not grow and nothing breaks."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import signal
 import socket
 import subprocess
 import sys
+from copy import replace
 from typing import Any
 
-import msgspec
 import numpy as np
 import psutil
 import pytest
@@ -126,21 +124,21 @@ def test_invalid_messages_are_dropped() -> None:
         "fragment": [
             fragment(0, fragment=len(SIZES)),
             fragment(0, fragment=-1),
-            msgspec.structs.replace(metadata(), base=[1]),
-            msgspec.structs.replace(metadata(), c_steps=[1] * 99),
+            replace(metadata(), base=[1]),
+            replace(metadata(), c_steps=[1] * 99),
         ],
         "codec": [fragment(0, codec="f64")],
         "number": [
             fragment(0, digest=-1),
             fragment(0, step=1 << 60),
             fragment(0, nbytes=1 << 62),
-            msgspec.structs.replace(metadata(), n=-5),
-            msgspec.structs.replace(metadata(), clock=(1,) * 70_000),
+            replace(metadata(), n=-5),
+            replace(metadata(), clock=(1,) * 70_000),
         ],
         "record": [
-            msgspec.structs.replace(metadata(), records=[record(learner=2)]),
-            msgspec.structs.replace(metadata(), records=[record(kind=48)]),
-            msgspec.structs.replace(metadata(), records=[record(seq=0)]),
+            replace(metadata(), records=[record(learner=2)]),
+            replace(metadata(), records=[record(kind=48)]),
+            replace(metadata(), records=[record(seq=0)]),
         ],
     }
     with pair("mapped") as both, stranger(both) as client:
@@ -234,7 +232,7 @@ def test_a_learner_drops_what_its_syncer_must_not_send() -> None:
         number = both.connect()
         link = both.syncer._connections.numbers[number]
         connections = both.syncer._connections
-        bad = frame(FrameKind.MESSAGE, msgspec.structs.replace(metadata()))
+        bad = frame(FrameKind.MESSAGE, replace(metadata()))
         connections.give(link, CONTROL, (bad,))
         connections.give(link, BULK, (bytes((9, 9)),))
         connections.give(link, BULK, (b"",))

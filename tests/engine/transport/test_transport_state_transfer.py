@@ -1,13 +1,11 @@
 """States of learners on the wire: by file on one machine, in pieces between other messages across machines."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from collections import Counter
+from copy import replace
 from pathlib import Path
 
-import msgspec
 import numpy as np
 import pytest
 
@@ -81,7 +79,7 @@ def test_records_arrive_once_with_the_inputs_that_led_to_them(transport: str) ->
     data = state_of(1)
     record = Record(Kind.STATE_LEFT, process_of(LEARNER), 1, 7, 0)
     noted = LoggedInput(7, 0, b"input")
-    copy = msgspec.structs.replace(copy_of(data), records=[record], inputs=[noted])
+    copy = replace(copy_of(data), records=[record], inputs=[noted])
     with pair(transport) as both:
         number = both.connect()
         assert both.learner.send(number, BULK, copy, both.learner.stage(data))
@@ -207,7 +205,7 @@ def test_a_part_of_a_checkpoint_shows_its_progress_and_replaces_an_earlier_one()
     with pair("tcp") as both:
         number = both.connect()
         for checkpoint in (1, 2, 3):
-            part = msgspec.structs.replace(copy_of(data, checkpoint), is_checkpoint=True)
+            part = replace(copy_of(data, checkpoint), is_checkpoint=True)
             assert both.learner.send(number, BULK, part, data)
         # The learner hands over no further piece while only the syncer is polled.
         until(lambda: both.syncer.poll(10) is not None and both.syncer.arriving_parts().get(number, (0, 0))[1])

@@ -1,7 +1,5 @@
 """Both ends of a wire in one process, and the messages that tests send."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Each fault twice: as a cluster causes it, and as the workbench injects it."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Runs of real processes with paced steps, to which a test can do from outside what a cluster does."""
 
-from __future__ import annotations
-
 import json
 import math
 import threading

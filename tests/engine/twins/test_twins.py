@@ -4,8 +4,6 @@ Both runs have the same length on their own clocks, and get their faults at the 
 machine's load decides is not compared: how late a fault was caused, and how long a restarted learner loads.
 """
 
-from __future__ import annotations
-
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs of the model with obstacles, and what their watchdog did."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

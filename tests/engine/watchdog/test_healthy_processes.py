@@ -1,7 +1,5 @@
 """No healthy process is taken for hung, however slow it is. Most runs have the shortest limit, 2 s."""
 
-from __future__ import annotations
-
 import os
 import resource
 import subprocess

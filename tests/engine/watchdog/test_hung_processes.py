@@ -1,7 +1,5 @@
 """Real processes that are alive but hung are named, write their stack, and are replaced; the runs replay."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A standalone learner that hangs exits with an error code, so that its scheduler restarts it."""
 
-from __future__ import annotations
-
 import json
 import signal
 import socket

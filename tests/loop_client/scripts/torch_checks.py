@@ -145,7 +145,7 @@ def check_a_new_optimizer_goes_on_as_its_peer():
             joiner_state.set_opt_state(*unpack_opt_state(opt_state))
             for model in (source, joiner):
                 train_step(model, *optimizers[model])
-            assert all(map(torch.equal, source.parameters(), joiner.parameters())), optimizers[peer]
+            assert all(map(torch.equal, source.parameters(), joiner.parameters(), strict=True)), optimizers[peer]
 
 
 def check_step_counts_from_a_cpu_go_where_pytorchs_loader_puts_them():
@@ -291,7 +291,7 @@ def check_evaluate_leaves_modes_and_statistics():
     before = copy.deepcopy(model.state_dict())
     loss = TorchState(model, torch.optim.SGD(model.parameters()), None, None).evaluate(lambda m: m(torch.arange(8)), 0)
     assert not loss.requires_grad and [module.training for module in model] == [False, True, True]
-    assert all(map(torch.equal, before.values(), model.state_dict().values()))
+    assert all(map(torch.equal, before.values(), model.state_dict().values(), strict=True))
 
 
 def check_refusals():

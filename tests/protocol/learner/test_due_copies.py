@@ -1,6 +1,7 @@
 """With ``capture_at = due`` a PULL gets the fragment as it was at its round's step, however late it comes."""
 
-import msgspec
+from copy import replace
+
 import pytest
 
 from tests.protocol.fake_learners import TOKENS
@@ -59,5 +60,5 @@ def test_a_script_answers_from_it_during_a_step():
 def test_no_invariant_breaks_under_random_faults(count):
     for seed in range(count):
         schedule = draw_schedule(seed)
-        outcome = fuzzer.run_schedule(msgspec.structs.replace(schedule, config=schedule.config | {"capture_at": "due"}))
+        outcome = fuzzer.run_schedule(replace(schedule, config=schedule.config | {"capture_at": "due"}))
         assert not outcome.failure, seed

@@ -1,7 +1,5 @@
 """Folds of updates at a learner (docs/design/protocol.md, "The learner's boundary")."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.protocol.syncer_harness import TOKENS, Alone

@@ -1,7 +1,5 @@
 """A learner's inputs travel with the records that they led to (docs/design/protocol.md, "Log before effect")."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

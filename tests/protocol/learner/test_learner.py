@@ -1,7 +1,5 @@
 """Life, boundary, heartbeats and settings of a learner (docs/design/protocol.md)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

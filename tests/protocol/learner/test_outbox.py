@@ -1,7 +1,5 @@
 """Records are sent once per connection and kept until acknowledged (docs/design/protocol.md, "Log before effect")."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.protocol.syncer_harness import SECOND, STEP_NS, Alone, record

@@ -1,7 +1,5 @@
 """Acknowledgements of contributions, and their kept copies (docs/design/protocol.md, "Updates and re-sending")."""
 
-from __future__ import annotations
-
 from tests.protocol.syncer_harness import Alone
 from workbench.protocol import events as ev
 from workbench.protocol import messages as msg

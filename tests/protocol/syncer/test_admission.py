@@ -1,7 +1,5 @@
 """Clean, ready and admitted learners, grace windows and pull limits (docs/design/protocol.md, "Who takes part")."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.protocol.syncer_harness import MS, SECOND, Talk, begun

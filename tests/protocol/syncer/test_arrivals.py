@@ -1,7 +1,5 @@
 """Records before effects; fragments and refusals (docs/design/protocol.md, "Pulls")."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

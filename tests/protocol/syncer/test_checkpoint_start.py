@@ -1,7 +1,5 @@
 """Start of a checkpoint (docs/design/protocol.md, "Checkpoints and resume")."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.protocol.syncer_harness import Talk, begun

@@ -1,7 +1,5 @@
 """Timeouts, suspension of the syncer, and its heartbeat (docs/design/protocol.md, "Membership")."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.protocol.syncer_harness import MS, SECOND, Talk, begun

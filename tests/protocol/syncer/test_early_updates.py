@@ -1,7 +1,5 @@
 """An UPDATE on the bulk channel may overtake the WELCOME of its incarnation on the control channel."""
 
-from __future__ import annotations
-
 from tests.protocol.learner_harness import Alone
 from workbench.protocol import events as ev
 from workbench.protocol.actions import Fold, Release

@@ -1,7 +1,5 @@
 """Grace windows, their averages, and the pull limit (docs/design/protocol.md, "Pacing and grace")."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.protocol.syncer_harness import MS, SECOND, STEP_NS, Talk, begun

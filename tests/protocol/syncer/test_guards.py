@@ -1,7 +1,5 @@
 """Guards: what is refused, who is flagged, who is quarantined, and what is merged of the rest."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

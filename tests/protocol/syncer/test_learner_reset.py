@@ -1,7 +1,5 @@
 """A learner whose own numbers are spoilt: how it begins anew, who takes its state, how its quarantine ends."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The first round waits for learners that are on their way, and a run that begins without some says so."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.protocol.syncer_harness import SECOND, Talk

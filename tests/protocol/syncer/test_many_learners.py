@@ -1,7 +1,5 @@
 """The syncer's indexes change no decision, and keep its work linear in the learners."""
 
-from __future__ import annotations
-
 import sys
 from statistics import mean
 

@@ -1,8 +1,6 @@
 """Joins, incarnations, losses, suspension of the syncer, missing quorum (docs/design/protocol.md, "Membership")."""
 
-from __future__ import annotations
-
-import msgspec
+from copy import replace
 
 from tests.protocol.fake_learners import Puppet, fixed_of
 from tests.protocol.syncer_harness import MS, SECOND, Talk, begun
@@ -291,7 +289,7 @@ def test_a_process_without_a_supervisor_says_where_it_runs_and_that_is_recorded(
     talk = Talk().start()
     identity = {"host": "far", "pid": 7, "fingerprint": {"numpy": "2"}}
     puppet = Puppet(0, 1, 1)
-    talk.give(ev.Received(1, msgspec.structs.replace(puppet.join(), identity=identity)))
+    talk.give(ev.Received(1, replace(puppet.join(), identity=identity)))
     assert [r.detail for r in talk.of(Kind.LEARNER_JOINED)] == [identity]
     talk.connections = 1
     talk.join(1)

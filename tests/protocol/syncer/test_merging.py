@@ -1,7 +1,5 @@
 """From contributions to a committed version, or to a skipped round (docs/design/protocol.md, "Rounds")."""
 
-from __future__ import annotations
-
 from tests.protocol.syncer_harness import MS, Talk, begun
 from workbench.protocol import events as ev
 from workbench.protocol import messages as msg

@@ -1,7 +1,5 @@
 """Opening of rounds, and skipping by whole periods (docs/design/protocol.md, "Pacing and grace")."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.protocol.syncer_harness import MS, Talk, begun

@@ -1,7 +1,5 @@
 """A learner's answers to pulls, in the middle of a step (docs/design/protocol.md, "Pulls")."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.protocol.syncer_harness import MS, SECOND, TOKENS, Alone

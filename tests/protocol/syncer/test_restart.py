@@ -1,7 +1,5 @@
 """State of a restarted syncer, from its journal (docs/design/protocol.md, "Syncer restart")."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Learners that are added to a run, and removed from it."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.messages import assert_mentions

@@ -1,7 +1,5 @@
 """Rounds from OPEN to their end, and their pulls (docs/design/protocol.md, "Rounds")."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.protocol.syncer_harness import MS, SECOND, Talk, begun

@@ -1,7 +1,5 @@
 """A round waits for no fragment that is far away (docs/design/protocol.md, "Rounds")."""
 
-from __future__ import annotations
-
 from tests.protocol.syncer_harness import MS, Talk, begun
 from workbench.protocol import events as ev
 from workbench.protocol.actions import Merge

@@ -1,7 +1,5 @@
 """Starved learners are reported with cause and remedy (docs/design/protocol.md, "Starved learners")."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.messages import assert_mentions

@@ -1,7 +1,5 @@
 """The syncer machine as a whole: when it wants to be woken, that it is a function of its inputs, and its records."""
 
-from __future__ import annotations
-
 import msgspec
 
 from tests.protocol.syncer_harness import MS, SECOND, Talk, begun, config_of, fixed_of, settings_book_of

@@ -1,8 +1,7 @@
 """Steps that reached no journal: a learner's next life reports them, and the ledger has each once."""
 
-from __future__ import annotations
+from copy import replace
 
-import msgspec
 import pytest
 
 from tests.protocol.fake_learners import TOKENS, Puppet
@@ -20,7 +19,7 @@ def report(first_number, steps):
 def joins(talk: Talk, number, identity):
     """Let a life of L0 join; return the steps and tokens of its record."""
     talk.connections += 1
-    message = msgspec.structs.replace(Puppet(0, talk.connections, 1, number).join(), identity=identity)
+    message = replace(Puppet(0, talk.connections, 1, number).join(), identity=identity)
     talk.give(ev.Received(talk.connections, message))
     record = talk.of(Kind.LEARNER_JOINED)[-1]
     assert (record.peer, record.value) == (process_of(0), number)
@@ -64,6 +63,6 @@ def test_steps_of_other_processes_of_the_learner_are_not_subtracted():
 def test_the_wire_refuses_a_report_that_is_no_number(key):
     join = Puppet(0, 1, 1).join()
     peer = Peer(learner=0, process_number=1)
-    check_learner_message(msgspec.structs.replace(join, identity=report(1, 2)), peer, [4])
+    check_learner_message(replace(join, identity=report(1, 2)), peer, [4])
     with pytest.raises(FrameError):
-        check_learner_message(msgspec.structs.replace(join, identity=report(1, 2) | {key: "2"}), peer, [4])
+        check_learner_message(replace(join, identity=report(1, 2) | {key: "2"}), peer, [4])

@@ -1,7 +1,5 @@
 """One re-send rule, one waiting UPDATE for each fragment (docs/design/protocol.md, "Updates and re-sending")."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.protocol.syncer_harness import MS, SECOND, Talk, begun

@@ -1,7 +1,5 @@
 """Parents that the tests of counterfactuals share: quiet, with a slow learner, with faults, with a kill."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Sequence
 from pathlib import Path

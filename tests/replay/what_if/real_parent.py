@@ -3,8 +3,6 @@
 ``python -m tests.replay.what_if.real_parent`` records the stored one again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import tarfile
 import tempfile

@@ -3,8 +3,6 @@
 ``python -m tests.replay.what_if.standalone_parent`` records the stored one again.
 """
 
-from __future__ import annotations
-
 import tarfile
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The schedule of a tape kept, everything computed anew."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

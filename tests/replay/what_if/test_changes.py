@@ -1,7 +1,5 @@
 """Changes that a what-if accepts and refuses."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

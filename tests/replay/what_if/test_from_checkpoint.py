@@ -1,7 +1,5 @@
 """A what-if from a checkpoint of its parent is the what-if from the start, byte for byte."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

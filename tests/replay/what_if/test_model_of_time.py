@@ -2,7 +2,7 @@
 
 import pickle
 import tarfile
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

@@ -1,7 +1,5 @@
 """Counterfactuals of a run whose learners people started: no supervisor told how they came and went."""
 
-from __future__ import annotations
-
 import tarfile
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Counterfactuals of a run of real processes."""
 
-from __future__ import annotations
-
 import tarfile
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Counterfactuals of runs whose learners took states from peers, and of which checkpoints were taken."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Virtual time from the branch on."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Runs with late merges and real gradients: replay, ledger, what-if and analysis."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

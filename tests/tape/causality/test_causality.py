@@ -1,7 +1,5 @@
 """The causal order from clocks is the one that the messages made; checked against a closure without clocks."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import NamedTuple
 

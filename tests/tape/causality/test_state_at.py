@@ -1,7 +1,5 @@
 """The state at an event is that of the machines, and what folding the records one by one gives."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections import Counter

@@ -1,7 +1,5 @@
 """A checkpoint's history and the journal's tail give what the whole journal gives; other histories are not used."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections import Counter

@@ -1,12 +1,10 @@
 """A resume that cannot go on is refused before anything is touched: the folder stays as it was, byte for byte."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal
 from collections.abc import Callable
-from dataclasses import replace
+from copy import replace
 from itertools import takewhile
 from pathlib import Path
 from typing import Any

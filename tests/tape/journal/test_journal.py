@@ -1,7 +1,5 @@
 """The journal: whole frames or nothing, one writer, room or a clear refusal."""
 
-from __future__ import annotations
-
 import os
 import resource
 import stat

@@ -1,7 +1,5 @@
 """Columns read without zarr's array objects are those that zarr reads."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

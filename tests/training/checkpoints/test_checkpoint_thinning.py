@@ -1,7 +1,5 @@
 """Older checkpoints stay spread over the whole run, within their budget and the disk's room."""
 
-from __future__ import annotations
-
 import shutil
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """A state that is held for a checkpoint or a peer costs no device memory, and keeps its values."""
 
-from __future__ import annotations
-
 import copy
 import gc
 import threading
@@ -51,7 +49,7 @@ def test_a_held_state_is_off_the_device_before_another_is_adopted(learner):
     held = learner.state.hold()
     learner.state.load_opt_state([np.zeros_like(leaf) for leaf in expected])
     assert device_bytes() == before
-    assert all(map(np.array_equal, held.opt_state, expected))
+    assert all(map(np.array_equal, held.opt_state, expected, strict=True))
 
 
 def test_a_trainer_that_has_lent_its_state_can_be_forked(learner):

@@ -1,7 +1,5 @@
 """Fingerprint, advice on the environment, compile cache."""
 
-from __future__ import annotations
-
 import os
 import stat
 import subprocess

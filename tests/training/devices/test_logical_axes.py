@@ -1,7 +1,5 @@
 """Models that name the axes of their author's mesh. `test_mesh` trains them on several devices."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import jax

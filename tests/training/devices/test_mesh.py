@@ -1,7 +1,5 @@
 """A learner on several devices: the same results within rounding, and the same bits again."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

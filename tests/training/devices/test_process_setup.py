@@ -1,7 +1,5 @@
 """Devices, memory and flags of each kind of process, on stand-ins for hosts with accelerators."""
 
-from __future__ import annotations
-
 import os
 import shlex
 

@@ -1,7 +1,5 @@
 """Threads of a device are chosen for each run, recorded, adopted by a replay, and never silently others."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """bf16, rematerialisation, scan, donation, split embeddings and the chunked loss, against the plain step."""
 
-from __future__ import annotations
-
 import jax
 import numpy as np
 import optax

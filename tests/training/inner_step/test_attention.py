@@ -1,7 +1,5 @@
 """The kernel is chosen where a learner runs, recorded, and named by a replay on another device."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

@@ -1,7 +1,5 @@
 """The order of a CPU step's operations that saves memory."""
 
-from __future__ import annotations
-
 import jax
 import numpy as np
 import pytest

@@ -1,7 +1,5 @@
 """The step as accelerators get it: it lowers, has the precision that was asked for, and no serial scatter."""
 
-from __future__ import annotations
-
 import re
 
 import jax

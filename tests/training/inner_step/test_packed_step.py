@@ -1,7 +1,5 @@
 """A packed step has the bits of the plain one, with which earlier releases trained."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,12 +1,10 @@
 """The compiled step: plain descent, accumulation, clipping, sharing, and its bits."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys
 from contextlib import nullcontext
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 
 import jax

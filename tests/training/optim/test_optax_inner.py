@@ -1,7 +1,5 @@
 """Optimisers and schedules of optax as the inner ones, against a plain optax loop."""
 
-from __future__ import annotations
-
 import jax
 import numpy as np
 import optax

@@ -1,7 +1,5 @@
 """The tree that an inner optimiser gets, its context, and its schedules."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import jax

@@ -1,7 +1,5 @@
 """Inner optimisers that train, but not as their user expects."""
 
-from __future__ import annotations
-
 import jax
 import optax
 import pytest

@@ -1,7 +1,5 @@
 """The memory check counts compiled steps, and the settings that it proposes do fit."""
 
-from __future__ import annotations
-
 import re
 
 import jax

@@ -1,7 +1,5 @@
 """Frozen tensors keep their bits and do not travel, yet every reader of a run has the whole model."""
 
-from __future__ import annotations
-
 import shutil
 
 import jax

@@ -1,7 +1,5 @@
 """A custom model's frozen trunk keeps its dtype and is stored once. Loading reports all problems of a model."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A model that ignores its key has the same start in every process, or the trial says that it has not."""
 
-from __future__ import annotations
-
 import random
 
 import jax.numpy as jnp

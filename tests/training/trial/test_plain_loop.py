@@ -1,7 +1,5 @@
 """The trial notices where a run would differ from a plain loop, and lets all else pass."""
 
-from __future__ import annotations
-
 from fractions import Fraction
 
 import jax

@@ -1,8 +1,6 @@
 """The trial notices where a run would update params unlike its optimiser does in a plain loop."""
 
-from __future__ import annotations
-
-from dataclasses import replace
+from copy import replace
 
 import jax
 import numpy as np

@@ -1,7 +1,5 @@
 """The weight of a batch, checked by numbers."""
 
-from __future__ import annotations
-
 import jax
 import jax.numpy as jnp
 import numpy as np

@@ -1,7 +1,5 @@
 """The note on a random validation loss, and who makes a trial."""
 
-from __future__ import annotations
-
 import logging
 
 import jax

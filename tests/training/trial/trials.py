@@ -1,7 +1,5 @@
 """The trial of a model alone, without the step and its compilation."""
 
-from __future__ import annotations
-
 from tests.training.author_models import dense
 from tests.training.test_custom_models import config_of
 from workbench.datasets import open_text

@@ -1,7 +1,5 @@
 """Plant a one-line bug in a module, and take it out again."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,6 +1,7 @@
 """Topologies, triggers and work policies under the explorer's random faults and all of its invariants."""
 
-import msgspec
+from copy import replace
+
 import numpy as np
 import pytest
 
@@ -25,10 +26,10 @@ def played(seed):
         config = schedule.config | {key: value for key, value in row.items() if not key.startswith("inner.")}
         if "accumulation_max" in config["work"]:  # longer steps would pass the explorer's time limit
             config["work"] = "norm_test(accumulation_max=1)"
-        schedule = msgspec.structs.replace(schedule, config=config, changes=())
+        schedule = replace(schedule, config=config, changes=())
     else:
         config = schedule.config | {"trigger": METHODS["fda"].values["trigger"], "pace": "steps"}
-        schedule = msgspec.structs.replace(schedule, config=config)
+        schedule = replace(schedule, config=config)
     world, watch = fuzzer.build_world(schedule)
     watch.liveness.has_bound = False  # the bound on the time between merges knows no trigger
     step = world.arithmetic.step
@@ -74,6 +75,6 @@ def restless(ctx, state=0):
 def test_no_invariant_breaks_under_a_policy_that_changes_settings_at_every_call(count):
     for seed in range(count):
         schedule = draw_schedule(seed)
-        schedule = msgspec.structs.replace(schedule, config=schedule.config | {"work": restless})
+        schedule = replace(schedule, config=schedule.config | {"work": restless})
         world, _ = fuzzer.build_world(schedule)
         assert not fuzzer.run_world(world, schedule), seed

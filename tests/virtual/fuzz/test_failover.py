@@ -1,7 +1,5 @@
 """Random schedules with two syncers alive: the lease machines on a modelled store, under all invariants."""
 
-from __future__ import annotations
-
 import pytest
 
 from workbench.protocol.syncer import unrecorded_steps

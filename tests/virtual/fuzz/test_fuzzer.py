@@ -1,7 +1,5 @@
 """The default exploration: many random fault schedules, every invariant after every event."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

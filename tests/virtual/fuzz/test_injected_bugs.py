@@ -1,7 +1,5 @@
 """Each of these one-line bugs was thought of beforehand; the explorer finds it within the default seeds."""
 
-from __future__ import annotations
-
 from itertools import chain
 from types import ModuleType
 

@@ -1,10 +1,8 @@
 """Random schedules with a kill on links so narrow that states and fragments outlast their limits: invariant 20."""
 
-from __future__ import annotations
-
 import random
+from copy import replace
 
-import msgspec
 import pytest
 
 from tests.virtual.fuzz.bug_injection import planted
@@ -79,7 +77,7 @@ def narrow_schedule(seed):
     # As the joiner returns, every peer loses messages, and with them perhaps the request for its state.
     losses = [Fault("cut_down", kills[0].at_ns, m, SECOND) for m in range(learners) if m != joiner and seed % 4 == 3]
     faults = tuple(sorted([*schedule.faults, *narrow, *kills, *losses], key=lambda fault: fault.at_ns))
-    return msgspec.structs.replace(schedule, config=schedule.config | {"recovery": "peer"}, faults=faults)
+    return replace(schedule, config=schedule.config | {"recovery": "peer"}, faults=faults)
 
 
 def failures(seeds):

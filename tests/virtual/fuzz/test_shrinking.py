@@ -1,7 +1,5 @@
 """A failing schedule becomes a small one that fails alike, and one line runs it again."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

@@ -1,7 +1,5 @@
 """Geometric median: the point with the least sum of distances to the contributions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Mean of each layer over the learners whose backward pass reached it before the deadline (SALF)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

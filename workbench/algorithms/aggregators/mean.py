@@ -1,7 +1,5 @@
 """Direct average of the contributions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

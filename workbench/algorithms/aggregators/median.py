@@ -1,7 +1,5 @@
 """Median of each parameter."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Mean of each element over the learners that sent a nonzero value for it (SparseLoCo)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Radial-directional averaging: separate means of lengths and directions for each tensor; embeddings take the mean."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Radial-directional averaging of every tensor, embeddings included."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

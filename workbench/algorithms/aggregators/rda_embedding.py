@@ -1,7 +1,5 @@
 """Radial-directional averaging of embeddings only; all other tensors take the mean."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

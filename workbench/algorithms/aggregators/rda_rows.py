@@ -1,7 +1,5 @@
 """Radial-directional averaging of each row of a tensor separately; embeddings take the mean."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

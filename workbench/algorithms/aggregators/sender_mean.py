@@ -1,7 +1,5 @@
 """Mean of each DCT coefficient over the learners that sent it (DeMo)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Mean of the middle values of each parameter."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -3,8 +3,6 @@
 At small drift, parameters in bfloat16 would cause an error of 8 to 83 % in the outer gradient, differences 0.17 %.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

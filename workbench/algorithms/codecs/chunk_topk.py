@@ -1,7 +1,5 @@
 """The same number of values from each chunk, whatever its size."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from workbench.algorithms.chunks import IDENTITY, chunked_topk

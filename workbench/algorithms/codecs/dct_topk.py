@@ -1,7 +1,5 @@
 """The k largest DCT coefficients of each block of the momentum (DeMo)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Differences in 4 bits, with an error of at most 1/14 of the largest one in their block."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

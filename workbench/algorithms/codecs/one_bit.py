@@ -1,7 +1,5 @@
 """Signs of the differences, with the mean size of each block; the error's norm is below that of the differences."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

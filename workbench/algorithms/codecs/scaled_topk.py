@@ -1,7 +1,5 @@
 """The k largest differences of each block, and fewer of a smaller block, with error feedback (SparseLoCo)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Only the largest differences, with error feedback."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

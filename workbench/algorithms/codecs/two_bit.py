@@ -1,7 +1,5 @@
 """Signs of the differences, with two sizes for each block: one for small and one for large differences."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """HeLoCo: each tensor of a contribution is turned toward the outer momentum."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

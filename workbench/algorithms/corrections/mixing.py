@@ -1,7 +1,5 @@
 """Model mixing: the outer step moves toward the learner's parameters, however old their base."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

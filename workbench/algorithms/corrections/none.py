@@ -1,7 +1,5 @@
 """No correction."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

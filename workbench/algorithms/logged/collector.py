@@ -3,8 +3,6 @@
 A bad value becomes an entry that says why. It raises nothing, so that a probe never changes what a run trains.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import logging

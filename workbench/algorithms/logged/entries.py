@@ -1,7 +1,5 @@
 """Logged values as records store them, and the rules that hold over a whole run."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Logged values as named scalars, which is how curves, verdicts and trackers take them."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from itertools import product

@@ -1,7 +1,5 @@
 """Logging from code that JAX traces: the values become further outputs of the compiled function."""
 
-from __future__ import annotations
-
 import functools
 import json
 from collections.abc import Mapping

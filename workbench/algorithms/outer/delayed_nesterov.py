@@ -1,7 +1,5 @@
 """Nesterov momentum that is updated only at every n-th merge, with the mean outer gradient since the last update."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Polyak's momentum on the outer gradient."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from workbench.algorithms.interfaces import OuterOptimizer, OuterStep

@@ -1,7 +1,5 @@
 """Momentum look-ahead: learners start from where the momentum will move the parameters next."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from workbench.algorithms.interfaces import OuterOptimizer, OuterStep

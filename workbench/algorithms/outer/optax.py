@@ -1,10 +1,10 @@
 """Any optimiser or transformation of optax, by name."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 from typing import Any
+
+from workbench.utils.signatures import read_signature
 
 
 def optax(*, name: str = "adam", rate: float = 0.01, more: str = "") -> Any:
@@ -31,6 +31,6 @@ def optax(*, name: str = "adam", rate: float = 0.01, more: str = "") -> Any:
     call_node: Any = ast.parse(f"f({more})", mode="eval").body
     arguments = {keyword.arg: ast.literal_eval(keyword.value) for keyword in call_node.keywords}
 
-    if "learning_rate" in inspect.signature(constructor).parameters:
+    if "learning_rate" in read_signature(constructor).parameters:
         return constructor(learning_rate=rate, **arguments)
     return library.chain(constructor(**arguments), library.scale(-rate))

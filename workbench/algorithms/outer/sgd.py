@@ -1,7 +1,5 @@
 """Plain gradient step on the outer gradient."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from workbench.algorithms.interfaces import OuterOptimizer, OuterStep

@@ -1,7 +1,5 @@
 """All-gather of compressed contributions."""
 
-from __future__ import annotations
-
 from workbench.algorithms.topology import TopologyContext, Traffic
 
 

@@ -1,7 +1,5 @@
 """Separate averaging of params and of outer gradients, each in random groups (Factored Gossip DiLoCo)."""
 
-from __future__ import annotations
-
 from workbench.algorithms.topology import Mixing, TopologyContext, random_groups
 
 

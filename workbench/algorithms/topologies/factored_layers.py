@@ -1,7 +1,5 @@
 """Factored Gossip DiLoCo with a blocking exchange of some layers only."""
 
-from __future__ import annotations
-
 from workbench.algorithms.topologies.factored import factored
 from workbench.algorithms.topology import Mixing, TopologyContext
 

@@ -1,7 +1,5 @@
 """Groups of learners that train separate models, which are merged over time (AdLoCo)."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from workbench.algorithms.topology import TopologyContext, group_average

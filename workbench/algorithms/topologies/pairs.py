@@ -1,7 +1,5 @@
 """Random pairs of learners that average their outer gradients and pull their params together (NoLoCo)."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from workbench.algorithms.topology import Mixing, TopologyContext, random_groups

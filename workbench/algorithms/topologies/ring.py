@@ -1,7 +1,5 @@
 """Ring all-reduce."""
 
-from __future__ import annotations
-
 from workbench.algorithms.topology import TopologyContext, Traffic
 from workbench.config.exchanges import all_reduce_copies, all_reduce_hops
 

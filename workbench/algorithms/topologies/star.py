@@ -1,7 +1,5 @@
 """Every learner sends its contribution to the syncer, which sends the new version back."""
 
-from __future__ import annotations
-
 from workbench.algorithms.topology import TopologyContext, Traffic
 
 

@@ -1,7 +1,5 @@
 """A merge in every round."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

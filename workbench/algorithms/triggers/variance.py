@@ -1,7 +1,5 @@
 """A merge whenever the estimated variance between learners reaches a threshold (Federated Dynamic Averaging)."""
 
-from __future__ import annotations
-
 import functools
 import math
 from collections.abc import Callable, Sequence

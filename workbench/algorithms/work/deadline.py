@@ -1,7 +1,5 @@
 """A deadline for every step, at which the backward pass stops (SALF)."""
 
-from __future__ import annotations
-
 from workbench.algorithms.assignments import Assignment, WorkContext, steady
 
 

@@ -1,7 +1,5 @@
 """A deadline that changes linearly, and batch sizes in proportion to each learner's speed (ADEL-FL)."""
 
-from __future__ import annotations
-
 from workbench.algorithms.assignments import Assignment, WorkContext, steady
 from workbench.algorithms.work.deadline import deadline
 

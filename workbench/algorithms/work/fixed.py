@@ -1,7 +1,5 @@
 """The same work for all learners."""
 
-from __future__ import annotations
-
 from workbench.algorithms.assignments import Assignment, WorkContext
 
 

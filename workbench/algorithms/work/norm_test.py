@@ -1,7 +1,5 @@
 """A batch size that grows while the outer gradients are mostly noise (AdLoCo)."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

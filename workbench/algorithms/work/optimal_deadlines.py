@@ -1,11 +1,9 @@
 """Deadlines that minimise a bound on convergence, with batch sizes as in ``equal_depth`` (ADEL-FL)."""
 
-from __future__ import annotations
-
 import functools
 
 import numpy as np
-from scipy import special  # type: ignore[import-untyped]
+from scipy import special
 
 from workbench.algorithms.aggregators.layerwise import FORWARD
 from workbench.algorithms.assignments import Assignment, WorkContext, steady

@@ -1,7 +1,5 @@
 """A learner as a pipeline of unequal devices."""
 
-from __future__ import annotations
-
 import functools
 import math
 from typing import NamedTuple
@@ -51,7 +49,7 @@ def read_devices(text: str) -> tuple[Device, ...]:
     """
     try:
         devices = tuple(Device(*map(float, item.split(":"))) for item in text.split(","))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         devices = ()
     is_valid = all(0 < device.speed < math.inf and device.layers_max >= 0 for device in devices)
     if not (1 <= len(devices) <= DEVICES_MAX and is_valid):

@@ -1,7 +1,5 @@
 """`baseline`: the configuration that trains on a run's tokens with data parallelism."""
 
-from __future__ import annotations
-
 import math
 
 import xarray as xr

@@ -1,20 +1,19 @@
 """The length and the learning rate schedule of a run's data-parallel baseline, from the steps on its tape."""
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 
 import numpy as np
 
 from workbench.analysis.compare.setting_history import Settings
-from workbench.analysis.tables import Array, Tables
+from workbench.analysis.tables import Tables
 from workbench.config.capabilities import makes_batches, plans_tokens, sets_lr_schedule
 from workbench.config.idle_settings import idle_beside
 from workbench.config.keys import flatten
 from workbench.config.length import NO_LIMIT, RunLength
 from workbench.config.length.conversions import has_guessed_horizon, horizon_of, joint_sequences
 from workbench.config.stored_keys import INNER_DECAY_STEPS, INNER_WARMUP_STEPS
+from workbench.utils.array_type import Array
 
 LAST_STEPS = 4
 """Steps of each learner, on average, among which the furthest place in the schedule is looked for."""

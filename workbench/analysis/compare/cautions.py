@@ -1,7 +1,5 @@
 """The cautions of a comparison of tapes: runs that failed, and settings that make it less fair than it looks."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import xarray as xr

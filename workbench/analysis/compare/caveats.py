@@ -1,7 +1,5 @@
 """The order of caveats, and the reasons why the compared setting may not be the cause of a difference."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """The one sentence above the table of a finding."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from workbench.analysis.compare.finding_table import (

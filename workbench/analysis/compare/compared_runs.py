@@ -1,7 +1,5 @@
 """The runs of a comparison: their labels, their parents, their faults and their validation sets."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from os import PathLike, fspath
 from typing import Any, TypedDict

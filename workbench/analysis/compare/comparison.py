@@ -1,7 +1,5 @@
 """`compare`: several runs side by side."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Names that set a what-if apart from its parent: "without the kill of L3" and "with it"."""
 
-from __future__ import annotations
-
 import shlex
 from collections import Counter
 from collections.abc import Sequence

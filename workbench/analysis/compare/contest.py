@@ -1,7 +1,5 @@
 """Tapes as the sides of a comparison or of a what-if."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from statistics import fmean

@@ -1,7 +1,5 @@
 """The topologies of compared sides, and where their bytes or their time are not those of the real method."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

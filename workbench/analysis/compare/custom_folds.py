@@ -1,7 +1,5 @@
 """Caveats of custom folds, which need not report how much of a learner's own work they keep."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from workbench.analysis.compare.sides import Side, SideRun

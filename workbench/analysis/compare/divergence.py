@@ -1,7 +1,5 @@
 """First divergence of two tapes, as data and in words."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import zip_longest
 from typing import Any, NamedTuple
@@ -9,10 +7,11 @@ from typing import Any, NamedTuple
 import numpy as np
 import xarray as xr
 
-from workbench.analysis.tables import NS, Array, tables_of
+from workbench.analysis.tables import NS, tables_of
 from workbench.config.aliases import documented_key
 from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, Record, label_of, same
 from workbench.replay.program import COLUMNS_READ
+from workbench.utils.array_type import Array
 from workbench.utils.formatting import plural
 
 ENDED = "program ended"

@@ -4,8 +4,6 @@ The facts are those of the tapes (`workbench.analysis.run_sets.received`). Setti
 A side whose facts are unknown gets no caveat. Every tolerance is widened by `SPARE_STEPS` steps of the shorter run.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Sequence
 from itertools import combinations, permutations

@@ -1,7 +1,5 @@
 """The numbers of several runs at their ends, and their differences to the first run."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import xarray as xr

@@ -1,7 +1,5 @@
 """The caveats of a finding: those of its pairs of sides, each once, and with the sides that it concerns."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The table of a finding: a reference, and each other side against it."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from statistics import fmean

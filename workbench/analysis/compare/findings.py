@@ -1,7 +1,5 @@
 """The rulings of a judge as a finding: one sentence, a table, and caveats."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The past that two runs share. Up to their fork they are one run, so nothing is compared there."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
@@ -11,9 +9,10 @@ import xarray as xr
 from workbench.analysis.metrics.evaluations import read_evaluations
 from workbench.analysis.metrics.merge_costs import count_costs_at_merges, count_merges_in_weights, find_merge_times_s
 from workbench.analysis.metrics.shared_evaluations import count_common_merges
-from workbench.analysis.tables import Array, Tables, tables_of
+from workbench.analysis.tables import Tables, tables_of
 from workbench.reporting.caveat import Caveat
 from workbench.tape.causality.rollbacks import is_undone
+from workbench.utils.array_type import Array
 
 BEFORE_FORK = "before_fork"
 STORED_AXES = ("tokens_processed", "time_s")

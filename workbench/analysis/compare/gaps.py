@@ -1,7 +1,5 @@
 """The gap between two sides of a comparison: in a final figure, and in the tokens that they need to reach a loss."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from statistics import fmean

@@ -1,7 +1,5 @@
 """Groups of runs that differ only in their seeds, with intervals of their final figures."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Sequence
 from typing import NamedTuple, TypedDict
 

@@ -1,7 +1,5 @@
 """The check whether several runs were given the same tokens, global batch, steps, time and validation set."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import TypedDict

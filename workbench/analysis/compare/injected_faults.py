@@ -4,10 +4,8 @@ A header holds a plan of faults, and a what-if inherits that of its parent whate
 what-if is described by how its records differ from those of a related run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 from typing import Any, NamedTuple
 
 import numpy as np

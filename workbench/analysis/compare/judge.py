@@ -1,7 +1,5 @@
 """The judge of every comparison: what is comparable, at which point, which side wins, and with which caveats."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from statistics import fmean

@@ -1,7 +1,5 @@
 """The validation losses of several runs on one axis, and what each run needed to reach a loss."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple, TypedDict
 
@@ -13,7 +11,8 @@ from workbench.analysis.interpolation import evaluations_around, first_reach, lo
 from workbench.analysis.metrics.loss_curves import MEANINGS
 from workbench.analysis.metrics.shared_evaluations import count_common_merges, read_shared_curves
 from workbench.analysis.metrics.validation import get_bracket
-from workbench.analysis.tables import Array, or_none, variable
+from workbench.analysis.tables import or_none, variable
+from workbench.utils.array_type import Array
 
 REACHED = ("tokens_processed", "tokens_merged", "time_s", "merges")
 """Costs of reaching a loss."""

@@ -1,7 +1,5 @@
 """Causes of a lead beside the compared setting: a state that was reset, or an outer step of another length."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from workbench.analysis.compare.caveats import has_caveat

@@ -14,10 +14,8 @@ loss up to the nearer evaluation. If the two lie more than 40 % of the tokens ap
 earlier one at least as steeply as it reached it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 from statistics import fmean
 from typing import NamedTuple
 

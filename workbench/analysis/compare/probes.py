@@ -1,7 +1,5 @@
 """The finding of a what-if that logs values which its parent lacks."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import numpy as np

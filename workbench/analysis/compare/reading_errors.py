@@ -3,8 +3,6 @@
 All seeds are evaluated at about the same places, so they share this error, and an interval over seeds cannot show it.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from statistics import fmean

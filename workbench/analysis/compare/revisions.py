@@ -3,8 +3,6 @@
 A revision is named only if it can have changed the older run. Without knowledge of a revision, it can.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 
 from workbench.analysis.compare.injected_faults import ADDED

@@ -1,7 +1,5 @@
 """Checks of two runs of one seed: their start, their loss function, and the past that they share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The values of a setting that changed during a run."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Self
 

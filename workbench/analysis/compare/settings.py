@@ -1,7 +1,5 @@
 """The settings of runs as they are compared: read from tapes, and reduced to those that differ or that name a run."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any

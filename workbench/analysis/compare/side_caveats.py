@@ -1,7 +1,5 @@
 """Caveats that the tables of some sides show, whichever settings differ: failed runs, other data, short runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import NamedTuple

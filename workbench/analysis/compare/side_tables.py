@@ -1,7 +1,5 @@
 """Readers of a side's table, which has its runs along ``seed`` with the variables of `open_runs`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, cast
 
@@ -12,7 +10,7 @@ from workbench.analysis.run_sets.curves import COSTS, CURVES
 from workbench.analysis.run_sets.logged import judged_as
 from workbench.analysis.run_sets.records import FAILURES
 from workbench.analysis.run_sets.task_scores import is_task_score
-from workbench.analysis.tables import Array
+from workbench.utils.array_type import Array
 
 SideTables = Mapping[Any, xr.Dataset]
 """The table of each side, by the side's name."""

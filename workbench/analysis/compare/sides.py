@@ -1,7 +1,5 @@
 """The sides that the judge is given, and their runs."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The finding of a `Comparison`: about its groups of seeds, its single runs, or a what-if and its parent."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from workbench.analysis.compare.caveats import has_caveat, select_caveats

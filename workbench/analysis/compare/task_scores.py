@@ -1,7 +1,5 @@
 """Task scores in comparisons: whether they compare, whether they beat chance, and their table for single runs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TypedDict
 

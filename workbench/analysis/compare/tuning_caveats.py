@@ -1,7 +1,5 @@
 """Caveats of the learning rates: those that were not tuned, and those whose best value may lie outside their grid."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterator
 

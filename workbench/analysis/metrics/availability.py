@@ -8,8 +8,6 @@ with s_K the slowest of the K fastest clean learners' longest step in their last
 values before it; there is no B for grace ``all``.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -25,19 +23,10 @@ from workbench.analysis import spans
 from workbench.analysis.fault_times import all_faults, injected_faults
 from workbench.analysis.metrics.exchanges import declined_rounds
 from workbench.analysis.presence import FOREVER, presences
-from workbench.analysis.tables import (
-    NS,
-    Array,
-    Tables,
-    TableSource,
-    dataset,
-    last_before,
-    once,
-    tables_of,
-    variable,
-)
+from workbench.analysis.tables import NS, Tables, TableSource, dataset, last_before, once, tables_of, variable
 from workbench.config import RunConfig
 from workbench.protocol.records import Kind, learner_of, process_of
+from workbench.utils.array_type import Array
 
 RECENT_STEPS = 50
 SLACK_S = 0.5

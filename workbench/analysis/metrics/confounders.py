@@ -1,7 +1,5 @@
 """Incidents around a change of settings that may explain its apparent effect."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 
@@ -56,7 +54,7 @@ def confounders(tables: Tables, at_ns: int, low_ns: int, high_ns: int) -> list[s
     """Return `during` for a tape."""
     fault_spans = all_faults(tables)
     columns = (fault_spans.process, fault_spans.kind, fault_spans.start_ns * NS, fault_spans.end_ns * NS)
-    injected = map(Incident, *(column.tolist() for column in columns))
+    injected = map(Incident, *(column.tolist() for column in columns), strict=True)
     events = tables.events_of(*map(Kind, MEMBERSHIP))
     rows = zip(*(tables.events[name][events].tolist() for name in ("kind", "peer", "reason", "time_ns")), strict=True)
     membership = [membership_change(kind, peer, why, time_ns * NS) for kind, peer, why, time_ns in rows if peer >= 0]

@@ -3,8 +3,6 @@
 The base of a contribution is the version of its fragment that the learner had last folded (docs/analyse/metrics.md).
 """
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 
@@ -17,10 +15,11 @@ from workbench.analysis.metrics.learner_staleness import (
     average_finite_values,
     summarize_learner,
 )
-from workbench.analysis.tables import NS, Array, Tables, at_rows, last_before, once
+from workbench.analysis.tables import NS, Tables, at_rows, last_before, once
 from workbench.protocol.records import FIRST_LEARNER, Kind
 from workbench.tape.schema import MERGED, OPEN
 from workbench.tape.slices.merged_work import has_entered_merge
+from workbench.utils.array_type import Array
 
 
 class ContributionMetric(NamedTuple):

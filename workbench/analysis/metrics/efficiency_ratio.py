@@ -1,7 +1,5 @@
 """The ratio of the costs at which two groups of runs reach a validation loss, with its interval over seeds."""
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The evaluations of one run: which weights they are of, what they gave, and which are missing."""
 
-from __future__ import annotations
-
 import math
 from typing import TypedDict
 
@@ -11,9 +9,10 @@ import xarray as xr
 from workbench.algorithms.logged.entries import VALIDATION_PREFIX, LogChecker, get_entries, read_value
 from workbench.analysis.metrics.exchanges import declined_rounds, has_payloads
 from workbench.analysis.metrics.merge_costs import count_merges_in_weights, find_merge_times_s
-from workbench.analysis.tables import Array, Tables, TableSource, has_kept_weights, read_validation_set, tables_of
+from workbench.analysis.tables import Tables, TableSource, has_kept_weights, read_validation_set, tables_of
 from workbench.protocol.records import Kind
 from workbench.tape.causality.rollbacks import is_undone
+from workbench.utils.array_type import Array
 
 
 class EvaluationColumns(TypedDict):

@@ -1,14 +1,12 @@
 """Effects of topology, trigger and work policy: bytes on logical links, consensus, declined rounds, deadlines."""
 
-from __future__ import annotations
-
 from typing import Any, TypedDict
 
 import numpy as np
 import xarray as xr
 
 from workbench.algorithms.trigger import NUMBER_BYTES, SUMMARY
-from workbench.analysis.tables import Array, Tables, TableSource, dataset, or_none, tables_of, total_before
+from workbench.analysis.tables import Tables, TableSource, dataset, or_none, tables_of, total_before
 from workbench.config import flatten
 from workbench.config.combinations import ALWAYS, FIXED, STAR, has_rows
 from workbench.config.emulation import emulated
@@ -20,6 +18,7 @@ from workbench.protocol.records import DECLINED, Kind
 from workbench.protocol.traffic import Traffic
 from workbench.tape.causality.rollbacks import is_undone
 from workbench.tape.errors import TapeError
+from workbench.utils.array_type import Array
 
 
 def _by_event(tables: Tables, kind: Kind, key: str) -> tuple[Array, list[Any]]:

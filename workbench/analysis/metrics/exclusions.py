@@ -1,7 +1,5 @@
 """Which guards kept which learners out of the merges."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Failures that need not end a run: a last loss that is not finite, skipped merges, and failed parts."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import TypedDict
 
@@ -10,9 +8,10 @@ import xarray as xr
 
 from workbench.analysis.metrics.incident_rows import FailedFunction
 from workbench.analysis.metrics.incidents import functions_failed
-from workbench.analysis.tables import Array, Tables, TableSource, has_kept_weights, once, tables_of
+from workbench.analysis.tables import Tables, TableSource, has_kept_weights, once, tables_of
 from workbench.protocol.failures import ROUTINE_SKIPS
 from workbench.protocol.records import TOO_FEW, Kind
+from workbench.utils.array_type import Array
 
 
 class RunFailures(TypedDict):

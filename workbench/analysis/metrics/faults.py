@@ -1,7 +1,5 @@
 """Faults: the merges that each one's target missed, how long its recovery took, and those never injected."""
 
-from __future__ import annotations
-
 from bisect import bisect
 from copy import deepcopy
 from typing import NamedTuple, NotRequired, TypedDict
@@ -11,13 +9,14 @@ import xarray as xr
 
 from workbench.analysis.fault_times import all_faults, injections_of, observations_of, outside_outages
 from workbench.analysis.metrics.goodput import nonfinite_steps
-from workbench.analysis.tables import NS, Array, Tables, TableSource, once, tables_of, variable
+from workbench.analysis.tables import NS, Tables, TableSource, once, tables_of, variable
 from workbench.faults.kinds import COUNTED_KINDS, ENDING_KINDS, NUMBER_KINDS, lasts_until_used_up
 from workbench.protocol.details import Detail
 from workbench.protocol.records import Kind, learner_of
 from workbench.protocol.syncer.guards import REFUSED
 from workbench.tape.outage_table import Outage
 from workbench.tape.outage_table.injections import Injection, acted, find_fault_ends_ns
+from workbench.utils.array_type import Array
 from workbench.utils.files import parse_toml
 
 PHASES = ("noticed", "restarted", "state", "step", "merge")

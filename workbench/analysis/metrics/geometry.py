@@ -1,15 +1,14 @@
 """Metrics of the arithmetic: norms of contributions and merges, cosines of outer gradients, load of experts."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, TypedDict
 
 import numpy as np
 import xarray as xr
 
-from workbench.analysis.tables import Array, Tables, TableSource, tables_of, variable
+from workbench.analysis.tables import Tables, TableSource, tables_of, variable
 from workbench.protocol.records import Kind
+from workbench.utils.array_type import Array
 
 
 def geometry_of(tables: Tables) -> dict[str, Array]:

@@ -5,8 +5,6 @@ run. A step's ``waited_ns`` holds waiting inside the step and before it. The par
 is taken from there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import pairwise, zip_longest
@@ -18,8 +16,9 @@ import xarray as xr
 from workbench.analysis import spans
 from workbench.analysis.fault_times import stopped_spans
 from workbench.analysis.presence import FOREVER, Presence, presences
-from workbench.analysis.tables import NS, Array, Tables, TableSource, once, or_none, tables_of, variable
+from workbench.analysis.tables import NS, Tables, TableSource, once, or_none, tables_of, variable
 from workbench.protocol.records import Kind, process_of
+from workbench.utils.array_type import Array
 
 CAUSES = ("down", "starting", "recovering", "waiting", "overhead", "injected", "lost", "nonfinite")
 """Causes of badput.

@@ -1,15 +1,14 @@
 """The versions of the fragments that the syncer and the learners hold at any event of a tape."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 
 import numpy as np
 
-from workbench.analysis.tables import Array, Tables, once
+from workbench.analysis.tables import Tables, once
 from workbench.protocol.records import SYNCER, Kind
 from workbench.tape.causality.restored_versions import NO_VERSION, restored_versions
+from workbench.utils.array_type import Array
 
 NEW_PROCESS = "process"
 """Reason of a join after which a learner has no fragments."""

@@ -3,8 +3,6 @@
 Rows are dictionaries. Points in time (``…_s``) are seconds from the start of training.
 """
 
-from __future__ import annotations
-
 from bisect import bisect
 from collections import Counter
 from itertools import groupby

@@ -1,12 +1,10 @@
 """Staleness of one learner's work, merged and dropped. Tapes, timelines and the live page all summarise it here."""
 
-from __future__ import annotations
-
 from typing import NamedTuple, TypedDict
 
 import numpy as np
 
-from workbench.analysis.tables import Array
+from workbench.utils.array_type import Array
 
 
 class DecidedWork(NamedTuple):

@@ -3,18 +3,17 @@
 See docs/analyse/metrics.md.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any, TypedDict
 
 import numpy as np
 import xarray as xr
 
-from workbench.analysis.tables import Array, Tables, TableSource, dataset, once, tables_of, variable
+from workbench.analysis.tables import Tables, TableSource, dataset, once, tables_of, variable
 from workbench.tape.ledger.book import CLOSED_FATES, LOCAL, LedgerError
 from workbench.tape.ledger.incremental import Ledger
 from workbench.tape.ledger.vectorized import ledger_history, whole_ledger
+from workbench.utils.array_type import Array
 
 
 @once

@@ -3,14 +3,13 @@
 The token ledger counts this work as merged, as the protocol does. See docs/analyse/metrics.md.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from workbench.analysis.metrics.ledger import ledger_of
-from workbench.analysis.tables import Array, Tables, TableSource, once, tables_of
+from workbench.analysis.tables import Tables, TableSource, once, tables_of
 from workbench.tape.causality.rollbacks import is_undone
 from workbench.tape.slices.merged_work import find_left_out_rows, has_rule_weights
+from workbench.utils.array_type import Array
 
 
 @once

@@ -3,8 +3,6 @@
 `goodput` computes the same share from a whole tape. It also knows which steps were rolled back later.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict, deque
 from collections.abc import Sequence

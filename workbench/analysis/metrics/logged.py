@@ -1,7 +1,5 @@
 """Values that custom parts, losses and scripts have logged."""
 
-from __future__ import annotations
-
 import logging
 import math
 from bisect import bisect_left
@@ -17,11 +15,12 @@ from workbench.algorithms.logged.entries import LOGGED, LogChecker, LogEntry, ge
 from workbench.algorithms.row_blocks import whole_name
 from workbench.analysis.metrics.evaluations import locate_evaluations
 from workbench.analysis.metrics.merge_costs import count_merges_in_weights, count_processed_tokens, find_merge_times_s
-from workbench.analysis.tables import Array, Tables, TableSource, has_kept_weights, tables_of, variable
+from workbench.analysis.tables import Tables, TableSource, has_kept_weights, tables_of, variable
 from workbench.errors import ConfigError
 from workbench.protocol.records import FIRST_LEARNER, KEPT_ALPHA, UNKNOWN_ALPHA, Kind
 from workbench.tape.causality.rollbacks import is_undone
 from workbench.tape.coordinates import ATTRIBUTES
+from workbench.utils.array_type import Array
 from workbench.utils.formatting import plural
 
 logger = logging.getLogger(__name__)

@@ -1,7 +1,5 @@
 """Each logged scalar of a run as a series, and the one number that stands for it in comparisons."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterable
@@ -12,7 +10,8 @@ import numpy as np
 from workbench.algorithms.logged.entries import VALIDATION_PREFIX
 from workbench.algorithms.logged.scalars import ScalarReader
 from workbench.analysis.metrics.logged import placed_entries
-from workbench.analysis.tables import Array, Tables, once
+from workbench.analysis.tables import Tables, once
+from workbench.utils.array_type import Array
 
 
 class LoggedSeries(NamedTuple):

@@ -1,13 +1,12 @@
 """The validation loss of one run against its costs, as plain columns."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from workbench.analysis.metrics.evaluations import EvaluationColumns, find_evaluation_times_s, read_evaluations
 from workbench.analysis.metrics.merge_costs import count_costs_at_merges, count_merges_in_weights, find_merge_times_s
-from workbench.analysis.tables import Array, Tables, accuracies, has_kept_weights
+from workbench.analysis.tables import Tables, accuracies, has_kept_weights
 from workbench.errors import ConfigError
+from workbench.utils.array_type import Array
 
 AXES = ("tokens_processed", "tokens_merged", "time_s", "merges", "rounds", "bytes_sent", "bytes_total")
 """Costs that a loss may be plotted against."""

@@ -1,7 +1,5 @@
 """Learners of a tape that lost work, and rounds that stretched its sync interval (docs/analyse/lost-work.md)."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 

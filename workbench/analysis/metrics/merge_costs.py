@@ -4,13 +4,12 @@ A merge that a rollback has discarded keeps its row in /merges. So a number of m
 their position does: the number of rows of /merges up to them. The initial weights have position 0.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from workbench.analysis.metrics.exchanges import bytes_at_merges, bytes_down_at_merges
-from workbench.analysis.tables import Array, Tables, total_before
+from workbench.analysis.tables import Tables, total_before
 from workbench.protocol.records import Kind
+from workbench.utils.array_type import Array
 
 
 def count_costs_at_merges(tables: Tables) -> dict[str, Array]:

@@ -1,7 +1,5 @@
 """Outages with what each one cost in merges, as rows of a report and as a Dataset (docs/analyse/outages.md)."""
 
-from __future__ import annotations
-
 import numpy as np
 import xarray as xr
 

@@ -3,8 +3,6 @@
 See docs/analyse/metrics.md.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
@@ -17,22 +15,13 @@ from workbench.analysis import spans
 from workbench.analysis.fault_times import injected_faults, outside_outages
 from workbench.analysis.metrics.lost_work import advice_at
 from workbench.analysis.presence import FOREVER, presences
-from workbench.analysis.tables import (
-    Array,
-    Tables,
-    TableSource,
-    at_rows,
-    last_before,
-    once,
-    or_none,
-    tables_of,
-    variable,
-)
+from workbench.analysis.tables import Tables, TableSource, at_rows, last_before, once, or_none, tables_of, variable
 from workbench.health.changes import Changes, changes_text
 from workbench.protocol.merged_work import ZERO_WEIGHT
 from workbench.protocol.records import FIRST_LEARNER, Kind, process_of
 from workbench.protocol.syncer.starvation import REMEDIES, classify_reason, propose_remedy
 from workbench.tape.slices.merged_work import find_weightless_rows
+from workbench.utils.array_type import Array
 
 
 @dataclass(frozen=True)

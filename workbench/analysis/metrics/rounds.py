@@ -1,7 +1,5 @@
 """Rounds: the time of each state from the opening to the UPDATE, outcomes, waits between merges, and their pace."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any, TypedDict
 
@@ -13,7 +11,6 @@ from workbench.analysis.metrics.availability import MergeGaps, fault_waits, gaps
 from workbench.analysis.statistics import SummaryStatistics, grouped_spread, spread
 from workbench.analysis.tables import (
     NS,
-    Array,
     Columns,
     Tables,
     TableSource,
@@ -27,6 +24,7 @@ from workbench.analysis.tables import (
 )
 from workbench.protocol.records import Kind
 from workbench.tape.slices.columns import NO_ROWS, SlicedColumn
+from workbench.utils.array_type import Array
 
 OUTCOMES = ("open", "merged", "skipped", "aborted")
 MERGED = OUTCOMES.index("merged")

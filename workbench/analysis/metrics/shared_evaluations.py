@@ -1,7 +1,5 @@
 """Evaluations that runs share for as long as their weights are equal, as a what-if and its parent do up to the fork."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import combinations
 
@@ -10,9 +8,10 @@ import xarray as xr
 
 from workbench.analysis.metrics.evaluations import EvaluationColumns, read_evaluations
 from workbench.analysis.metrics.loss_curves import read_loss_and_costs
-from workbench.analysis.tables import Array, Tables, read_validation_set, tables_of
+from workbench.analysis.tables import Tables, read_validation_set, tables_of
 from workbench.tape.causality.rollbacks import is_undone
 from workbench.tape.eval_digests import merges_judged_alike
+from workbench.utils.array_type import Array
 
 NOTHING_IN_COMMON = -1
 """Result of `count_common_merges` for runs that cannot even share the evaluation of their initial weights."""

@@ -3,8 +3,6 @@
 The numbers come from `contribution_staleness`, `versions_behind` and `sync_intervals`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any, TypedDict
@@ -23,8 +21,9 @@ from workbench.analysis.metrics.participation import participation_of
 from workbench.analysis.metrics.sync_intervals import compute_usual_range, measure_sync_intervals
 from workbench.analysis.metrics.versions_behind import measure_versions_behind
 from workbench.analysis.statistics import SummaryStatistics, grouped_spread, spread
-from workbench.analysis.tables import Array, Tables, TableSource, dataset, tables_of, variable
+from workbench.analysis.tables import Tables, TableSource, dataset, tables_of, variable
 from workbench.tape.slices.merged_work import has_entered_merge
+from workbench.utils.array_type import Array
 
 STATISTICS = ("median", "p95", "max")
 

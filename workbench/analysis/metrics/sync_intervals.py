@@ -1,12 +1,11 @@
 """The effective sync interval: a learner's steps between two folds of one fragment (docs/analyse/metrics.md)."""
 
-from __future__ import annotations
-
 import numpy as np
 import xarray as xr
 
-from workbench.analysis.tables import Array, Tables, TableSource, dataset, last_before, tables_of
+from workbench.analysis.tables import Tables, TableSource, dataset, last_before, tables_of
 from workbench.protocol.records import FIRST_LEARNER, Kind
+from workbench.utils.array_type import Array
 
 USUAL_MULTIPLES = (0.5, 1.5)
 """Effective sync intervals below or above these multiples of the configured one get a warning."""

@@ -1,7 +1,5 @@
 """Staleness, weight, direction and loss gain of every merged contribution (docs/analyse/metrics.md)."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 from typing import Any
@@ -13,9 +11,10 @@ from workbench.analysis.coordinates import CONTRIBUTION
 from workbench.analysis.metrics.contribution_staleness import measure_contributions
 from workbench.analysis.metrics.geometry import geometry_of
 from workbench.analysis.statistics import mean_interval
-from workbench.analysis.tables import Array, Tables, TableSource, tables_of, variable
+from workbench.analysis.tables import Tables, TableSource, tables_of, variable
 from workbench.errors import ConfigError
 from workbench.protocol.records import Kind
+from workbench.utils.array_type import Array
 from workbench.utils.progress import ProgressCallback
 
 logger = logging.getLogger(__name__)

@@ -3,8 +3,6 @@
 The numbers come from `loss_curves`, which joins a run's `evaluations` with its `merge_costs`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from typing import TypedDict
@@ -21,7 +19,6 @@ from workbench.analysis.metrics.evaluations import (
 )
 from workbench.analysis.metrics.loss_curves import MEANINGS, check_axis, read_loss_and_costs, read_validation_curve
 from workbench.analysis.tables import (
-    Array,
     Tables,
     TableSource,
     dataset,
@@ -32,6 +29,7 @@ from workbench.analysis.tables import (
     unit_of,
 )
 from workbench.protocol.records import Kind
+from workbench.utils.array_type import Array
 
 LADDER = (6.0, 5.0, 4.0, 3.5, 3.0, 2.75, 2.5, 2.25, *(tenth / 10 for tenth in range(20, 0, -1)))
 """Default target losses [nat], descending. They are the same for every run, and closer together at low losses."""

@@ -1,15 +1,14 @@
 """The number of versions by which each learner is behind the syncer (docs/analyse/metrics.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np
 import xarray as xr
 
 from workbench.analysis.metrics.held_versions import VersionChanges, read_version_changes, trace_versions
-from workbench.analysis.tables import Array, Tables, TableSource, tables_of, variable
+from workbench.analysis.tables import Tables, TableSource, tables_of, variable
 from workbench.protocol.records import SYNCER, Kind, process_of
+from workbench.utils.array_type import Array
 
 
 def behind(source: TableSource, at: Array | Sequence[int] | None = None) -> xr.Dataset:

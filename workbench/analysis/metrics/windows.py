@@ -1,7 +1,5 @@
 """Windows of a tape for `workbench.health`: where they lie, which settings hold in them, and their records."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from itertools import pairwise
@@ -9,7 +7,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from workbench.analysis.tables import Array, Tables, once
+from workbench.analysis.tables import Tables, once
 from workbench.config import flatten
 from workbench.config.length.conversions import merges_per_sync_interval
 from workbench.health.injected_limits import BANDWIDTH, FAULT_RECORDS, InjectedLimits
@@ -23,6 +21,7 @@ from workbench.health.window import (
 )
 from workbench.protocol.records import Kind, Record
 from workbench.tape.causality.rollbacks import is_undone
+from workbench.utils.array_type import Array
 
 WINDOWS_MAX = 16
 EVENTS_MAX = 100_000

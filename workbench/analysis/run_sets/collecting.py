@@ -1,13 +1,11 @@
 """The entries of ``run_record``, collected from the runs' folders and tapes."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 import math
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The validation loss and logged values of several runs on common axes, and what each needed to reach a loss."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 
@@ -14,7 +12,8 @@ from workbench.analysis.metrics.validation import LADDER, TENTHS
 from workbench.analysis.run_sets.grid import RunLayout
 from workbench.analysis.run_sets.logged import logged_curves, places_of
 from workbench.analysis.run_sets.records import RunRecord
-from workbench.analysis.tables import Array, variable
+from workbench.analysis.tables import variable
+from workbench.utils.array_type import Array
 
 TARGET = "target_loss"
 CURVES = {"tokens_processed": "loss_by_tokens", "time_s": "loss_by_time"}

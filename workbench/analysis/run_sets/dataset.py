@@ -1,7 +1,5 @@
 """`open_runs`: many runs as one Dataset, with the settings that differ and the seed as dimensions."""
 
-from __future__ import annotations
-
 import logging
 import math
 import numbers

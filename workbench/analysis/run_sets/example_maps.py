@@ -1,7 +1,5 @@
 """The maps and trends that come with the package."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

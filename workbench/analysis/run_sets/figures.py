@@ -1,7 +1,5 @@
 """The final figures of a run, and the texts beside them, as sweeps and `open_runs` hold them."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The runs that an argument names: folders, folders of runs, globs, open tapes and what-ifs."""
 
-from __future__ import annotations
-
 import glob
 import os
 from collections.abc import Iterable, Iterator

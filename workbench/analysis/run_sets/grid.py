@@ -1,7 +1,5 @@
 """The place of each run: on a grid of the settings that differ and the seed, or else in a row of runs."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -12,7 +10,6 @@ import xarray as xr
 from workbench.analysis.compare.settings import SEEDS, choose_naming_settings, drop_ignored, infer_methods
 from workbench.analysis.run_sets.labels import are_numbers, coordinate, labels_of
 from workbench.analysis.run_sets.sweep_files import SweepPlace
-from workbench.analysis.tables import Array
 from workbench.config.keys import COMMAND, METHOD
 from workbench.config.placeholders import STEPS
 from workbench.config.stored_keys import (
@@ -23,6 +20,7 @@ from workbench.config.stored_keys import (
     OUTER_LEARNING_RATE,
 )
 from workbench.errors import ConfigError
+from workbench.utils.array_type import Array
 
 SEED = "seed"
 RUN = "run"

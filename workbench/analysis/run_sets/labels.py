@@ -1,7 +1,5 @@
 """Values of a setting as the coordinate of a dimension."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import Any

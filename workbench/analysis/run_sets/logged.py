@@ -1,7 +1,5 @@
 """Logged values among the variables of many runs: a number for each run, and its curves."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from typing import Any, NotRequired, TypedDict
@@ -14,8 +12,9 @@ from workbench.analysis.run_sets.figures import RUN_RECORD, TEXTS, VARIABLES
 from workbench.analysis.run_sets.grid import RunLayout
 from workbench.analysis.run_sets.sweep_files import ARM, CHAOS
 from workbench.analysis.run_sets.tuning_error import TUNING_ERROR
-from workbench.analysis.tables import Array, Tables
+from workbench.analysis.tables import Tables
 from workbench.config.keys import METHOD, SETTINGS
+from workbench.utils.array_type import Array
 
 LOGGED_AS = "logged_as"
 """Attribute of a variable that was logged: its name in the run."""

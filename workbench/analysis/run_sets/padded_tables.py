@@ -1,14 +1,12 @@
 """One table of several runs in one Dataset, although the runs differ in length."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np
 import xarray as xr
 
 from workbench.analysis.run_sets.grid import RunLayout
-from workbench.analysis.tables import Array
+from workbench.utils.array_type import Array
 
 ROW = "row"
 STORED = ("steps", "folds", "contributions", "merges", "evals")

@@ -1,7 +1,5 @@
 """The axis of a sweep in its Dataset: the mark on its coordinate, and the parameter counts."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

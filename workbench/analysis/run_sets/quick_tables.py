@@ -3,8 +3,6 @@
 A record needs a third of a tape's columns. Opening all of them as an `xarray.DataTree` costs more than computing it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -12,7 +10,7 @@ from typing import Any
 import numpy as np
 import xarray as xr
 
-from workbench.analysis.tables import GROUPS, Array, Tables, config_of
+from workbench.analysis.tables import GROUPS, Tables, config_of
 from workbench.tape import run_files, schema
 from workbench.tape.errors import TapeError, reading
 from workbench.tape.journal.file import read_header
@@ -21,6 +19,7 @@ from workbench.tape.run_folder import RunFolder
 from workbench.tape.store import repository
 from workbench.tape.store.columns import check_root, open_columns, read_columns, read_root_group
 from workbench.tape.store.to_records import LazyDetails
+from workbench.utils.array_type import Array
 
 USUAL = {
     "events": "kind process fragment version time_ns reason peer value epoch round step tokens base_version",

@@ -1,7 +1,5 @@
 """Records of runs from their folders: as a sweep kept them, from the user's cache, or else from the tape."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Sequence
 from contextlib import suppress

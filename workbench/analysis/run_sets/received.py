@@ -3,8 +3,6 @@
 `workbench.analysis.compare.fairness` judges these facts. They are stored among the figures of a run's record.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any, NamedTuple
@@ -13,11 +11,12 @@ import numpy as np
 
 from workbench.analysis.metrics.ledger import ledger_of
 from workbench.analysis.run_sets.figures import number
-from workbench.analysis.tables import Array, Tables
+from workbench.analysis.tables import Tables
 from workbench.config.combinations import FIXED
 from workbench.config.length.conversions import step_tokens
 from workbench.protocol.records import Kind
 from workbench.protocol.rules import FIRST, NEWEST, flags_of
+from workbench.utils.array_type import Array
 
 SPARE_STEPS = 2
 """Steps of each learner by which fair runs may differ: one in flight when the run ends, and one from rounding."""

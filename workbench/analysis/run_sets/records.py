@@ -1,7 +1,5 @@
 """The record of a run, to set it beside others: settings, outcome, final figures and the curve of its loss."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Figures that earlier releases did not store, or stored wrongly, worked out from those that they did."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any

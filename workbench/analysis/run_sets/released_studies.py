@@ -1,7 +1,5 @@
 """A study that an earlier release has saved, with the variables that a verdict reads today."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -54,7 +52,7 @@ def _read_settings(entry_text: str, folder: str) -> Mapping[str, Any] | None:
 
 def _count_bytes(study: xr.Dataset) -> dict[str, xr.Variable]:
     sent, down = (column.variable for column in xr.broadcast(study["bytes"], study["bytes_down"]))
-    all_settings = map(_read_settings, list_texts(study, RUN_RECORD, sent), list_texts(study, RUN, sent))
+    all_settings = map(_read_settings, list_texts(study, RUN_RECORD, sent), list_texts(study, RUN, sent), strict=True)
     corrected = []
     for run_sent, run_down, settings in zip(sent.values.flat, down.values.flat, all_settings, strict=True):
         corrected.append(correct_bytes({"bytes": run_sent, "bytes_down": run_down}, settings))

@@ -1,7 +1,5 @@
 """The rule of thumb that each stored map or trend supports, for its page and for the findings of the manual."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -3,8 +3,6 @@
 An entry is one JSON text. Unlike an attribute, it follows its run through ``sel``, ``concat`` and ``unstack``.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from contextlib import suppress

@@ -1,14 +1,12 @@
 """Whether a run is too short for its last validation loss to say anything about its settings."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from workbench.analysis.interpolation import loss_at
-from workbench.analysis.tables import Array
 from workbench.config import RunConfig, flatten
 from workbench.config.idle_settings import idle_beside
 from workbench.config.stored_keys import INNER_WARMUP_STEPS
+from workbench.utils.array_type import Array
 
 WARMUP_SHARE_MAX = 0.5
 """Largest share of the steps that the warmup may take."""

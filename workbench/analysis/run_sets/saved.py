@@ -1,7 +1,5 @@
 """The Dataset of a study in a NetCDF file or a Zarr store, as xarray has written it. Reading executes no code."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager

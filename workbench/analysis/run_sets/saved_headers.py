@@ -3,8 +3,6 @@
 `xarray.open_dataset` cannot do this: it loads index coordinates, and texts of variable length, while it opens a file.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

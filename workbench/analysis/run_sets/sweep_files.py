@@ -1,7 +1,5 @@
 """Files that a sweep keeps in the folder of each run, beside its tape."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import math
@@ -74,7 +72,7 @@ def read_json(path: Path) -> dict[str, Any] | None:
     """Return the table in a file of a run; None if it is missing, damaged, or large and not ours."""
     try:
         return dict(json.loads(read_run_file(path)))
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         return None
 
 

@@ -4,8 +4,6 @@ The score ``TASK.METRIC`` comes with ``TASK.METRIC_stderr`` and ``TASK.METRIC_at
 ``TASK.setup``. All are by run, so that a verdict's checks survive any selection, and saving.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The error of tuning: by how much a side's loss might still fall with better hyperparameters than were found."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 

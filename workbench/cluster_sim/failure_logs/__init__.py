@@ -5,8 +5,6 @@ Names of columns and events are those of public traces. Rows may be unsorted, ov
 corrected and counted. One outage of a node is one failure, however many rows tell of it.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

@@ -1,20 +1,19 @@
 """Failures from a table with a row for each, or with rows for their starts and ends."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict, deque
 from collections.abc import Collection
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 import numpy as np
 
-from workbench.cluster_sim.failure_logs.outages import NONE, Array, RawFailures
+from workbench.cluster_sim.failure_logs.outages import NONE, RawFailures
 from workbench.cluster_sim.failure_logs.sacct import failures_of_jobs
 from workbench.cluster_sim.failure_logs.table import FailureTable, find_columns
 from workbench.cluster_sim.failure_logs.times import durations, seconds
 from workbench.cluster_sim.failure_logs.vocabulary import DOWN, IN_DAYS, JOB_STATES, UP, WELL, normalize_word
 from workbench.errors import ConfigError
+from workbench.utils.array_type import Array
 
 POLLS_MIN = 3
 """Repeats at one interval that show a monitor which lists only the nodes that are down."""

@@ -1,7 +1,5 @@
 """The rows of a failure log, whatever its format. Its size and its columns are checked before it is loaded."""
 
-from __future__ import annotations
-
 import csv
 import logging
 import re

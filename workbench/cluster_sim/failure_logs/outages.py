@@ -1,12 +1,11 @@
 """Failures as a log lists them, and the outages of nodes that they amount to."""
 
-from __future__ import annotations
-
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
 
-Array = np.ndarray[Any, np.dtype[Any]]
+from workbench.utils.array_type import Array
+
 NONE = dict.fromkeys(("unsorted", "repeated", "overlapping", "without_end", "without_start", "ignored"), 0)
 """Counts of a log without anything odd."""
 

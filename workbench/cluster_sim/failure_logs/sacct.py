@@ -1,7 +1,5 @@
 """Failures from SLURM's list of jobs."""
 
-from __future__ import annotations
-
 import math
 import re
 import sys
@@ -13,11 +11,12 @@ from typing import Any
 
 import numpy as np
 
-from workbench.cluster_sim.failure_logs.outages import NONE, Array, RawFailures
+from workbench.cluster_sim.failure_logs.outages import NONE, RawFailures
 from workbench.cluster_sim.failure_logs.table import FailureTable
 from workbench.cluster_sim.failure_logs.times import seconds
 from workbench.cluster_sim.failure_logs.vocabulary import normalize_word
 from workbench.errors import ConfigError
+from workbench.utils.array_type import Array
 from workbench.utils.limits import ALLOCATED_NODES_MAX, check_total
 
 NEEDED = {"nodelist", "state", "start", "end"}

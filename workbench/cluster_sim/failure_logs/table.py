@@ -1,17 +1,16 @@
 """The rows of a failure log with their places in the file, so that a message can name a cell."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from workbench.cluster_sim.failure_logs.outages import Array
 from workbench.cluster_sim.failure_logs.vocabulary import COLUMNS, normalize_word
 from workbench.errors import ConfigError
 from workbench.importers.cells import CellError, CellNote, is_missing
+from workbench.utils.array_type import Array
 
 if TYPE_CHECKING:
     import pandas as pd

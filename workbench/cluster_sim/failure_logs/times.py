@@ -1,7 +1,5 @@
 """Times and durations in the columns of a failure log, as seconds."""
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Sequence
@@ -9,13 +7,13 @@ from typing import Any
 
 import numpy as np
 
-from workbench.cluster_sim.failure_logs.outages import Array
 from workbench.cluster_sim.failure_logs.table import FailureTable, find_columns
 from workbench.cluster_sim.failure_logs.vocabulary import normalize_word
 from workbench.config.typed_numbers import SECONDS
 from workbench.errors import ConfigError
 from workbench.importers.dates import EXAMPLE, DateReader, has_day, two_spellings
 from workbench.importers.numbers import UNIT_WORDS_S, NumberColumn, find_rounded_time, parse_duration, parse_number
+from workbench.utils.array_type import Array
 
 logger = logging.getLogger(__name__)
 

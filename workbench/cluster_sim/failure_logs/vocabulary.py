@@ -1,7 +1,5 @@
 """Names of columns, events and states in public failure logs."""
 
-from __future__ import annotations
-
 import unicodedata
 from typing import Any
 

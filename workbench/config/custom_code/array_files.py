@@ -4,8 +4,6 @@ An array is written when its part is passed, to a folder of this process in the 
 that file or to each other's, and a copy only on another file system. A stored text names its arrays by digest alone.
 """
 
-from __future__ import annotations
-
 import atexit
 import fcntl
 import functools

@@ -4,8 +4,6 @@ Modules are imported again. Functions, classes and constants of the same noteboo
 of this text names a part in runs and caches, so its spelling must not change.
 """
 
-from __future__ import annotations
-
 import ast
 import copy
 import inspect

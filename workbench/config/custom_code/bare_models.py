@@ -1,7 +1,5 @@
 """A module that is given as ``model``, where the function that returns it is expected."""
 
-from __future__ import annotations
-
 from typing import Any, NoReturn
 
 from workbench.config.custom_code.inspection import class_of, innermost

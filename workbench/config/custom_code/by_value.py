@@ -4,8 +4,6 @@ This covers what executing the source again would not give: wrappers, partials, 
 attributes that were assigned later. Each source stands in a function of its own, whose arguments name its closure.
 """
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 import re

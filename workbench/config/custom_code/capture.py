@@ -1,7 +1,5 @@
 """The text that a run stores for a custom part. It is executed once, and held against the live object."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Whether a rebuilt function is the live one: the same code, and equal values in everything that it can read."""
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 import random
@@ -146,7 +144,7 @@ def _are_equal_arrays(ours: Any, theirs: Any) -> bool:
         return bool(ours.tobytes() == theirs.tobytes())
     if ours.dtype.hasobject:
         return bool(np.array_equal(ours, theirs))
-    return all(map(bytes.__eq__, chunks_of(np.asarray(ours)), chunks_of(np.asarray(theirs))))
+    return all(map(bytes.__eq__, chunks_of(np.asarray(ours)), chunks_of(np.asarray(theirs)), strict=True))
 
 
 def _get_label(value: Any) -> str:

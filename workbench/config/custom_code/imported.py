@@ -1,7 +1,5 @@
 """The user's own modules that a part imports. Other processes import them again, and see no later assignment."""
 
-from __future__ import annotations
-
 import ast
 import os
 import re

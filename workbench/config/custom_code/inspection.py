@@ -1,6 +1,5 @@
 """The source and signature of a live function or class, and the variables that it reads."""
 
-from __future__ import annotations
 import __future__
 
 import ast
@@ -8,7 +7,6 @@ import builtins
 import dis
 import inspect
 import linecache
-import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache, partial
@@ -19,6 +17,7 @@ from typing import Any, NamedTuple
 
 from workbench.config.custom_code.values import kind_of, name_of
 from workbench.errors import ConfigError
+from workbench.utils.signatures import read_signature
 
 ORIGIN = "# from "
 """Start of the comment before each stored function, with its file and line."""
@@ -64,13 +63,7 @@ def signature_of(function: Any) -> inspect.Signature:
         function = inspect.unwrap(function, stop=_names_its_arguments)
         if isinstance(function, partial):  # without the ``__wrapped__`` that `functools.update_wrapper` adds
             function = partial(function.func, *function.args, **function.keywords)
-    follow_wrapped = not inspect.isfunction(function)
-    if sys.version_info >= (3, 14):  # annotations may name what only a type checker imports
-        from annotationlib import Format
-
-        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
-    else:
-        return inspect.signature(function, follow_wrapped=follow_wrapped)
+    return read_signature(function, follow_wrapped=not inspect.isfunction(function))
 
 
 def accepts(function: Any, /, *args: Any, **keywords: Any) -> bool:

@@ -1,7 +1,5 @@
 """Executing custom code: a user's file, and the instances of stored texts that a run calls."""
 
-from __future__ import annotations
-
 import functools
 import importlib.util
 import linecache

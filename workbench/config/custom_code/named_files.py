@@ -1,7 +1,5 @@
 """Python files that a file of settings names, and that reading its settings therefore executes."""
 
-from __future__ import annotations
-
 import functools
 import logging
 import re

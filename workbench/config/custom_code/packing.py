@@ -1,7 +1,5 @@
 """Long lists, tuples and dicts of plain data as two arrays: their structure in JSON, and the bytes of their arrays."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 
@@ -18,7 +16,7 @@ def pack(value: Any) -> tuple[bytes, bytearray] | None:
     packer = _Packer()
     try:
         return json.dumps(packer.encode(value), separators=(",", ":")).encode(), packer.payload
-    except (TypeError, RecursionError):
+    except TypeError, RecursionError:
         return None
 
 

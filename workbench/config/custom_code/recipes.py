@@ -3,19 +3,18 @@
 They use public functions where there are any, so that a stored text outlives the version of its library.
 """
 
-from __future__ import annotations
-
 import collections
 import dataclasses
-import inspect
 import sys
 import typing
+from annotationlib import Format, get_annotations
 from types import FunctionType, NoneType
 from typing import Any
 
 from workbench.config.custom_code.inspection import closure_of
 from workbench.config.custom_code.values import Recipe
 from workbench.host.jax_internals import is_jitted, read_jit_keywords
+from workbench.utils.signatures import read_signature
 
 JAX_TRANSFORMS = {
     "vmap.<locals>.vmap_f": "vmap",
@@ -67,7 +66,7 @@ def is_instance(value: Any, *classes: str) -> bool:
 
 def plain_named_tuple(kind: type) -> Recipe | None:
     """Return the call of `collections.namedtuple` that makes a class; None for any other class."""
-    if kind.__bases__ != (tuple,) or not hasattr(kind, "_fields") or inspect.get_annotations(kind):
+    if kind.__bases__ != (tuple,) or not hasattr(kind, "_fields") or get_annotations(kind, format=Format.FORWARDREF):
         return None
     defaults = tuple(kind._field_defaults.values())  # type: ignore[attr-defined]
     return Recipe(collections.namedtuple, (kind.__name__, kind._fields), {"defaults": defaults or None})
@@ -115,7 +114,7 @@ def _find_transform_call(function: FunctionType) -> Recipe | None:
     transformed = arguments.pop("fun")
     transform = getattr(sys.modules["jax"], name)
     keywords = {}
-    for key, parameter in inspect.signature(transform).parameters.items():
+    for key, parameter in read_signature(transform).parameters.items():
         argument = arguments.get(key, parameter.default)
         if argument is not parameter.default and type(argument) is not object:  # a bare object means "not given"
             keywords[key] = argument

@@ -1,7 +1,5 @@
 """Stored texts of custom parts by digest: those in a run's folder, and those that this process may execute."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 import textwrap
@@ -180,7 +178,7 @@ def _file_has_text(path: Path, text: str) -> bool:
     try:
         with tokenize.open(path) as file:
             lines = file.read().splitlines()
-    except (OSError, SyntaxError, UnicodeDecodeError):
+    except OSError, SyntaxError, UnicodeDecodeError:
         return False
     if text.startswith("(lambda"):  # it may begin anywhere in a line
         return " ".join(text[1:-1].split()) in " ".join(" ".join(lines).split())

@@ -1,7 +1,5 @@
 """Functions that stored texts call as ``stored_`` to rebuild their values. Every later release must keep them."""
 
-from __future__ import annotations
-
 from types import CodeType, FunctionType, SimpleNamespace
 from typing import Any
 

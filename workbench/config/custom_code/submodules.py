@@ -4,8 +4,6 @@ After ``import urllib.request`` a function holds only ``urllib``, so its text im
 imported when the text is loaded, and not written into it: the text's digest names the part in runs and caches.
 """
 
-from __future__ import annotations
-
 import ast
 import importlib.util
 import re

@@ -1,7 +1,5 @@
 """Expressions for constants and importable objects, and words for values that cannot be stored."""
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 import io
@@ -14,6 +12,7 @@ from typing import Any, NamedTuple
 
 from workbench.errors import ConfigError
 from workbench.host.jax_internals import is_initializer
+from workbench.utils.signatures import read_signature
 
 ARRAY_MAX = 10_000
 """Largest number of elements of an array that is stored as text."""
@@ -69,10 +68,10 @@ def has_own_constructor(value: Any) -> bool:
 def _find_initializer_call(initializer: Any) -> Recipe | None:
     """Return the call of an initializer's factory, whose arguments are in its closure or among its defaults."""
     factory = initializer.__globals__[initializer.__qualname__.partition(".")[0]]
-    variables = {name: parameter.default for name, parameter in inspect.signature(initializer).parameters.items()}
+    variables = {name: parameter.default for name, parameter in read_signature(initializer).parameters.items()}
     variables |= inspect.getclosurevars(initializer).nonlocals
     try:
-        return Recipe(factory, keywords={name: variables[name] for name in inspect.signature(factory).parameters})
+        return Recipe(factory, keywords={name: variables[name] for name in read_signature(factory).parameters})
     except KeyError:  # it has not kept one of them
         return None
 
@@ -89,7 +88,7 @@ def _find_dataclass_call(instance: Any) -> Recipe | None:
 
     keywords = {name: value for name, default in defaults.items() if (value := getattr(instance, name)) is not default}
     try:
-        inspect.signature(type(instance).__init__).bind(None, **keywords)
+        read_signature(type(instance).__init__).bind(None, **keywords)
     except TypeError:  # it has a constructor of its own, as a layer of Equinox has
         return None
     return Recipe(type(instance), keywords=keywords)

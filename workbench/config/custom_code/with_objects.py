@@ -4,8 +4,6 @@ Large arrays and long containers go to files. An object of a library is made by 
 make it, but in statements that can be read. A function of an installed library keeps that library's variables.
 """
 
-from __future__ import annotations
-
 import ast
 import copyreg
 import io

@@ -4,8 +4,6 @@ Every key is either read, known not to change the logits, or required to have th
 is refused: ignoring it could train another model than the published one.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Families of transformers whose models are our decoder with some options, and their ``config.json`` for an export."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Files of published models, on the Hugging Face hub (``hf:OWNER/NAME[@REVISION]``) or in a folder."""
 
-from __future__ import annotations
-
 import json
 import re
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """Settings that follow from ``model.pretrained``: a published model, a run, or a run's safetensors export."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import lru_cache
 from pathlib import Path

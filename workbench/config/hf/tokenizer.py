@@ -1,7 +1,5 @@
 """The setting ``data.tokenizer``: its file, its vocabulary size, and its BOS and end-of-document tokens."""
 
-from __future__ import annotations
-
 import copy
 import json
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Budgets as a user gives them, and the refusal of a length that the learning rate schedule cannot follow."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Conversions between the tokens, steps, merges and seconds of a run."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """The length of a run, and how far a run has come."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:

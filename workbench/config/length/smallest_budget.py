@@ -5,8 +5,6 @@ params. A learner that never waits (``lead = none``) makes steps before these ha
 `workbench.virtual.first_merge` estimates how long they take on a virtual network.
 """
 
-from __future__ import annotations
-
 import math
 
 from workbench.config.schema import RunConfig

@@ -1,7 +1,5 @@
 """The limits of a run, its progress and its end in words, the same on the terminal, in pages and in notebooks."""
 
-from __future__ import annotations
-
 from workbench.config.length.limits import RunLength, RunProgress
 from workbench.utils.formatting import about, plural
 

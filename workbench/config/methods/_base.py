@@ -1,7 +1,5 @@
 """The `Method` type, and groups of settings that several methods share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import Any, NamedTuple

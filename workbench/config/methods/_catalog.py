@@ -1,7 +1,5 @@
 """All methods by name, from the files of this folder."""
 
-from __future__ import annotations
-
 import pkgutil
 from collections.abc import Mapping
 from importlib import import_module  # noqa: TID251 (it loads the files of this folder only)

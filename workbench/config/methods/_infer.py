@@ -1,7 +1,5 @@
 """Recognition of a method from values, for configurations that do not store theirs."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """A method beside a file of settings: the values that it switches, and those that override it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 

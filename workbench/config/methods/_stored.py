@@ -1,7 +1,5 @@
 """`ChosenMethod` as the table ``[chosen_method]`` of a ``config.toml``."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any

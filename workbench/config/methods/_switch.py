@@ -2,10 +2,8 @@
 
 A method is a layer over the user's values. `ChosenMethod` stores what that layer covers. A switch takes the old layer
 off (`_take_method_off`) and puts the new one on (`_put_method_on`). What the user changed under a method is found by
-comparing with what the method gives, so an edited ``config.toml`` or `dataclasses.replace` counts too.
+comparing with what the method gives, so an edited ``config.toml`` or `copy.replace` counts too.
 """
-
-from __future__ import annotations
 
 import math
 from collections.abc import Mapping

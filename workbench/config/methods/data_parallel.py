@@ -1,7 +1,5 @@
 """Data parallel: one process that trains on the batches of all learners."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any

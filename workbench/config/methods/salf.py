@@ -1,7 +1,5 @@
 """SALF: straggler-aware layer-wise federated learning."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Page with several runs side by side: their finding and their loss curves, and tabs with all else."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any

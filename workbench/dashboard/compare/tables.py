@@ -1,7 +1,5 @@
 """Several tapes, and their comparison as HTML: origins, divergences, numbers."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from itertools import zip_longest

@@ -1,7 +1,5 @@
 """Hosts of a view's callbacks: a session of a Bokeh server, or the kernel of a notebook."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import time

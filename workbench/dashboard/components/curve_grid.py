@@ -1,7 +1,5 @@
 """The grid of training curves on a page: `workbench.views.training_curves` with its options."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, LiteralString
 

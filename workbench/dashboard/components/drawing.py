@@ -1,7 +1,5 @@
 """Drawing of figures in the server's thread for figures."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import Future
 from functools import partial

@@ -1,12 +1,9 @@
 """One tab's questions "What if not?": it passes them to the server's queue, and their progress to its timeline."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
+from copy import replace
 from pathlib import Path
 from typing import Any
-
-import msgspec
 
 from workbench.dashboard.components.callbacks import Timer
 from workbench.dashboard.components.timeline import Timeline
@@ -106,7 +103,7 @@ class EffectFeed:
         finding = question.finding
         track = self._answers.get(question.incident, {"incident": question.incident})
         if finding is not None and is_open:
-            track = build_effect_track(msgspec.structs.replace(finding, band=question.band or finding.band))
+            track = build_effect_track(replace(finding, band=question.band or finding.band))
         elif isinstance(question.subject, ProposedChange):
             track = {"name": f"what if: {question.subject.name}", "t": question.subject.time_s, **track}
         return {**track, "status": question.status, "is_open": is_open}

@@ -1,7 +1,5 @@
 """Runs and events in words for the pages: preset, process, and one short sentence for a record."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

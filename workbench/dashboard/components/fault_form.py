@@ -1,7 +1,5 @@
 """Forms for every kind of fault with its numbers, and for a storm of random ones."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Fields of forms, made from the declarations of settings; each shows its error while the user types."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

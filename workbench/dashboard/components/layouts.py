@@ -1,9 +1,8 @@
 """Choice and order of the lanes, as part of an address and as buttons."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
+from copy import replace
 from typing import Any
 
 import msgspec
@@ -46,13 +45,14 @@ class LaneChoice(msgspec.Struct, frozen=True):
             chosen = getattr(self, what)
             m = int(learner)
             turned = tuple(n for n in chosen if n != m) if m in chosen else (*chosen, m)
-            return msgspec.structs.replace(self, **{what: turned})
+            changes: dict[str, Any] = {what: turned}
+            return replace(self, **changes)
         ways: dict[str, dict[str, Any]] = {
             "late": {"order": tuple(sorted(behind, key=lambda m: (-behind[m], m)))},
             "number": {"order": ()},
             "all": {"pinned": (), "hidden": ()},
         }
-        return msgspec.structs.replace(self, **ways.get(what, {}))
+        return replace(self, **ways.get(what, {}))
 
 
 LISTS = ("order", "pinned", "hidden")

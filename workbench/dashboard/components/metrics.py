@@ -1,7 +1,5 @@
 """Metric cards: the numbers of a recorded run at the cursor, with definition, formula and unit on hover."""
 
-from __future__ import annotations
-
 from workbench.dashboard.components import style
 from workbench.tape.causality.run_state import Moment
 from workbench.views.summary_table import quantity

@@ -4,8 +4,6 @@ A kernel handles a message only after all cells that were queued before it, whic
 Since version 7, ipykernel receives messages on a thread of their own. Those of live panes are taken out there.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from functools import cache

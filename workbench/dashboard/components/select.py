@@ -3,8 +3,6 @@
 Bokeh's own raises if its value changes while the page loads, and the rest of that message from the server is lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any, ClassVar

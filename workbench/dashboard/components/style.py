@@ -1,7 +1,5 @@
 """Look of all pages: colours, header, cards, banners, as plain HTML that loads nothing, with every text escaped."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any

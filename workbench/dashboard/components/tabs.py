@@ -1,7 +1,5 @@
 """Tabs of a page. Only the open one is in the document, so the others cost the browser nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 

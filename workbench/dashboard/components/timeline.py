@@ -1,7 +1,5 @@
 """The timeline of `workbench.views.timeline` as a Panel component, which a server feeds with data."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, ClassVar
 

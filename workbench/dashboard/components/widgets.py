@@ -1,7 +1,5 @@
 """Widgets that Panel lacks, each one component with a small script; texts are set as text, never as HTML."""
 
-from __future__ import annotations
-
 import base64
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The banners between the heading of the live page and its timeline."""
 
-from __future__ import annotations
-
 from workbench.dashboard.components import style
 from workbench.dashboard.live.run_state import RunBanner
 from workbench.dashboard.live.watcher import RunWatcher

@@ -1,7 +1,5 @@
 """The clicks of all tabs on one run, kept up to date with its records and statuses."""
 
-from __future__ import annotations
-
 from workbench.dashboard.live.commands import ControlCommand, read_syncer_start
 from workbench.dashboard.live.stages import STAGE_KINDS
 from workbench.faults.kinds import COUNTED_KINDS

@@ -1,7 +1,5 @@
 """Clicks on a run: the possible requests, and their progress until their effect is seen in the run's reports."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Controls of a run: those beside the timeline, the forms of faults and settings, and the progress of each click."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

@@ -3,15 +3,13 @@
 Times count from the start of training, unless they are said to be on the run's clock or monotonic.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import xarray as xr
 
@@ -52,8 +50,6 @@ SUBJECT_S = 90.0
 """For this long after an answer, the window reaches back to its subject, a fault or a change [s]."""
 SUBJECT_ROOM = 1.15
 """Factor by which that window is widened."""
-
-IncidentT = TypeVar("IncidentT", FaultSpan, SettingChange)
 
 
 class _PastRequest(NamedTuple):
@@ -287,7 +283,9 @@ class LiveTimelineFeed:
         self.on_moved()
 
 
-def _join_incidents(from_tape: list[IncidentT], from_history: list[IncidentT]) -> list[IncidentT]:
+def _join_incidents[IncidentT: (FaultSpan, SettingChange)](
+    from_tape: list[IncidentT], from_history: list[IncidentT]
+) -> list[IncidentT]:
     """Return the faults or changes of a tape, and those that it lacks. One without a name cannot be told to be new."""
     names_on_tape = {row["incident"] for row in from_tape}
     newer = [row for row in from_history if row["incident"] and row["incident"] not in names_on_tape]

@@ -1,7 +1,5 @@
 """History of a running run: a fold over its journal, in memory that does not grow with the run's age."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Mapping, Sequence
 from typing import Any

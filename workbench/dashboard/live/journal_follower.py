@@ -1,7 +1,5 @@
 """Reader that folds each record of a growing journal once into the history of its run."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Logged values of a running run, in memory that does not grow with its age."""
 
-from __future__ import annotations
-
 from array import array
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Steps and losses of a running run, in memory that does not grow with its age. Times are on the run's clock."""
 
-from __future__ import annotations
-
 import math
 from array import array
 from collections import defaultdict
@@ -9,7 +7,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from workbench.analysis.tables import Array
+from workbench.utils.array_type import Array
 from workbench.views.timeline.builder import LearnerSteps, find_bin_starts
 from workbench.views.timeline.model import Window
 

@@ -1,7 +1,5 @@
 """The newest merges of a running run: who was in each, who was not and why, and their pace."""
 
-from __future__ import annotations
-
 import math
 import sys
 from collections import deque

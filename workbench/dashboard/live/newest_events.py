@@ -1,7 +1,5 @@
 """The list of the newest events on the live page."""
 
-from __future__ import annotations
-
 from workbench.dashboard.components import style
 from workbench.dashboard.components.event_text import row_of
 from workbench.dashboard.components.widgets import EventList

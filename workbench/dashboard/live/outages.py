@@ -1,7 +1,5 @@
 """The outages from outside of a running run, from the same table as those of a tape."""
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Callable
 from functools import partial

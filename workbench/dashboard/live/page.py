@@ -1,7 +1,5 @@
 """Live page: a run's heading, its timeline with the cursor at now and controls beside it, and tabs for the rest."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """State of a run on its live page: what is wrong, how it ended, its results, and possible next steps."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 from pathlib import Path
@@ -205,7 +203,7 @@ def read_final_results(path: Path) -> FinalResults:
             end=describe_end(run),
             report=report,
         )
-    except (TapeError, ConfigError, OSError):
+    except TapeError, ConfigError, OSError:
         return FinalResults(state=UNREAD)
 
 

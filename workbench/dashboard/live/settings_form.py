@@ -1,7 +1,5 @@
 """The form of all live settings of a running run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -6,8 +6,6 @@ The spans of a tape (`workbench.analysis.metrics.faults.fault_spans`) differ in 
 - Here a kill lasts until the new process has joined, and there until it may start.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Collection, Sequence

@@ -1,7 +1,5 @@
 """Stages in which the effect of a click becomes visible, each with the record that shows it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

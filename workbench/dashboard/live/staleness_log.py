@@ -1,7 +1,5 @@
 """Staleness of the newest contributions of a running run, merged or dropped."""
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Sequence

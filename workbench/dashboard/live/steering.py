@@ -1,7 +1,5 @@
 """Controls beside "why": the actions that apply to the chosen learner, the grace window and the merge rule."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The thread that injects a storm of random faults into a running run."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

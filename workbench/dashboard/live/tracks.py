@@ -1,7 +1,5 @@
 """The tracks of the timeline of a running run, from its `RunHistory`. Their size depends on the window alone."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from functools import lru_cache, partial
@@ -10,11 +8,11 @@ import numpy as np
 
 from workbench.analysis.merge_reasons import FAULT_PHRASES
 from workbench.analysis.metrics.logged_series import sorted_names
-from workbench.analysis.tables import Array
 from workbench.dashboard.live.history import RunHistory
 from workbench.dashboard.live.loss_curve import binned_means
 from workbench.dashboard.live.merge_log import LiveMerge
 from workbench.dashboard.live.spans import LiveFaultSpan
+from workbench.utils.array_type import Array
 from workbench.views.lines import measure_covered_shares
 from workbench.views.timeline.builder import (
     ContributionTimes,

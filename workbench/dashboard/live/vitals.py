@@ -1,7 +1,5 @@
 """Numbers of a running run: the sentence and the figures of its heading, the cards of its status, and its learners."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from functools import lru_cache

@@ -3,8 +3,6 @@
 The run never waits for them. Tabs read a `RunWatcher` at any time, under a lock that is held for milliseconds.
 """
 
-from __future__ import annotations
-
 import logging
 import shutil
 import threading
@@ -174,7 +172,7 @@ class RunWatcher:
             try:
                 self._poll_status()
                 self._follow_telemetry()
-            except (ConfigError, OSError):  # its supervisor is starting or ending, or its folder is gone
+            except ConfigError, OSError:  # its supervisor is starting or ending, or its folder is gone
                 self._alert_if_silent()
                 self._stopping.wait(RETRY_S)
         if not self._stopping.is_set():

@@ -1,7 +1,5 @@
 """Experiment described by the form: settings, varied settings, seeds and faults; also as a command and as Python."""
 
-from __future__ import annotations
-
 import math
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Page "new experiment": a question, and a form from the declarations of the settings, for one run or a sweep."""
 
-from __future__ import annotations
-
 import base64
 from asyncio import wrap_future
 from pathlib import Path

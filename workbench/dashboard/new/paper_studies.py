@@ -1,7 +1,5 @@
 """The paper's studies on the page "new experiment": the files of ``workbench sweep paper/NAME``, as a short form."""
 
-from __future__ import annotations
-
 import shlex
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Questions that a new experiment can begin from: each is a filled form that shows a handful of its fields."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from workbench.config import RunConfig, preset

@@ -1,7 +1,5 @@
 """Copies and downloads of a view: trace, tables, images, the shared file, code."""
 
-from __future__ import annotations
-
 import io
 import tempfile
 import zipfile

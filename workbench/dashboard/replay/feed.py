@@ -1,7 +1,5 @@
 """Data for the timeline of one tab: the part of the tape that it shows, and the event at its cursor."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The figure of the whole run in the tab of curves: drawn in another thread, and moved with the cursor."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

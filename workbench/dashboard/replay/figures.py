@@ -1,7 +1,5 @@
 """Figures of a whole run, with the cursor in them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

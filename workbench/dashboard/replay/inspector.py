@@ -1,7 +1,5 @@
 """Details in the tab of events: an event with causes, effects and its merge; the statistics of the selection."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Replay page: the heading of a recorded run, its timeline, and tabs. What is shown is part of the address."""
 
-from __future__ import annotations
-
 from asyncio import wrap_future
 from collections.abc import Callable
 from functools import cached_property, partial
@@ -231,17 +229,17 @@ class ReplayView:
             self._view = self._feed.view_around(self._cursor_s, self._width_s)
         self._must_place |= "event" in changes or "wide" in changes
         self._changed()
-        self._write_address(replace=quiet)
+        self._write_address(replacing=quiet)
 
     def _changed(self) -> None:
         self._outdated = True
         self._host.soon(self._follow)
         self.moved()
 
-    def _write_address(self, *, replace: bool) -> None:
+    def _write_address(self, *, replacing: bool) -> None:
         if self.at != self._addressed and not self.session.embedded:
             self._addressed = self.at
-            self.browser.place = {"address": self.at.query(self.session.token), "replace": replace}
+            self.browser.place = {"address": self.at.query(self.session.token), "replace": replacing}
 
     def _on_timeline(self, message: dict[str, Any]) -> None:
         """Follow what the user did in the timeline, which shows it already."""
@@ -266,7 +264,7 @@ class ReplayView:
             self.at = self._checked(self.at._replace(**changes))
             self._changed()
             if message.get("end") is not False:  # a drag is one step of the history
-                self._write_address(replace=set(changes) == {"wide"})
+                self._write_address(replacing=set(changes) == {"wide"})
         if "step" in message:
             self._step(str(message["step"]), bool(message.get("forward")))
         if "logged" in message:

@@ -1,7 +1,5 @@
 """Commands and keys that move the cursor and the view over a tape."""
 
-from __future__ import annotations
-
 from workbench.dashboard.components.widgets import PaletteCommand
 
 ACTIONS = (

@@ -1,7 +1,5 @@
 """A tape on a page: its events by number, the steps of the cursor, the data at it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import cached_property
 from pathlib import Path

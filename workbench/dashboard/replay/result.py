@@ -1,7 +1,5 @@
 """Result of a recorded run, from the report of ``workbench inspect``: numbers, incidents, what would help."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from concurrent.futures import Future
 from functools import partial

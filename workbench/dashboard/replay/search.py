@@ -1,7 +1,5 @@
 """Search on a tape: places as typed text, and patterns of interaction with steps from match to match."""
 
-from __future__ import annotations
-
 import re
 from asyncio import wrap_future
 from collections.abc import Callable

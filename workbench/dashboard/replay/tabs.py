@@ -1,7 +1,5 @@
 """The tabs of curves, events and settings below the timeline of a recorded run. Only the open one is updated."""
 
-from __future__ import annotations
-
 from asyncio import wrap_future
 from collections.abc import Callable, Mapping
 from functools import partial

@@ -1,7 +1,5 @@
 """Form "what if": change something from the cursor or the start on; the effect of each value joins the list."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from functools import partial

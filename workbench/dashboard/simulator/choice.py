@@ -1,7 +1,5 @@
 """Simulator page: the typed fields and the cluster that they stand for; its answers as sentences and tables."""
 
-from __future__ import annotations
-
 import math
 import shlex
 from collections.abc import Callable, Sequence
@@ -358,7 +356,8 @@ def table_html(curve: Simulation, knee: int, chosen: int, times: xr.Dataset | No
         for m, css_class in zip(learners, css_classes, strict=True)
     ]
     body = [
-        (html('<th scope="row">{}</th>', name), *map(table_cell, cells, css_classes)) for name, cells in rows.items()
+        (html('<th scope="row">{}</th>', name), *map(table_cell, cells, css_classes, strict=True))
+        for name, cells in rows.items()
     ]
     table = style.table("goodput by learners", [html('<th scope="row">learners</th>'), *heads], body, "sizes")
     note = "Break-even: how many more tokens than a single learner they may need, and still finish as early."

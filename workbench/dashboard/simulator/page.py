@@ -1,7 +1,5 @@
 """Page that recommends into how many learners to split a cluster; the answer follows each change of a number."""
 
-from __future__ import annotations
-
 from asyncio import wrap_future
 from functools import partial
 from typing import Any

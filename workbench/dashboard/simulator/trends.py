@@ -1,7 +1,5 @@
 """The server's studies as trends over learners, by which the simulator page can recommend."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from workbench.cluster_sim.learner_trend import LearnerTrend, read_learner_trend

@@ -1,7 +1,5 @@
 """Rename, delete and resume a run folder. Each raises ConfigError if that could lose data or disturb a process."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from workbench.dashboard.folders import DEMO, check_name

@@ -1,7 +1,5 @@
 """The start of a live run: a choice of situations, and the button that starts the chosen one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Start page: what this is, the ways to begin, and the studies and runs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

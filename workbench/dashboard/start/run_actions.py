@@ -1,7 +1,5 @@
 """Actions on the selected runs: compare, name, annotate, resume, delete."""
 
-from __future__ import annotations
-
 from asyncio import wrap_future
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Rows of the start page: state, results and settings of each run, read from its files and tape in a thread."""
 
-from __future__ import annotations
-
 import math
 import re
 import time
@@ -178,7 +176,7 @@ def _read_faults(path: Path, changed_s: float, closed: bool) -> str:
 def _settings(path: Path) -> tuple[Mapping[str, Any], RunLength]:
     try:
         return _read(RunFolder(path).read_config_text())
-    except (ConfigError, OSError, UnicodeDecodeError):
+    except ConfigError, OSError, UnicodeDecodeError:
         return {}, RunLength()
 
 
@@ -200,7 +198,7 @@ def _once(name: str, path: Path, changed_s: float, read: Callable[[], Any]) -> A
     if (cached := open_result_cache().get(key)) is None:
         try:
             cached = read()
-        except (TapeError, ConfigError, OSError):
+        except TapeError, ConfigError, OSError:
             return None
         if cached is not None:
             open_result_cache().put(key, cached)
@@ -393,6 +391,6 @@ def _without_tape(path: Path) -> str:
         return "✕ damaged: its tape cannot be read"
     try:
         read_header(folder.journal)
-    except (TapeError, OSError):
+    except TapeError, OSError:
         return "✕ damaged: no readable journal"
     return "✕ lost before recording began"

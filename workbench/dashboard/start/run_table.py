@@ -1,7 +1,5 @@
 """The table of runs, a Tabulator with a filter and a selection that outlives the filter."""
 
-from __future__ import annotations
-
 import math
 import time
 from asyncio import wrap_future
@@ -12,7 +10,7 @@ from pathlib import Path
 from textwrap import shorten
 from typing import Any
 
-import pandas as pd  # type: ignore[import-untyped]
+import pandas as pd
 import panel as pn
 
 from workbench.dashboard.components import style

@@ -1,7 +1,5 @@
 """The studies on the start page: one row for each, with its question and its verdict."""
 
-from __future__ import annotations
-
 from asyncio import wrap_future
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The welcome of the start page: what the workbench is, five scenes of the demo tape, and the maps."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from workbench.analysis.run_sets.example_maps import read_question

@@ -1,7 +1,5 @@
 """The card that holds the figures of a study or a comparison."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from workbench.dashboard.components import style

@@ -1,7 +1,5 @@
 """The figures of a study or a comparison: paired differences, curves, and tokens saved."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import holoviews as hv
@@ -11,10 +9,10 @@ import xarray as xr
 from workbench.analysis.compare.judge import Judge
 from workbench.analysis.run_sets.grid import RUN, SEED
 from workbench.analysis.run_sets.logged import SUFFIXES
-from workbench.analysis.tables import Array
 from workbench.dashboard.study.reading import WHAT_IF
 from workbench.dashboard.study.results import SETTING_NAMES, format_label, name_in_legend
 from workbench.reporting.finding import Finding
+from workbench.utils.array_type import Array
 from workbench.views.curves import X_LABELS
 from workbench.views.figure_style import FigureStyle, render_bokeh
 from workbench.views.run_sets import draw_mean_losses, draw_paired_differences

@@ -1,7 +1,5 @@
 """The studies among the runs of a server, found from the runs' files without opening a tape."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from contextlib import suppress
@@ -131,7 +129,7 @@ def lineage_of(run: Path) -> Lineage | None:
     """Return the lineage of a run; None if it has no tape yet, or a damaged one."""
     try:
         return _lineage(run, RunFolder(run).config.stat().st_mtime_ns)
-    except (TapeError, OSError):
+    except TapeError, OSError:
         return None
 
 

@@ -1,7 +1,5 @@
 """Sweeps that take a study further: the same with more seeds, or with tuned learning rates."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any, NamedTuple

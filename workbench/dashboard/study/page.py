@@ -1,7 +1,5 @@
 """Page of a study: its question and verdicts, the effect of each setting, and its runs, as they arrive."""
 
-from __future__ import annotations
-
 from asyncio import wrap_future
 from contextlib import suppress
 from functools import partial
@@ -205,7 +203,8 @@ class StudyView:
         study_map = results.study_map
         result: str
         if results.trends:
-            result = join(map(partial(trend_result_html, rule=self._study.rule), results.trends, self._trend_figures))
+            describe = partial(trend_result_html, rule=self._study.rule)
+            result = join(map(describe, results.trends, self._trend_figures, strict=False))
         elif study_map is None:
             result = answers_html(results.answers)
         else:

@@ -1,10 +1,8 @@
 """A study's runs as one Dataset, with its question and its answers."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
-from dataclasses import replace
+from copy import replace
 from functools import lru_cache
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -197,7 +195,7 @@ def _what_if_answers(runs: xr.Dataset) -> list[Finding]:
     table = ResultTable(rows, difference_head=f"difference in validation loss [{answers[0].unit}]")
     savings = tuple(
         (curve.swapped() if curve.name == as_subject(RECORDED) else curve)._replace(
-            position=runs.get_index(WHAT_IF).get_loc(answer.between[0])
+            position=runs.get_index(WHAT_IF).get_loc(answer.between[0]),
         )
         for answer in answers
         for curve in answer.finding.tokens_saved

@@ -1,7 +1,5 @@
 """Results of a study as HTML: verdicts, and a table whose cells link to their runs."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Heartbeats of a learner whose network thread is busy, for example with encoding a large fragment."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator

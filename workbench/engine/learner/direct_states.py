@@ -1,7 +1,5 @@
 """A learner's two parts in the direct transfer of a state: it serves its own, and fetches a peer's."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

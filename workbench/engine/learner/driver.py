@@ -14,8 +14,6 @@ the params are always as the state machine believes when a PULL is answered. Onl
 - The threads of `DirectStates` serve that state to a joining peer, and fetch a peer's.
 """
 
-from __future__ import annotations
-
 import logging
 import queue
 import signal
@@ -23,6 +21,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
+from copy import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -693,7 +692,7 @@ class LearnerDriver:
         # A fault may shrink the batch, but a custom one has the size that its function gives.
         if not config.data.custom:
             sequences = self.links.sequences(order.batch, order.step)  # in each micro-batch
-            order = msgspec.structs.replace(order, batch=sequences)
+            order = replace(order, batch=sequences)
         result = self.arithmetic.make_step(order, self._wake_network)  # called while the device computes
         is_first = not self.has_stepped
         self.has_stepped = True

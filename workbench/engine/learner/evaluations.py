@@ -4,8 +4,6 @@ They run between two steps, where the merged params fit into the memory of the g
 learner's state, so a replay needs no record of them.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections import deque

@@ -1,7 +1,5 @@
 """Learner process: it compiles its step, connects to the syncer, and trains until it is told to leave."""
 
-from __future__ import annotations
-
 import logging
 import os
 import signal
@@ -9,7 +7,7 @@ import socket
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from copy import replace
 from functools import partial
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Whole states of a learner in real time: copied for a peer or a checkpoint, and adopted from one."""
 
-from __future__ import annotations
-
 import logging
 import queue
 import threading

@@ -1,7 +1,5 @@
 """Slow steps in real time: the training thread sleeps after a step, as a work policy or a fault demands."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import NamedTuple

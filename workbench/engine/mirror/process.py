@@ -1,15 +1,12 @@
 """Mirror process: the lease machine on a real store. It uploads a run, or as a standby downloads it until it wins."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections import deque
 from concurrent.futures import Future, ThreadPoolExecutor
+from copy import replace
 from pathlib import Path
 from typing import Any
-
-import msgspec
 
 from workbench.config import registry
 from workbench.engine.mirror.supervision import MIRROR_FILE, MirrorSettings
@@ -165,7 +162,7 @@ class MirrorProcess:
         closing = self._orders.get("close")
         committed = lease.contents
         if not self._folder.journal.exists():
-            return msgspec.structs.replace(committed, state="released" if closing else "held"), False
+            return replace(committed, state="released" if closing else "held"), False
         if self._uploads is None:
             self._uploads = Uploader(self._log.bucket, self._folder, lease.last.term, self._kept)
             self._uploads.skip_committed(committed)

@@ -1,12 +1,11 @@
 """A run's mirror: checks before the start, and supervision of the mirror process."""
 
-from __future__ import annotations
-
 import logging
 import os
 import secrets
 import time
 from collections.abc import Callable
+from copy import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -72,7 +71,7 @@ class MirrorSettings(msgspec.Struct, frozen=True):
     file_system: int | None = None
 
     def for_next_term(self, after: int) -> MirrorSettings:
-        return msgspec.structs.replace(self, holders=(*self.holders, secrets.token_hex(8)), after=after)
+        return replace(self, holders=(*self.holders, secrets.token_hex(8)), after=after)
 
 
 def store_mirror(folder: RunFolder, settings: MirrorSettings | None) -> None:
@@ -83,7 +82,7 @@ def store_mirror(folder: RunFolder, settings: MirrorSettings | None) -> None:
         return
     inode = folder.path.stat().st_ino
     file_system = os.statvfs(folder.path).f_fsid
-    save(path, msgspec.structs.replace(settings, format=FORMAT, inode=inode, file_system=file_system))
+    save(path, replace(settings, format=FORMAT, inode=inode, file_system=file_system))
 
 
 def check_lease(lease_s: float) -> float:

@@ -1,7 +1,5 @@
 """Start of a run on another host, from its mirror: at once as a resume, or as a standby that waits for the lease."""
 
-from __future__ import annotations
-
 import logging
 import os
 import time

@@ -1,7 +1,5 @@
 """Cores and memory of a run's processes (keys ``machine.*``); `launchers.ROLES` has their niceness."""
 
-from __future__ import annotations
-
 import math
 import os
 

@@ -1,7 +1,5 @@
 """Arguments with which a process is started."""
 
-from __future__ import annotations
-
 from typing import Any, TypedDict
 
 from workbench.protocol.details import CheckpointCut

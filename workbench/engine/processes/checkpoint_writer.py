@@ -3,8 +3,6 @@
 Each part is written once, and reaches its checkpoint by hard links. The writer starts with the first checkpoint.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections import deque

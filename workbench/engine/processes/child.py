@@ -1,7 +1,5 @@
 """Processes of the operating system: forks, death with the parent, niceness, signals, logs, and waiting."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import faulthandler
@@ -13,13 +11,13 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import psutil
 
-from workbench.engine.transport.control_link import Incoming, Outgoing, ProcessLink
+from workbench.engine.transport.control_link import ProcessLink
 from workbench.utils import work_marks
 from workbench.utils.environ import child_environment
 from workbench.utils.files import private
@@ -146,7 +144,9 @@ def move_aside(beside: Sequence[int]) -> tuple[int, ...]:
     return left
 
 
-def orders(link: ProcessLink[Outgoing, Incoming]) -> Iterator[Incoming]:
+def orders[Outgoing: Mapping[str, object], Incoming: Mapping[str, object]](
+    link: ProcessLink[Outgoing, Incoming],
+) -> Iterator[Incoming]:
     """Yield the parent's messages until it sends ``close`` or is gone."""
     while not link.closed:
         work_marks.beat()

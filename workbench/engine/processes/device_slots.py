@@ -1,7 +1,5 @@
 """Device slots of the learners that a supervisor starts on its own host: a slot is a group of accelerators."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

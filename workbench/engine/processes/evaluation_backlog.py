@@ -1,7 +1,5 @@
 """Requests that wait for the evaluator, with copies of their weights: later merges overwrite the syncer's slots."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable

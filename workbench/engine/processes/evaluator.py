@@ -1,7 +1,5 @@
 """Evaluator process: it reads one consistent set of committed versions and reports their validation loss."""
 
-from __future__ import annotations
-
 import threading
 import time
 from contextlib import closing

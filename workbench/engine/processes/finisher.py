@@ -5,8 +5,6 @@ A learner of this machine stays for that. If there is none, this is the module o
 That copy runs on the syncer's host, and takes the ``carry`` objects and integer buffers from a final checkpoint.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from workbench.datasets import corpus_of

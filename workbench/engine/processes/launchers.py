@@ -5,8 +5,6 @@ must not have initialised a JAX backend: a fork after that would hang. The super
 may have initialised one starts a fresh interpreter to fork from (`begin`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import multiprocessing

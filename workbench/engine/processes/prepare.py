@@ -4,9 +4,8 @@ For a resume its committed fragments are checked, or those of a checkpoint are p
 its own, because it loads model code and a device, which supervisor and syncer do without.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
+from copy import replace
 from pathlib import Path
 
 import msgspec
@@ -100,7 +99,7 @@ def prepare_resume(folder: RunFolder, request: ResumeRequest) -> PreparedMessage
     """Check a run that is resumed, and set its starting point."""
     run, cut = find(folder.path, request)
     cut = with_passed_over(cut, request.unusable | run.unusable)
-    resumed = msgspec.structs.replace(put_in_place(run, cut, request.faults), settings=request.settings)
+    resumed = replace(put_in_place(run, cut, request.faults), settings=request.settings)
     sizes = fragmentation_of_header(run.header, run.config.fragments).sizes
     slots_note = place_slots(folder, run.config, sizes, run.versions if cut is None else cut["versions"])
     return {

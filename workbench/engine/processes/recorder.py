@@ -1,7 +1,5 @@
 """Recorder process: it turns the journal into the tape about once a second, and closes the tape at the end."""
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

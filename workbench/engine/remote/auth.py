@@ -9,8 +9,6 @@ A run's keys are in one private folder: ``syncer.key`` and ``learner-M.key`` hol
 learner's machine needs only ``learner-M.key`` and ``syncer.public``.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import re
@@ -108,7 +106,7 @@ def checked_key(key: bytes, where: str) -> bytes:
     try:
         if len(key) == KEY_CHARACTERS and len(z85.decode(key)) == 32:
             return key
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         pass
     raise ConfigError(f"{where}: {len(key)} characters that are not a key; expected {KEY_CHARACTERS} of Z85")
 

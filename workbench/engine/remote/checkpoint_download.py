@@ -4,8 +4,6 @@ This stands in for a shared file system, so the protocol knows nothing of it. Th
 and sends from the files' pages.
 """
 
-from __future__ import annotations
-
 import logging
 import secrets
 import shutil

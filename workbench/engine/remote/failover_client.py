@@ -1,7 +1,5 @@
 """A learner's view of a mirror: where the syncer listens now, and the checkpoint to go on from after a failover."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

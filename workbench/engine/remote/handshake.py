@@ -4,8 +4,6 @@ Both sides write their settings as strings by key (*claims*), and the syncer com
 between machines are left out: the path of the corpus, the syncer's own decisions, virtual time.
 """
 
-from __future__ import annotations
-
 import logging
 import secrets
 import time

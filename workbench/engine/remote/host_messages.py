@@ -4,8 +4,6 @@ An order may hold a whole model. ZeroMQ takes only whole frames for a sign of li
 that describes its arrays, followed by their bytes in small pieces.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from typing import Any

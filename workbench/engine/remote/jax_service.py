@@ -1,7 +1,5 @@
 """Coordination service of `jax.distributed` for the hosts of one learner, on the port after the leader's."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

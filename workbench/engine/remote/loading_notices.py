@@ -1,7 +1,5 @@
 """Signs of life from a standalone learner that still reads its corpus and compiles its step."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -8,8 +8,6 @@ A signal to any of the hosts lets the learner leave gracefully. Recent versions 
 coordinator alone, which is not set up.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import queue

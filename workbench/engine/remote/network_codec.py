@@ -1,7 +1,5 @@
 """Default codec of a run with standalone learners, which depends on whether they are on other machines."""
 
-from __future__ import annotations
-
 from workbench.config import RunConfig
 from workbench.config.changes import change_config
 from workbench.config.given_keys import given_keys

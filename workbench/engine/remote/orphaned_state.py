@@ -1,7 +1,5 @@
 """State of a learner that exits without a syncer: it may be the newest copy of the model that is left."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

@@ -6,8 +6,6 @@ the learner has died. What learner and supervisor say to each other travels thro
 syncer does not.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import select

@@ -1,7 +1,5 @@
 """Messages between the supervisor and its process for a Ray cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, TypedDict
 

@@ -7,8 +7,6 @@ The whole run uses the kind of accelerator that the cluster has, or can scale to
 chooses among them.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

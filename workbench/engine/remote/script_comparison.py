@@ -1,7 +1,5 @@
 """Comparison of a standalone learner's script with the syncer's, beyond the tensors that `handshake` compares."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Mapping

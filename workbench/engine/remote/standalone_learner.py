@@ -6,8 +6,6 @@ effect. JAX is loaded once the syncer has agreed to the configuration. Initial w
 compared by digest.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Clock and timers of a run's supervisor."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from sched import scheduler

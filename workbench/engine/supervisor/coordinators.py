@@ -1,7 +1,5 @@
 """Supervisor's part in evaluations, checkpoints, the learners' common start, and a resume."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Processes of one run: carries out the actions of the supervisor's machine, and handles the processes' messages."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Accelerators of a run's evaluator. It borrows vacant ones at each start, and keeps no other work from them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

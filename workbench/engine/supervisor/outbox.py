@@ -1,7 +1,5 @@
 """Records of the supervisor and the evaluator on their way to the journal, which only the syncer writes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Unpack
 

@@ -1,7 +1,5 @@
 """Facts about a run from the process that prepares its folder."""
 
-from __future__ import annotations
-
 import msgspec
 
 from workbench.engine.supervisor.coordinators import ResumeInfo

@@ -4,8 +4,6 @@ The command is ``python -m workbench.engine.supervisor.process RUN [--owned]``. 
 does, which happens when the launching process is gone.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import selectors

@@ -1,7 +1,5 @@
 """Facts about a run that are fixed before its first process starts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import NamedTuple
 

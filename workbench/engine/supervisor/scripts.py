@@ -7,8 +7,6 @@ A standalone learner exits when its copy fails. An evaluation and the code after
 ``script.startup_limit_s``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Arguments for the next start of a process, from the present state of the run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from workbench.config.capabilities import steps_in_process

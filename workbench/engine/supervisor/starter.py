@@ -1,7 +1,5 @@
 """Starts of a run's processes: when each may start, with which launcher, and on which cores and devices."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from threading import Thread

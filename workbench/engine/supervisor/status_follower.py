@@ -1,7 +1,5 @@
 """Consequences of the syncer's status for the supervisor: progress, the roster, and the learners' health."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from workbench.engine.mirror.supervision import MirrorCoordinator

@@ -1,7 +1,5 @@
 """The supervisor's watch over a run's folder: whether it exists, has room, and has all merges."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from workbench.engine.supervisor.clock import RunClock

@@ -1,7 +1,5 @@
 """The supervisor's messages and requests to the syncer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from workbench.supervisor.events import ManagedProcess

@@ -1,7 +1,5 @@
 """The syncer's last reports to the supervisor, and their age."""
 
-from __future__ import annotations
-
 import time
 
 from workbench.protocol.syncer_status import SyncerStatus

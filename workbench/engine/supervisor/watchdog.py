@@ -1,7 +1,5 @@
 """The supervisor's watch over processes that are alive but hung: it observes, and its machine decides."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import suppress

@@ -9,8 +9,6 @@ A contribution takes this way through `SyncerDriver`:
 5. On `CommitDone` the machine orders the UPDATEs, to which `_send_update` attaches the payload.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections import deque

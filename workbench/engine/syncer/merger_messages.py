@@ -1,7 +1,5 @@
 """Messages between the syncer and its merge processes, in the manner of `workbench.supervisor.messages`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, TypedDict, final
 

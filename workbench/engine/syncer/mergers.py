@@ -11,8 +11,6 @@ A fragment of 2 million parameters or more is merged on several threads. Under R
 memory of the size of the largest tensor.
 """
 
-from __future__ import annotations
-
 import os
 import queue
 import signal
@@ -23,9 +21,10 @@ from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
+from copy import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 
@@ -56,7 +55,7 @@ COPY = "c-"
 """Prefix of the names of files for payloads that came over the network."""
 CLOSE_LIMIT_S = 5.0
 
-CheckedPayload: TypeAlias = tuple[int, PayloadCheck]
+type CheckedPayload = tuple[int, PayloadCheck]
 """Handle of a payload, and the result of its check."""
 
 
@@ -273,7 +272,7 @@ class MergeProcesses:
             place = copy.write(payload, 0)
         self._owners[handle] = link = self._of(message.fragment)
         # Without the learner's records, which only the syncer's machine needs.
-        link.send({"look": msgspec.structs.replace(message, records=[]), "place": place, "size": size})
+        link.send({"look": replace(message, records=[]), "place": place, "size": size})
         return None
 
     def merge(self, order: Merge) -> None:

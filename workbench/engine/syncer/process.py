@@ -1,7 +1,5 @@
 """Syncer process: its machine in real time, and the supervisor's requests."""
 
-from __future__ import annotations
-
 import logging
 import math
 import os

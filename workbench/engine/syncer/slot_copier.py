@@ -1,7 +1,5 @@
 """Copies of local slots into the run's folder, slot by slot, while merges go on and after their end."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from contextlib import suppress

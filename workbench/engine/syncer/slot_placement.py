@@ -3,8 +3,6 @@
 A store to a mapped page of NFS waits until the server has that page's last content, so a merge would wait too.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Threads that deal with a remote run folder for a syncer with local slots, so that its merges need not wait."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

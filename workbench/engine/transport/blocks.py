@@ -6,8 +6,6 @@ So a reader that is too late notices it and never uses torn data. Files are open
 of `multiprocessing.shared_memory` would be unlinked when any reader ends.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 from collections.abc import Callable

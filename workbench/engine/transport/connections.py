@@ -1,7 +1,5 @@
 """Connections of a syncer: opened by greetings, read, written, and dropped."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections import Counter, OrderedDict
@@ -75,7 +73,7 @@ class OpenConnection:
         if self._reader is None:
             try:
                 self._reader = BlockReader(self.blocks, slot_bytes)
-            except (OSError, BlockError):
+            except OSError, BlockError:
                 raise FrameError("reference") from None
         return self._reader
 

@@ -5,15 +5,13 @@ must go on calling `ProcessLink.flush` or `ProcessLink.receive`, or call `Proces
 is disconnected when too much waits for it.
 """
 
-from __future__ import annotations
-
 import math
 import select
 import socket
 import struct
 import time
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 
@@ -28,11 +26,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(dict[str, Any]).decode
 
 
-Outgoing = TypeVar("Outgoing", bound=Mapping[str, object])
-Incoming = TypeVar("Incoming", bound=Mapping[str, object])
-
-
-class ProcessLink(Generic[Outgoing, Incoming]):
+class ProcessLink[Outgoing: Mapping[str, object], Incoming: Mapping[str, object]]:
     """One end of a pair; it owns its socket, and only blocks in `receive` and `drain`.
 
     ``closed`` is set when the other end is gone, or sent an invalid frame. ``on_close`` is called once before the
@@ -80,7 +74,7 @@ class ProcessLink(Generic[Outgoing, Incoming]):
         while self._outgoing and not self.closed:
             try:
                 sent = self.sock.send(self._outgoing)
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 break
             except OSError:
                 self._outgoing.clear()
@@ -114,7 +108,7 @@ class ProcessLink(Generic[Outgoing, Incoming]):
         while not self.closed and (ready is None or self.fileno() in ready):
             try:
                 data = self.sock.recv(1 << 18)
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 break
             except OSError:
                 data = b""
@@ -136,7 +130,7 @@ class ProcessLink(Generic[Outgoing, Incoming]):
                 break
             try:
                 messages.append(_decode(memoryview(self._incoming)[LENGTH.size : end].tobytes()))
-            except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
                 self._drop()
                 break
             del self._incoming[:end]

@@ -18,11 +18,10 @@ FETCH      on bulk, without a HELLO: request for a chunk of a learner's part of 
 FETCHED    the answer (else REFUSAL): the file that it belongs to, and the bytes
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
+from copy import replace
 from enum import IntEnum
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import msgspec
 import numpy as np
@@ -62,7 +61,7 @@ PIECE_BYTES = 256 << 10
 FRAME_BYTES_MAX = max(HEADER_BYTES_MAX, CHUNK_BYTES)
 """Largest part of a frame; the transport disconnects a peer that claims more, before it allocates anything [bytes]."""
 
-Buffer: TypeAlias = bytes | memoryview
+type Buffer = bytes | memoryview
 
 
 class FrameKind(IntEnum):
@@ -202,9 +201,9 @@ class ServedState(msgspec.Struct, tag="served", frozen=True, gc=False):
         return f"ServedState(address={self.address!r}, ticket=…, nbytes={self.nbytes})"
 
 
-PayloadPlace: TypeAlias = BlockDescriptor | ServedState
+type PayloadPlace = BlockDescriptor | ServedState
 """Place of a payload that does not travel with its message."""
-PayloadReference: TypeAlias = BlockDescriptor | ServedState | Chunked
+type PayloadReference = BlockDescriptor | ServedState | Chunked
 
 
 class FrameError(ValueError):
@@ -244,7 +243,7 @@ def message_frame(message: LearnerMessage, kind: FrameKind = FrameKind.MESSAGE) 
     head = frame(kind, message)
     # Nothing is lost: a learner sends its records again until they are acknowledged.
     while len(head) > HEADER_BYTES_MAX and message.records:
-        message = msgspec.structs.replace(message, records=message.records[: len(message.records) // 2])
+        message = replace(message, records=message.records[: len(message.records) // 2])  # type: ignore[arg-type, assignment]
         head = frame(kind, message)
     return head
 
@@ -272,7 +271,7 @@ def decoded(decode: Callable[[Any], Any], data: Buffer) -> Any:
         raise FrameError("huge")
     try:
         return decode(data)
-    except (msgspec.MsgspecError, ValueError, RecursionError, OverflowError):
+    except msgspec.MsgspecError, ValueError, RecursionError, OverflowError:
         raise FrameError("garbled") from None
 
 

@@ -1,7 +1,5 @@
 """States that arrive over a socket. Each piece goes on to disk, so the receiver's memory does not grow with them."""
 
-from __future__ import annotations
-
 import errno
 import os
 import secrets

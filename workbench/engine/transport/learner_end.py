@@ -1,7 +1,5 @@
 """The learner's end of the transport; `workbench.engine.transport.syncer_end` describes both ends."""
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections import Counter

@@ -5,8 +5,6 @@ connection: a learner that returns while its link is cut stays cut. The bytes of
 donor paces them, its header waits for as long as they occupy the joiner's link, and a cut stops either end.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from heapq import heappop, heappush

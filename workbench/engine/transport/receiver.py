@@ -5,8 +5,6 @@ once, in *chunks*. The state of a learner follows in smaller *pieces*, between w
 state for a peer may also stay with its donor, from which the joiner fetches it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ Only descriptors travel. The syncer reads captures in place, and none of a state
 file. States lie on the run's disk, and only captures in shared memory.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Sequence
 from contextlib import suppress
@@ -149,7 +147,7 @@ class MappedUpdates:
         if not self._slots_by_fragment:
             try:
                 self._slots_by_fragment = read_slots(Path(committed_path), self._fragment_sizes)
-            except (OSError, ConfigError):
+            except OSError, ConfigError:
                 raise FrameError("reference") from None
 
         slots = self._slots_by_fragment[fragment]

@@ -1,7 +1,5 @@
 """ZeroMQ sockets of the wire: creation, reading and monitoring."""
 
-from __future__ import annotations
-
 import errno
 import math
 import os

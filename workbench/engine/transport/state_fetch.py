@@ -1,7 +1,5 @@
 """A joining learner fetches a state from its donor's `workbench.engine.transport.state_server.StateServer`."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

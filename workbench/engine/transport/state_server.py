@@ -4,8 +4,6 @@ Each offer has a ticket: a CURVE key pair that is made for it alone. Its secret 
 syncer, and no journal holds it. The server admits no other key, and a ticket buys one transfer of one state.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

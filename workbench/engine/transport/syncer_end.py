@@ -39,8 +39,6 @@ The message's own ``handle`` means nothing to the other end, which puts in its o
 another size than its fragment, or is not there, comes with handle -1: give it to the machine as one that does not fit.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The kernel's measurements of a TCP connection, which only Linux gives."""
 
-from __future__ import annotations
-
 import socket
 import struct
 

@@ -1,7 +1,5 @@
 """Payloads in transfer: the queue to be sent, chunks that arrive, and buffers for both."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Callable, Sequence

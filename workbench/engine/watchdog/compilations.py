@@ -1,7 +1,5 @@
 """JAX's compilations as marks for the watchdog, so that one in the middle of a run is not taken for a hang."""
 
-from __future__ import annotations
-
 from functools import cache
 
 from workbench.utils import work_marks

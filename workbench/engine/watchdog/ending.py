@@ -1,7 +1,5 @@
 """End of a hung process: a signal at which it writes the stacks of all its threads to stderr, and dies."""
 
-from __future__ import annotations
-
 import ctypes
 import faulthandler
 import os

@@ -1,7 +1,5 @@
 """Looks at a watched process and its helpers: reads their marks and counters, and passes them to the pure watch."""
 
-from __future__ import annotations
-
 import time
 from typing import NamedTuple
 

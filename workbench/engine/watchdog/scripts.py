@@ -1,7 +1,5 @@
 """Processes that run a user's script, which has the limits ``script.step_limit_s`` and ``script.startup_limit_s``."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager, nullcontext
 
 from workbench.config import RunConfig

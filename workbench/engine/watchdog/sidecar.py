@@ -1,7 +1,5 @@
 """Watchdog of a process without a supervisor: a small fork, which goes on if that is suspended or holds the GIL."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

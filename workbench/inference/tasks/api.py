@@ -1,7 +1,5 @@
 """`evaluate_tasks`: the scores of runs on the tasks of lm-eval."""
 
-from __future__ import annotations
-
 import logging
 import math
 import numbers

@@ -1,7 +1,5 @@
 """The scores of guessing. A task's own metrics compute them, from the answers of a model that knows nothing."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The tasks that a user names: those of lm-eval, and YAML files. Nothing here runs a task's code or reads its data."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Iterator, Mapping
 from functools import cache

@@ -1,7 +1,5 @@
 """Use of lm-eval in the caller's process, which is left as it was."""
 
-from __future__ import annotations
-
 import os
 import random
 import sys

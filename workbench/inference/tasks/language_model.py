@@ -1,7 +1,5 @@
 """Our language models as an ``LM`` of lm-eval. Tokens and windows are those of its ``hf`` backend."""
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable, Mapping, Sequence

@@ -1,13 +1,10 @@
 """The models to score: runs, whose scores are stored with them, and published models."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
+from copy import replace
 from pathlib import Path
 from typing import Any
-
-import msgspec
 
 from workbench.analysis.run_sets.finding import folder_in, runs_in
 from workbench.analysis.run_sets.reading import read_record
@@ -75,7 +72,7 @@ def score_run(
         else:
             model = model or _load_model(folder, config, tokenizer, trust)
             suite_results = _score_suite(model, suite, number, progress)
-            suite_results = [msgspec.structs.replace(result, tokenizer=tokenizer) for result in suite_results]
+            suite_results = [replace(result, tokenizer=tokenizer) for result in suite_results]
         results += suite_results
         if weights_id is not None and identify_weights(folder) == weights_id:
             _store(folder, weights_id, suite_results)

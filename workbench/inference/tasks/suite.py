@@ -1,7 +1,5 @@
 """A task or a group with its data loaded, and lm-eval's evaluation of a model on it."""
 
-from __future__ import annotations
-
 import inspect
 import json
 import logging

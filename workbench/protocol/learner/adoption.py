@@ -5,8 +5,6 @@ own whole state from a checkpoint. After the initial weights it may be ``awaitin
 checkpoint, which is a second adoption. The driver carries out one adoption at a time.
 """
 
-from __future__ import annotations
-
 from workbench.protocol.actions import Adopt, Publish, Release
 from workbench.protocol.events import Adopted
 from workbench.protocol.learner import boundary, state_copy

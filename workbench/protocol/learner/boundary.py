@@ -4,8 +4,6 @@ This is the loop of the paper's Algorithm 1 (arXiv 2604.21428): make a step, cou
 updates that have arrived. Functions that take ``core`` may change ``core.state`` and append actions to ``core.out``.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 

@@ -3,9 +3,7 @@
 See docs/design/protocol.md, "Budgets". `workbench.protocol.syncer.spending` counts the joint steps.
 """
 
-from __future__ import annotations
-
-import msgspec
+from copy import replace
 
 from workbench.config.length import NO_LIMIT, is_limit
 from workbench.protocol.events import StepEnded
@@ -26,7 +24,7 @@ def note_news(core: LearnerCore, message: SyncerMessage) -> None:
     if was_spent:
         return
     if not news.step_tokens and isinstance(state.budget_news, BudgetNews):
-        news = msgspec.structs.replace(news, step_tokens=state.budget_news.step_tokens)
+        news = replace(news, step_tokens=state.budget_news.step_tokens)
     state.budget_news = news
     if state.has_stopped and not isinstance(message, Welcome):
         core.send_metadata()
@@ -39,7 +37,7 @@ def note_step(state: LearnerState, event: StepEnded) -> None:
     if isinstance(news, BudgetNews) and isinstance(budget, BudgetSettings) and not news.step_tokens:
         sequences = budget.count_sequences(event.batch, event.accumulation)
         step_tokens = event.tokens * budget.joint_sequences / sequences
-        state.budget_news = msgspec.structs.replace(news, step_tokens=step_tokens)
+        state.budget_news = replace(news, step_tokens=step_tokens)
 
 
 def _count_joint_steps(state: LearnerState, news: BudgetNews) -> float:

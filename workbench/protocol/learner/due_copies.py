@@ -4,8 +4,6 @@ The executor keeps the values by itself: from the step at which a fragment is du
 again. So a replay needs no record of it. A copy that is noted here must never outlast those values.
 """
 
-from __future__ import annotations
-
 from workbench.algorithms.fragments import due_fragment
 from workbench.protocol.learner.state import DueCopy, LearnerState
 from workbench.protocol.messages import Pull

@@ -6,8 +6,6 @@ the arithmetic. A fragment's *base* is the version that was folded last. A fold'
 contribution that the update contains, if there is one.
 """
 
-from __future__ import annotations
-
 from workbench.algorithms.kept_steps import find_kept_steps
 from workbench.config.registry import read_part
 from workbench.protocol.actions import Fold, Publish, Release

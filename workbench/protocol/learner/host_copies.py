@@ -4,8 +4,6 @@ A script changes its tensors in place, so a PULL in the middle of a step can be 
 before the step. Copying the whole model each step is too dear, and an answer at the boundary misses the pull limit.
 """
 
-from __future__ import annotations
-
 from workbench.protocol.actions import CopyToHost
 from workbench.protocol.learner.state import LearnerCore, LearnerState
 

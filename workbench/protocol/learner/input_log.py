@@ -5,10 +5,9 @@ journal has already is not repeated: a message of the syncer is represented by i
 step, a contribution or a copied state are in the next record.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping, Sequence
+from copy import replace
 from typing import Any
 
 import msgspec
@@ -183,7 +182,7 @@ def read(entry: Any, following: Record, message: Callable[[int], tuple[int, Any]
     kinds, values_of = _VALUES[type(event)]
     if following.kind not in kinds:
         return event
-    return msgspec.structs.replace(event, **values_of(following))
+    return replace(event, **values_of(following))
 
 
 _VALUES: Mapping[type, tuple[tuple[Kind, ...], Callable[[Record], dict[str, Any]]]] = {

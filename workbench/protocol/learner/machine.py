@@ -1,7 +1,5 @@
 """Learner machine: from an input and the time to actions, without sockets, threads, clocks or arrays."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """The time that a learner lets pass after a notice of preemption, on every clock."""
 
-from __future__ import annotations
-
 from workbench.protocol.settings import SECOND
 
 STOP_WAIT_NS = 2 * SECOND

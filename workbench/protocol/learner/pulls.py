@@ -4,8 +4,6 @@ A PULL is deferred, refused, or answered. An answer takes two inputs: `on_pull` 
 fragment, that is, to copy and encode it, and `on_captured` sends the result. A step may be in progress meanwhile.
 """
 
-from __future__ import annotations
-
 from workbench.algorithms.logged.entries import with_entries
 from workbench.protocol.actions import Capture, ForgetCapture, Release
 from workbench.protocol.details import Detail

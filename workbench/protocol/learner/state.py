@@ -5,8 +5,6 @@ number under which the driver keeps a payload. Since the fields are stored, they
 is -1, while ``msgspec.UNSET`` leaves a field out of the stored form.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Unpack
 

@@ -3,8 +3,6 @@
 The copy waits for its records; the learner does not.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

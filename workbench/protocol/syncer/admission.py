@@ -7,8 +7,6 @@ rules are our own. The adaptive grace window is that of the paper (arXiv 2604.21
 A ``roster`` is the machine's cache of rankings of the learners. Without one, a function ranks them from scratch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from workbench.protocol.records import FOREVER, UNSET

@@ -4,8 +4,6 @@ Rounds are then numbered apart from steps, and only the grace window keeps them 
 syncer notes which round a learner has reached, and tells learners the global step for their learning rate schedule.
 """
 
-from __future__ import annotations
-
 from workbench.protocol.records import FOREVER, Record
 from workbench.protocol.syncer import loop_end
 from workbench.protocol.syncer.state import Member, RoundState, SyncerState

@@ -1,7 +1,5 @@
 """Rounds of asynchronous methods: every K arrivals make a merge (docs/design/protocol.md, "Pace by arrivals")."""
 
-from __future__ import annotations
-
 from workbench.protocol.details import Detail
 from workbench.protocol.records import NEVER, Kind, process_of
 from workbench.protocol.syncer import early_pulls, late_contributions, loop_end, merging

@@ -5,8 +5,6 @@ queued ahead of those that the message causes, so no other process sees an effec
 (docs/design/protocol.md, "Log before effect"). Start reading at `on_message`.
 """
 
-from __future__ import annotations
-
 from workbench.protocol import messages as msg
 from workbench.protocol.actions import Release
 from workbench.protocol.details import Detail

@@ -3,8 +3,6 @@
 The record QUORUM_LOST counts connections, so a learner that sends heartbeats but makes no steps never causes it.
 """
 
-from __future__ import annotations
-
 from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer.state import Member, SyncerState
 

@@ -1,7 +1,5 @@
 """The end of a run by its merges, a budget or a loss, and the times of evaluations."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 

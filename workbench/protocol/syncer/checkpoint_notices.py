@@ -1,7 +1,5 @@
 """Troubles of checkpoints in words, from their records: for the terminal, the status and ``inspect``."""
 
-from __future__ import annotations
-
 from workbench.protocol.details import Detail
 from workbench.protocol.records import AUTOSAVE, Kind, Record, label_of
 from workbench.protocol.settings import LIMITS_MAX

@@ -7,8 +7,6 @@ checkpoint. If a fault loses messages of a living channel, or a link is too slow
 leaves the checkpoint too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """PULLs ahead of their round, for far and slow learners (docs/design/protocol.md, "Far and slow learners")."""
 
-from __future__ import annotations
-
 import math
 from statistics import median_low
 

@@ -1,7 +1,5 @@
 """The end of a run: its last checkpoint, and the learners' leave (docs/design/protocol.md, "End of a run")."""
 
-from __future__ import annotations
-
 from workbench.protocol.actions import Finish
 from workbench.protocol.events import StopRequested
 from workbench.protocol.messages import End

@@ -1,7 +1,5 @@
 """Learners that train on with a fresh opt_state, because neither a peer nor a checkpoint gave them one."""
 
-from __future__ import annotations
-
 import msgspec
 
 from workbench.protocol.records import RENEWED, Kind, Record, learner_of

@@ -4,8 +4,6 @@ The quorum counts arrivals. A round can still reach its merge with fewer contrib
 a weight can be 0, and the last rounds of a run need no quorum. What a merge needs is therefore checked here, once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from workbench.config.registry import min_contributions

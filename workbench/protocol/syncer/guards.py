@@ -5,8 +5,6 @@ driver has measured and put into an input, so equal inputs lead to equal decisio
 than K learners, the report of a missing quorum is here too.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from statistics import median

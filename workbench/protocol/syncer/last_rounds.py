@@ -7,8 +7,6 @@ Every wait has a time limit, so that no learner can hold up the end. Heartbeats 
 restarted syncer finds the budget spent, and begins again with the work that its learners still report.
 """
 
-from __future__ import annotations
-
 from workbench.protocol.details import Detail
 from workbench.protocol.messages import Beat
 from workbench.protocol.records import FOREVER, NEVER, UNSET, Kind, process_of

@@ -5,8 +5,6 @@ Until then the learner gets no newer version of the fragment (`updates.is_withhe
 earlier contributions, and no fold lies between a capture and its merge.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from workbench.protocol.actions import Release

@@ -1,7 +1,5 @@
 """Settings of one learner, with its share of a global batch or its assignment, and the CHANGE that carries them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from workbench.algorithms.assignments import Assignment

@@ -3,8 +3,6 @@
 The receiving driver reports a payload that is still arriving. The time limits that concern the link then start again.
 """
 
-from __future__ import annotations
-
 from workbench.protocol.events import BytesArrived
 from workbench.protocol.messages import Receiving
 from workbench.protocol.syncer import state_transfers

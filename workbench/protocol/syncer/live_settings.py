@@ -1,7 +1,5 @@
 """Changes of live settings, and what follows from them for waiting rounds and for the learners."""
 
-from __future__ import annotations
-
 from workbench.protocol.events import SettingsRequested
 from workbench.protocol.records import STEERED, Kind
 from workbench.protocol.syncer import guards, merging, policy, revisions, rounds, shares

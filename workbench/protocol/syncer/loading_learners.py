@@ -1,7 +1,5 @@
 """Learners that are known to be on their way, for which the first round waits beyond ``start_limit_s``."""
 
-from __future__ import annotations
-
 import msgspec
 
 from workbench.protocol.events import LearnerLoading

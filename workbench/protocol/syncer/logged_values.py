@@ -1,7 +1,5 @@
 """Values of ``wb.log`` in the syncer's machine: those that its own parts log, and the latest ones for a policy."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING

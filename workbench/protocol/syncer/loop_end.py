@@ -4,8 +4,6 @@ No further step can be asked of such a learner. So the next round of each fragme
 work that there is.
 """
 
-from __future__ import annotations
-
 from workbench.protocol.records import FOREVER, LOOP_END, Record
 from workbench.protocol.syncer import gate
 from workbench.protocol.syncer.state import Member, Round, RoundState, SyncerState

@@ -8,8 +8,6 @@ Each event goes to its entry in `_HANDLERS`, and then `SyncerMachine._settle` ad
 state and queue actions in ``core.out``: even a record reaches the journal only through the driver.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Membership: joins, re-joins, losses and progress of learners (docs/design/protocol.md, "Membership")."""
 
-from __future__ import annotations
-
 import msgspec
 
 from workbench.protocol.actions import Fail

@@ -9,8 +9,6 @@ The machine holds no arrays, so it takes turns with its driver:
 In this order, a crash at any point loses no merge that a learner has seen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """The outer learning rate of a round: a number in its settings, or the value of a schedule over the run."""
 
-from __future__ import annotations
-
 import msgspec
 
 from workbench.algorithms.outer_schedule import scheduled_rate

@@ -1,7 +1,5 @@
 """Contexts for the parts that the syncer's machine calls."""
 
-from __future__ import annotations
-
 import math
 
 from workbench.algorithms.assignments import LiveSettings

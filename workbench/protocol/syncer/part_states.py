@@ -3,8 +3,6 @@
 A state changes only together with a record, whose detail holds it. So a restart and a resume find it in the journal.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Mapping
 

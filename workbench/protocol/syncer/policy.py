@@ -1,10 +1,9 @@
 """Asking the ``work`` policy: what it sees, and which of its wishes are changes. `work` carries those out."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from statistics import median
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A custom work policy's view of a run's past. It follows from the journal alone, so a restart has the same."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ A learner's round trip is the moving average of the times from a PULL to its ans
 not answered when the round has its K contributions. These rules are our own, not the paper's.
 """
 
-from __future__ import annotations
-
 import math
 
 from workbench.protocol.records import UNSET

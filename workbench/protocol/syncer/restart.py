@@ -1,7 +1,5 @@
 """State of a restarted syncer, from its journal or a checkpoint (docs/design/protocol.md, "Syncer restart")."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

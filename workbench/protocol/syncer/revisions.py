@@ -1,7 +1,5 @@
 """The one way to the next revision of the settings, whoever asks for it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from workbench.config.combinations import ASSIGNED, FIXED

@@ -5,17 +5,15 @@ whose time is over. An index keeps a rule's result for every member, and evaluat
 Indexes are derived from the state and never stored (docs/design/protocol.md, "Many learners").
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections import defaultdict
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from workbench.protocol.syncer.state import Member, Round, SyncerState
 
-Rule: TypeAlias = Callable[..., Any]
+type Rule = Callable[..., Any]
 """Function of ``(state, member)``, or of ``(state, member, round_, now)``; None leaves a member out of the index.
 
 Its result may change only with that member, and with what the machine calls `Roster.forget` for.

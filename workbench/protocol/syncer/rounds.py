@@ -12,8 +12,6 @@ paper (arXiv 2604.21428, Section 3.2, Algorithm 2), and waits for one thing in e
 answers. See also docs/design/protocol.md, "Rounds" and "Pacing and grace".
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_right
 from collections.abc import Callable, Mapping

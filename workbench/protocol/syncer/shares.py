@@ -1,7 +1,5 @@
 """The learners' shares of a constant ``global_batch``."""
 
-from __future__ import annotations
-
 from workbench.protocol.details import Detail
 from workbench.protocol.syncer import guards, revisions
 from workbench.protocol.syncer.learner_settings import takes_turns

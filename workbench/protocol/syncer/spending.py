@@ -5,8 +5,6 @@ tokens of the steps in the journal. So it knows how many joint steps are done, a
 Learners read their learning rate schedule by that count, and begin no step beyond the budget.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from workbench.protocol.messages import Beat

@@ -4,8 +4,6 @@ A remedy is part of a record, and old runs must replay with equal records. So it
 sync interval by its stored name, ``period``.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any, NamedTuple
 

@@ -10,9 +10,8 @@ Checkpoints store these structs, so their fields keep their names, their order, 
 Times are in ns of the syncer's clock. A seq is the number of a record within its process. K is the quorum.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
+from copy import replace
 from enum import IntEnum
 from typing import Any, Unpack
 
@@ -690,7 +689,7 @@ class SyncerCore:
         batches = [action.records for action in self.out if type(action) is Append]
         places = [(batch, at) for batch in batches for at, record in enumerate(batch) if record.process == SYNCER]
         batch, at = places[-1]
-        batch[at] = msgspec.structs.replace(batch[at], detail=amended(batch[at].detail))
+        batch[at] = replace(batch[at], detail=amended(batch[at].detail))
         return batch[at]
 
     def merge_clock(self, clock: tuple[int, ...]) -> None:

@@ -5,8 +5,6 @@ versions. Without a peer, the joiner's opt_state comes from the newest checkpoin
 With ``recovery = checkpoint`` that comes first, and a peer second.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from workbench.protocol.actions import CancelState, Release

@@ -1,7 +1,5 @@
 """Status of a run for the supervisor, from the syncer's records and state."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Any

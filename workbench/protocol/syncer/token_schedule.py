@@ -1,7 +1,5 @@
 """``inner.schedule_by = tokens`` in stored runs from before `workbench.protocol.syncer.spending`."""
 
-from __future__ import annotations
-
 import msgspec
 
 from workbench.protocol.records import Record

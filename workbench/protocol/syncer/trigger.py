@@ -1,8 +1,6 @@
 """Rounds that the ``trigger`` declines (docs/design/protocol.md, "Topology, trigger and work")."""
 
-from __future__ import annotations
-
-from dataclasses import replace
+from copy import replace
 
 import msgspec
 

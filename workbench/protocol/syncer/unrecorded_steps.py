@@ -6,8 +6,6 @@ subtracts what the journal has of them. Totals, unlike differences, stay right i
 further failover.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from workbench.protocol.details import Detail

@@ -9,8 +9,6 @@ On its way to one learner, an UPDATE passes three fields of `Member`:
 Its payload is either the whole fragment, or the compressed differences since the learner's base version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from workbench.algorithms.recent_differences import count_worth_keeping
@@ -190,7 +188,7 @@ def on_bases_reported(core: SyncerCore, member: Member, held: Sequence[int] = ()
     ``base`` is the version that it has folded last. While ``anew`` is set, it has yet to overwrite refused values.
     ``held`` is `Metadata.held`: versions that have arrived, and wait for their fold.
     """
-    arrived = list(map(max, member.base, held)) if held else member.base
+    arrived = list(map(max, member.base, held, strict=False)) if held else member.base
     for fragment in list(member.sent):
         sent = member.sent[fragment]
         is_confirmed = arrived[fragment] >= sent.version and not member.anew[fragment]

@@ -4,8 +4,6 @@ The default is that of the paper, w = tokens x (tokens / steps) (arXiv 2604.2142
 a state for each fragment and learner.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import msgspec

@@ -1,7 +1,5 @@
 """Carrying out the decisions of the ``work`` policy (docs/design/protocol.md, "Topology, trigger and work")."""
 
-from __future__ import annotations
-
 from workbench.algorithms.assignments import Assignment, IllegalSetting
 from workbench.algorithms.custom_parts import RuleFailed
 from workbench.config.combinations import FIXED

@@ -1,10 +1,8 @@
 """The answer to one plan: its runs are written, and compared with their parent."""
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import closing
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The folder of an answer: an ordinary run folder whose header names its parent, and its clean-up after an abort."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path

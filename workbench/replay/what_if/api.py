@@ -1,10 +1,8 @@
 """`what_if`: rerun a recorded run with something changed."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 from functools import lru_cache
 from pathlib import Path
 from typing import Any, Unpack
@@ -188,7 +186,7 @@ def what_if(
             rounds = plan.changes.config.rounds
             try:
                 return answer(plan, folder, seeds, complete_runs, lambda merges: report_progress(merges, rounds))
-            except (UnusableCheckpoint, NeedsSimulation):  # the next plan needs an empty folder
+            except UnusableCheckpoint, NeedsSimulation:  # the next plan needs an empty folder
                 complete_runs.clear()
                 remove_unfinished_runs(folder, complete_runs, existed)
                 raise
@@ -215,7 +213,7 @@ def build_question(
     check_optional_number("from_round", from_round)
     try:
         moved = dict(moved or {})
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         message = f"moved = {moved!r:.60} is no dict; allowed: new times by fault number, as in {{1: 20.0}}"
         raise ConfigError(message, code="wrong_type", key="moved") from None
 

@@ -3,8 +3,6 @@
 Each private function yields the caveats on one topic, if any apply.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from workbench.config import RunConfig

@@ -1,7 +1,5 @@
 """A change from a round on: the place on the tape at which it is requested, and the settings that held there."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 from itertools import groupby

@@ -1,7 +1,5 @@
 """The settings that a what-if may change, and the class of a change: of arithmetic, or of the schedule."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 

@@ -1,15 +1,14 @@
 """The comparison of an answer's runs with their parent: by their figures, weights, records and merges."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
+from copy import replace
 from itertools import pairwise
 from statistics import median
 from typing import Any
 
 import xarray as xr
-from msgspec.structs import astuple, replace
+from msgspec.structs import astuple
 
 from workbench.protocol.records import Kind, Record, same
 from workbench.replay.what_if.records import select_records
@@ -62,7 +61,8 @@ def _list_columns(record: Record) -> tuple[Any, ...]:
     """Return the columns of a record, without its `_PROVENANCE`."""
     ignored = _PROVENANCE.get(record.kind)
     if ignored is not None:
-        record = replace(record, detail={key: value for key, value in record.detail.items() if key not in ignored})
+        detail: Any = {key: value for key, value in record.detail.items() if key not in ignored}
+        record = replace(record, detail=detail)
     return astuple(record)
 
 

@@ -4,8 +4,6 @@ In all functions, ``parent`` is the parent's configuration and ``config`` the an
 revision of `workbench.protocol.rules`, because an answer spends a budget by its parent's rule.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

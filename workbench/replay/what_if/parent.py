@@ -1,7 +1,5 @@
 """The parent of a what-if, as it is read from its tape: its records, and the inputs of its state machines."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence

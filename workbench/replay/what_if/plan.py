@@ -3,10 +3,9 @@
 The docstring of `workbench.replay.what_if` describes the routes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 

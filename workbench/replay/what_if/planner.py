@@ -5,12 +5,9 @@ checkpoint, and missing durations are drawn from this part. For the time before 
 journal's bytes and hard links to the tape.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
-from dataclasses import replace
+from copy import replace
 from functools import cached_property
-from typing import TypeVar
 
 import xarray as xr
 
@@ -41,8 +38,6 @@ from workbench.replay.what_if.parent import ParentRun, read_parent
 from workbench.replay.what_if.plan import SIMULATE, NeedsSimulation, WhatIfPlan, WhatIfQuestion, choose_route
 from workbench.replay.what_if.records import select_records
 from workbench.tape.checkpoints.machine_states import merges_at_states
-
-Result = TypeVar("Result")
 
 AFTER_THE_END = "after_the_end"
 """Code of the error for a fork that nothing follows."""
@@ -90,7 +85,7 @@ class Planner:
         """Return the plan that `try_plans` tries first; `ConfigError` for a question that this tape cannot answer."""
         return next(self._plan_from_checkpoints(question), None) or self._plan_from_start(question)
 
-    def try_plans(
+    def try_plans[Result](
         self, question: WhatIfQuestion, attempt: Callable[[WhatIfPlan], Result], from_start: bool = False
     ) -> tuple[Result, tuple[PassedOver, ...]]:
         """Attempt one plan after the other until one works: from each checkpoint, newest first, then from the start.

@@ -1,7 +1,5 @@
 """The processes of a parent's learners: when each started and ended, and the resumes that ended all of them."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass

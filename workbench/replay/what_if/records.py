@@ -1,7 +1,5 @@
 """Selection of a tape's records, and their comparison with recomputed ones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from operator import attrgetter
 from typing import Any

@@ -17,8 +17,6 @@ the way to the fork, which adds up to 0.1. The multiple is larger for fewer pair
 end, and for arms of fewer than 20 steps.
 """
 
-from __future__ import annotations
-
 from workbench.errors import ReplayDiffers
 from workbench.replay.what_if.recompute.past import ROUNDING_MAX, STEPS_MIN, PastCheck, find_end_of_work
 from workbench.replay.what_if.routes import Fork

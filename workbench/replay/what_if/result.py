@@ -1,7 +1,5 @@
 """The result of `workbench.what_if`: the runs of an answer, beside their parent."""
 
-from __future__ import annotations
-
 import json
 import os
 from dataclasses import dataclass

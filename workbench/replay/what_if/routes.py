@@ -1,8 +1,7 @@
 """The way from a plan to its fork, where the recording ends. From there an answer or the arm of an effect goes on."""
 
-from __future__ import annotations
-
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 
 from workbench.datasets import corpus_of
 from workbench.protocol.events import SettingsRequested

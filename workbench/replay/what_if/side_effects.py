@@ -12,8 +12,6 @@ verdicts repeat them for a what-if and its parent. For other runs they name the 
 learning rate was varied.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from functools import partial
 from itertools import permutations

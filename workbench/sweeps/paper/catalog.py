@@ -1,7 +1,5 @@
 """The paper's studies by name, with the user's model, data or script in place of the small built-in ones."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping
 from pathlib import Path

@@ -3,8 +3,6 @@
 A small vocabulary keeps the head cheap, so that params and time go into the layer.
 """
 
-from __future__ import annotations
-
 import gzip
 import os
 import re

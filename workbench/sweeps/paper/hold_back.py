@@ -1,7 +1,5 @@
 """The custom part of ``staleness.toml``: it makes contributions stale, and changes nothing else."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

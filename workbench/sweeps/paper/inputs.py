@@ -1,7 +1,5 @@
 """The inputs of a study, for results that are kept apart from their runs, as those of the manual's findings are."""
 
-from __future__ import annotations
-
 import json
 
 import xxhash

@@ -5,8 +5,6 @@ one process clocks never fall, so a past is a prefix of every process and a futu
 recorded causes: every message that a process received counts, METADATA and heartbeats too.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
 from functools import cached_property

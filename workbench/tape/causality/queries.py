@@ -1,7 +1,5 @@
 """Causal questions of ``tree.wb``: pasts, futures, cuts and chains of events."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import NamedTuple
 

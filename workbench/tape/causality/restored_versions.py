@@ -1,7 +1,5 @@
 """Versions of the fragments that a process holds after a resume has returned to a checkpoint."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from workbench.protocol.records import SYNCER, Kind

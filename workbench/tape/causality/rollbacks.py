@@ -1,7 +1,5 @@
 """Returns to a checkpoint, by a resume or a failover, and the events that they undid."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """State of a run at one event, from the records of every process."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field, fields
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ Events are searched in the slices around the moment. Only the counts of steps, t
 are read at the first call and kept.
 """
 
-from __future__ import annotations
-
 from functools import cache, cached_property
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """History of a run: all that a resume or a restarted syncer needs of the journal, folded into a small state."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from copy import deepcopy
 from typing import Any

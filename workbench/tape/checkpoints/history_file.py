@@ -4,8 +4,6 @@ The file is one frame, as the journal has them, with a `_StoredHistory`. It only
 read from an earlier checkpoint, or from its beginning.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from contextlib import suppress
@@ -253,6 +251,6 @@ def _decoded(encoded: bytes) -> RunHistory | None:
     """Return a history, or None if its fields are not today's: a default is not what the records would have made."""
     try:
         history = msgspec.msgpack.decode(encoded, type=RunHistory)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         return None
     return history if msgspec.msgpack.encode(history) == encoded else None

@@ -4,8 +4,6 @@ Those were taken in memory, as the merge made the values. The checkpoint's own d
 0.12 took them from the written file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The last word of a run whose last checkpoint failed."""
 
-from __future__ import annotations
-
 import numpy as np
 import xarray as xr
 

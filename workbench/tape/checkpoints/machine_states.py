@@ -4,8 +4,6 @@ The file ``machines/N`` has the states just after merge N (docs/design/protocol.
 frame, as the journal has them. It only saves time: a missing, damaged or foreign one is made again from the journal.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import defaultdict, deque
 from contextlib import suppress

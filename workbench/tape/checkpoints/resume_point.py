@@ -4,13 +4,12 @@ With intact slots nothing that was merged is lost.  Else, or when a checkpoint i
 checkpoint and the next epoch begins (docs/design/protocol.md, "Checkpoints and resume").
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Mapping
 from contextlib import closing
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -489,7 +488,7 @@ def slots_of(run: ResumableRun) -> list[FragmentSlots] | None:
     """Return the committed fragments, read-only; None without a file of this model."""
     try:
         return read_slots(run.folder.slots, fragmentation_of_header(run.header, run.config.fragments).sizes)
-    except (ConfigError, OSError):
+    except ConfigError, OSError:
         return None
 
 

@@ -1,9 +1,7 @@
 """Checkpoint that a new run starts from: frozen and checked before its corpus is tokenized."""
 
-from __future__ import annotations
-
 import os
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 
 from workbench.config import RunConfig

@@ -1,7 +1,5 @@
 """Global weights that a run has stored, checked against the digests in its journal. No step is recomputed."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Mapping, Sequence
@@ -266,7 +264,7 @@ def final_params(tape: xr.DataTree) -> dict[str, np.ndarray] | None:
     try:
         weights = stored_weights(source)
         unchanged = RunFolder(source).journal.stat().st_size == tape.attrs["journal_offset"]
-    except (ConfigError, TapeError):
+    except ConfigError, TapeError:
         return None
     return weights.params if unchanged and weights.run_id == tape.attrs["run_id"] else None
 
@@ -339,7 +337,7 @@ def _read_checkpoint(folder: RunFolder, number: int, log: MergeLog) -> _StoredFr
         raise TapeError(f"checkpoint {number} of {folder.path} is not recorded as complete")
     thetas = [arrays[f"theta/{p}"].copy() for p in range(len(log.current))]
     memories = [arrays.get(f"outer/{p}/memory", np.zeros(0, np.uint8)).data for p in range(len(thetas))]
-    return _StoredFragments(thetas, list(map(select_eval_params, thetas, memories)))
+    return _StoredFragments(thetas, list(map(select_eval_params, thetas, memories, strict=True)))
 
 
 def _initial_digests(

@@ -15,8 +15,6 @@ Examples
 1
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from collections.abc import Iterator, Mapping, Sequence

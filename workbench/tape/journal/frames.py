@@ -4,8 +4,6 @@ A frame is a head of 16 bytes and a payload in msgpack. The head holds the paylo
 zero bytes, and the xxh3-64 of the payload, seeded with length and kind.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from pathlib import Path

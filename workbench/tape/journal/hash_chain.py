@@ -3,8 +3,6 @@
 A frame's own checksum finds accidents. The head also finds a frame that was rewritten, removed or moved.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from hashlib import sha256

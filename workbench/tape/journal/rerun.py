@@ -1,7 +1,5 @@
 """Decoding of the recorded inputs of state machines, and the rerun of a learner's machine on them."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any

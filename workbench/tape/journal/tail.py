@@ -1,7 +1,5 @@
 """Incremental reading of a journal that may still grow, in bounded memory."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

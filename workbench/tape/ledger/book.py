@@ -5,8 +5,6 @@ resets of the fragment's counters. The last one is open and reaches the learner'
 Merged contributions are ranges inside intervals.
 """
 
-from __future__ import annotations
-
 import math
 from array import array
 from collections.abc import Hashable, Mapping

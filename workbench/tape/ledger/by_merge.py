@@ -9,8 +9,6 @@ That is a merge of the token's fragment:
 - local: the last one of the tape.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Sequence
 
@@ -19,8 +17,9 @@ import numpy as np
 from workbench.protocol.records import Kind, Record
 from workbench.tape.ledger.book import CLOSED_FATES, LOCAL, LOST
 from workbench.tape.ledger.incremental import Ledger
-from workbench.tape.ledger.vectorized import FATED, Array, moving_records, segments
+from workbench.tape.ledger.vectorized import FATED, moving_records, segments
 from workbench.tape.slices.tape import SlicedTape
+from workbench.utils.array_type import Array
 
 FATES = (*CLOSED_FATES, LOCAL)
 

@@ -4,8 +4,6 @@ One step touches every fragment, and fragments are merged in different rounds. S
 its own (`workbench.tape.ledger.book`). `MOVES` has the function that moves the tokens of each kind of record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 

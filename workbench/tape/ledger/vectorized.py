@@ -8,18 +8,16 @@ the other records say. In a healthy run nearly all cycles are ordinary.
 The tape is booked segment by segment. The first and the last cycle of a segment are never ordinary.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from copy import replace
 from functools import partial
 from typing import Any, NamedTuple, cast
 
 import numpy as np
 import xarray as xr
-from msgspec.structs import replace
 
 from workbench.protocol.details import Detail
 from workbench.protocol.records import FIRST_LEARNER, UNKNOWN_ALPHA, Kind, Record, keeps_steps
@@ -31,6 +29,7 @@ from workbench.tape.slices.columns import KEPT_SLICES
 from workbench.tape.slices.details import DetailsOf
 from workbench.tape.slices.events import SlicedEvents
 from workbench.tape.slices.tape import SlicedTape, sliced
+from workbench.utils.array_type import Array
 
 FATED = (
     Kind.STEP_ENDED,
@@ -48,7 +47,6 @@ FATED = (
 _DETAILED = (Kind.STATE_ADOPTED, Kind.SYNCER_STARTED)
 
 
-Array = np.ndarray[Any, Any]
 Columns = Mapping[str, Array]
 
 

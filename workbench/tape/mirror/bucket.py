@@ -5,8 +5,6 @@ missing, while a download ends with an error. Requests for the lease time out af
 synced to the disk before the log refers to it, so the mirror survives a power cut.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import re
@@ -171,7 +169,7 @@ class Bucket:
         with self._errors():
             try:
                 return self._read(key, start, math.inf if length is None else start + length)
-            except (FileNotFoundError, NotFoundError):
+            except FileNotFoundError, NotFoundError:
                 return None
 
     def _read(self, key: str, start: int, end: float) -> bytes:
@@ -204,7 +202,7 @@ class Bucket:
         with self._errors():
             try:
                 return dict(self._store.head(key))
-            except (FileNotFoundError, NotFoundError):
+            except FileNotFoundError, NotFoundError:
                 return {}
 
     def write(self, key: str, content: bytes | Path) -> None:
@@ -226,7 +224,7 @@ class Bucket:
             store = self._store if pieces <= 1 else self._open(pieces * SHORT_TIMEOUT)
             try:
                 store.put(key, content, mode="create")
-            except (AlreadyExistsError, PreconditionError):
+            except AlreadyExistsError, PreconditionError:
                 return False
         return True
 

@@ -4,8 +4,6 @@ A bundle counts only once an entry of the log names it, which happens after its 
 interrupted upload is never read, and a fenced syncer cannot overwrite what another has committed.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 import shutil

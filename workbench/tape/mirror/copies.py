@@ -1,7 +1,5 @@
 """Local copies of a mirrored run: a temporary one for reading, or a run folder to resume in."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The mirror's log: each object is an entry as one line of JSON, then the bytes that it adds to the journal."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

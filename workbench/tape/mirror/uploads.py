@@ -1,7 +1,5 @@
 """Uploads of the holder of the lease: whole frames of the journal, and bundles in a thread of their own."""
 
-from __future__ import annotations
-
 import shutil
 from collections import deque
 from collections.abc import Callable

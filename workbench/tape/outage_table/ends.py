@@ -1,9 +1,7 @@
 """The outage with which a process ends: a death or a preemption, and the hang or silence that led up to it."""
 
-from __future__ import annotations
-
 import signal
-from dataclasses import replace
+from copy import replace
 
 from workbench.protocol.records import SYNCER
 from workbench.tape.outage_table import outage as signs

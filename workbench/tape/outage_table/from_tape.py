@@ -1,7 +1,5 @@
 """The outages of a tape, read without its records."""
 
-from __future__ import annotations
-
 import xarray as xr
 
 from workbench.config import RunConfig

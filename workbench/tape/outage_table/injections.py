@@ -1,7 +1,5 @@
 """The injector's record: which faults acted on whom, and between which times."""
 
-from __future__ import annotations
-
 from bisect import bisect
 from collections import defaultdict
 from typing import NamedTuple

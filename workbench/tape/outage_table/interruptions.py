@@ -1,9 +1,7 @@
 """The outages of a process that lives: hangs, suspensions, partitions and silences."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from dataclasses import replace
+from copy import replace
 from functools import cached_property
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The processes that a learner or the syncer has had, each with the records about it."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass, field
 from itertools import pairwise

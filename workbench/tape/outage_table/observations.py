@@ -1,7 +1,5 @@
 """The records and step times from which outages are derived, read from a journal's records or from a tape."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
@@ -12,8 +10,9 @@ import numpy as np
 from workbench.protocol.details import Detail
 from workbench.protocol.records import Kind, Record
 from workbench.protocol.settings import SECOND
-from workbench.tape.slices.columns import Array, SlicedTable
+from workbench.tape.slices.columns import SlicedTable
 from workbench.tape.slices.events import SlicedEvents
+from workbench.utils.array_type import Array
 
 _KINDS_WITH_DETAIL = (
     Kind.LEARNER_LOST,

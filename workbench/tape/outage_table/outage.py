@@ -1,7 +1,5 @@
 """One outage of a learner or of the syncer, its kinds, and the signs by which it shows."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from workbench.faults.kinds import Fault

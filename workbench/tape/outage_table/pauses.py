@@ -1,7 +1,5 @@
 """Pauses in the steps of one process: time between two steps' ends that the steps around them did not need."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -1,19 +1,14 @@
 """Faults or outages in order of their starts, so that a long run's are not all visited for each of its records."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator
-from typing import Generic, TypeVar
 
 from workbench.faults.kinds import FOREVER_NS
 from workbench.tape.outage_table.injections import Injection
 from workbench.tape.outage_table.outage import Outage
 
-SpanT = TypeVar("SpanT", Injection, Outage)
 
-
-class SpanIndex(Generic[SpanT]):
+class SpanIndex[SpanT: (Injection, Outage)]:
     """Faults or outages that can be searched by time [ns]."""
 
     def __init__(self, spans: Iterable[SpanT] = ()) -> None:

@@ -1,10 +1,8 @@
 """All outages of a run, each with its injected cause if it has one."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 
 from workbench.config import RunConfig
 from workbench.faults.kinds import KILLING_KINDS, PREEMPT

@@ -1,7 +1,5 @@
 """Columns that are indexed like arrays, and hold only the few slices of rows that were read last."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from itertools import pairwise
@@ -10,7 +8,8 @@ from typing import Any
 import numpy as np
 import xarray as xr
 
-Array = np.ndarray[Any, Any]
+from workbench.utils.array_type import Array
+
 Ints = np.ndarray[Any, np.dtype[np.int64]]
 
 SLICE_ROWS = 1 << 16

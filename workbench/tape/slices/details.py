@@ -1,7 +1,5 @@
 """Details of events, read from the slices of /details that hold them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Search among the events of a tape by kind, process and round, in the slices that may hold them."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property, lru_cache, partial

@@ -1,7 +1,5 @@
 """Extents: how many rows of each group a slice holds, and their lowest and highest key. They tell what to read."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import Any, NamedTuple
@@ -12,7 +10,8 @@ from workbench.protocol.records import SYNCER, Kind
 from workbench.tape.errors import TapeError
 from workbench.tape.journal.file import PROCESSES_MAX
 from workbench.tape.schema import DROPPED, MERGED
-from workbench.tape.slices.columns import Array, Ints, SlicedTable, joined
+from workbench.tape.slices.columns import Ints, SlicedTable, joined
+from workbench.utils.array_type import Array
 
 LOWEST = np.iinfo(np.int64).min
 HIGHEST = np.iinfo(np.int64).max

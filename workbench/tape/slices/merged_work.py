@@ -4,16 +4,15 @@ The tables repeat the records, so ``fate``, ``included`` and ``tokens`` count co
 A contribution that the merge rule left out has entered the merge, and only its ``rule_weight`` of 0 tells it apart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 
 import numpy as np
 
 from workbench.tape.schema import MERGED
-from workbench.tape.slices.columns import NO_ROWS, Array, Ints, SlicedTable
+from workbench.tape.slices.columns import NO_ROWS, Ints, SlicedTable
 from workbench.tape.slices.tape import SlicedTape
+from workbench.utils.array_type import Array
 
 
 def has_entered_merge(contributions: Mapping[str, Array] | SlicedTable, rows: Any = slice(None)) -> Array:

@@ -3,8 +3,6 @@
 See docs/design/files.md, "Extents of tapes".
 """
 
-from __future__ import annotations
-
 import base64
 import zlib
 from collections.abc import Mapping
@@ -45,5 +43,5 @@ def decode_extent(attribute: Any, name: str, table: SlicedTable) -> Ints | None:
         most = 3 * table.slices * max(PROCESSES_MAX, KINDS) * _DTYPE.itemsize
         data = stream.decompress(base64.b64decode(entry["values"]), most + 1)
         return np.frombuffer(data, _DTYPE).reshape(3, table.slices, -1) if stream.eof else None
-    except (KeyError, TypeError, ValueError, zlib.error):
+    except KeyError, TypeError, ValueError, zlib.error:
         return None

@@ -1,7 +1,5 @@
 """All tables of a tape in slices, shared by everyone who reads that tape."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import cached_property, partial
 from typing import Any

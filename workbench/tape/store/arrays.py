@@ -5,15 +5,13 @@ touches some 50 arrays a second, for which zarr's own array objects cost five ti
 v3, which `zarr` and `xarray` read.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 import msgspec
-import numcodecs  # type: ignore[import-untyped]
+import numcodecs
 import numpy as np
 
 from workbench.tape.schema import GroupSpec, VariableSpec, attributes

@@ -1,7 +1,5 @@
 """Columns of records: conversion to /events in batches, and many steps at once without records of their own."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
@@ -12,8 +10,8 @@ from workbench.protocol.details import Detail
 from workbench.protocol.records import Kind, Record
 from workbench.tape.schema import EVENTS, NO_WORD, WORD_LENGTH_MAX, WORDS_MAX
 from workbench.tape.store.seq_index import SeqIndex
+from workbench.utils.array_type import Array
 
-Array = np.ndarray[Any, Any]
 COPIED_COLUMNS = tuple(
     variable.name for variable in EVENTS.variables if variable.name not in ("cause", "reason", "clock")
 )

@@ -4,8 +4,6 @@ Columns are Zarr v3 arrays as `workbench.tape.store.arrays` writes them, opened 
 140 of them. zarr's own array objects cost ten times as much to open, and five times as much to read.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Container, Iterable, Mapping, Sequence

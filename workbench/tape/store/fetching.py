@@ -1,7 +1,5 @@
 """Fetching of many keys of a Zarr store in one call. A call to Icechunk costs far more than a small value in it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Rows of /processes and /incarnations: who took part in a run, and from when to when."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from workbench.protocol.records import FIRST_LEARNER, UNSET, Kind, Record, label_of, learner_of

@@ -1,7 +1,5 @@
 """Rows of a tape's tables that belong to a range of events, found without holding a whole column."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable
 from typing import Any
@@ -9,12 +7,12 @@ from typing import Any
 import numpy as np
 import xarray as xr
 
+from workbench.utils.array_type import Array
+
 SCAN_ROWS = 1 << 18
 """Rows of a column that are in memory at a time."""
 SEARCH_ROWS = 1 << 13
 """Rows that a search reads at once, about one chunk of the store."""
-
-Array = np.ndarray[Any, Any]
 
 
 def count_rows_below(column: xr.DataArray, value: int) -> int:

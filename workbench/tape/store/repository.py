@@ -4,11 +4,8 @@ Stores use version 1 of Icechunk's format where the library leaves a choice, so 
 References to files outside the store are never authorised.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
-import inspect
 import os
 import sys
 from collections.abc import Iterable, Iterator
@@ -70,15 +67,10 @@ def _import_icechunk() -> Any:
 def create(path: Path | None) -> Any:
     """Create an empty repository in a folder, or with None in memory."""
     icechunk = _import_icechunk()
-    options = {}
-    has_several_formats = "spec_version" in inspect.signature(icechunk.Repository.create).parameters
-    if has_several_formats:
-        options["spec_version"] = 1
-
     check_fork()
     with translate_write_errors(path or "memory"):
         storage = icechunk.in_memory_storage() if path is None else icechunk.local_filesystem_storage(str(path))
-        return icechunk.Repository.create(storage, **options)
+        return icechunk.Repository.create(storage, spec_version=1)  # the tape's stored format
 
 
 def is_repository(path: Path) -> bool:

@@ -1,7 +1,5 @@
 """Rows of /contributions and /merges, which the records of a round fill one after the other."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

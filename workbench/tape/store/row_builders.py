@@ -4,8 +4,6 @@ A value of a record's detail moves into a column only if it can be read back equ
 the tape loses nothing.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Collection, Mapping
 from itertools import chain

@@ -1,7 +1,5 @@
 """Search for a record's row in /events by its process and sequence number (seq), as records name their causes."""
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """All tables of a tape in memory, filled from slices of the journal."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Conversion of a tape back to the records it was made of, in journal order."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, cast
 
@@ -18,9 +16,9 @@ from workbench.tape.store.batches import join_msgpack_array
 from workbench.tape.store.ranges import find_rows_between, find_rows_where
 from workbench.tape.store.round_rows import ARRIVAL_COLUMNS, LIST_COLUMNS, MERGE_COLUMNS
 from workbench.tape.store.row_builders import EVAL_COLUMNS, FOLD_COLUMNS, STEP_COLUMNS, STEP_METRICS
+from workbench.utils.array_type import Array
 from workbench.utils.unvalidated import Unvalidated
 
-Array = np.ndarray[Any, Any]
 DetailsByEvent = dict[int, dict[str, Any]]
 DetailRow = tuple[Detail, list[str], tuple[int, int] | None, str | None]
 """A row of /details: the rest of a record's detail, its absent keys, and its cause and reason if /events lacks them."""

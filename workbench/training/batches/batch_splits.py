@@ -5,8 +5,6 @@ weighted mean of their losses must stay. Every example keeps its row, and so its
 needs neither more memory than a forward pass nor a loss that takes other shapes.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple

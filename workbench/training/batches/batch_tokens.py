@@ -1,7 +1,5 @@
 """Tokens in real batches, counted as a step records them, but without training."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from operator import itemgetter
 from typing import Any

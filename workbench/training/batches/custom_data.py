@@ -1,7 +1,5 @@
 """Batches of a user's function or examples (``data.custom``), and the tokens in them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Batches of examples in memory (``data=(x, y)``), drawn as the sequences of a corpus are."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 

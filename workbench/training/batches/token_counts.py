@@ -5,13 +5,11 @@ With built-in data and a built-in model the settings give them. Otherwise they a
 `workbench.training.preflight.cpu_worker`. Importing this module does not import JAX.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Hashable, Iterator
 from contextlib import closing, contextmanager
-from dataclasses import replace
+from copy import replace
 from typing import NamedTuple
 
 from workbench.config import RunConfig

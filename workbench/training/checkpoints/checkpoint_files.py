@@ -5,8 +5,6 @@ learner. It is written under another name, synced, read back, and renamed. Remai
 removed. In format 1, which is only read, each of those folders is an Orbax checkpoint.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil
@@ -299,7 +297,7 @@ def save_initial(run: Path, weights: list[np.ndarray]) -> None:
 
     def write() -> None:
         with open(draft, "wb", opener=private) as file:  # written as it is made: a large model has no room for a copy
-            np.savez(file, allow_pickle=False, **arrays)  # type: ignore[arg-type]
+            np.savez(file, allow_pickle=False, **arrays)
 
     def is_intact() -> bool:
         with suppress(BadZipFile, EOFError), ZipFile(draft) as archive:

@@ -1,7 +1,5 @@
 """Orbax's reader for checkpoints of format 1, changed so that no read outlives a failed restore."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Any

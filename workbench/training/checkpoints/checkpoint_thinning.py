@@ -1,7 +1,5 @@
 """Which checkpoints of a run stay on disk: the newest, and older ones spread over the whole run."""
 
-from __future__ import annotations
-
 import logging
 import shutil
 from collections.abc import Mapping

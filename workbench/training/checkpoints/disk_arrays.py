@@ -1,7 +1,5 @@
 """Large arrays that are written once to a file and read through views, so that the system can reclaim their memory."""
 
-from __future__ import annotations
-
 import errno
 import mmap
 import os

@@ -3,8 +3,6 @@
 A large one that the run has already among the arrays of its custom parts is only named there (format 2).
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Device arrays that another thread reads later, for a checkpoint or a peer, at no cost in device memory."""
 
-from __future__ import annotations
-
 import threading
 import weakref
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A learner's opt_state after one of its steps, as an autosave in virtual time holds it."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

@@ -5,8 +5,6 @@ of its own. So one file serves a peer, which checks those bytes, and becomes the
 The safetensors library opens these files, but it can neither write a stream nor read numpy arrays without a copy.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterable, Mapping

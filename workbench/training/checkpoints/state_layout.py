@@ -4,8 +4,6 @@ The bytes begin with the length of a header (8 bytes, little-endian) and the hea
 parameters by fragment, opt_state, and for a checkpoint the bases of folds and codecs and the captured copies.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import NamedTuple

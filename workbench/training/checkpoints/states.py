@@ -1,7 +1,5 @@
 """State of a learner at a boundary: held by reference, written as bytes later, and read back."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any, NamedTuple

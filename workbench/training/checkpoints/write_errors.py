@@ -4,8 +4,6 @@ NFS reports a failed write at a later write, at ``close`` or at ``fsync``, and h
 error does not tell which bytes are lost, and no file is continued after one.
 """
 
-from __future__ import annotations
-
 import errno
 import threading
 from collections.abc import Callable

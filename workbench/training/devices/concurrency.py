@@ -5,8 +5,6 @@ of its params. Steps and the host's work take turns instead if the copies would 
 with a script, and on a CPU beyond ``CPU_BYTES``.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any
@@ -39,12 +37,12 @@ def _usable_bytes() -> int:
 
 def state_bytes(train_step: TrainStep) -> int:
     """Return the size of a learner's params and opt_state on one of its devices."""
-    return sum(map(device_bytes, train_step.shapes, train_step.shardings))
+    return sum(map(device_bytes, train_step.shapes, train_step.shardings, strict=True))
 
 
 def _step_bytes(train_step: TrainStep) -> tuple[int, int]:
     """Return the size on one device of a step's params and opt_state, and of those results that need new memory."""
-    params_bytes, opt_state_bytes = map(device_bytes, train_step.shapes, train_step.shardings)
+    params_bytes, opt_state_bytes = map(device_bytes, train_step.shapes, train_step.shardings, strict=True)
     return params_bytes + opt_state_bytes, params_bytes + (0 if train_step.donates else opt_state_bytes)
 
 

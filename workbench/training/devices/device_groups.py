@@ -4,8 +4,6 @@ Only devices of one kind are used. The bits equal those on one device; this was 
 no accelerator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Environment of a run: everything that its bits depend on besides its inputs, and the best settings for a learner."""
 
-from __future__ import annotations
-
 import os
 import platform
 import sys

@@ -5,8 +5,6 @@ it, and the call chooses among its devices. Work that needs other CPU threads or
 its own. Deterministic GPU kernels are an option of our own programs.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import threading

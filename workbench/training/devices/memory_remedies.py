@@ -1,7 +1,5 @@
 """Changes of settings with which a run needs less memory or disk, and the search for the mildest that is enough."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from functools import cache

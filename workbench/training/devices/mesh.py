@@ -4,8 +4,6 @@ Sequences are split over the axis ``data``, and every matrix over the axis ``mod
 XLA adds the exchange between the devices. A fragment is gathered on the host, piece by piece.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache
 from typing import Any

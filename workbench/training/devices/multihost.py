@@ -5,8 +5,6 @@ that came from elsewhere, as a fold, travel again. The opt_state is split over a
 makes or receives only its own shards, and a reader gathers it leaf by leaf.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Assignment of a host's accelerators to learners, and the line that tells the user (``machine.devices``)."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Collection, Sequence

@@ -6,8 +6,6 @@ child. A variable or an XLA flag that the user has set wins. In a user's own pro
 the call that is under way (`workbench.training.devices.guest_setup`).
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -21,8 +21,6 @@ A standalone syncer or learner checks its own machine. A learner that spans seve
 host.
 """
 
-from __future__ import annotations
-
 import math
 import shutil
 from pathlib import Path

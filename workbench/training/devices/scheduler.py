@@ -14,8 +14,6 @@ many copies of the largest run must fit on the device and on the host. A run tha
 alone. A run has a GPU to itself if it is a script, if it runs on Ray, or if one of JAX's memory variables is set.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import time

@@ -1,7 +1,5 @@
 """Notes on the accelerators that a run's learners leave: where it evaluates, and what stays idle."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 
 from workbench.config import RunConfig

@@ -1,7 +1,5 @@
 """The needs of one piece of work: how many of a host's accelerators, and how much memory."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Gradient accumulation: loss, metrics and grads of a step from those of its micro-batches."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

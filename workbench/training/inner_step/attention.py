@@ -7,9 +7,7 @@ On an accelerator, the fingerprint records the kernel as ``attention``. A replay
 first possible reason why its bits differ.
 """
 
-from __future__ import annotations
-
-from dataclasses import replace
+from copy import replace
 
 import jax
 

@@ -8,8 +8,6 @@ change the results. With ``model.remat`` it keeps XLA's default order, which the
 ``--xla_cpu_scheduler_type`` in ``XLA_FLAGS``, your value is kept.
 """
 
-from __future__ import annotations
-
 import re
 
 from workbench.training.devices.environment import package_version

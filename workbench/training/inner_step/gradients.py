@@ -8,11 +8,8 @@ With ``inner.scale_at = learner`` v is the clipped gradient times the learning r
 gradient at the rate of its own step. The syncer then divides by the present rate, and does not clip.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from copy import copy
-from dataclasses import replace
+from copy import copy, replace
 from functools import cached_property
 from typing import Any
 

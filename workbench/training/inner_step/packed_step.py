@@ -5,8 +5,6 @@ cost half as much as its arithmetic. Optimisation barriers keep XLA from fusing 
 therefore has the same kernels and the same bits as `workbench.training.inner_step.step.TrainStep.step`.
 """
 
-from __future__ import annotations
-
 import math
 from functools import lru_cache
 from itertools import accumulate

@@ -4,8 +4,6 @@ Each stage has its own opt_state, and applies its part of a gradient one step la
 gradient of a step is that of a forward pass through stages with params of different ages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,9 +1,7 @@
 """The jitted inner step. All drivers call this one compiled form, so that a replay has the same bits as its run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
-from dataclasses import replace
+from copy import replace
 from functools import cached_property, lru_cache, partial
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The syncer's versions that a learner has folded last."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The ``ctx`` of one learner's codec, fold and trigger."""
 
-from __future__ import annotations
-
 from workbench.algorithms.context import EncodeContext, PartContext
 from workbench.algorithms.fragments import FragmentLayout
 from workbench.algorithms.rng import sub_seed

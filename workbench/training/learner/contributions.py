@@ -1,7 +1,5 @@
 """A learner's contributions, from their capture until the syncer has merged or refused them."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Sequence
 
 import numpy as np

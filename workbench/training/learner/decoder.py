@@ -1,7 +1,5 @@
 """Decoding of an UPDATE that brings differences in place of the syncer's fragment."""
 
-from __future__ import annotations
-
 from functools import cached_property, partial
 
 import numpy as np

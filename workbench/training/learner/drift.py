@@ -1,7 +1,5 @@
 """The learner's half of a trigger: summaries by which the syncer decides whether a round merges."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Numeric faults in a learner's params, opt_state or grads."""
 
-from __future__ import annotations
-
 from workbench.algorithms.corruption import Corruption, corrupt_values
 from workbench.algorithms.flat_tensors import flatten, unflatten
 from workbench.faults.active import GRADIENT, OPT_STATE, RESULT, WEIGHTS

@@ -1,7 +1,5 @@
 """Folding of the syncer's fragments into a learner's params."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from workbench.algorithms.custom_folds import FoldContext, apply_fold

@@ -1,7 +1,5 @@
 """Copies of a learner's fragments beside its params: published for pulls, encoded for the syncer, or received."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

@@ -4,8 +4,6 @@ A learner whose opt_state fails it loses that state and its recent steps. So it 
 optimiser holds, and what it misses still shows in the loss of a later step.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

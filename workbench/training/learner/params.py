@@ -1,7 +1,5 @@
 """A learner's params as flat fragments."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

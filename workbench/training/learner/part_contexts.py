@@ -1,7 +1,5 @@
 """Contexts for the parts that a learner calls."""
 
-from __future__ import annotations
-
 from workbench.algorithms.context import EncodeContext, PartContext
 from workbench.algorithms.fragments import FragmentLayout, offsets
 from workbench.algorithms.rng import sub_seed

@@ -1,7 +1,5 @@
 """The values of a learner's fragments that a pull may read while the next step runs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import numpy as np

@@ -1,7 +1,5 @@
 """A learner's state as a whole: at its start, for a peer, in a checkpoint, and after a corruption."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping
 
 import numpy as np

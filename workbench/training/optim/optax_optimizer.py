@@ -1,7 +1,5 @@
 """An optimiser of optax, or a custom one, on tensors by name."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from functools import partial

@@ -1,7 +1,5 @@
 """The facts that a compiled inner optimiser is told of its run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 

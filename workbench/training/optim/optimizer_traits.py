@@ -4,11 +4,10 @@ A mask or a label by path finds its tensors either in the model's own tree or in
 runs on the other form too, where it finds nothing. So both are compared with a tree whose names mean nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from functools import lru_cache, partial
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Warnings about a model or an inner optimiser that trains, but probably not as its user expects."""
 
-from __future__ import annotations
-
 from workbench.algorithms.statistic_tensors import describe_bypassed_parts
 from workbench.config import RunConfig, flatten
 from workbench.config.inner_optimizers import has_own_learning_rate, optimizer_name

@@ -1,10 +1,8 @@
 """Inner optimisers: the built-in ones, those of optax, and custom ones."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 from typing import Any, NamedTuple
 
 import jax

@@ -6,8 +6,6 @@ correction, stay the optimiser's own, since they describe its moments. So do tho
 ADOPT's clipping.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

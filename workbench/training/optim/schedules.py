@@ -1,7 +1,5 @@
 """Learning rate of the inner optimiser over the global step."""
 
-from __future__ import annotations
-
 import math
 from functools import partial
 from typing import Protocol

@@ -1,7 +1,5 @@
 """The optimisers of optax that need more than a step gives them, and the reason with which each is refused."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,9 +1,7 @@
 """Checks of custom parts before training: model, data, inner optimiser and schedule."""
 
-from __future__ import annotations
-
 import math
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 import jax

@@ -4,17 +4,12 @@ They execute the user's code, which may create JAX's backend and so take an acce
 answered by a worker on the CPU, unless this process computes on the CPU already.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
-from typing import TypeVar
 
 from workbench.config import RunConfig, from_toml, registry
 from workbench.config.toml_text import settings_toml
 from workbench.host.worker_pool import WorkerPool
 from workbench.training.devices.environment import PLATFORMS, device_used, holds_accelerator
-
-Answer = TypeVar("Answer")
 
 
 def new_cpu_workers() -> WorkerPool:
@@ -22,7 +17,7 @@ def new_cpu_workers() -> WorkerPool:
     return WorkerPool({PLATFORMS: "cpu"})
 
 
-def compute_on_cpu(function: Callable[[RunConfig], Answer], config: RunConfig, workers: WorkerPool) -> Answer:
+def compute_on_cpu[Answer](function: Callable[[RunConfig], Answer], config: RunConfig, workers: WorkerPool) -> Answer:
     """Return the result of a module's function for a configuration; `WorkerDied` if its worker crashes."""
     if device_used() and not holds_accelerator():
         return function(config)
@@ -34,7 +29,7 @@ def compute_on_cpu(function: Callable[[RunConfig], Answer], config: RunConfig, w
     return answer
 
 
-def _compute_in_worker(
+def _compute_in_worker[Answer](
     function: Callable[[RunConfig], Answer], toml: str, trusted_sources: Mapping[str, str], array_folders: Sequence[str]
 ) -> Answer:
     registry.trust(trusted_sources)

@@ -1,7 +1,5 @@
 """The custom parts of a learner's step, and their errors as refusals."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

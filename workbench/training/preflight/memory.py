@@ -1,7 +1,5 @@
 """Refusal of a model whose step, by the compiler's count, cannot fit into memory; no weights are made for it."""
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Callable

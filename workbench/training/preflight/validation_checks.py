@@ -1,7 +1,5 @@
 """Checks, before training, that the loss works on a custom validation set. Only a few of its batches are scored."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache

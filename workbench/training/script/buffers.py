@@ -1,7 +1,5 @@
 """Memory for a script's captured and received fragments, which is used again once nothing refers to it."""
 
-from __future__ import annotations
-
 import weakref
 from collections import deque
 from typing import Any

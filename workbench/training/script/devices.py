@@ -6,8 +6,6 @@ On a Mac, the script decides whether it uses the GPU (``mps``), and transformers
 GPU cannot be hidden, so with ``machine.accelerator=cpu`` the run warns if the script takes it.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Environment variables of a script's copies."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

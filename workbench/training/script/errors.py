@@ -1,7 +1,5 @@
 """The error of a script that cannot go on, and its codes."""
 
-from __future__ import annotations
-
 from workbench.errors import ConfigError
 
 NEVER_JOINED = "script_never_joined"

@@ -10,8 +10,6 @@ If you set another length, the loop ends earlier or later than the script specif
 loop does not state its length, so it runs for the default ``rounds``.
 """
 
-from __future__ import annotations
-
 import math
 
 from workbench.algorithms.fragments import offsets

@@ -1,7 +1,5 @@
 """Metrics of a script as logged values."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from workbench.algorithms.logged.collector import LogCollector

@@ -4,8 +4,6 @@ Leaves have no lasting places, since PyTorch makes its moments only at the first
 known by the dtype and size of its leaf, and may occur in as many such leaves as at the start.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice

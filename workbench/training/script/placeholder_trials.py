@@ -12,11 +12,9 @@ Each trial makes three steps from the initial weights, and the command is refuse
   of the update. A script that makes no update in those steps passes.
 """
 
-from __future__ import annotations
-
 import math
 from contextlib import closing
-from dataclasses import replace
+from copy import replace
 from functools import partial
 from statistics import median
 from typing import NamedTuple

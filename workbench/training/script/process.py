@@ -1,7 +1,5 @@
 """One copy of a script as a process: its start, its orders with their time limits, its failures and its end."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,14 +1,12 @@
 """A user's script as the program of a run."""
 
-from __future__ import annotations
-
 import logging
 import math
 import time
 import weakref
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
-from dataclasses import replace
+from copy import replace
 from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
@@ -156,7 +154,7 @@ class ScriptProgram:
         steps = description.shape.total_steps(config.learners)
         if awaits_length(config):
             config = ending_after(config, steps)
-        description = msgspec.structs.replace(
+        description = replace(
             description,
             frozen_digest=frozen_digest(tensors[name] for name in sorted(description.local)),
             weights_digest=frozen_digest(tensors[name] for name in sorted(description.tensors)),
@@ -213,8 +211,8 @@ class ScriptProgram:
         save_initial(run, self.initial_weights(config))
         save_frozen(run, self.frozen)
         inherit_originals(self.source, run)
-        stored_as = {"fragments": config.fragments, "fragmentation": config.fragmentation}
-        save_description(run, msgspec.structs.replace(self.description, **stored_as))
+        description = replace(self.description, fragments=config.fragments, fragmentation=config.fragmentation)
+        save_description(run, description)
 
     def train_in(self, run: Path) -> None:
         self.run = run
@@ -345,7 +343,7 @@ def _with_unsound_values(description: ScriptDescription, process: ScriptProcess)
     """Return a description with the infinities and NaNs in the opt_state of a copy that has just joined."""
     opt_state = process.ask({"kind": "get_opt_state"}, limit="startup_limit_s").opt_state
     if unsound := list(describe_unsound_values(opt_state)):
-        return msgspec.structs.replace(description, unsound_at_start=unsound, format=FORMAT)
+        return replace(description, unsound_at_start=unsound, format=FORMAT)
     return description
 
 

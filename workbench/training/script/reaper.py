@@ -11,8 +11,6 @@ If the writer is killed and the ``tracking_file`` exists, the script gets time t
 If ``guarded_view`` has the fields of a ``ViewPlan``, this process also makes the writes of native code private.
 """
 
-from __future__ import annotations
-
 import ctypes
 import json
 import os

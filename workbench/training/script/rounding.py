@@ -1,7 +1,5 @@
 """Float32 precision for params that a script holds in 16 bits."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import jax.numpy as jnp

@@ -1,7 +1,5 @@
 """Warnings about a script that arise while its run goes on: those of its copies, wrong rates, and skipped data."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

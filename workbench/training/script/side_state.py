@@ -1,7 +1,5 @@
 """State of a script that no merge reaches, as a run's folder has it: the opt_state, and integer buffers within that."""
 
-from __future__ import annotations
-
 import zipfile
 from contextlib import suppress
 from pathlib import Path
@@ -42,7 +40,7 @@ def has_weights(run: Path, checkpoint: int, weights: list[np.ndarray]) -> bool:
         arrays = read_part(run / "snapshots", checkpoint, SYNCER)
         memories = [arrays.get(f"outer/{p}/memory", np.zeros(0, np.uint8)).data for p in range(len(weights))]
         stored = [select_eval_params(arrays[f"theta/{p}"], memory) for p, memory in enumerate(memories)]
-        return all(map(np.array_equal, stored, weights))
+        return all(map(np.array_equal, stored, weights, strict=True))
     return False
 
 

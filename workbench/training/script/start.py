@@ -3,8 +3,6 @@
 Unlike a built-in model's, they are no function of the settings. Reading them starts no process.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Warnings about a script that follow from its trial. The manual prints the docstring of each ``*_warning``."""
 
-from __future__ import annotations
-
 from workbench.config import RunConfig
 from workbench.host.apple import MPS
 from workbench.training.script.length import length_warning

@@ -1,7 +1,5 @@
 """A copy of a script as the trainer of one learner."""
 
-from __future__ import annotations
-
 import math
 import threading
 from collections import deque

@@ -5,9 +5,8 @@ That is the loop's length, the cadence of its schedulers, and the buffers that t
 If the script determines the length of the run, the trial may be made twice.
 """
 
-from __future__ import annotations
-
-import msgspec
+from copy import replace
+from typing import cast
 
 from workbench.config import RunConfig
 from workbench.training.script import errors
@@ -35,7 +34,7 @@ def after_trial(description: ScriptDescription, process: ScriptProcess, config: 
     # The mean of indices or pointers would mean nothing, and a count would outweigh all gradients in a norm.
     counters = [name for name in report["changed"] if "int" in local[name][1]]
     statistics = {name: local[name] for name in report["changed"] if name not in counters}
-    return msgspec.structs.replace(
+    return replace(
         description,
         tensors=dict(sorted((description.tensors | {name: tuple(local[name][0]) for name in statistics}).items())),
         statistics=sorted([*description.statistics, *statistics]),
@@ -43,7 +42,7 @@ def after_trial(description: ScriptDescription, process: ScriptProcess, config: 
         counters=counters,
         shape=LoopShape(**report["shape"]),
         loop=LoopStart(**report["loop"]) if "loop" in report else None,
-        cadences=report["cadences"],
+        cadences=cast(list[int], report["cadences"]),  # the trial has gone on until none is None
         sets_rates=report["sets_rates"],
         is_recurrent=report["is_recurrent"],
         first_batch=first_step["batch_digest"] if process.place.learner == 0 else None,

@@ -4,8 +4,6 @@ An EMA codebook divides a sum by a count. If only the sum has been merged, a lea
 others' sum by its own count of nearly 0.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from functools import lru_cache
 

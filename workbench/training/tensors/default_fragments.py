@@ -1,11 +1,9 @@
 """The default of ``fragments``, fitted to the tensors of a new run's model. Importing this does not import JAX."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Hashable
 from contextlib import closing
-from dataclasses import replace
+from copy import replace
 
 from workbench.config import RunConfig, registry
 from workbench.config.fewer_fragments import describe_fewer_fragments, may_need_fewer_fragments, with_fewer_fragments
@@ -57,7 +55,7 @@ class FragmentFitter:
             if self._workers is None:
                 return _count_fragments(config)
             return compute_on_cpu(_count_fragments, config, self._workers)
-        except (ConfigError, WorkerDied):  # the run's own checks report it, or the model works only on its devices
+        except ConfigError, WorkerDied:  # the run's own checks report it, or the model works only on its devices
             return config.fragments
 
 

@@ -1,7 +1,5 @@
 """A run's fragmentation, its initial weights, and its frozen tensors, which are in no fragment."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import jax

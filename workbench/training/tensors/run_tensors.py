@@ -1,7 +1,5 @@
 """The tensors of a run: those in its fragments, and the frozen ones, which are in none."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """The tensors that a custom model's forward pass writes. A trace on one batch of the run tells them."""
 
-from __future__ import annotations
-
 from functools import lru_cache, partial
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Whether two traced computations give the same numbers. Where their operations are the same, nothing is computed."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any, NamedTuple

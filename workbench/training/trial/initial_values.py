@@ -1,7 +1,5 @@
 """Whether a custom model's initial values are a function of the seed. Each process and each replay makes them anew."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from workbench.algorithms.rng import sub_seed

@@ -4,8 +4,6 @@ Both are traced together. If they have the same operations, they have the same l
 Only otherwise are they compiled, with their grads, and compared by their numbers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial

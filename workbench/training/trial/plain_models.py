@@ -4,8 +4,6 @@ This is the reference for the adapters, so it must not use their code. It shares
 encoding as float32, and the arguments of a loss.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from functools import partial

@@ -4,11 +4,9 @@ Both sides get the same grads, since `workbench.training.trial.plain_loop` compa
 learner, without the clipping and the delay that settings ask for. As there, equal traces need no numbers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import replace
+from copy import replace
 from functools import partial
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The trial's checks of the weights of micro-batches and validation batches, by `batch_splits`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """The inputs of a trial, its findings, and its limit of memory."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """All checks of a trial, and their result as one refusal or one note."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """The names of flags, fields, headers and variables whose value is a key."""
 
-from __future__ import annotations
-
 import functools
 import os
 import re

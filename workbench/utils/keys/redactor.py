@@ -1,7 +1,5 @@
 """The replacement of keys in texts, commands and plain data."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 import shlex

@@ -3,8 +3,6 @@
 A command is searched as one text, with `WORD_END` between its words.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from enum import Enum, auto

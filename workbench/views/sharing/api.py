@@ -1,7 +1,5 @@
 """``share``: a run or a sweep as one HTML file."""
 
-from __future__ import annotations
-
 from os import PathLike
 from pathlib import Path
 

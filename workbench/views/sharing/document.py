@@ -1,7 +1,5 @@
 """The frame of a shared file and its building blocks. The file may load nothing: its policy forbids every request."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Mapping, Sequence

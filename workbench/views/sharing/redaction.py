@@ -1,7 +1,5 @@
 """Removal of paths, URLs, keys and error messages from the texts of a file that leaves this machine."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Mapping, Sequence

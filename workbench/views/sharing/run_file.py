@@ -1,7 +1,5 @@
 """The shared file of a run: heading, note, timeline, result, incidents, curves and settings."""
 
-from __future__ import annotations
-
 import math
 import re
 from bisect import bisect_left

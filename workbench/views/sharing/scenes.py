@@ -1,7 +1,5 @@
 """Five short scenes of the demo tape, for the start page and the manual; ``data/make_scenes.py`` computes them."""
 
-from __future__ import annotations
-
 import json
 from functools import cache
 from pathlib import Path

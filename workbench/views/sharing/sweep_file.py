@@ -1,7 +1,5 @@
 """The shared file of a sweep: verdicts with their caveats, effects, curves, a table, and the timelines of one seed."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from collections.abc import Iterator

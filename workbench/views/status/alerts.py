@@ -1,7 +1,5 @@
 """Alerts about a live run: conditions that need attention, such as no merge for a while or a disk that is full."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from typing import NamedTuple

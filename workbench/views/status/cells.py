@@ -1,7 +1,5 @@
 """Cells of the learner grid, from the status of a live run or from a moment of a tape."""
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """The state of a learner as one word, with its sign and its colour."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Lines of text about the status of a live run: its age, its quorum, and whatever holds it up."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from statistics import median_low

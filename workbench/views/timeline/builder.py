@@ -4,17 +4,15 @@ A source reads a window of a run into the records of this module: `workbench.vie
 `workbench.dashboard.live.tracks` from the history of a running run. The builder thins and rounds them.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
 
-from workbench.analysis.tables import Array
 from workbench.effects.findings import identify_fault
 from workbench.protocol.records import SYNCER, learner_of
+from workbench.utils.array_type import Array
 from workbench.views.status import fault_name
 from workbench.views.timeline.model import (
     HEAT_MAP_FROM,

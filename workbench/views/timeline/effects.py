@@ -1,7 +1,5 @@
 """The effects of a timeline, from the findings that are stored with its run."""
 
-from __future__ import annotations
-
 import math
 
 import msgspec

@@ -1,7 +1,5 @@
 """A timeline in HTML that needs no server and no network."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from pathlib import Path

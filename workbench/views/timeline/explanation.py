@@ -1,7 +1,5 @@
 """The explanation of a merge, and the causal past and future of an event, as a timeline shows them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The lines of a timeline's track of logged values."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 

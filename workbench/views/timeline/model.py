@@ -1,7 +1,5 @@
 """Data of a timeline, as plain values that JSON can hold. Times are seconds from the start of training."""
 
-from __future__ import annotations
-
 from typing import Any, Literal, NotRequired, TypedDict
 
 import numpy as np

@@ -1,7 +1,5 @@
 """A timeline as a picture, for viewers that run no scripts. It is drawn from the data that the scripts get."""
 
-from __future__ import annotations
-
 import io
 import math
 import textwrap

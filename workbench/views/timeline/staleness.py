@@ -1,13 +1,11 @@
 """The staleness track of a timeline: the marks of each learner's merged and dropped contributions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np
 
 from workbench.analysis.metrics.learner_staleness import DecidedWork, find_absence_s
-from workbench.analysis.tables import Array
+from workbench.utils.array_type import Array
 from workbench.views.lines import find_stretches
 from workbench.views.timeline.builder import choose_bin_width_s, find_bin_starts
 from workbench.views.timeline.model import LearnerLane, StalenessMarks, round_for_json

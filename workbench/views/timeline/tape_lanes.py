@@ -1,7 +1,5 @@
 """The steps and contributions of learners in a window of a tape. Times count from the start of training."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np
@@ -9,7 +7,8 @@ import numpy as np
 from workbench.analysis import spans
 from workbench.analysis.metrics.contribution_staleness import read_decided_work
 from workbench.analysis.metrics.learner_staleness import DecidedWork
-from workbench.analysis.tables import NS, Array, Tables
+from workbench.analysis.tables import NS, Tables
+from workbench.utils.array_type import Array
 from workbench.views.timeline.builder import ContributionTimes, LearnerSteps
 from workbench.views.timeline.model import Window
 from workbench.views.timeline.tape_merges import convert_optional_times, find_merge_rows, read_merged_s

@@ -1,7 +1,5 @@
 """The merges of a window of a tape. Rows are those of /merges, ascending; times count from the start of training."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np
@@ -10,9 +8,10 @@ from workbench.analysis.metrics.contribution_staleness import measure_staleness
 from workbench.analysis.metrics.failures import find_skipped_merges
 from workbench.analysis.metrics.participation import first_opened_ns
 from workbench.analysis.presence import presences
-from workbench.analysis.tables import Array, Tables
+from workbench.analysis.tables import Tables
 from workbench.protocol.records import Kind
 from workbench.tape.slices.merged_work import find_left_out_rows, has_entered_merge, read_included
+from workbench.utils.array_type import Array
 from workbench.views.timeline.builder import MergeSeries
 from workbench.views.timeline.model import TIME_DECIMALS, MergeTrack, Window, round_for_json
 

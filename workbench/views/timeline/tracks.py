@@ -1,7 +1,5 @@
 """The tracks of a timeline, from a tape. A window reads the slices that it meets."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Invariant 19 of docs/design/protocol.md: the newest checkpoint is never much older than its schedule allows."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, NamedTuple
 
 from workbench.protocol.records import DECLINED, FOREVER, SYNCER, Kind, Record

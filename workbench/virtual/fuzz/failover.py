@@ -9,14 +9,11 @@ The simulation's own clock counts seconds, and those of the worlds ns. ``python 
 runs 5,000 schedules.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
+from copy import replace
 from heapq import heappop, heappush
 from typing import Any, NamedTuple
-
-import msgspec
 
 from workbench.config import RunConfig, VirtualConfig
 from workbench.faults.kinds import NO_FAULTS, Fault, FaultPlan
@@ -468,7 +465,7 @@ class FailoverSimulation:
         has_held_before = any(stored.entry.holder == entry.holder for stored in self.log)
         if entry.term != last.term + 1 or has_held_before:
             raise_broken("a fenced holder commits, or a term has two holders", (last, entry))
-        if msgspec.structs.replace(entry.contents, state="held") != last.contents or not last.contents.resumable:
+        if replace(entry.contents, state="held") != last.contents or not last.contents.resumable:
             raise_broken("a claim changes the contents, or has nothing to resume from", (last, entry))
         recovered_s = max(former.suspended_until_s, former.cut_off_until_s)
         if not former.is_dead and self.now_s > recovered_s + LEASE_S and not is_late:

@@ -6,11 +6,9 @@ fails is shrunk, and the report holds one command that runs the small one again 
 A *failure* is a line that says what went wrong. It is empty if nothing did.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import replace
+from copy import replace
 from typing import NamedTuple
 
 import msgspec
@@ -363,19 +361,19 @@ def _propose_simplifications(schedule: Schedule) -> Iterator[Schedule]:
     for name in ("faults", "changes", "losses", "wanted_ns", "crashes"):
         events = getattr(schedule, name)
         for index in range(len(events)):
-            yield msgspec.structs.replace(schedule, **{name: events[:index] + events[index + 1 :]})
+            yield replace(schedule, **{name: events[:index] + events[index + 1 :]})
 
     for key, value in _SIMPLEST_SETTINGS.items():
         if schedule.config.get(key, value) != value:
-            yield msgspec.structs.replace(schedule, config=schedule.config | {key: value})
+            yield replace(schedule, config=schedule.config | {key: value})
     if schedule.virtual["step_model"] != "fixed":
-        yield msgspec.structs.replace(schedule, virtual=schedule.virtual | {"step_model": "fixed"})
+        yield replace(schedule, virtual=schedule.virtual | {"step_model": "fixed"})
 
     for index, fault in enumerate(schedule.faults):
         if fault.round_state >= 0:  # it waits for a state of a round; with -1 it does not
             faults = list(schedule.faults)
             faults[index] = replace(fault, round_state=-1)
-            yield msgspec.structs.replace(schedule, faults=tuple(faults))
+            yield replace(schedule, faults=tuple(faults))
 
 
 # Running many schedules

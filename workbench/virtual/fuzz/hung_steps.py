@@ -1,7 +1,5 @@
 """Invariants 21 and 22 of docs/design/protocol.md: only a hung process is ended as such, and in time."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import TYPE_CHECKING
 

@@ -8,8 +8,6 @@ A fragment's *base* at a learner is the version that the learner has folded in l
 A number in brackets, such as (4), is that of an invariant.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 A number in brackets, such as (6), is that of an invariant. `Kind` says what a record's columns mean.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 K is the quorum, and B the time of `compute_bound_ns`. A learner is *clean* if its work may be pulled and merged now.
 """
 
-from __future__ import annotations
-
 import math
 
 from workbench.faults.kinds import DELAY

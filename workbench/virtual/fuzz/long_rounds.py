@@ -3,8 +3,6 @@
 Steps that vary hide bugs that depend on the learners' phases, and short rounds hide those of an empty grace window.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any, NamedTuple
 

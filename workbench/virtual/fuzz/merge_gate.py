@@ -1,7 +1,5 @@
 """Invariants 23 and 24 of docs/design/protocol.md: a merge rule gets enough contributions, and no guard is skipped."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from workbench.config.registry import min_contributions

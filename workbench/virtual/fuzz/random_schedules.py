@@ -8,11 +8,9 @@ Throughout, ``learners`` is the number of learners at the start, and events are 
 function that takes ``config``, the settings of a `Schedule`, adds the settings that it draws to that dict.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Collection
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 import msgspec
@@ -575,7 +573,7 @@ def draw_crashes(seed: int, learners: int, horizon_s: float) -> tuple[ScheduledC
 
 def _extend(schedule: Schedule, faults: list[Fault], **fields: Any) -> Schedule:
     """Return a schedule with further faults, and with other values of some fields."""
-    return msgspec.structs.replace(schedule, faults=sort_by_time([*schedule.faults, *faults]), **fields)
+    return replace(schedule, faults=sort_by_time([*schedule.faults, *faults]), **fields)
 
 
 def _add_faults_in_grace(schedule: Schedule) -> Schedule:
@@ -602,8 +600,8 @@ def _add_budget(schedule: Schedule) -> Schedule:
     config = schedule.run_config()
     steps = rng.uniform(0.2, 1.0) * horizon_of(config)
     if rng.random() < 0.3:
-        return msgspec.structs.replace(schedule, until={"seconds": steps * _STEP_S})
-    return msgspec.structs.replace(schedule, until={"tokens": round(steps * step_tokens(config))})
+        return replace(schedule, until={"seconds": steps * _STEP_S})
+    return replace(schedule, until={"tokens": round(steps * step_tokens(config))})
 
 
 def _add_defences(schedule: Schedule) -> Schedule:

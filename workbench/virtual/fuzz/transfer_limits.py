@@ -3,8 +3,6 @@
 A transfer is a peer's state for a joiner, or a fragment for a round. All times are in ns.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 

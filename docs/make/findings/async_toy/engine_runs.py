@@ -1,7 +1,5 @@
 """The experiment as runs of `workbench.train_virtual`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The asynchronous run without the engine, with switches for two ways in which the engine differs from the notebook."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Data, model and inner optimiser of the experiment. The sizes are those of google-deepmind/asyncdiloco e783a30."""
 
-from __future__ import annotations
-
 import jax
 import jax.numpy as jnp
 import numpy as np

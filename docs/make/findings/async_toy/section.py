@@ -1,7 +1,5 @@
 """Section on the experiment: our losses beside the published ones, and the causes of the early gap."""
 
-from __future__ import annotations
-
 from docs.make.findings.async_toy import problem
 from docs.make.findings.async_toy.plain_loop import GRACE_S
 from docs.make.findings.async_toy.study import ASYNC, LOOP, NAME, NO_GRACE, NO_WAITING, SEEDS, SYNC, Curves

@@ -1,7 +1,5 @@
 """The arms and seeds of the experiment, and the file that holds their curves."""
 
-from __future__ import annotations
-
 import inspect
 import json
 import tempfile

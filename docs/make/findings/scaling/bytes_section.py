@@ -1,7 +1,5 @@
 """The section on the loss that longer sync intervals cost, and the bytes that they save."""
 
-from __future__ import annotations
-
 import xarray as xr
 
 from docs.make.findings import figures

@@ -7,8 +7,6 @@ All else comes from ``paper/parity``: the corpus, a global batch of 4,096 tokens
 both learning rates and the outer momentum at every point.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 STUDY = "paper/parity"

@@ -1,7 +1,5 @@
 """The section on the gap to data parallel over learners and model sizes."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import xarray as xr

@@ -1,7 +1,5 @@
 """Train the sweeps of the design, and keep each as a NetCDF file that `workbench.open_runs` reads."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Print the errors of what-ifs against fresh runs. For virtual runs the exit code is 1 if they miss their bound."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

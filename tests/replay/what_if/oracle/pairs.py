@@ -1,7 +1,5 @@
 """Seeded pairs of a virtual run and a change. The first ones cover every setting and every kind of fault once."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Errors of what-ifs about a run of real processes, beside the difference between two fresh runs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from statistics import mean

@@ -1,10 +1,8 @@
 """Errors of what-ifs about virtual runs."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 

@@ -3,8 +3,6 @@
 Without it, a fault that happened in both arms or in neither would pass for one without an effect.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 

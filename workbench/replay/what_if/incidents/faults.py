@@ -1,9 +1,7 @@
 """The faults that were injected into a parent, read back from its records so that they can be injected again."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
-from dataclasses import replace
+from copy import replace
 from itertools import islice
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Changes of settings that were made while a parent ran: by its user, or by its work policy."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple

@@ -3,11 +3,9 @@
 An outage that an injected fault caused comes and goes with that fault. Those from outside are repeated as recorded.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 from typing import NamedTuple
 
 from workbench.faults.incident_name import END, IncidentName

@@ -1,9 +1,8 @@
 """The incidents that an answer keeps, leaves out and adds, from the arguments ``without``, ``moved`` and ``added``."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from itertools import islice
 
 from workbench.errors import UNKNOWN_INCIDENT, ConfigError

@@ -3,8 +3,6 @@
 The backend of a large model is *parked* meanwhile: its arrays wait on disk, and only a copy of it can compute.
 """
 
-from __future__ import annotations
-
 import copy
 import gc
 import logging

@@ -1,7 +1,5 @@
 """The learners' state machines at a branch. Each one runs again on its recorded inputs, up to that time."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from copy import deepcopy
 from itertools import takewhile

@@ -5,13 +5,11 @@ All values are those of a recomputation from the start. Wherever that would use 
 `UnusableCheckpoint` is raised, and the planner tries an earlier one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
+from copy import replace
 from functools import cached_property
 from typing import Any
 
-import msgspec
 import numpy as np
 
 from workbench.algorithms.digest import digest
@@ -245,7 +243,7 @@ class CheckpointReplay(ScheduleReplay):
             steps={
                 process: [step._replace(event=step.event - omitted) for step in steps]
                 for process, steps in programs.steps.items()
-            }
+            },
         )
         assert programs.start is not None
         self._start = programs.start
@@ -388,7 +386,7 @@ class CheckpointReplay(ScheduleReplay):
         if learner is not None and message.origin in learner.handles:
             payload = self.backend.payloads.pop(learner.handles.pop(message.origin), NOT_STORED)
         self._set_payload(message.handle, payload)
-        return msgspec.structs.replace(event, message=self._renumbering.translate_message(message))
+        return replace(event, message=self._renumbering.translate_message(message))
 
     def _set_payload(self, handle: int, payload: Any) -> None:
         if handle >= 0:  # otherwise its message did not arrive whole

@@ -1,14 +1,12 @@
 """A learner of a recomputation: its recorded steps, captures and folds, executed again with other settings."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Sequence
+from copy import replace
 from operator import itemgetter
 from typing import Any, NamedTuple
 
-import msgspec
 import numpy as np
 
 from workbench.algorithms.logged.entries import LogEntry, get_entries, with_entries, without_entries
@@ -155,7 +153,7 @@ class RecomputedLearner:
             if detail.get("measures") == {}:  # all metrics that the step had, such as a fold's error, are gone
                 del detail["measures"]
 
-        recomputed = msgspec.structs.replace(record, **columns)
+        recomputed = replace(record, **columns)
         # Equal values keep the tape's order of keys, and so its bytes, whether they were recomputed or not.
         return recomputed if first_unlike(record, recomputed) else record
 
@@ -371,7 +369,7 @@ class RecomputedLearner:
             detail["time_s"] = seconds_since(self._parent.began_ns, record.time_ns)
         else:
             detail.pop("time_s", None)
-        folded = msgspec.structs.replace(record, reason=rule, value=alpha, detail=detail)
+        folded = replace(record, reason=rule, value=alpha, detail=detail)
 
         since_capture = None  # steps and tokens since the contribution that this version holds
         for capture in self.captures[p]:

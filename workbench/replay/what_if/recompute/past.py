@@ -8,8 +8,6 @@ Rounding does not explain a first loss that is off by more than 0.1 %, although 
 for a script also processor and jaxlib. That raises ``ReplayDiffers`` in any environment.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from contextlib import closing

@@ -5,16 +5,13 @@ Each process numbers its records without a gap, so every later ``seq`` shifts, a
 No time changes.
 """
 
-from __future__ import annotations
-
 import sys
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
+from copy import replace
 from operator import itemgetter, lt
 from typing import Any, NamedTuple
-
-import msgspec
 
 from workbench.protocol.events import FaultActed
 from workbench.protocol.learner.input_log import stored
@@ -236,7 +233,7 @@ class Renumbering:
 
     def shift_clock(self, clock: tuple[int, ...]) -> tuple[int, ...]:
         """Return a vector clock with the new ``seq`` of each process."""
-        if all(map(lt, clock, self._first_shifted_seqs)):
+        if all(map(lt, clock, self._first_shifted_seqs, strict=False)):
             return clock
         return tuple(self.shift_seq(process, seq) for process, seq in enumerate(clock))
 
@@ -261,7 +258,7 @@ class Renumbering:
         donor = _find_donor(record)
         if donor is not None:  # in these records the column ``version`` holds the seq of the donor's copy
             columns["version"] = self.shift_seq(donor, record.version)
-        translated = msgspec.structs.replace(record, **columns)
+        translated = replace(record, **columns)
         return record if translated == record else translated
 
     def translate_records(self, records: Iterable[Record]) -> list[Record]:
@@ -304,7 +301,7 @@ class Renumbering:
     def translate_message(self, message: Any) -> Any:
         """Return a learner's message with its clock, seqs and revision shifted, but not the records in it."""
         process = process_of(message.learner)
-        translated = msgspec.structs.replace(message, clock=self.shift_clock(message.clock))
+        translated = replace(message, clock=self.shift_clock(message.clock))
         if hasattr(message, "origin"):  # the seq of the learner's record that the message stems from
             translated.origin = self.shift_seq(process, message.origin)
         if isinstance(message, StateCopy):

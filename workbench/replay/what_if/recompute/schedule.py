@@ -5,10 +5,8 @@ the results of merges, and the evaluations. The machine then makes the new journ
 the tape in more than values is a branch. From there on the tape no longer says what would have happened.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from copy import deepcopy
+from copy import deepcopy, replace
 from functools import cached_property
 from itertools import zip_longest
 from typing import Any, NamedTuple
@@ -308,7 +306,7 @@ class ScheduleReplay(SyncerRerun):
         actions = self.machine.handle(now_ns, event)
         book = self.machine.state.book
         if book.revision not in self._settings:
-            self._settings[book.revision] = msgspec.structs.replace(book.learner)  # a copy: it is changed in place
+            self._settings[book.revision] = replace(book.learner)  # a copy: it is changed in place
         return actions
 
     def _replay_input(self, number: int) -> tuple[list[Any], int | None]:
@@ -337,7 +335,7 @@ class ScheduleReplay(SyncerRerun):
 
         data = _encode(event)
         if data != item.data:  # else the tape's object serves, so that a long past is held once
-            item = msgspec.structs.replace(item, data=data)
+            item = replace(item, data=data)
         learner_inputs = self._renumbering.translate_inputs(parent.learner_inputs[number])
         self._append_frame([item, *learner_inputs], _share_equal_records(recorded, recomputed))
 
@@ -425,7 +423,7 @@ class ScheduleReplay(SyncerRerun):
         for record in message.records:
             if get_record_id(record) not in self._renumbering.removed_ids:
                 records += self._recompute_learner_record(record)
-        message = msgspec.structs.replace(message, records=records)
+        message = replace(message, records=records)
 
         if isinstance(message, Fragment):
             return self._recompute_contribution(event, message)
@@ -436,7 +434,7 @@ class ScheduleReplay(SyncerRerun):
             if data is not None and message.handle >= 0:  # without a handle it did not arrive whole
                 self.backend.payloads[message.handle] = data
             message = self.transfers.update_message(message)
-        return msgspec.structs.replace(event, message=self._renumbering.translate_message(message))
+        return replace(event, message=self._renumbering.translate_message(message))
 
     def _find_event(self, record: Record) -> int | None:
         """Return the event of a learner's record; None if it never entered the journal, or did before the origin."""
@@ -488,7 +486,7 @@ class ScheduleReplay(SyncerRerun):
         # Without a handle it did not arrive whole. It may now, if a fault is removed.
         is_still_damaged = message.handle < 0 and not self._renumbering.removed_ids
         if capture is None or new_handle is None or is_still_damaged:
-            return msgspec.structs.replace(event, message=message)
+            return replace(event, message=message)
 
         handle = message.handle
         if handle < 0:
@@ -548,9 +546,7 @@ class ScheduleReplay(SyncerRerun):
 
 def _with_capture(message: Fragment, capture: Record, handle: int) -> Fragment:
     """Return a contribution with the values of a recomputed capture, and the handle of its payload."""
-    return msgspec.structs.replace(
-        message, steps=capture.steps, tokens=capture.tokens, digest=capture.digest, handle=handle
-    )
+    return replace(message, steps=capture.steps, tokens=capture.tokens, digest=capture.digest, handle=handle)
 
 
 def _pass_through_journal(record: Record) -> Record:

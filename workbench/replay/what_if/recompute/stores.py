@@ -1,13 +1,11 @@
 """Arrays that a recomputation keeps until they are used: merged versions, and copies of learners' states."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from copy import replace
 from itertools import chain
 from typing import Any, NamedTuple
 
-import msgspec
 import numpy as np
 
 from workbench.protocol.messages import StateCopy
@@ -90,7 +88,7 @@ class TransferredStates:
         facts = self._facts.get(get_copy_id(message))
         if facts is None:
             return message
-        updated = msgspec.structs.replace(message, digest=facts.digest)
+        updated = replace(message, digest=facts.digest)
         if message.facts:  # only a copy for a checkpoint carries counters
             updated.facts = message.facts | facts.counters
         return updated
@@ -221,9 +219,7 @@ class VersionStore:
         if any(self._tokens[name] != self._recorded_tokens[name] for name in names):
             sizes = self._backend.fragmentation.sizes
             tokens = sum(sizes[p] * self._tokens[p, version] for p, version in names) // sum(sizes)
-        return msgspec.structs.replace(
-            record, value=scores.loss, tokens=tokens, detail={**record.detail, **scores.detail}
-        )
+        return replace(record, value=scores.loss, tokens=tokens, detail={**record.detail, **scores.detail})
 
     def list_constants(self) -> list[object]:
         """Return the large members that never change, so that a deep copy can share them."""

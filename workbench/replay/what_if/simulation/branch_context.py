@@ -1,7 +1,5 @@
 """A world that is being put into the state of a branch, with all that its parts are restored from."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

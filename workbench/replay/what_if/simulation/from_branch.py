@@ -3,8 +3,6 @@
 Events of the same time happen in the order in which they were scheduled, so the order of the calls here matters.
 """
 
-from __future__ import annotations
-
 import pickle
 
 from workbench.protocol import actions as act

@@ -1,7 +1,5 @@
 """Outages from outside, repeated in a simulated world. No fault is recorded: they show as they did in the run."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from workbench.protocol.records import SYNCER

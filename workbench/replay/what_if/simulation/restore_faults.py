@@ -1,7 +1,5 @@
 """Faults and outages at a branch: those that still act, those to come, and their effect on the steps in progress."""
 
-from __future__ import annotations
-
 import math
 
 from workbench.faults.active import OWN_PARTS

@@ -1,10 +1,7 @@
 """A learner at a branch: its process, the work that it has in progress, and the messages on their way to it."""
 
-from __future__ import annotations
-
+from copy import replace
 from typing import Any
-
-import msgspec
 
 from workbench.faults.active import TO_LEARNER
 from workbench.protocol import actions as act
@@ -150,7 +147,7 @@ def _attach_payload(context: BranchContext, message: Any) -> Any:
         handle = context.backend.share(message.handle)
     else:
         return message
-    return msgspec.structs.replace(message, handle=handle)
+    return replace(message, handle=handle)
 
 
 def _restore_step(context: BranchContext, process: VirtualLearner, order: act.StartStep, ordered_ns: int) -> None:
@@ -163,7 +160,7 @@ def _restore_step(context: BranchContext, process: VirtualLearner, order: act.St
         if step.process == process.process and step.step == order.step and step.time_ns >= context.now_ns:
             batch = step.detail["batch"]  # a fault may have taken some sequences when the step began
             break
-    process.step = msgspec.structs.replace(order, batch=batch)
+    process.step = replace(order, batch=batch)
 
     begin_ns = ordered_ns + time_all_reduce(context.world)
     process.step_start_ns = begin_ns + context.durations.pause_ns(process.learner, order.step)

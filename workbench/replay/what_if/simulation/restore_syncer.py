@@ -1,12 +1,9 @@
 """The syncer at a branch: its work in progress, the messages on their way to it, and its pending actions."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
+from copy import replace
 from typing import Any
-
-import msgspec
 
 from workbench.faults.active import TO_SYNCER
 from workbench.protocol import actions as act
@@ -186,7 +183,7 @@ def _reload_payload(context: BranchContext, message: Any) -> Any:
     data = context.replay.get_state_in_flight(get_copy_id(message))
     if data is None:
         return None
-    return msgspec.structs.replace(context.replay.transfers.update_message(message), handle=context.backend.keep(data))
+    return replace(context.replay.transfers.update_message(message), handle=context.backend.keep(data))
 
 
 def _restore_interrupted_state(context: BranchContext, send: act.Send) -> None:

@@ -3,10 +3,8 @@
 Those events are the commands that the run was given, the losses of all its processes, and its resumes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
-from dataclasses import replace
+from copy import replace
 from itertools import pairwise
 from typing import Any
 

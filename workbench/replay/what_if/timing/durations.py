@@ -4,8 +4,6 @@ A step takes its recorded time in proportion to its work. A message takes its by
 those before it, and then its recorded latency. Draws are a function of (seed, kind, learner, key).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable, Sequence
 from statistics import median_low

@@ -1,7 +1,5 @@
 """The times at which faults and outages acted. A simulation repeats them, so measured durations must not hold them."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 

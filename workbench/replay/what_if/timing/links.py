@@ -5,8 +5,6 @@ over the bandwidth, and arrives one latency later. Control messages are small an
 together tell distance from narrowness.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Hashable, Iterator, Sequence
 from statistics import median_low

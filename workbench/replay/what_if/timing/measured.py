@@ -1,7 +1,5 @@
 """The durations and links of a tape, as plain numbers."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Hashable

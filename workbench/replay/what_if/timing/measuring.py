@@ -5,8 +5,6 @@ messages do not show them: under ``virtual.syncer_bandwidth``, and between peers
 tail of a tape, after the milestones of its past: any cause, and any earlier step, may be missing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from statistics import median, median_low
 

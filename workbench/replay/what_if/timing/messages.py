@@ -4,8 +4,6 @@ Records tell of METADATA, PULLs and the answers to them. Of the syncer's other m
 numbers, which no record has. So the syncer's state machine runs again to make those messages, which are its *mail*.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Measurement of the work of processes in one epoch: steps, merges, starts and ends, and the handling of states."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Hashable
 from statistics import median

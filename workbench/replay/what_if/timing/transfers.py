@@ -1,10 +1,8 @@
 """Measurement of the links of one epoch, and of what each message took beyond the model of its link."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 from workbench.faults.active import TO_LEARNER, TO_SYNCER

@@ -3,8 +3,6 @@
 ``~/.cache``, ``HF_HOME`` and ``TORCH_HOME`` as a whole are no caches: some scripts keep their checkpoints there.
 """
 
-from __future__ import annotations
-
 import getpass
 import os
 import sys

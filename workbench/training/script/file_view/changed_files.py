@@ -1,7 +1,5 @@
 """The record of the files that a run's copies have changed, and the warning about those that several of them write."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -3,8 +3,6 @@
 The view itself is `workbench.training.script.startup.workbench_files`, which runs in the script's processes.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

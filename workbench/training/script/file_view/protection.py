@@ -7,18 +7,13 @@ misses a private file or folder, which it cannot find by an absolute path, the w
 begins with what the trial has saved. A sweep never repeats its trial in this way, but is refused.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from enum import Enum, auto
-from typing import TypeVar
 
 from workbench.training.script.errors import ScriptError
 
 logger = logging.getLogger(__name__)
-
-Result = TypeVar("Result")
 
 
 class FileProtection(Enum):
@@ -36,7 +31,7 @@ class FilesNeeded(ScriptError):
     protection: FileProtection
 
 
-def with_most_protection(trial: Callable[[FileProtection], Result], protection: FileProtection) -> Result:
+def with_most_protection[Result](trial: Callable[[FileProtection], Result], protection: FileProtection) -> Result:
     """Return the result of a trial, under as much of a ``protection`` as its script bears."""
     try:
         return trial(protection)

@@ -13,8 +13,6 @@ cannot undo that change, or tell who has made it. Deletions by a relative path i
 10,000 files are observed below each path, and no hidden ones.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -4,8 +4,6 @@ Neither needs privileges, and both hold for all descendants. This guards against
 script. It runs as a file, with the paths, ``--`` and the command as its arguments.
 """
 
-from __future__ import annotations
-
 import ctypes
 import functools
 import os
