@@ -1,4 +1,4 @@
-"""The package as users get it: a wheel and a git URL, made from a copy of the repository."""
+"""The package as users get it: its declared dependencies, and a wheel made from a copy of the repository."""
 
 import shutil
 import subprocess
@@ -10,7 +10,8 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 ROOT = Path(__file__).parents[1]
-PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
+PROJECT = PYPROJECT["project"]
 JAX_FAMILY = ("jax", "jaxlib", "flax", "optax", "orbax-checkpoint")
 IGNORED = ("__pycache__", ".ipynb_checkpoints", "runs", "loss_gains.json")
 
@@ -30,7 +31,7 @@ def copy_source(folder):
     """Copy what a build reads, because it writes into its source. The lock stays behind."""
     for name in ("workbench", "workbench_loop", "notebooks", "apps", "data"):
         shutil.copytree(ROOT / name, folder / name, symlinks=True, ignore=shutil.ignore_patterns(*IGNORED))
-    for name in ("pyproject.toml", "README.md", ".gitignore"):
+    for name in ("pyproject.toml", "README.md"):
         shutil.copy(ROOT / name, folder)
     return folder
 
@@ -40,10 +41,3 @@ def build_wheel(source):
     command = [sys.executable, "-m", "pip", "--quiet", "wheel", *offline, "--wheel-dir", source / "dist", source]
     subprocess.run(command, check=True)
     return next((source / "dist").glob("*.whl"))
-
-
-def git_url(source):
-    git = ("git", "-C", source, "-c", "user.name=test", "-c", "user.email=test@example.org")
-    for words in (("init", "-q"), ("add", "-A"), ("commit", "-qm", "source")):
-        subprocess.run([*git, *words], check=True)
-    return f"git+{source.as_uri()}"

@@ -10,7 +10,6 @@ OF_THE_MACHINE = "cpu_features|machine|visible_cores|openblas_coretype|jax|jaxli
 EXPECTED = (
     rf"values agree, but bits were not compared: they were recorded with other (({OF_THE_MACHINE})(, )?)+",
     r"all tests skipped by \+SKIP option",  # examples in docstrings that need the reader's run
-    "older Pythons evaluate annotations at once",
     "one core cannot be kept apart",
     "there is no accelerator here that JAX uses",
 )

@@ -196,9 +196,3 @@ def test_uncompiled_packages_are_noticed(monkeypatch: pytest.MonkeyPatch, tmp_pa
     [finding] = doctor.check_bytecode(Path())
     assert finding.value == "missing"
     assert finding.type_this.endswith(str(tmp_path))
-
-
-def test_an_unsupported_python_gets_the_command_that_installs_a_checkout(tmp_path, monkeypatch):
-    monkeypatch.setattr(doctor, "sys", SimpleNamespace(version_info=(3, 10, 0), executable="python"))
-    _, diagnostic = doctor.check_python(tmp_path)
-    assert diagnostic.type_this == "make setup"

@@ -65,17 +65,9 @@ def _warn_if(is_problem: bool, diagnostic: Diagnostic, note: str, remedy: str = 
 
 
 def check_python(folder: Path) -> Iterator[Diagnostic]:
-    """Yield the system and the version of Python, with a warning if that version is not supported."""
-    version = platform.python_version()
-    is_supported = (3, 11) <= sys.version_info[:2] <= (3, 14)
-    is_checkout = (dependencies.CHECKOUT / "Makefile").exists()
+    """Yield the system and the version of Python."""
     yield Diagnostic("system", f"{platform.platform()}; workbench {workbench.__version__}")
-    yield _warn_if(
-        not is_supported,
-        Diagnostic("python", f"{version} ({sys.executable})"),
-        note=f"Python {version} is not one of 3.11, 3.12, 3.13, 3.14",
-        remedy="make setup" if is_checkout else "pip install WHEEL_OR_GIT_URL",
-    )
+    yield Diagnostic("python", f"{platform.python_version()} ({sys.executable})")
 
 
 def check_packages(folder: Path) -> Iterator[Diagnostic]:
