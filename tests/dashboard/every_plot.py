@@ -8,7 +8,7 @@ import shutil
 from annotationlib import Format
 from pathlib import Path
 from typing import NamedTuple
-from urllib.parse import urlencode, urlsplit
+from urllib.parse import urlencode
 
 import pytest
 
@@ -177,5 +177,4 @@ def draw_figures(tab, folder, **options):
             wait_for_plots(notebook.run(cell), PANELS.get(name, 1) + 1, f"wb.views.{name}")
             notebook.command("notebook:clear-cell-output")  # each figure on the page slows the next one
         tab.page.close()
-    # Panel 1.9 links to style sheets on its CDN for any HoloViews object; a figure draws without them.
-    assert [url for url in tab.strangers(notebook.port) if not urlsplit(url).path.endswith(".css")] == []
+    assert tab.strangers(notebook.port) == []

@@ -157,8 +157,7 @@ def _without_endpoint_check() -> Iterator[None]:
     from panel.io import resources, state
     from panel.util import edit_readonly
 
-    has_check = hasattr(resources, "jupyter_endpoint_available") and resources.jupyter_endpoint_available()
-    if not has_check or RESOURCES_VARIABLE in os.environ or _get_script_loader() is None:
+    if not resources.jupyter_endpoint_available() or RESOURCES_VARIABLE in os.environ or _get_script_loader() is None:
         yield
         return
     os.environ[RESOURCES_VARIABLE] = "cdn"
@@ -207,15 +206,10 @@ def mimebundle(pane: Any) -> MimeBundle:
     """
     import panel as pn
 
-    from workbench.views.offline_styles import offline_style_sheets
-
     if pn.config.comms in WIDGET_COMMS:
-        with offline_style_sheets(pane):
-            widget = pn.ipywidget(pane)
-        return _bundle_widget(widget), {}
+        return _bundle_widget(pn.ipywidget(pane)), {}
 
-    with offline_style_sheets(pane):
-        bundle: MimeBundle = pane._repr_mimebundle_() or ({}, {})
+    bundle: MimeBundle = pane._repr_mimebundle_() or ({}, {})
     data, metadata = bundle
     if "text/html" in data:
         data["text/html"] = SCRIPT.sub(lambda script: _compress_script(script[0]), data["text/html"])
