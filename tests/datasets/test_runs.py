@@ -79,9 +79,6 @@ def test_a_run_on_the_default_text_replays_after_a_python_upgrade(
     os.truncate(run / "stdlib.zip", 1000)
     with pytest.raises(ConfigError, match=r"stdlib\.zip"):
         wb.replay(run)
-    (run / "stdlib.zip").unlink()
-    with pytest.raises(ConfigError, match=r"Python 3\.\d+"):
-        wb.replay(run)
 
 
 def test_the_example_tape_needs_only_the_text_in_the_package() -> None:

@@ -34,7 +34,7 @@ from workbench.config import RunConfig
 from workbench.datasets import ValidationSet, corpus_of, identify_validation_set
 from workbench.errors import ConfigError
 from workbench.replay.approximation import ApproximationCheck
-from workbench.replay.environment import admit_parts, check_training, prepare_replay
+from workbench.replay.environment import admit_parts, check_data, check_training, prepare_replay
 from workbench.replay.exact import Replay, Replayed, open_with_programs, replay
 from workbench.replay.execution import Progress
 from workbench.tape import TapeError, open_tape
@@ -181,7 +181,9 @@ class _MergeEvaluator:
 
     @cached_property
     def _program(self) -> Program:
-        return open_program(self.config, corpus_of(self.config, self.folder), source=self.folder)
+        corpus = corpus_of(self.config, self.folder)
+        check_data(self.run, corpus)  # the initial weights are measured without a replay, which would check it
+        return open_program(self.config, corpus, source=self.folder)
 
     def close(self) -> None:
         """End the copy of a script that has measured, if there is one."""

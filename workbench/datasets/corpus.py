@@ -185,8 +185,7 @@ def open_text(config: DataConfig, run: Path | None = None) -> Corpus:
 
         return open_images(config)
     if config.source == "stdlib":
-        files = _encoded(stdlib_files(run), config, run)
-        return Corpus(*split_files(files, config.holdout_every), tokenized=bool(config.tokenizer))
+        return open_library(stdlib_files(run), config, run)
     if config.source == "workbench_manual":
         content = lzma.decompress(MANUAL.read_bytes())
         files = _encoded([SourceFile(MANUAL.stem, str(MANUAL), len(content), content)], config, run)
@@ -195,6 +194,12 @@ def open_text(config: DataConfig, run: Path | None = None) -> Corpus:
         files, warnings = path_files(config.path, only_text=config.files == "text")
         return Corpus(*_split(files, config), warnings)
     return _open_corpus(find_corpus(config), config, run)
+
+
+def open_library(sources: Sequence[SourceFile], config: DataConfig, run: Path | None) -> Corpus:
+    """Return the corpus ``stdlib`` that these files of a standard library make."""
+    files = _encoded(sources, config, run)
+    return Corpus(*split_files(files, config.holdout_every), tokenized=bool(config.tokenizer))
 
 
 def _open_corpus(corpus: CorpusFiles, config: DataConfig, run: Path | None) -> Corpus:

@@ -10,7 +10,6 @@ flags. The functions here serve everything that recomputes a run, in three stage
 
 import json
 import logging
-import platform
 from collections.abc import Container, Hashable, Iterator, Mapping
 from typing import Any, NamedTuple
 
@@ -32,6 +31,7 @@ from workbench.tape.errors import TapeError
 from workbench.tape.newer_release import check_tape_is_known
 from workbench.tape.outages import SIMULATED
 from workbench.tape.recorded_meshes import RecordedMeshes
+from workbench.tape.run_files import advise_on_corpus, folder_of
 from workbench.tape.schema import REDACTED
 from workbench.training.devices.environment import DEVICE_ENTRIES, differing_entries, fingerprint, is_deterministic
 from workbench.training.devices.mesh import reserve
@@ -133,12 +133,7 @@ def check_data(tape: xr.DataTree, corpus: Corpus) -> None:
     if not changed and not added:
         return
 
-    remedy = "put them back where data.path says, or name their place (--data PATH)"
-    if from_toml(tape.attrs["config"]).data.source == "stdlib":
-        remedy = (
-            "the run has no copy of the standard library that it was trained on, and that of Python "
-            f"{platform.python_version()} is another: use the Python that the run used"
-        )
+    remedy = advise_on_corpus(tape.attrs, folder_of(tape))
     file_count = len({entry["path"] for entry in manifest})
     examples = ", ".join([*changed, *added][:NAMED_MAX])
     raise ConfigError(

@@ -82,7 +82,8 @@ def replay(
         Allows functions that are stored with the run, such as a merge rule from a notebook, to be executed: all, or
         those equal to these functions. Functions of runs that this process has started are allowed.
     data : path, optional
-        New location of the run's corpus, if it has moved. Its bytes must be unchanged.
+        New location of the run's corpus, if it has moved. Its bytes must be unchanged. For a run on the standard
+        library that has no copy of it, this is the library's folder, and the run gets its copy from there.
 
     Returns
     -------
@@ -238,7 +239,7 @@ def open_for_replay(
 
     config = from_toml(tape.attrs["config"])
     if data is not None:
-        config = corpus_at(config, data)
+        config = corpus_at(config, data, tape.attrs, folder_of(tape))
     corpus = corpus_of(config, folder_of(tape))
     check_data(tape, corpus)
     return tape, config, corpus

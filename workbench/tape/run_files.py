@@ -12,8 +12,11 @@ import msgspec
 from workbench.algorithms.fragments import Fragmentation, FragmentLayout, from_manifest
 from workbench.algorithms.statistic_tensors import describe_bypassed_parts
 from workbench.config import RunConfig, diff, from_toml, to_toml
+from workbench.config.capabilities import opens_corpus
 from workbench.config.data_paths import join_paths, missing_paths
 from workbench.config.keys import as_typed
+from workbench.datasets.corpus import differences, open_library
+from workbench.datasets.stdlib import describe_library, read_library, restore_stdlib
 from workbench.errors import ConfigError
 from workbench.protocol.settings import LIVE_KEYS
 from workbench.tape.errors import FULL, TapeError, no_room
@@ -30,13 +33,54 @@ CORPUS_PLACE = "data.path"
 """Setting that may differ from the tape's, because only the content of the text matters."""
 
 
-def corpus_at(config: RunConfig, path: str | Path) -> RunConfig:
-    """Return the configuration of a run with its own text at another place; refuse it if nothing is there."""
-    if config.data.source != "path":
-        raise ConfigError("--data names the place of a run's own text; this run was trained on the standard library")
-    if missing_paths(join_paths(path)):
+def corpus_at(config: RunConfig, path: str | Path, header: Mapping[Any, Any], run: Path | None) -> RunConfig:
+    """Return the configuration with which a run reads its corpus from ``path``; refuse it if nothing is there.
+
+    For a run on the standard library, ``path`` is that library's folder. The configuration then stays as it is, and
+    the run gets the copy that it lacks, once the files have proved to be those of its ``header``.
+    """
+    if config.data.source not in ("path", "stdlib") or not opens_corpus(config):
+        raise ConfigError("--data names the place of a run's corpus; this run read none from files", key=CORPUS_PLACE)
+    place = join_paths(path)
+    if config.data.source == "stdlib":
+        _restore_library(config, Path(place), header, run)
+        return config
+    if missing_paths(place):
         raise ConfigError(f"--data {str(path)!r} does not exist; allowed: the file or folder of the run's text")
-    return config.set({CORPUS_PLACE: join_paths(path)})
+    return config.set({CORPUS_PLACE: place})
+
+
+def _restore_library(config: RunConfig, library: Path, header: Mapping[Any, Any], run: Path | None) -> None:
+    """Give a run its copy of the standard library from a folder; refuse one with other files."""
+    if run is None:
+        raise ConfigError("--data needs the run's folder or file, and this tape is only in memory", key=CORPUS_PLACE)
+    manifest = header["data_manifest"]
+    names = {entry["path"] for entry in manifest}
+    files = read_library(library, names)
+    wrong = sorted(names - {file.name for file in files})
+    problem = "are missing"
+    if not wrong:
+        wrong, _ = differences(manifest, open_library(files, config.data, run))
+        problem = "differ"
+    if wrong:
+        raise ConfigError(
+            f"--data {str(library)!r} is not the run's corpus: {len(wrong)} of {len(names)} files {problem}, "
+            f"such as {wrong[0]}; expected {describe_library(names)}, of the same patch release and build",
+            code="conflict",
+            key=CORPUS_PLACE,
+        )
+    restore_stdlib(files, run, is_run_folder=RunFolder(run).journal.exists())
+
+
+def advise_on_corpus(header: Mapping[Any, Any], run: Path | None) -> str:
+    """Return what to do if the corpus that a run finds here is not the one of its ``header``."""
+    if from_toml(header["config"]).data.source != "stdlib":
+        return "put them back where data.path says, or name their place (--data PATH)"
+    library = describe_library({entry["path"] for entry in header.get("data_manifest", ())})
+    return (
+        f"the run was trained on {library}, and has no copy of it; name that folder once: "
+        f"workbench replay {typed(run or 'RUN')} --data PATH"
+    )
 
 
 def folder_of(tape: xr.DataTree) -> Path | None:

@@ -52,7 +52,14 @@ from workbench.tape.checkpoints.journal_digests import (
 from workbench.tape.journal.file import read_header
 from workbench.tape.local_slots import is_training, local_folder, read_link
 from workbench.tape.newer_release import check_journal_is_known
-from workbench.tape.run_files import check_unchanged, corpus_at, fragmentation_of_header, put_back, with_place_of
+from workbench.tape.run_files import (
+    advise_on_corpus,
+    check_unchanged,
+    corpus_at,
+    fragmentation_of_header,
+    put_back,
+    with_place_of,
+)
 from workbench.tape.run_folder import (
     RunFolder,
     being_written,
@@ -270,13 +277,13 @@ def _check_corpus(folder: RunFolder, header: Mapping[str, Any], corpus: Corpus) 
     if changed or added:
         raise ConfigError(
             f"the text is not that which {folder.path} was trained on ({', '.join([*changed, *added][:3])}); "
-            "expected the same bytes; if they are elsewhere now, name their place (--data PATH)"
+            f"expected the same bytes; {advise_on_corpus(header, folder.path)}"
         )
 
 
 def with_corpus_at(run: ResumableRun, path: str | Path | None) -> ResumableRun:
-    """Return the run with its corpus at ``path``, if one is given; the folder stays unchanged until `store_config`."""
-    return run if path is None else replace(run, config=corpus_at(run.config, path))
+    """Return the run with its corpus at ``path``, if one is given; ``config.toml`` changes only in `store_config`."""
+    return run if path is None else replace(run, config=corpus_at(run.config, path, run.header, run.folder.path))
 
 
 def store_config(run: ResumableRun) -> str:
@@ -294,7 +301,7 @@ def move_corpus(run: str | Path, path: str | Path) -> None:
 
     folder = open_run_folder(run)
     header = idle_header(folder)
-    config = corpus_at(from_toml(header["config"]), path)
+    config = corpus_at(from_toml(header["config"]), path, header, folder.path)
     _check_corpus(folder, header, open_text(config.data, folder.path))
     write_private(folder.config, to_toml(config).encode())
 
