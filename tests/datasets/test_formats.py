@@ -5,8 +5,7 @@ import gzip
 import io
 import json
 import lzma
-import shutil
-import subprocess
+from compression.zstd import CompressionParameter, ZstdCompressor
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +17,8 @@ import pytest
 from tests.datasets.corpora import DOCUMENTS, JSONL, RECORDS, encode, llmc, megatron, opened, parquet, tokens_in, write
 from workbench.cli.main import main
 from workbench.config import ConfigError
+from workbench.datasets.documents import decompressed
+from workbench.datasets.sources import SourceFile
 
 NARROW = np.random.default_rng(0).integers(0, 50257, 3000).astype(np.uint16)
 WIDE = np.random.default_rng(1).integers(0, 128256, 3000).astype(np.uint32)
@@ -26,6 +27,18 @@ NOISE = np.random.default_rng(2).bytes(5000)
 
 def zstd(content: bytes) -> bytes:
     return pa.compress(content, "zstd", asbytes=True)
+
+
+def zstd_long(content: bytes) -> bytes:
+    """Return a frame with a checksum and a window of 2 GB, as ``zstd --long=31`` writes it from a pipe."""
+    compressor = ZstdCompressor(options={CompressionParameter.window_log: 31, CompressionParameter.checksum_flag: 1})
+    packed = compressor.compress(content) + compressor.flush()
+    assert packed[5] == (31 - 10) << 3  # the window's descriptor
+    return packed
+
+
+SKIPPABLE = b"\x50\x2a\x4d\x18\4\0\0\0size"
+"""A zstd frame without content, as pzstd writes one before each of the others."""
 
 
 def arrow(writer: Any) -> bytes:
@@ -55,6 +68,10 @@ DOCUMENT_FILES = {
     "unpacked-by-a-browser.jsonl.gz": JSONL,
     "a.jsonl.zst": zstd(JSONL),
     "frames.zst": zstd(JSONL[:999]) + zstd(JSONL[999:]),
+    "pzstd.zst": SKIPPABLE + zstd(JSONL[:999]) + SKIPPABLE + zstd(JSONL[999:]),
+    "seek-table.zst": zstd(JSONL) + SKIPPABLE,
+    "long.zst": zstd_long(JSONL),
+    "long-later.zst": zstd(JSONL[:999]) + zstd_long(JSONL[999:]),
     "a.jsonl.bz2": bz2.compress(JSONL),
     "a.jsonl.xz": lzma.compress(JSONL),
     "a.parquet": parquet(),
@@ -124,18 +141,15 @@ def test_tokens_without_a_header_are_read_only_in_their_width(vocab: int, paddin
         assert refusal.value.key == "data.format"
 
 
-@pytest.mark.usefixtures("real_processes")
-@pytest.mark.skipif(not shutil.which("zstd"), reason="zstd is not installed")
-def test_zstd_with_a_window_of_2_gb(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    packed = subprocess.check_output(["zstd", "--long=31"], input=JSONL)
-    write(tmp_path, {"whole.zst": packed, "cut.zst": packed[:-9], "other.jsonl.zst": packed + packed})
-    corpus = opened(tmp_path / "whole.zst")
-    assert bytes(tokens_in(corpus.train, corpus.heldout)).decode() == "\n\n".join(DOCUMENTS) + "\n\n"
-    with pytest.raises(ConfigError, match="truncated"):
-        opened(tmp_path / "cut.zst")
-    monkeypatch.setenv("PATH", "")
-    with pytest.raises(ConfigError, match="--long=31"):
-        opened(tmp_path / "other.jsonl.zst")
+def test_progress_follows_the_position_in_a_zstd_file(tmp_path: Path) -> None:
+    noise = np.random.default_rng(3).bytes(4 << 20)
+    packed = zstd_long(noise)
+    write(tmp_path, {"a.zst": packed})
+    with decompressed(SourceFile("a.zst", str(tmp_path / "a.zst"), len(packed))) as (content, position):
+        assert content.read(2 << 20) == noise[: 2 << 20]
+        assert position() / len(packed) == pytest.approx(0.5, abs=0.1)
+        assert content.read() == noise[2 << 20 :]
+        assert position() == len(packed)
 
 
 def test_the_end_of_document_token_within_a_document_is_that_token(tmp_path: Path, tokenizer: Path) -> None:
@@ -162,7 +176,11 @@ BAD = {
         f"cut {name}": ({name: DOCUMENT_FILES[name][:-15]}, [name, "truncated"])
         for name in ("a.jsonl", "c4.json.gz", "a.jsonl.zst", "a.jsonl.bz2", "a.jsonl.xz", "a.parquet", "stream.arrow")
     },
-    "zstd --long=31": ({"a.jsonl.zst": b"\x28\xb5\x2f\xfd\0\xa8" + NOISE}, ["a.jsonl.zst", "--long=31"]),
+    "noise in zstd": ({"a.jsonl.zst": b"\x28\xb5\x2f\xfd\0\xa8" + NOISE}, ["a.jsonl.zst", "damaged"]),
+    "noise after zstd": ({"a.jsonl.zst": zstd(JSONL) + NOISE}, ["a.jsonl.zst", "damaged"]),
+    "zstd checksum": ({"a.jsonl.zst": zstd_long(JSONL)[:-4] + bytes(4)}, ["a.jsonl.zst", "damaged"]),
+    "cut zstd --long=31": ({"a.zst": zstd_long(JSONL)[:-9]}, ["a.zst", "truncated"]),
+    "cut second zstd frame": ({"a.jsonl.zst": zstd(JSONL) + zstd(JSONL)[:5]}, ["a.jsonl.zst", "truncated"]),
     "cut nanoGPT": ({"train.bin": NARROW.tobytes()[:-1]}, ["train.bin", "truncated"]),
     "cut llm.c": ({"a.bin": llmc(NARROW)[:-2]}, ["a.bin", "7,022", "7,024"]),
     "cut llm.c header": ({"a.bin": llmc(NARROW)[:6]}, ["a.bin", "truncated"]),

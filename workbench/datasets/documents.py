@@ -7,6 +7,7 @@ import json
 import lzma
 import zlib
 from collections.abc import Callable, Generator, Iterable, Iterator
+from compression.zstd import ZstdError
 from contextlib import closing, contextmanager
 from functools import partial
 from typing import Any
@@ -14,7 +15,7 @@ from typing import Any
 import numpy as np
 
 from workbench.datasets.cache import cached_until_changed
-from workbench.datasets.compression import REPACK, import_pyarrow, open_content
+from workbench.datasets.compression import import_pyarrow, open_content
 from workbench.datasets.records import BLOCK_BYTES, Document, documents_in, fields_to_read
 from workbench.datasets.sources import SourceFile
 from workbench.errors import ConfigError
@@ -40,10 +41,8 @@ def decompressed(file: SourceFile) -> Iterator[tuple[io.BufferedReader, Callable
     except UnicodeDecodeError as error:
         nearby = error.object[max(0, error.start - 20) : error.end + 20]
         raise ConfigError(f"{file.location} is not UTF-8 at {nearby!r}; convert it, for example with iconv") from error
-    except (OSError, EOFError, ValueError, RecursionError, zlib.error, lzma.LZMAError, csv.Error) as error:
+    except (OSError, EOFError, ValueError, RecursionError, zlib.error, lzma.LZMAError, ZstdError, csv.Error) as error:
         cause = " ".join(str(error).split())
-        if "requires too much memory" in cause:  # the first frame has a smaller window
-            raise ConfigError(f"{file.location} has a zstd window above 128 MB; {REPACK}") from error
         raise ConfigError(f"{file.location} is truncated or damaged: {cause:.200}") from error
 
 
