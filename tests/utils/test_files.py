@@ -2,6 +2,7 @@ import bz2
 import gzip
 import lzma
 import tomllib
+import tracemalloc
 from pathlib import Path
 
 import pytest
@@ -63,6 +64,7 @@ def test_toml_pasted_from_a_page_parses(text: str) -> None:
         ('[{"kind": "kill"}]', "JSON"),
         ("grace_s = 0,2", "point"),
         ("merge = mean", "quotes"),
+        ("rounds = 5\n\nmerge = mean\nseed = 1", "quotes"),
     ],
 )
 def test_the_cause_of_a_mistake_is_named(text: str, cause: str) -> None:
@@ -77,13 +79,35 @@ def test_the_cause_of_a_mistake_is_named(text: str, cause: str) -> None:
         "a = " + "{b = " * 17 + "1" + "}" * 17,
         "a" + ".a" * 30_000 + " = 1",
         "[a" + ' . "a"' * 17 + "]",
+        "a = {b" + ".b" * 990 + " = 1}",
+        "a = \u00a0" + "[" * 100_000,
         "a = '''x'''\nb = " + "[" * 17 + "]" * 17,
     ],
-    ids=["lists", "tables", "dots", "quoted parts", "after a string"],
+    ids=[
+        "lists",
+        "tables",
+        "dots",
+        "quoted parts",
+        "dots that the parser takes",
+        "after a typographic space",
+        "after a string",
+    ],
 )
 def test_toml_beyond_the_depth_limit_is_refused(text):
     with pytest.raises(ConfigError, match="16"):
         parse_toml(text, "the text")
+
+
+@pytest.mark.parametrize("part", [".a", ' . "a"', ".'a'"])
+def test_many_long_keys_are_refused_before_they_take_memory(part):
+    text = "".join(f"key{number}{part * 990} = 1\n" for number in range(20))
+    tracemalloc.start()
+    try:
+        with pytest.raises(ConfigError, match="16"):
+            parse_toml(text, "the text")
+        assert tracemalloc.get_traced_memory()[1] < 10 * len(text)
+    finally:
+        tracemalloc.stop()
 
 
 def test_brackets_and_dots_in_strings_comments_and_lists_do_not_count():

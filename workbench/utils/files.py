@@ -29,17 +29,12 @@ SMALL_BYTES_MAX = 4 << 20
 HEAD_BYTES = 4096
 """Length of the beginning by which a file is recognised [bytes]."""
 TOML_DEPTH_MAX = 16
-"""Most nested brackets of TOML, and most dots in one of its keys."""
-_TOML_TEXTS = re.compile(
-    r'"""(?:[^\\"]++|\\.|"(?!""))*+"{0,5}'
-    r"|'''(?:[^']++|'(?!''))*+'{0,5}"
-    r'|"(?:[^\\"\n]++|\\.)*+"?'
-    r"|'[^'\n]*+'?"
-    r"|#[^\n]*+",
-    re.DOTALL,
+"""Most levels of lists and tables in TOML. The code that reads its values is recursive."""
+_TOML_LONG_KEY = re.compile(
+    rf"""^[ \t\[]*+(?:(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+\.[ \t]*+){{{TOML_DEPTH_MAX + 1}}}""",
+    re.MULTILINE,
 )
-"""Strings of the four kinds, and comments; one that is not closed ends with its line or with the text."""
-_TOML_LONG_KEY = re.compile(rf"(?:\.[\w \t-]++){{{TOML_DEPTH_MAX + 1}}}")
+"""A line that begins with too deep a key. `tomllib` takes up to 1,000 parts, and then 4 MB for each such line."""
 
 # UTF-32 comes first: its little-endian mark begins with that of UTF-16.
 _MARKS = (
@@ -217,7 +212,19 @@ def parse_toml(text: str, where: str) -> dict[str, Any]:
     """
     fenced = _FENCE.match(text)
     text = fenced[1] if fenced else text
-    _check_depth(text.translate(_TYPOGRAPHIC), where)
+    too_deep = f"{where} has too many nested lists or tables; allowed: up to {TOML_DEPTH_MAX}"
+    if _TOML_LONG_KEY.search(text.translate(_TYPOGRAPHIC)):
+        raise ConfigError(too_deep)
+    try:
+        tables = _load_toml(text, where)
+    except RecursionError:
+        raise ConfigError(too_deep) from None
+    if _nests_deeper(tables, TOML_DEPTH_MAX):
+        raise ConfigError(too_deep)
+    return tables
+
+
+def _load_toml(text: str, where: str) -> dict[str, Any]:
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
@@ -227,24 +234,17 @@ def parse_toml(text: str, where: str) -> dict[str, Any]:
             raise ConfigError(f"{where} is not TOML: {_cause(text, error)}") from error
 
 
-def _check_depth(text: str, where: str) -> None:
-    """Refuse what `tomllib` answers with a `RecursionError`, or with memory quadratic in a key's length."""
-    bare = _TOML_TEXTS.sub("_", text)
-    depth = 0
-    for bracket in re.finditer(r"[\[\]{}]", bare):
-        depth = max(0, depth + (1 if bracket[0] in "[{" else -1))
-        if depth > TOML_DEPTH_MAX:
-            raise ConfigError(f"{where} has too many nested lists or tables; allowed: up to {TOML_DEPTH_MAX}")
-    if _TOML_LONG_KEY.search(bare):
-        raise ConfigError(f"{where} has a key with too many dots; allowed: up to {TOML_DEPTH_MAX}")
+def _nests_deeper(container: dict[str, Any] | list[Any], levels: int) -> bool:
+    """Return whether a table or list has more than ``levels`` of them below it."""
+    items = container.values() if isinstance(container, dict) else container
+    return any(levels == 0 or _nests_deeper(item, levels - 1) for item in items if isinstance(item, dict | list))
 
 
 def _cause(text: str, error: tomllib.TOMLDecodeError) -> str:
     """Return the parser's message, with the cause if it can be recognised."""
     message = str(error)
-    match = re.search(r"at line (\d+)", message)
     lines = text.split("\n")
-    line = lines[int(match[1]) - 1].strip() if match and int(match[1]) <= len(lines) else ""
+    line = lines[error.lineno - 1].strip()
     start = next((each.strip() for each in lines if each.strip() and not each.strip().startswith("#")), "")
     if start.startswith("{") or (start.startswith("[") and not re.match(r"\[\[?[\w.\"' -]+\]\]?\s*(#|$)", start)):
         return f"{message}; this looks like JSON; expected lines such as rounds = 5"
