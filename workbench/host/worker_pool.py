@@ -132,7 +132,7 @@ def parallel_map[Task: Hashable, Result](
     if processes <= 1:
         yield from map(function, tasks)
         return
-    chunks = [tasks[start : start + chunk_size] for start in range(0, len(tasks), chunk_size)]
+    chunks = itertools.batched(tasks, chunk_size, strict=False)
     workers = WorkerPool()
     with ThreadPoolExecutor(processes) as threads:
         try:

@@ -9,6 +9,7 @@ import secrets
 import time
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from itertools import batched
 from socket import create_connection
 from typing import Any, NamedTuple
 
@@ -301,7 +302,7 @@ def script_claims(fragmentation: Fragmentation, frozen_digest: str) -> list[dict
     """Return name and shape of each of a script's tensors, in parts that fit one request."""
     tensors = [*(f"{spec.name} {spec.shape}" for spec in fragmentation.tensors), "none"]
     claims = [(f"{TENSOR} {index}", tensor) for index, tensor in enumerate(tensors)] + [(FROZEN, frozen_digest)]
-    return [dict(claims[first : first + TENSOR_CLAIMS]) for first in range(0, len(claims), TENSOR_CLAIMS)]
+    return [dict(part) for part in batched(claims, TENSOR_CLAIMS, strict=False)]
 
 
 def claims_of_header(config: RunConfig, header: Mapping[str, Any]) -> dict[str, str]:
