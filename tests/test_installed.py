@@ -5,6 +5,7 @@ import os
 import re
 import sys
 import zipfile
+from functools import cache
 from importlib.metadata import packages_distributions
 from pathlib import Path
 
@@ -13,16 +14,46 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import Version
 
-from tests.distribution import JAX_FAMILY, PROJECT, ROOT, bound, build_wheel, copy_source, requirements
+from tests.distribution import PROJECT, PYPROJECT, ROOT, bound, build_wheel, copy_source, requirements
 
 OPTIONAL = {"ipython", "ray", "torch"}
 """Packages that are imported only where they are already in use."""
+UPPER_BOUNDS = {
+    "jax",
+    "jaxlib",
+    "xarray",
+    "zarr",
+    "panel",
+    "holoviews",
+    "bokeh",
+    "pyviz-comms",
+    "lm-eval",
+    "tokenizers",
+}
+"""Packages whose private names are used, or whose next release breaks something; pyproject.toml has the reasons."""
+EVERY_REQUIREMENT = [
+    Requirement(line)
+    for lines in (PROJECT["dependencies"], *PROJECT["optional-dependencies"].values())
+    for line in lines
+]
 
 
-def locked_versions(name):
-    """Return the versions that the lock pins for a package, over all Pythons."""
+def locked_versions():
     pins = map(Requirement, (ROOT / "requirements.lock").read_text(encoding="utf-8").splitlines())
-    return [Version(bound(pin, "==")) for pin in pins if pin.name == name]
+    return {pin.name: Version(bound(pin, "==")) for pin in pins}
+
+
+@cache
+def imported_names():
+    """Return the dotted names that the package imports, without those of relative imports."""
+    names = set()
+    for path in (ROOT / "workbench").rglob("*.py"):
+        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+            if isinstance(node, ast.Import):
+                names |= {alias.name for alias in node.names}
+            elif isinstance(node, ast.ImportFrom) and not node.level:
+                names |= {f"{node.module}.{alias.name}" for alias in node.names}
+    return names
 
 
 @pytest.mark.usefixtures("real_processes")
@@ -42,25 +73,39 @@ def test_the_wheel_holds_every_file_of_the_package(tmp_path):
         assert any(name.endswith("/finding.json") for name in archive.namelist())
 
 
-def test_every_dependency_has_a_lower_bound():
-    extras = PROJECT["optional-dependencies"].keys() - {"dev"}
-    assert [name for name, requirement in requirements(*extras).items() if not bound(requirement, ">=")] == []
+def test_every_lower_bound_is_the_version_of_the_lock():
+    makefile = (ROOT / "Makefile").read_text(encoding="utf-8")
+    (ray,) = re.findall(r"^RAY_VERSION \S*= (\S+)$", makefile, re.MULTILINE)  # only make test-ray installs it
+    versions = locked_versions() | {"ray": Version(ray)}
+    for requirement in [*EVERY_REQUIREMENT, *map(Requirement, PYPROJECT["build-system"]["requires"])]:
+        version = versions[canonicalize_name(requirement.name)]
+        assert Version(bound(requirement, ">=") or "0") == version, requirement
+        assert version in requirement.specifier, requirement
 
 
-def test_the_lock_lies_within_the_ranges():
-    for name, requirement in requirements("dev", "notebooks", "tasks").items():
-        assert {version in requirement.specifier for version in locked_versions(name)} == {True}, name
+def test_only_packages_that_need_an_upper_bound_have_one():
+    limited = [each for each in EVERY_REQUIREMENT if any(part.operator != ">=" for part in each.specifier)]
+    assert {canonicalize_name(requirement.name) for requirement in limited} == UPPER_BOUNDS
 
 
-@pytest.mark.parametrize("name", [*JAX_FAMILY, "xarray", "zarr", "panel", "holoviews", "bokeh", "pyviz-comms"])
-def test_packages_whose_internals_are_used_have_an_upper_bound(name):
-    assert bound(requirements()[name], "<=")
+def test_no_private_name_of_flax_optax_or_orbax_is_imported():
+    """A private name would need an upper bound, which these three lack."""
+    assert [name for name in imported_names() if re.match(r"(flax|optax|orbax)\b.*\._(?!_)", name)] == []
 
 
-def test_the_lock_has_the_upper_bounds_that_a_plain_install_gets():
-    limits = {name: bound(requirement, "<=") for name, requirement in requirements().items()}
-    bounds = {name: Version(limit) for name, limit in limits.items() if limit}
-    assert {name: max(locked_versions(name)) for name in bounds} == bounds
+def test_the_project_the_workflows_and_the_recipes_name_one_python():
+    version = (ROOT / ".python-version").read_text(encoding="utf-8").strip()
+    assert re.fullmatch(r"3\.\d+", version)
+    assert PROJECT["requires-python"] == f"=={version}.*"
+    pages = ("README.md", "docs/start/installation.md", "docs/start/tutorial.md", "docs/deploy/*.md")
+    named = {
+        (path.name, number)
+        for pattern in (".github/workflows/*", "docs/recipes/*", *pages)
+        for path in ROOT.glob(pattern)
+        for number in re.findall(r"""(?i)python(?:-version)?[\s:="'\[]*(3\.\d+)""", path.read_text(encoding="utf-8"))
+    }
+    assert {("README.md", version), ("kubernetes.yaml", version)} <= named
+    assert {(name, number) for name, number in named if number != version} == set()
 
 
 @pytest.mark.parametrize("extra", ["cuda", "cuda12", "cuda13", "tpu"])
@@ -70,18 +115,11 @@ def test_accelerator_extras_have_the_range_of_jax(extra):
 
 def test_every_imported_package_is_declared():
     declared = requirements("tasks").keys() | OPTIONAL
-    modules = set()
-    for path in (ROOT / "workbench").rglob("*.py"):
-        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
-            if isinstance(node, ast.Import):
-                modules |= {alias.name.partition(".")[0] for alias in node.names}
-            elif isinstance(node, ast.ImportFrom) and not node.level:
-                modules.add(str(node.module).partition(".")[0])
+    modules = {name.partition(".")[0] for name in imported_names()}
     providers = packages_distributions()
-    stdlib = {*sys.stdlib_module_names, "annotationlib", "compression"}  # the last two since Python 3.14
     undeclared = {
         module
-        for module in modules - {"workbench", "workbench_loop", "workbench_files", *stdlib}
+        for module in modules - {"workbench", "workbench_loop", "workbench_files", *sys.stdlib_module_names}
         if declared.isdisjoint(map(canonicalize_name, providers.get(module, [module])))
     }
     assert undeclared == set()
