@@ -38,7 +38,7 @@ spec:
       terminationGracePeriodSeconds: 120
       containers:
       - name: syncer
-        image: workbench            # yours: Python with the workbench
+        image: workbench            # yours: Python 3.14 with the workbench
         command: [bash, -c]
         args:
         - |
