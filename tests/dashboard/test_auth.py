@@ -269,13 +269,3 @@ def test_client_disconnects_are_not_logged_but_errors_are(caplog: pytest.LogCapt
     run_coroutine(all_of_them())
     errors = [record.exc_info[1] for record in caplog.records if record.exc_info]
     assert [str(error) for error in errors] == ["a fault"]
-
-
-@pytest.mark.parametrize(
-    ("version", "host", "warnings"),
-    [((6, 5, 7, 0), "gpu-box", 1), ((6, 5, 7, 0), "127.0.0.1", 0), ((6, 6, 1, 0), "gpu-box", 0)],
-)
-def test_an_old_tornado_gets_a_warning_if_it_serves_other_machines(version, host, warnings, monkeypatch, caplog):
-    monkeypatch.setattr("tornado.version_info", version)
-    new_access(hosts=("localhost", host))
-    assert len(caplog.records) == warnings

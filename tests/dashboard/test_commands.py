@@ -77,7 +77,6 @@ def test_command_history_is_newest_first_and_escaped() -> None:
     assert "<script" not in html and "✕ refused: &lt;script" in html
 
 
-@pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")  # Panel 2's names, which Panel 1.9 does not know
 def test_a_read_only_session_sends_no_commands() -> None:
     sent: list[Any] = []
     site = SimpleNamespace(command_pool=SimpleNamespace(submit=lambda *call: sent.append(call)))
@@ -99,7 +98,6 @@ def test_a_read_only_session_sends_no_commands() -> None:
         assert len(sent) == len(clicks.kept) == count
 
 
-@pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")
 def test_buttons_and_form_have_one_target_and_only_what_applies_to_it_is_offered() -> None:
     learners = [{"learner": m, "state": state, "connected": True, "healed": True} for m, state in enumerate(STATES)]
     watched: Any = SimpleNamespace(
@@ -165,7 +163,6 @@ def test_a_fault_that_acts_is_replaced_by_its_undoing(status: dict[str, Any], ac
     assert actions_for({"state": "running", "connected": True, "healed": True, **status}) == actions
 
 
-@pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")
 def test_a_select_keeps_the_choice_until_the_run_has_answered_and_follows_other_changes() -> None:
     sent: list[Any] = []
     adaptive = {"grace": "adaptive", "grace_s": 0.0}

@@ -37,7 +37,6 @@ from workbench.tape import open_tape
 from workbench.tape.run_folder import OUTCOME_FILE
 from workbench.views.status import ended_cell
 
-pytestmark = pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")  # names that only Panel 2 knows
 TAPE = "?page=replay"
 RUNS = "?page=start"
 

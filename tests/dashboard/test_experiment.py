@@ -172,7 +172,6 @@ def test_a_diverged_run_counts_as_done_and_is_named(tmp_path: Path) -> None:
     assert ">diverged<" in page and "1.4000 (n=1)" in page and "<img" not in page
 
 
-@pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")
 def test_a_compressed_upload_is_accepted_and_a_binary_is_not(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_NewExperimentView, "_check", lambda self: None)
     page = _NewExperimentView(
@@ -184,7 +183,6 @@ def test_a_compressed_upload_is_accepted_and_a_binary_is_not(tmp_path: Path, mon
         assert ("data.path" in page.texts) == accepted, page.upload.status
 
 
-@pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")
 def test_the_form_hides_what_does_not_apply_unless_it_was_typed(tmp_path: Path) -> None:
     site = Site(RunDirectories([tmp_path]), new_access())
     page = _NewExperimentView(Session(site, "control", "", PageAddress("new")))
@@ -232,7 +230,6 @@ def test_fields_that_a_chosen_method_overrides_have_a_note() -> None:
     assert not {"outer_rate", "quorum", "topology"} & notes.keys()
 
 
-@pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")
 def test_a_question_keeps_its_faults_with_another_preset_and_when_it_is_asked_again(tmp_path, monkeypatch):
     monkeypatch.setattr(Job, "run", lambda job: None)
     site = Site(RunDirectories([tmp_path]), new_access())

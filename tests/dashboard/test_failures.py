@@ -48,7 +48,6 @@ def test_a_callback_that_fails_in_a_kernel_is_shown_in_its_cell():
     assert "ValueError: later" in layout[-1].object and "workbench doctor" in layout[-1].object
 
 
-@pytest.mark.filterwarnings("ignore:Widget.name is deprecated")
 def test_a_key_that_fails_in_the_explorer_is_shown_in_its_cell(monkeypatch):
     explorer = open_tape(DEMO).wb.explore()
     explorer._frame._host._waiting.clear()  # no figures are needed

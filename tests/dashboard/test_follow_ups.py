@@ -20,8 +20,6 @@ from workbench.sweeps.planning import plan_sweep
 from workbench.sweeps.run_cache import specify_runs
 from workbench.tape.validity import ARITHMETIC
 
-pytestmark = pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")
-
 FILE = f'{QUESTION}Which?\npreset = "lab-4"\nseeds = 2\n[sweep]\nmerge = ["rda", "mean"]\n'
 
 

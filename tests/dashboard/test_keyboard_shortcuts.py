@@ -25,7 +25,6 @@ def own_keys() -> set[str]:
     return {key.upper() for key in re.findall(r'e\.key(?:\.toLowerCase\(\))? === "(.+?)"', script)}
 
 
-@pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")  # Panel 2's names, which Panel 1.9 does not know
 @pytest.mark.parametrize("page", ["replay", "live", "compare"])
 def test_one_key_has_one_command(page: str) -> None:
     keys = [key for _, key, _ in commands_of(page) if key]

@@ -4,8 +4,6 @@ import shutil
 from concurrent.futures import Future
 from types import SimpleNamespace
 
-import pytest
-
 from tests.analysis.runs import CONFIG, simulated
 from tests.analysis.tapes import taped
 from workbench.config import to_toml
@@ -21,8 +19,6 @@ from workbench.tape import open_tape
 from workbench.tape.journal.file import JournalWriter
 from workbench.tape.run_folder import RunFolder
 from workbench.views.timeline.explanation import explain_merge
-
-pytestmark = pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")  # names that only Panel 2 knows
 
 
 def watcher_of(path):

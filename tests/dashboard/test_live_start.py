@@ -10,7 +10,6 @@ from workbench.dashboard.start.live_start import LiveStart
 from workbench.faults.situations import ADVICE, find_advice
 
 
-@pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")
 @pytest.mark.parametrize("name", ADVICE)
 def test_the_page_starts_the_situation_that_python_has_under_that_name(name):
     site = SimpleNamespace(tiny=QUESTIONS["run"].config.ending_at(seconds=60), launch=lambda *arguments: arguments)

@@ -21,7 +21,6 @@ from workbench.sweeps.planning import plan_sweep
 TYPED = {"study": "paper/grace", "preset": "lab-4", "total_steps": "24", "seeds": "2", "tune": AS_PUBLISHED}
 
 
-@pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")
 def test_the_form_starts_the_study_of_its_command(tmp_path, monkeypatch):
     plans = []
 

@@ -4,7 +4,6 @@ import asyncio
 from contextlib import closing
 from pathlib import Path
 
-import pytest
 from bokeh.document import Document
 from panel.io.state import set_curdoc
 
@@ -18,9 +17,8 @@ from workbench.dashboard.site import Site
 from workbench.dashboard.urls import PageAddress
 
 
-@pytest.mark.filterwarnings("ignore:Widget.name is deprecated")
 def test_an_answer_is_not_sent_to_a_destroyed_document(tmp_path: Path) -> None:
-    """That raises, and Bokeh 3.9 then keeps the document as the current one, which breaks the figures of all tabs."""
+    """A destroyed document raises an error when it is given a callback."""
     document = Document()
     choice, _ = choice_in("chips=65536;slice_chips=4096")
     with closing(Site(RunDirectories([tmp_path]), new_access())) as site:

@@ -1,8 +1,6 @@
 import threading
 from types import SimpleNamespace
 
-import pytest
-
 from tests.engine.real_runs import until
 from workbench.dashboard.components.fault_form import KINDS as FORM_KINDS
 from workbench.dashboard.components.fault_form import StormForm
@@ -38,7 +36,6 @@ def test_a_storm_ends_with_its_rate_and_with_its_run() -> None:
     until(lambda: stormer._thread is None and stormer.storm.rate == 0.0, "it ends with the run")
 
 
-@pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")  # names that only Panel 2 knows
 def test_a_kind_that_is_ticked_before_the_next_update_keeps_the_rate() -> None:
     storm_thread = StormThread(Storm(2), lambda _: True, lambda: True)
     form = StormForm(SimpleNamespace(storm_thread=storm_thread), SimpleNamespace(may_control=True))

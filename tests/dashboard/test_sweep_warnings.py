@@ -19,7 +19,6 @@ from workbench.sweeps.plan_warnings import list_corpus_warnings
 from workbench.sweeps.planning import plan_sweep
 
 
-@pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")  # of Panel, about the arguments of its widgets
 def test_a_leak_is_shown_once_training_has_begun(tmp_path):
     documents = texts(word_ids(100))
     corpus = write(tmp_path / "corpus", {"train.jsonl": jsonl(documents), "valid.jsonl": jsonl(documents[80:])})
@@ -39,7 +38,6 @@ def test_a_leak_is_shown_once_training_has_begun(tmp_path):
         session.site.close()
 
 
-@pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")
 def test_pages_execute_the_code_of_a_sweeps_file_only_with_trust(tmp_path):
     rule = tmp_path / "rule.py"
     executed = tmp_path / "executed"

@@ -105,7 +105,6 @@ def test_the_answer_is_qualified_if_any_regime_is():
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")  # of Panel, about the arguments of its widgets
 def test_pages_show_each_regime_with_its_faults_and_labels_as_text(runs, tmp_path, monkeypatch):
     odd = runs.isel(merge=[0, 1], corruption=[0, 2]).assign_coords(merge=["a", ODD], corruption=["none", ODD])
     odd.assign_attrs(question=ODD, description=ODD).to_netcdf(tmp_path / "odd.nc")

@@ -48,8 +48,9 @@ def test_other_texts_stay(text):
 
 
 def test_markup_is_redacted_in_texts_and_tooltips_and_stays_escaped():
-    markup = html('<p class="a/b" title="{0}">{0}</p>', "<b> '/srv/a&b/c.txt'")
-    assert Redactor().markup(markup) == html('<p class="a/b" title="{0}">{0}</p>', "<b> '…/c.txt'")
+    text, redacted = "<b> '/srv/a&b/c.txt'", "<b> '…/c.txt'"
+    markup = html(t'<p class="a/b" title="{text}">{text}</p>')
+    assert Redactor().markup(markup) == html(t'<p class="a/b" title="{redacted}">{redacted}</p>')
 
 
 def test_data_keep_their_numbers():

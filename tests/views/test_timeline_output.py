@@ -91,7 +91,6 @@ def test_a_part_or_a_cursor_outside_the_run_is_refused(tape, options):
         tape.wb.show(**options)
 
 
-@pytest.mark.filterwarnings("ignore:Widget.name is deprecated")
 def test_in_vs_code_without_its_package_the_explorer_shows_this_output(tape, monkeypatch):
     monkeypatch.setenv("VSCODE_PID", "1")
     monkeypatch.setattr(jupyter, "find_spec", lambda name: None)

@@ -61,7 +61,6 @@ def test_differences_from_the_best_arm_leave_the_axis_to_the_caller(runs):
     assert wb.verdict(runs).trends
 
 
-@pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")  # of Panel, about the arguments of its widgets
 def test_every_place_shows_the_trend_with_labels_as_text(runs, tmp_path):
     odd = runs.assign_coords(arm=[ODD, "mine"])
     odd.to_netcdf(tmp_path / "odd.nc")

@@ -6,7 +6,6 @@ safe to show. The cookie alone opens nothing, since browsers also send it to oth
 
 import hmac
 import ipaddress
-import logging
 import os
 import secrets
 from collections.abc import Callable, Mapping, Sequence
@@ -14,7 +13,6 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple, NoReturn
 from urllib.parse import parse_qsl
 
-import tornado
 from bokeh.server.auth_provider import NullAuth
 from tornado.web import Finish
 
@@ -23,14 +21,10 @@ from workbench.dashboard.urls import address_of, token_of
 from workbench.errors import ConfigError
 from workbench.views.markup import html, join
 
-logger = logging.getLogger(__name__)
-
 Role = Literal["view", "control"]
 TOKEN_LETTERS_MIN = 16
 TOKEN_LETTERS_MAX = 200
 LOOPBACK = ("localhost", "127.0.0.1")
-PATCHED_TORNADO = (6, 6, 1)
-"""Older releases lack security fixes. They can be installed only because Colab pins one."""
 SERVED_MAX = 100
 """Most servers whose addresses are kept."""
 COOKIE_AGE_S = 30 * 24 * 3600
@@ -112,12 +106,6 @@ def new_access(view: str = "", control: str = "", hosts: tuple[str, ...] = LOOPB
             )
     if access.view == access.control:
         raise ConfigError("the view token is the control token; give two different ones, or none for random ones")
-    if tornado.version_info < PATCHED_TORNADO and not all(map(is_loopback, hosts)):
-        logger.warning(
-            "the pages are served to other machines by Tornado %s, which lacks security fixes "
-            "(try pip install --upgrade tornado)",
-            tornado.version,
-        )
     return access
 
 
@@ -172,7 +160,7 @@ class AuthProvider(NullAuth):
     def get_user(self) -> Callable[[Any], Any]:  # type: ignore[override]
         """Function that returns what a request may do.
 
-        Panel 1.12 takes this role for the user, and lets a WebSocket join only a session that the same user has made.
+        Panel takes this role for the user, and lets a WebSocket join only a session that the same user has made.
         """
         return self._role
 
@@ -189,10 +177,11 @@ class AuthProvider(NullAuth):
 
 def _refuse(handler: Any) -> NoReturn:
     handler.set_status(403, ASKS_FOR_TOKEN)
+    form = token_form(handler.request.arguments)
     page = html(
-        '<!DOCTYPE html><html lang="en"><meta charset="utf-8"><meta name="color-scheme" content="light dark">'
-        '<title>workbench</title><body style="font-family: system-ui, sans-serif; margin: 2em"><h1>workbench</h1>{}',
-        token_form(handler.request.arguments),
+        t'<!DOCTYPE html><html lang="en"><meta charset="utf-8"><meta name="color-scheme" content="light dark">'
+        t'<title>workbench</title><body style="font-family: system-ui, sans-serif; margin: 2em"><h1>workbench</h1>'
+        t"{form}"
     )
     raise Finish(str(page))
 
@@ -200,10 +189,10 @@ def _refuse(handler: Any) -> NoReturn:
 def token_form(arguments: Mapping[str, Sequence[bytes]]) -> str:
     """Return a form that opens the requested view again, with the token that the user enters."""
     view = parse_qsl(address_of(arguments).query("").removeprefix("?"))
+    problem = "This token or host name is not valid." if token_of(arguments) else "This page needs a token."
+    view_fields = join(html(t'<input type="hidden" name="{name}" value="{value}">') for name, value in view)
     return html(
-        '<form method="get"><p><b>{problem}</b> Open the link that the server printed in its terminal, or paste the '
-        'token from that link.</p>{view}<p><label>token <input name="token" type="password" size="30" required '
-        'autofocus></label> <button class="do">open</button></p></form>',
-        problem="This token or host name is not valid." if token_of(arguments) else "This page needs a token.",
-        view=join(html('<input type="hidden" name="{}" value="{}">', name, value) for name, value in view),
+        t'<form method="get"><p><b>{problem}</b> Open the link that the server printed in its terminal, or paste the '
+        t'token from that link.</p>{view_fields}<p><label>token <input name="token" type="password" size="30" required '
+        t'autofocus></label> <button class="do">open</button></p></form>'
     )

@@ -36,14 +36,12 @@ def cause_of(error: BaseException) -> str:
 def failure_html(headline: str, cause: str) -> Markup:
     """Return a box with the cause as text and the next step. It needs no style sheet."""
     return html(
-        '<div role="alert" style="font: 14px/1.5 system-ui, sans-serif; color: var(--wb-text, #1f2328); '
-        "background: var(--wb-card, #fff); border: 1px solid var(--wb-line, #d0d7de); "
-        'border-left: 5px solid var(--wb-bad, #d55e00); border-radius: 6px; padding: 10px 14px"><b>{}</b>'
-        '<pre style="white-space: pre-wrap; overflow-wrap: anywhere; margin: 8px 0; font-size: 13px">{}</pre>'
-        "Run <code><b>workbench doctor</b></code> in the same Python environment: it checks the installation and "
-        "says how to mend it. The traceback is in the log of the server or kernel.</div>",
-        headline,
-        cause,
+        t'<div role="alert" style="font: 14px/1.5 system-ui, sans-serif; color: var(--wb-text, #1f2328); '
+        t"background: var(--wb-card, #fff); border: 1px solid var(--wb-line, #d0d7de); "
+        t'border-left: 5px solid var(--wb-bad, #d55e00); border-radius: 6px; padding: 10px 14px"><b>{headline}</b>'
+        t'<pre style="white-space: pre-wrap; overflow-wrap: anywhere; margin: 8px 0; font-size: 13px">{cause}</pre>'
+        t"Run <code><b>workbench doctor</b></code> in the same Python environment: it checks the installation and "
+        t"says how to mend it. The traceback is in the log of the server or kernel.</div>"
     )
 
 

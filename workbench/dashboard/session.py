@@ -140,7 +140,7 @@ def unread_banner(ignored: Sequence[str]) -> Any:
 
 
 def error_page_parts(session: Session, sentence: str, badge: str = "") -> list[Any]:
-    next_step = html('<a href="{}">Choose another run</a>', session.link(START))
+    next_step = html(t'<a href="{session.link(START)}">Choose another run</a>')
     return [session.header(session.address.run, badge), style.banner(sentence, next_step, bad=True), Browser()]
 
 

@@ -18,7 +18,7 @@ from workbench.exporters.api import AtomicOutput
 from workbench.utils.paths import local_path
 from workbench.views.lines import downsample_evenly
 from workbench.views.markup import data_table, details, html, join
-from workbench.views.palette import get_theme
+from workbench.views.palette import Theme, get_theme
 from workbench.views.sources import FigureSource
 from workbench.views.tape_text import word
 
@@ -41,7 +41,7 @@ def figure_table_html(figure: Any) -> Markup:
     """Return a table for each layer of a Bokeh figure that has data. A grid gets a heading for each panel."""
     if isinstance(figure, GridPlot):
         panels: list[Any] = [panel for panel, *_position in figure.children if isinstance(panel, Plot)]
-        return join(html("<h3>{}</h3>{}", panel.title.text, figure_table_html(panel)) for panel in panels)
+        return join(html(t"<h3>{panel.title.text}</h3>{figure_table_html(panel)}") for panel in panels)
 
     labels: dict[GlyphRenderer, str] = {}
     for legend in figure.legend:
@@ -59,7 +59,7 @@ def figure_table_html(figure: Any) -> Markup:
             tables += [_tabulate_image(np.asarray(image, float), figure) for image in source.data["image"]]
         else:
             tables.append(_tabulate_columns(source.data, label=str(labels.get(renderer, "")) or "rows"))
-    return join(tables) or html('<p class="quiet">This figure has no table; its numbers are in the CSV export.</p>')
+    return join(tables) or html(t'<p class="quiet">This figure has no table; its numbers are in the CSV export.</p>')
 
 
 def _read_row_names(figure: Any) -> dict[int, str]:
@@ -154,35 +154,11 @@ def words_html(sentence: str, figure: Any) -> Markup:
     tables = details("its numbers as a table", figure_table_html(figure))
     if not sentence:
         return tables
-    return html("<p>{}</p>{}", sentence, tables)
+    return html(t"<p>{sentence}</p>{tables}")
 
 
 FigureLike = Any
 """A figure, or several by their headings."""
-
-PAGE = """<!DOCTYPE html>
-<html lang="en">
-<head>
-<meta charset="utf-8">
-<meta name="viewport" content="width=device-width, initial-scale=1">
-<title>{title}</title>
-<style>
-body {{ background: {ground}; color: {text}; font-family: system-ui, sans-serif; margin: 1.5rem; }}
-h1 {{ font-size: 1.2rem; }} h2 {{ font-size: 1rem; font-weight: 600; margin: 1.5rem 0 .25rem; }}
-details {{ margin: .25rem 0 0; font-size: .85rem; }} table {{ border-collapse: collapse; margin: .5rem 0; }}
-caption {{ text-align: left; font-weight: 600; }} td, th {{ text-align: right; padding: 0 .75rem 0 0; }}
-</style>
-<script>
-{library}
-</script>
-{script}
-</head>
-<body>
-<h1>{title}</h1>
-{body}
-</body>
-</html>
-"""
 
 
 def to_html(
@@ -224,21 +200,38 @@ def to_html(
     body = [Markup(before)]
     for heading, model, placeholder in zip(figures, models, placeholders, strict=True):
         if heading:
-            body.append(html("<h2>{}</h2>", heading))
+            body.append(html(t"<h2>{heading}</h2>"))
         body += [Markup(placeholder), words_html(sentences.get(heading, ""), model)]
 
     # Bokeh's other bundles would need files beside the page.
     library = Path(bokehjs_path(), "js", "bokeh.min.js").read_text(encoding="utf-8")
-    page = html(
-        PAGE,
-        title=title,
-        ground=colours.ground,
-        text=colours.text,
-        library=Markup(library),
-        script=Markup(script),
-        body=join(body, "\n"),
-    )
-    return str(page)
+    return str(_fill_page(title, colours, Markup(library), Markup(script), join(body, "\n")))
+
+
+def _fill_page(title: str, colours: Theme, library: Markup, script: Markup, body: Markup) -> Markup:
+    return html(t"""<!DOCTYPE html>
+<html lang="en">
+<head>
+<meta charset="utf-8">
+<meta name="viewport" content="width=device-width, initial-scale=1">
+<title>{title}</title>
+<style>
+body {{ background: {colours.ground}; color: {colours.text}; font-family: system-ui, sans-serif; margin: 1.5rem; }}
+h1 {{ font-size: 1.2rem; }} h2 {{ font-size: 1rem; font-weight: 600; margin: 1.5rem 0 .25rem; }}
+details {{ margin: .25rem 0 0; font-size: .85rem; }} table {{ border-collapse: collapse; margin: .5rem 0; }}
+caption {{ text-align: left; font-weight: 600; }} td, th {{ text-align: right; padding: 0 .75rem 0 0; }}
+</style>
+<script>
+{library}
+</script>
+{script}
+</head>
+<body>
+<h1>{title}</h1>
+{body}
+</body>
+</html>
+""")
 
 
 def save(figures: FigureLike, path: str | PathLike[str], title: str = "workbench", theme: str = "light") -> Path:

@@ -43,10 +43,10 @@ def _render_groups(values: Mapping[str, str]) -> Iterator[str]:
 def _render_value(text: str) -> str:
     # MathJax skips a code element, so two dollar signs in a path stay text.
     style = "display:block;max-width:36ch;width:max-content;overflow-wrap:anywhere;background:none;padding:0"
-    return markup.html('<code style="{}">{}</code>', style, text)
+    return markup.html(t'<code style="{style}">{text}</code>')
 
 
 def _render_meaning(key: str) -> str:
     """Return the help text of a setting, in faint letters."""
     meaning = "training method, which sets several settings" if key == METHOD else SETTINGS[key].help
-    return markup.html('<span style="{}">{}</span>', markup.FAINT, meaning)
+    return markup.html(t'<span style="{markup.FAINT}">{meaning}</span>')

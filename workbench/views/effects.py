@@ -80,7 +80,8 @@ def effect_card(effect: Effect) -> str:
     from workbench.views.static import image_html  # loads matplotlib
 
     figure = draw_costs(effect, "loss_difference", FigureStyle.of(width=None, height=280, theme="light"))
-    variables = markup.html("<pre>{}</pre>", xr.Dataset.__repr__(effect.drop_attrs(deep=False)))
+    dataset_text = xr.Dataset.__repr__(effect.drop_attrs(deep=False))
+    variables = markup.html(t"<pre>{dataset_text}</pre>")
     parts = [result_html(effect.finding), image_html(figure, ALT_TEXT), markup.details("variables", variables)]
     return markup.card(plural(effect.sizes["pair"], "pair"), "effect", parts)
 

@@ -76,12 +76,10 @@ def map_result_html(study: StudyMap, figure: str, rule: RuleOfThumb | None = Non
         answer = rule_html(rule, figure)
     tables = join(_render_verdict(regime, setting) for regime in study.regimes)
     caveats = [caveat for caveat in gather_caveats(study.regimes) if caveat.code != TOKEN_RATIO_CAVEAT]
+    varied = varied_html(describe_varied(study.varied, setting))
+    caveats_html = join(map(caveat_html, caveats))
     return html(
-        '{}<details class="regimes"><summary>Detailed results</summary>{}</details>{}{}',
-        answer,
-        tables,
-        varied_html(describe_varied(study.varied, setting)),
-        join(map(caveat_html, caveats)),
+        t'{answer}<details class="regimes"><summary>Detailed results</summary>{tables}</details>{varied}{caveats_html}'
     )
 
 
@@ -89,7 +87,7 @@ def varied_html(note: str | None) -> Markup:
     """Return the folded note on all else that changes along a study's axis; nothing without one."""
     if note is None:
         return Markup()
-    return html('<details class="regimes"><summary>Other settings that vary</summary><p>{}</p></details>', note)
+    return html(t'<details class="regimes"><summary>Other settings that vary</summary><p>{note}</p></details>')
 
 
 def rule_html(rule: RuleOfThumb, figure: str) -> Markup:
@@ -100,14 +98,14 @@ def rule_html(rule: RuleOfThumb, figure: str) -> Markup:
 
 def _render_answer(answer: str, figure: str, notes: Sequence[tuple[str, str]]) -> Markup:
     """Return an answer above a figure, with notes beside the figure. Each note is a heading and a text."""
-    entries = join(html("<dt>{}</dt><dd>{}</dd>", head, text) for head, text in notes)
-    return html('<p class="answer map-answer">{}</p><div class="map">{}<dl>{}</dl></div>', answer, figure, entries)
+    entries = join(html(t"<dt>{head}</dt><dd>{text}</dd>") for head, text in notes)
+    return html(t'<p class="answer map-answer">{answer}</p><div class="map">{figure}<dl>{entries}</dl></div>')
 
 
 def _mark_code(text: str) -> Markup:
     """Return a text with the parts between backticks as code."""
     parts = text.split("`")
-    parts[1::2] = [html("<code>{}</code>", code) for code in parts[1::2]]  # text and code alternate
+    parts[1::2] = [html(t"<code>{code}</code>") for code in parts[1::2]]  # text and code alternate
     return join(parts)
 
 

@@ -1,13 +1,12 @@
 """HTML that escapes by default: a `str` is text, and only a `Markup` is HTML.
 
-`html` fills a template, and `join` concatenates. The building blocks of notebook cards, from `card` to `details`, have
+`html` fills a t-string, and `join` concatenates. The building blocks of notebook cards, from `card` to `details`, have
 inline styles and no scripts. `data_table` is for pages, which have a style sheet.
 """
 
-import re
 from collections.abc import Iterable, Sequence
-from functools import lru_cache
-from typing import LiteralString, NamedTuple
+from string.templatelib import Interpolation, Template, convert
+from typing import NamedTuple
 
 from markupsafe import Markup, escape
 
@@ -17,8 +16,6 @@ FAINT = "opacity:.7"
 """CSS of secondary text."""
 _LEFT_CELL = "padding:1px 14px 1px 0;border:0;background:none;text-align:left"
 _RIGHT_CELL = "padding:1px 14px 1px 0;border:0;background:none;text-align:right"
-_PLAIN_TYPES = frozenset({str, Markup, int})
-"""Types whose values `format` writes as `str` does."""
 
 
 class TableCell(NamedTuple):
@@ -32,23 +29,29 @@ class TableCell(NamedTuple):
 TableRow = Sequence[TableCell | str]
 
 
-def html(template: LiteralString, /, *args: object, **kwargs: object) -> Markup:
-    """Fill a template as `str.format` does, and escape every value that is not `Markup`.
+def html(template: Template, /) -> Markup:
+    """Format a t-string as an f-string would be, and escape every value that is not `Markup`.
 
-    >>> html("<b>{}</b> {:.1f}", "<run>", 0.25)
+    >>> name, share = "<run>", 0.25
+    >>> html(t"<b>{name}</b> {share:.1f}")
     Markup('<b>&lt;run&gt;</b> 0.2')
     """
-    if kwargs or not _has_bare_fields(template) or not _PLAIN_TYPES.issuperset(map(type, args)):
-        return Markup(template).format(*args, **kwargs)
-    # `Markup.format` parses in Python, which is too slow for the hundreds of cells in each tick of a live page.
-    return Markup(template.format(*[value if type(value) is Markup else escape(value) for value in args]))
+    if not isinstance(template, Template):
+        raise TypeError(f'html takes a t-string, such as t"<b>{{name}}</b>", not {type(template).__name__}')
+    return Markup("".join([part if isinstance(part, str) else _render_value(part) for part in template]))
 
 
-@lru_cache(maxsize=1024)
-def _has_bare_fields(template: str) -> bool:
-    """Return whether all fields of a template are ``{}`` or like ``{0}``, so that none alters an escaped value."""
-    without_bare_fields = re.sub(r"\{\d*\}", "", template)
-    return set("{}").isdisjoint(without_bare_fields)
+def _render_value(field: Interpolation) -> str:
+    value = field.value
+    if field.conversion:
+        value = convert(value, field.conversion)
+    if isinstance(value, Markup):
+        if field.format_spec:
+            raise ValueError(f"{field.expression} is HTML, which the format {field.format_spec!r} could break")
+        return value
+    if type(value) is int and not field.format_spec:  # a shortcut for the hundreds of cells in a tick of a live page
+        return str(value)
+    return escape(format(value, field.format_spec))
 
 
 def join(parts: Iterable[str], separator: str = "") -> Markup:
@@ -71,23 +74,27 @@ def card(title: str, kind: str, parts: Iterable[str]) -> Markup:
     parts
         The content, as text or `Markup`.
     """
-    heading = html('<span style="{};font-weight:400">{}</span> {}', FAINT, kind, title)
+    heading = html(t'<span style="{FAINT};font-weight:400">{kind}</span> {title}')
     return html(
-        '<div style="border:{};border-radius:6px;padding:10px 14px;margin:4px 0;display:inline-block;'
-        'min-width:420px;max-width:100%;font-size:13px;line-height:1.5"><div style="font-weight:600">{}</div>{}</div>',
-        LINE,
-        heading,
-        join(parts),
+        t'<div style="border:{LINE};border-radius:6px;padding:10px 14px;margin:4px 0;display:inline-block;'
+        t'min-width:420px;max-width:100%;font-size:13px;line-height:1.5"><div style="font-weight:600">{heading}</div>'
+        t"{join(parts)}</div>"
     )
 
 
 def facts(rows: Iterable[tuple[str, str | None]]) -> Markup:
     """Return names with their values, one a line. A name whose value is empty or None is left out."""
-    template = '<tr style="background:none"><td style="{0};{1}">{2}</td><td style="{0}">{3}</td></tr>'
-    body = join(html(template, _LEFT_CELL, FAINT, name, value) for name, value in rows if value)
+    body = join(_render_fact(name, value) for name, value in rows if value)
     if not body:
         return Markup()
-    return html('<table style="border-collapse:collapse;margin:4px 0;border:0;font-size:inherit">{}</table>', body)
+    return html(t'<table style="border-collapse:collapse;margin:4px 0;border:0;font-size:inherit">{body}</table>')
+
+
+def _render_fact(name: str, value: str) -> Markup:
+    return html(
+        t'<tr style="background:none"><td style="{_LEFT_CELL};{FAINT}">{name}</td>'
+        t'<td style="{_LEFT_CELL}">{value}</td></tr>'
+    )
 
 
 def bar(part: float, text: str, colour: str) -> Markup:
@@ -106,13 +113,9 @@ def bar(part: float, text: str, colour: str) -> Markup:
     if part <= 0:
         width_percent = 0.0
     return html(
-        '<div style="display:flex;align-items:center;gap:8px;margin:4px 0">'
-        '<div style="width:200px;height:8px;border:{line};border-radius:4px;overflow:hidden">'
-        '<div style="width:{percent:.1f}%;height:100%;background:{colour}"></div></div><span>{text}</span></div>',
-        line=LINE,
-        percent=width_percent,
-        colour=colour,
-        text=text,
+        t'<div style="display:flex;align-items:center;gap:8px;margin:4px 0">'
+        t'<div style="width:200px;height:8px;border:{LINE};border-radius:4px;overflow:hidden">'
+        t'<div style="width:{width_percent:.1f}%;height:100%;background:{colour}"></div></div><span>{text}</span></div>'
     )
 
 
@@ -131,15 +134,14 @@ def table(heads: Sequence[str], rows: Iterable[TableRow], right: Sequence[bool] 
     styles = [_RIGHT_CELL if is_right else _LEFT_CELL for is_right in right]
     styles += [_LEFT_CELL] * (len(heads) - len(right))
     head_cells = join(
-        html('<th style="{};font-weight:400;{}">{}</th>', style, FAINT, head)
+        html(t'<th style="{style};font-weight:400;{FAINT}">{head}</th>')
         for head, style in zip(heads, styles, strict=True)
     )
+    body = join(_render_card_row(row, styles) for row in rows)
     return html(
-        '<table style="border-collapse:collapse;margin:6px 0;border:0;font-size:inherit;'
-        'font-variant-numeric:tabular-nums"><tr style="background:none;border-bottom:{}">{}</tr>{}</table>',
-        LINE,
-        head_cells,
-        join(_render_card_row(row, styles) for row in rows),
+        t'<table style="border-collapse:collapse;margin:6px 0;border:0;font-size:inherit;'
+        t'font-variant-numeric:tabular-nums"><tr style="background:none;border-bottom:{LINE}">{head_cells}</tr>'
+        t"{body}</table>"
     )
 
 
@@ -148,18 +150,18 @@ def _render_card_row(row: TableRow, styles: Sequence[str]) -> Markup:
     for content, style in zip(row, styles, strict=True):
         if isinstance(content, TableCell):
             content = _add_sign(content.sign, content.colour, content.text)
-        cells.append(html('<td style="{}">{}</td>', style, content))
-    return html('<tr style="background:none">{}</tr>', join(cells))
+        cells.append(html(t'<td style="{style}">{content}</td>'))
+    return html(t'<tr style="background:none">{join(cells)}</tr>')
 
 
 def note(text: str) -> Markup:
     """Return a faint line."""
-    return html('<div style="{};margin-top:4px">{}</div>', FAINT, text)
+    return html(t'<div style="{FAINT};margin-top:4px">{text}</div>')
 
 
 def paragraph(text: str) -> Markup:
     """Return a text that wraps at a readable width."""
-    return html('<div style="max-width:75ch;white-space:normal;margin:4px 0">{}</div>', text)
+    return html(t'<div style="max-width:75ch;white-space:normal;margin:4px 0">{text}</div>')
 
 
 def verdict(sign: str, colour: str, text: str) -> Markup:
@@ -174,12 +176,12 @@ def verdict(sign: str, colour: str, text: str) -> Markup:
     text
         The outcome in words.
     """
-    return html('<div style="margin:4px 0">{}</div>', _add_sign(sign, colour, text))
+    return html(t'<div style="margin:4px 0">{_add_sign(sign, colour, text)}</div>')
 
 
 def details(summary: str, content: str) -> Markup:
     """Return a folded section, which a click on its summary opens."""
-    return html("<details><summary>{}</summary>{}</details>", summary, content)
+    return html(t"<details><summary>{summary}</summary>{content}</details>")
 
 
 def _add_sign(sign: str, colour: str, text: str) -> str:
@@ -187,7 +189,7 @@ def _add_sign(sign: str, colour: str, text: str) -> str:
     if not sign:
         return text
     style = f"color:{colour};font-weight:700;display:inline-block;width:1.3em"
-    return html('<span aria-hidden="true" style="{}">{}</span>{}', style, sign, text)
+    return html(t'<span aria-hidden="true" style="{style}">{sign}</span>{text}')
 
 
 # Tables of pages
@@ -209,33 +211,32 @@ def data_table(heads: Sequence[str], rows: Iterable[Iterable[str]], css_class: s
     """
     parts: list[str] = []
     if caption:
-        parts.append(html("<caption>{}</caption>", caption))
+        parts.append(html(t"<caption>{caption}</caption>"))
     if heads:
-        head_cells = [head if _is_cell(head) else html("<th scope='col'>{}</th>", head) for head in heads]
+        head_cells = [head if _is_cell(head) else html(t"<th scope='col'>{head}</th>") for head in heads]
         parts.append(table_row(*head_cells))
     parts += [row if isinstance(row, str) else table_row(*row) for row in rows]
 
     if css_class:
-        return html('<table class="{}">{}</table>', css_class, join(parts))
-    return html("<table>{}</table>", join(parts))
+        return html(t'<table class="{css_class}">{join(parts)}</table>')
+    return html(t"<table>{join(parts)}</table>")
 
 
 def table_row(*cells: str) -> Markup:
     """Return a row of `data_table`. Each cell is text, `Markup`, or a whole ``<td>`` or ``<th>`` as `Markup`."""
-    are_cells = tuple(map(_is_cell, cells))
-    return html(_make_row_template(are_cells), *cells)
-
-
-@lru_cache(maxsize=256)
-def _make_row_template(are_cells: tuple[bool, ...]) -> LiteralString:
-    """Return the template of a row, given for each value whether it is a whole cell already."""
-    fields: list[LiteralString] = ["{}" if is_cell else "<td>{}</td>" for is_cell in are_cells]
-    return "<tr>" + "".join(fields) + "</tr>"
+    parts: list[str | Interpolation] = ["<tr>"]
+    for cell in cells:
+        if _is_cell(cell):
+            parts.append(Interpolation(cell))
+        else:
+            parts += "<td>", Interpolation(cell), "</td>"
+    parts.append("</tr>")
+    return html(Template(*parts))
 
 
 def table_cell(content: str, css_class: str = "num") -> Markup:
     """Return a cell with a class of the page's style sheet; by default that of numbers."""
-    return html('<td class="{}">{}</td>', css_class, content)
+    return html(t'<td class="{css_class}">{content}</td>')
 
 
 def _is_cell(content: str) -> bool:

@@ -102,25 +102,23 @@ def heading_html(
     tone
         The style of the badge.
     """
-    title = html("<h1>{}</h1>", name)
+    title = html(t"<h1>{name}</h1>")
     if state:
-        title += html('<span class="badge state {}">{}</span>', tone, state)
+        title += html(t'<span class="badge state {tone}">{state}</span>')
     if note:
-        title += html('<span class="run-note" title="{0}">{0}</span>', note)
+        title += html(t'<span class="run-note" title="{note}">{note}</span>')
+    key_figures = join(map(_key_figure_html, figures))
     return html(
-        '<div class="run-heading"><div class="run-words"><div class="run-title">{}</div>'
-        '<p class="sentence">{}</p></div><div class="key-figures">{}</div></div>',
-        title,
-        sentence,
-        join(map(_key_figure_html, figures)),
+        t'<div class="run-heading"><div class="run-words"><div class="run-title">{title}</div>'
+        t'<p class="sentence">{sentence}</p></div><div class="key-figures">{key_figures}</div></div>'
     )
 
 
 def _key_figure_html(figure: KeyFigure) -> Markup:
     return html(
-        '<div class="key-figure" data-figure="{0.label}" title="{0.help}"><div class="label">{0.label}</div>'
-        '<div class="value">{0.value}</div><div class="detail">{0.detail}</div></div>',
-        figure,
+        t'<div class="key-figure" data-figure="{figure.label}" title="{figure.help}">'
+        t'<div class="label">{figure.label}</div><div class="value">{figure.value}</div>'
+        t'<div class="detail">{figure.detail}</div></div>'
     )
 
 
@@ -151,25 +149,26 @@ def button_html(
     **data
         The arguments of the action. Each becomes a ``data-`` attribute.
     """
-    attributes = [html(' data-{}="{}"', key, str(value)) for key, value in data.items()]
+    attributes = [html(t' data-{key}="{value!s}"') for key, value in data.items()]
     if title:
-        attributes.append(html(' title="{0}" aria-label="{0}"', title))
+        attributes.append(html(t' title="{title}" aria-label="{title}"'))
     if pressed is not None:
-        attributes.append(html(' aria-pressed="{}"', str(pressed).lower()))
+        pressed_word = str(pressed).lower()
+        attributes.append(html(t' aria-pressed="{pressed_word}"'))
     css_class = "do"
     if rank != "secondary":
         css_class += f" {rank}"
-    return html('<button type="button" class="{}" data-do="{}"{}>{}</button>', css_class, do, join(attributes), text)
+    return html(t'<button type="button" class="{css_class}" data-do="{do}"{join(attributes)}>{text}</button>')
 
 
 def tabs_html(names: Iterable[str], chosen: str) -> Markup:
     """Return a row of tabs; each has ``data-do="tab"`` and its name in ``data-name``."""
-    tabs = join(
-        html(
-            '<button type="button" role="tab" data-do="tab" data-name="{0}" aria-selected="{1}">{0}</button>',
-            name,
-            str(name == chosen).lower(),
-        )
-        for name in names
+    tabs = join(_tab_html(name, is_selected=name == chosen) for name in names)
+    return html(t'<div class="tabs" role="tablist">{tabs}</div>')
+
+
+def _tab_html(name: str, *, is_selected: bool) -> Markup:
+    selected = str(is_selected).lower()
+    return html(
+        t'<button type="button" role="tab" data-do="tab" data-name="{name}" aria-selected="{selected}">{name}</button>'
     )
-    return html('<div class="tabs" role="tablist">{}</div>', tabs)

@@ -39,22 +39,22 @@ def result_html(finding: Finding, figure: str = "") -> Markup:
     evidence = table_html(finding.table)
     if figure:
         row_style = "display:flex;flex-wrap:wrap;gap:8px 32px;align-items:center"
-        evidence = html('<div style="{}">{}{}</div>', row_style, figure, evidence)
+        evidence = html(t'<div style="{row_style}">{figure}{evidence}</div>')
 
     claim_style = "font-size:16px;font-weight:600;line-height:1.4;margin:4px 0;overflow-wrap:break-word"
     parts = [caveat_html(caveat, head_of(caveat)) for caveat in finding.first_caveats]
-    parts += [html('<p class="answer" style="{}">{}</p>', claim_style, finding.claim), evidence]
-    parts += [html('<p style="{}">{}</p>', NOTE_STYLE, note) for note in finding.notes]
+    parts += [html(t'<p class="answer" style="{claim_style}">{finding.claim}</p>'), evidence]
+    parts += [html(t'<p style="{NOTE_STYLE}">{note}</p>') for note in finding.notes]
     if finding.basis:
-        parts.append(html('<p style="{};{}">{}</p>', NOTE_STYLE, FAINT, finding.basis))
+        parts.append(html(t'<p style="{NOTE_STYLE};{FAINT}">{finding.basis}</p>'))
     parts += map(caveat_html, finding.last_caveats)
-    return html('<div class="{}" style="margin-bottom:10px">{}</div>', NO_MATH, join(parts))
+    return html(t'<div class="{NO_MATH}" style="margin-bottom:10px">{join(parts)}</div>')
 
 
 def caveat_html(caveat: Caveat, head: str = "Caveat") -> Markup:
     """Return a caveat as a marked paragraph that begins with ``head``."""
     style = f"{NOTE_STYLE};border-left:2px solid {ORANGE};padding-left:8px"
-    return html('<p class="caveat" data-code="{0.code}" style="{1}">{2}: {0.text}</p>', caveat, style, head)
+    return html(t'<p class="caveat" data-code="{caveat.code}" style="{style}">{head}: {caveat.text}</p>')
 
 
 def table_html(table: ResultTable) -> Markup:
@@ -70,13 +70,13 @@ def table_html(table: ResultTable) -> Markup:
     columns += map(_render_column, table.further_columns)
 
     rows = (
-        html('<tr style="background:none;border-bottom:{}">{}</tr>', LINE, join(cells))
+        html(t'<tr style="background:none;border-bottom:{LINE}">{join(cells)}</tr>')
         for cells in zip(*columns, strict=True)
     )
     return html(
-        '<div style="overflow-x:auto" tabindex="0"><table class="result" style="width:auto;table-layout:auto;border:0;'
-        'border-collapse:collapse;margin:6px 0;font-size:13px;font-variant-numeric:tabular-nums">{}</table></div>',
-        join(rows),
+        t'<div style="overflow-x:auto" tabindex="0"><table class="result" style="width:auto;table-layout:auto;border:0;'
+        t'border-collapse:collapse;margin:6px 0;font-size:13px;font-variant-numeric:tabular-nums">{join(rows)}</table>'
+        t"</div>"
     )
 
 
@@ -95,8 +95,8 @@ def _render_column(column: Sequence[str], is_numeric: bool = True) -> list[Marku
     head_style = f"{style};vertical-align:bottom;font-weight:400;color:inherit;{FAINT}"
     body_style = f"{style};vertical-align:middle;{wrapping}"
     return [
-        html('<th scope="col" style="{}">{}</th>', head_style, head),
-        *(html('<td style="{}">{}</td>', body_style, text) for text in texts),
+        html(t'<th scope="col" style="{head_style}">{head}</th>'),
+        *(html(t'<td style="{body_style}">{text}</td>') for text in texts),
     ]
 
 
@@ -107,13 +107,16 @@ def _draw_axis(forest: Forest) -> Markup:
     """Draw the label of zero, and that of each end of the axis if there is room for it."""
     zero_px = _to_pixels(forest.place(0))
     low_label, high_label = forest.end_labels
-    template = '<span style="position:absolute;bottom:0;font-size:11px;{}">{}</span>'
-    labels = [html(template, f"left:{zero_px - DIGIT_PX / 2:.1f}px", "0")]
+    labels = [_draw_label(f"left:{zero_px - DIGIT_PX / 2:.1f}px", "0")]
     if (len(low_label) + 1) * DIGIT_PX < zero_px:
-        labels.append(html(template, "left:0", low_label))
+        labels.append(_draw_label("left:0", low_label))
     if (len(high_label) + 1) * DIGIT_PX < FOREST_WIDTH_PX - zero_px:
-        labels.append(html(template, "right:0", high_label))
+        labels.append(_draw_label("right:0", high_label))
     return _frame_shapes(labels)
+
+
+def _draw_label(position_css: str, text: str) -> Markup:
+    return html(t'<span style="position:absolute;bottom:0;font-size:11px;{position_css}">{text}</span>')
 
 
 def _draw_row(forest: Forest, row: ResultRow) -> Markup:
@@ -162,7 +165,7 @@ def _draw_overflow(mark: ForestMark, colour: str) -> Iterator[Markup]:
     if mark.low > 1 or mark.high < 0:
         side = "right" if mark.low > 1 else "left"
         style = f"position:absolute;{side}:{DOT_PX}px;font-size:11px;line-height:{ROW_HEIGHT_PX}px;{FAINT}"
-        yield html('<span style="{}">off scale</span>', style)
+        yield html(t'<span style="{style}">off scale</span>')
 
 
 def _to_pixels(place: float) -> float:
@@ -174,11 +177,11 @@ def _draw_box(centre_px: float, width_px: float, height_px: float, style: str) -
     """Draw a box around the horizontal position ``centre_px``, in the vertical middle of its row."""
     position = f"left:{centre_px - width_px / 2:.1f}px;top:{(ROW_HEIGHT_PX - height_px) / 2:g}px"
     size = f"width:{width_px:.1f}px;height:{height_px}px"
-    return html('<span style="position:absolute;box-sizing:border-box;{};{};{}"></span>', position, size, style)
+    return html(t'<span style="position:absolute;box-sizing:border-box;{position};{size};{style}"></span>')
 
 
 def _frame_shapes(shapes: Sequence[Markup]) -> Markup:
     """Return one row of the plot. Screen readers skip it, since the cell before it has its numbers."""
     size = f"width:{FOREST_WIDTH_PX}px;height:{ROW_HEIGHT_PX}px"
     style = f"position:relative;{size};margin:0 {DOT_PX}px;print-color-adjust:exact"
-    return html('<div aria-hidden="true" style="{}">{}</div>', style, join(shapes))
+    return html(t'<div aria-hidden="true" style="{style}">{join(shapes)}</div>')

@@ -43,7 +43,8 @@ def staleness_html(rows: Sequence[LearnerStaleness]) -> str:
         note += f" These are the {ROWS_MAX} stalest of {len(rows):,} learners."
         rows = sorted(rows, key=_rank_by_staleness, reverse=True)[:ROWS_MAX]
     cells = [(label(row["learner"]), *format_staleness_cells(row)) for row in rows]
-    return html('{}<p class="quiet small">{}</p>', data_table(("learner", *STALENESS_HEADS), cells), note)
+    table = data_table(("learner", *STALENESS_HEADS), cells)
+    return html(t'{table}<p class="quiet small">{note}</p>')
 
 
 def format_ranking(rows: Sequence[LearnerStaleness]) -> str:

@@ -122,7 +122,7 @@ def svg_text(figure: Any) -> str:
 def image_html(figure: Any, alt_text: str) -> str:
     """Return a figure as an ``<img>``, which notebook viewers keep where they remove inline SVG."""
     source = base64.b64encode(svg_text(figure).encode()).decode()
-    return html('<img style="max-width:100%" alt="{}" src="data:image/svg+xml;base64,{}">', alt_text, source)
+    return html(t'<img style="max-width:100%" alt="{alt_text}" src="data:image/svg+xml;base64,{source}">')
 
 
 def svg_element(document: bytes) -> str:

@@ -90,18 +90,11 @@ class TimelineOutput:
         note = ""
         if self._omissions:
             note = markup.note(f"{self._omissions}. For full detail, show a range: tape.wb.show(start_s, end_s).")
+        timeline = timeline_html(self._data, cursor_s=self._cursor_s)
         output = markup.html(
-            '{above}<div {mark} style="width:100%"><div class="wb-timeline-picture">'
-            '<img style="max-width:100%" alt="{alt}" src="data:image/png;base64,{png}"></div>'
-            "{data}<{tag}></{tag}>{note}<script>{script}</script></div>",
-            above=Markup(self._above),
-            mark=Markup(MARK),
-            alt=repr(self),
-            png=self._png,
-            data=timeline_html(self._data, cursor_s=self._cursor_s),
-            tag=tag,
-            note=note,
-            script=script,
+            t'{Markup(self._above)}<div {Markup(MARK)} style="width:100%"><div class="wb-timeline-picture">'
+            t'<img style="max-width:100%" alt="{self!r}" src="data:image/png;base64,{self._png}"></div>'
+            t"{timeline}<{tag}></{tag}>{note}<script>{script}</script></div>"
         )
         return str(output)
 

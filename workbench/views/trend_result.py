@@ -34,7 +34,7 @@ def trend_result_html(answer: Verdict, figure: str, rule: RuleOfThumb | None = N
     notes = tuple(note for note in answer.finding.notes if note != answer.varied_note)
     finding = answer.finding._replace(notes=notes)
     if rule is None:
-        result = html('<div class="map" style="display:block">{}</div>', result_html(finding, figure))
+        result = html(t'<div class="map" style="display:block">{result_html(finding, figure)}</div>')
     else:
         result = rule_html(rule, figure) + result_html(finding)
     return result + varied_html(answer.varied_note)

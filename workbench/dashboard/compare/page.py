@@ -58,7 +58,7 @@ def make(session: Session) -> Any:
     asked = named(session)
     if len(asked) < 2:
         browser = Browser()
-        intro = html("<h2>Compare runs</h2><p>Tick two or more. The first is the baseline.</p>")
+        intro = html(t"<h2>Compare runs</h2><p>Tick two or more. The first is the baseline.</p>")
         table = runs_card(session, browser, session.site.folders.names(), asked)
         return style.page(session.header("compare"), style.card(intro), table, browser)
     names = asked[:RUNS_MAX]
@@ -94,7 +94,7 @@ class _CompareView:
         self._browser.on_message = self._on_message
         axis = session.address.axis if session.address.axis in AXES else AXES[0]
         self._axis = select("plot against", {NAMES[name]: name for name in AXES}, axis, 170, self._show)
-        exports = style.pane(html('<div class="dos last">{}</div>', take_html(*EXPORTS)), styles={"flex": "1 1 340px"})
+        exports = style.pane(html(t'<div class="dos last">{take_html(*EXPORTS)}</div>'), styles={"flex": "1 1 340px"})
         self._figures = FigureCard(session, [self._axis, exports])
         task_scores = {"task scores": style.card(task_scores_html(linked))} if linked.comparison.task_scores else {}
         details = {

@@ -5,8 +5,6 @@ from collections.abc import Sequence
 from itertools import zip_longest
 from typing import Any
 
-from markupsafe import Markup
-
 from workbench.analysis.compare.comparison import Comparison, compare
 from workbench.analysis.compare.divergence import setting_title
 from workbench.analysis.compare.judge import Judge
@@ -106,14 +104,15 @@ def _distinct(titles: Sequence[str], seeds: Sequence[Any] | None, names: Sequenc
 def story_html(linked: LinkedRuns, session: Session) -> str:
     rows = []
     for number, (label, name, recording) in enumerate(zip(linked.labels, linked.names, linked.recordings, strict=True)):
-        link = html('<a href="{}">{}</a>', session.link(REPLAY, name), name)
+        link = html(t'<a href="{session.link(REPLAY, name)}">{name}</a>')
         repeat = " (duplicate seed, shown separately)" if number in linked.comparison.repeats else ""
-        title = table_cell(html("<b>{}</b>{}", label, repeat), "long")
+        title = table_cell(html(t"<b>{label}</b>{repeat}"), "long")
         parts = table_cell(_parts_at(linked, session, number), "prose")
         rows.append((title, table_cell(link, "long"), badges_html(recording), parts))
     heads = ("run", "folder", "events", "first difference from the baseline")
     place = _place_html(linked, session) if session.address.at >= 0 else ""
-    return html("<h2>Runs</h2>{}{}", place, style.table("runs", heads, rows, "story"))
+    table = style.table("runs", heads, rows, "story")
+    return html(t"<h2>Runs</h2>{place}{table}")
 
 
 def _place_html(linked: LinkedRuns, session: Session) -> str:
@@ -122,51 +121,54 @@ def _place_html(linked: LinkedRuns, session: Session) -> str:
     low = min(axis.low for axis in axes)
     high = max(axis.high for axis in axes)
     value = low + session.address.at / 1000 * (high - low)
-    links = (
-        html('<a href="{}">{}</a>', session.link(REPLAY, name, axis.event_at(axis.part_of(value))), label)
-        for name, label, axis in zip(linked.names, linked.labels, axes, strict=True)
-    )
-    return html('<p class="where">Open at {}: {}</p>', axes[0].text(value), join(links, " · "))
+    links = []
+    for name, label, axis in zip(linked.names, linked.labels, axes, strict=True):
+        url = session.link(REPLAY, name, axis.event_at(axis.part_of(value)))
+        links.append(html(t'<a href="{url}">{label}</a>'))
+    return html(t'<p class="where">Open at {axes[0].text(value)}: {join(links, " · ")}</p>')
 
 
 def badges_html(recording: Recording) -> str:
     marks = Counter(MEANINGS[mark] for mark in sorted(recording.tape.wb.marks().values.tolist()))
-    return Markup(" ").join(
-        html('<span class="mark">{} {} {:.0%}</span>', SIGNS[name], name.replace("_", "-"), count / marks.total())
-        for name, count in marks.items()
-    )
+    badges = []
+    for name, count in marks.items():
+        word = name.replace("_", "-")
+        share = count / marks.total()
+        badges.append(html(t'<span class="mark">{SIGNS[name]} {word} {share:.0%}</span>'))
+    return join(badges, " ")
 
 
 def _parts_at(linked: LinkedRuns, session: Session, number: int) -> str:
     """Return where a run parts from the first, with links to that place in both tapes."""
     if not number:
-        return html('<span class="quiet">baseline</span>')
+        return html(t'<span class="quiet">baseline</span>')
     divergence = linked.comparison.divergences[number]
     if divergence is None:
         return "none: bit-identical"
-    ways = Markup(" ").join(
-        html('<a href="{}">in {}</a>', session.link(REPLAY, linked.names[run], event), linked.labels[run])
-        for run, event in ((0, divergence.event), (number, divergence.other_event))
-        if event is not None
-    )
-    return html("{} {}", divergence.text((linked.labels[0], linked.labels[number])), ways)
+    links = []
+    for run, event in ((0, divergence.event), (number, divergence.other_event)):
+        if event is not None:
+            url = session.link(REPLAY, linked.names[run], event)
+            links.append(html(t'<a href="{url}">in {linked.labels[run]}</a>'))
+    place = divergence.text((linked.labels[0], linked.labels[number]))
+    return html(t"{place} {join(links, ' ')}")
 
 
 def settings_html(linked: LinkedRuns) -> str:
-    head = html("<h2>Settings that differ</h2>")
+    head = html(t"<h2>Settings that differ</h2>")
     rows = []
     for key, values in linked.comparison.settings.items():
         texts = setting_texts(key, values)  # a long one may be broken anywhere, like a path
         cells = (table_cell(text, "long") if len(text) > WHOLE_MAX else text for text in texts)
         rows.append((setting_title(key), *cells))
     table = style.table("settings that differ", ("setting", *_heads(linked)), rows)
-    return head + (table if rows else html("<p>No setting differs.</p>"))
+    return head + (table if rows else html(t"<p>No setting differs.</p>"))
 
 
 def figures_html(linked: LinkedRuns) -> str:
     """Return the final numbers, each with its difference to the first run."""
     rows = [comparison_row(linked.comparison, key) for key in HEADLINE_KEYS if key in linked.comparison.differences]
-    return html("<h2>Final metrics</h2>") + style.table("final metrics", ("", *_heads(linked)), rows)
+    return html(t"<h2>Final metrics</h2>") + style.table("final metrics", ("", *_heads(linked)), rows)
 
 
 def task_scores_html(linked: LinkedRuns) -> str:
@@ -176,13 +178,13 @@ def task_scores_html(linked: LinkedRuns) -> str:
         title = _with_remarks([name_metric(name, metric["better"]), describe_setup(metric)])
         rows.append((title, *(_with_remarks(describe_compared(score)) for score in metric["runs"])))
     table = style.table("task scores", ("score", *_heads(linked)), rows)
-    return html('<h2>Task scores</h2>{}<p class="quiet small">{}</p>', table, STDERR_NOTE)
+    return html(t'<h2>Task scores</h2>{table}<p class="quiet small">{STDERR_NOTE}</p>')
 
 
 def _with_remarks(lines: Sequence[str]) -> str:
     """Return a cell with its first line in bold, and the others below it."""
-    remarks = join((html('<div class="quiet small">{}</div>', line) for line in lines[1:]), "")
-    return table_cell(html("<b>{}</b>{}", lines[0], remarks), "prose")
+    remarks = join((html(t'<div class="quiet small">{line}</div>') for line in lines[1:]), "")
+    return table_cell(html(t"<b>{lines[0]}</b>{remarks}"), "prose")
 
 
 def learners_html(linked: LinkedRuns) -> str:
@@ -190,15 +192,16 @@ def learners_html(linked: LinkedRuns) -> str:
     by_learner = enumerate(zip_longest(*linked.staleness))
     rows = [(f"L{learner}", *map(_staleness_cell, runs)) for learner, runs in by_learner]
     table = style.table("staleness by learner", ("learner", *_heads(linked)), rows)
-    return html('<h2>Staleness by learner</h2>{}<p class="quiet small">{}</p>', table, STALENESS_NOTE)
+    return html(t'<h2>Staleness by learner</h2>{table}<p class="quiet small">{STALENESS_NOTE}</p>')
 
 
 def _staleness_cell(row: LearnerStaleness | None) -> str:
     if row is None:
         return "not in this run"
-    return html('<b>{}</b><div class="quiet small">merged: {}, dropped: {}</div>', *format_staleness_cells(row))
+    staleness, merged, dropped = format_staleness_cells(row)
+    return html(t'<b>{staleness}</b><div class="quiet small">merged: {merged}, dropped: {dropped}</div>')
 
 
 def _heads(linked: LinkedRuns) -> list[str]:
     width = 80 // len(linked.labels)
-    return [html('<th scope="col" style="width:{}%">{}</th>', width, label) for label in linked.labels]
+    return [html(t'<th scope="col" style="width:{width}%">{label}</th>') for label in linked.labels]

@@ -1,7 +1,7 @@
 """The grid of training curves on a page: `workbench.views.training_curves` with its options."""
 
 from functools import partial
-from typing import Any, LiteralString
+from typing import Any
 
 from bokeh.core.properties import DashPattern
 
@@ -28,10 +28,6 @@ CHOICES: dict[str, tuple[str, dict[str, Any]]] = {
     "group": ("seeds drawn as", {"mean and range": True, "single lines": False}),
 }
 """Label and options, the default first, by argument of ``training_curves``."""
-LEGEND_ENTRY: LiteralString = (
-    '<span><svg width="26" height="9" aria-hidden="true"><path d="M0 4H26" stroke="{}" stroke-width="3" '
-    'stroke-dasharray="{}"/></svg> {}&ensp;</span>'
-)
 
 
 def _figures(runs: Any, options: dict[str, Any]) -> list[Any]:
@@ -46,12 +42,18 @@ def _take_legend(figures: list[Any]) -> str:
     legends = [legend for figure in figures for legend in figure.legend]
     for legend in legends:
         legend.visible = False
-    entries = []
-    for item in max((legend.items for legend in legends), key=len, default=()):
-        line = item.renderers[-1].glyph
-        dashes = DashPattern().transform(line.line_dash)
-        entries.append(html(LEGEND_ENTRY, line.line_color, " ".join(map(str, dashes)), item.label.value))
-    return html('<p class="dos">{}</p>', join(entries))
+    items = max((legend.items for legend in legends), key=len, default=())
+    entries = map(_legend_entry_html, items)
+    return html(t'<p class="dos">{join(entries)}</p>')
+
+
+def _legend_entry_html(item: Any) -> str:
+    line = item.renderers[-1].glyph
+    dashes = " ".join(map(str, DashPattern().transform(line.line_dash)))
+    return html(
+        t'<span><svg width="26" height="9" aria-hidden="true"><path d="M0 4H26" stroke="{line.line_color}" '
+        t'stroke-width="3" stroke-dasharray="{dashes}"/></svg> {item.label.value}&ensp;</span>'
+    )
 
 
 class CurveGrid:
@@ -63,7 +65,7 @@ class CurveGrid:
         self._options: dict[str, Any] = {"theme": theme}
         self._outdated = False
         self._figures = {name: DescribedFigure(f"{name} curve") for name in METRICS.values()}
-        self._status = style.pane(html('<p class="quiet">Drawing …</p>'))
+        self._status = style.pane(html(t'<p class="quiet">Drawing …</p>'))
         self._drawing = BackgroundDrawing(session, self._place, self._status)
         selects = [
             select(label, options, next(iter(options.values())), 165, partial(self._choose, key))
@@ -71,7 +73,7 @@ class CurveGrid:
             if several or key != "group"
         ]
         panels = [style.column(figure.plot, figure.pane, least=380) for figure in self._figures.values()]
-        heading = style.pane(html("<h2>Training curves</h2>"))
+        heading = style.pane(html(t"<h2>Training curves</h2>"))
         self._parts = [heading, style.beside(*selects), self._status, style.beside(*panels)]
         self.card = style.card()
         self.card.param.watch(lambda _: session.host.soon(self._draw), "visible")

@@ -34,7 +34,7 @@ class StormForm:
         self._rate = Dial(label="faults per minute", stops=stops, styles={"max-width": "720px"})
         self._rate.on_message = self._dialled
         self._kinds: Any = pn.widgets.CheckBoxGroup(
-            name="kinds",
+            label="kinds",
             options=list(STORMY),
             value=list(storm.kinds),
             inline=True,
@@ -142,7 +142,8 @@ class FaultForm:
         fields += [{"key": key, **OF_FIELDS.get(key, {})} for key in self._texts]
         values = {"fault": self._kind, "of": "syncer" if is_syncer else f"L{self._target}", "at_s": self.at_s}
         self.fields.param.update(values=values | self._texts, fields=fields, problems=self._why())
-        self._meaning.object = html('<p class="quiet">{}</p>', FAULT_KINDS[self._kind].replace("`", ""))
+        meaning = FAULT_KINDS[self._kind].replace("`", "")
+        self._meaning.object = html(t'<p class="quiet">{meaning}</p>')
 
     def _why(self) -> dict[str, str]:
         """Return the reason that faults cannot act on the selected learner, by field."""

@@ -102,17 +102,13 @@ def lanes_html(choice: LaneChoice, learners: Sequence[int], *, late: str = "") -
     shown = choice.rows(learners)
     left_out = [m for m in learners if m not in shown]
     rows = join(_row(choice, m) for m in (*shown, *left_out))
-    summary = html("<b>Lanes</b>: {} of {} learners", len(shown), len(learners))
+    summary = html(t"<b>Lanes</b>: {len(shown)} of {len(learners)} learners")
     pinned = ", ".join(f"L{m}" for m in choice.pinned if m in shown)
-    sorted_by = html('<p class="quiet">{}</p>', late) if late and choice.order else ""
-    note = html(", {} pinned", pinned) if pinned else ""
+    sorted_by = html(t'<p class="quiet">{late}</p>') if late and choice.order else ""
+    note = html(t", {pinned} pinned") if pinned else ""
     return html(
-        '<details class="lanes" open><summary>{summary}</summary><div class="dos">{buttons}</div>{order}'
-        '<div class="chips">{chips}</div></details>',
-        summary=summary + note,
-        buttons=ways,
-        order=sorted_by,
-        chips=rows,
+        t'<details class="lanes" open><summary>{summary + note}</summary><div class="dos">{ways}</div>{sorted_by}'
+        t'<div class="chips">{rows}</div></details>'
     )
 
 
@@ -121,7 +117,9 @@ def _row(choice: LaneChoice, learner: int) -> str:
         on = learner in getattr(choice, how)
         return do("lanes", text, f"{text} L{learner}", pressed=on, how=how, learner=learner)
 
-    return html('<span class="chip"><b>L{}</b>{}{}</span>', learner, press("pinned", "pin"), press("hidden", "hide"))
+    pin_button = press("pinned", "pin")
+    hide_button = press("hidden", "hide")
+    return html(t'<span class="chip"><b>L{learner}</b>{pin_button}{hide_button}</span>')
 
 
 def lane_commands(learners: Sequence[int]) -> list[list[Any]]:

@@ -58,8 +58,8 @@ NO_GAP = ".scroll-button { display: none; }"
 WIDGET_SHEET = f":host {{ font-family: system-ui, sans-serif; font-size: 13px; color: var(--wb-text); }} {PARTS_CSS}"
 """Style sheet of Panel's widgets and of our components."""
 LOGO = html(
-    '<svg width="18" height="14" aria-hidden="true"><path d="M0 2h18M0 7h7m5 0h6M0 12h18" stroke="var(--wb-accent)" '
-    'stroke-width="3"/></svg>'
+    t'<svg width="18" height="14" aria-hidden="true"><path d="M0 2h18M0 7h7m5 0h6M0 12h18" stroke="var(--wb-accent)" '
+    t'stroke-width="3"/></svg>'
 )
 """Three lanes, one with a gap."""
 
@@ -119,13 +119,13 @@ def button(
 ) -> Any:
     """Return a button of a rank; ``primary`` is short for ``rank="primary"``."""
     css_classes = ["primary" if primary else rank]
-    widget = pn.widgets.Button(name=name, stylesheets=[WIDGET_SHEET], css_classes=css_classes, **options)
+    widget = pn.widgets.Button(label=name, stylesheets=[WIDGET_SHEET], css_classes=css_classes, **options)
     widget.on_click(pressed)
     return widget
 
 
 def checkbox(name: str, **options: Any) -> Any:
-    return pn.widgets.Checkbox(name=name, stylesheets=[WIDGET_SHEET], **options)
+    return pn.widgets.Checkbox(label=name, stylesheets=[WIDGET_SHEET], **options)
 
 
 def beside(*parts: Any) -> pn.FlexBox:
@@ -162,26 +162,27 @@ def header_html(
     current
         Text of the entry of ``pages`` that is open.
     """
-    marked = html(' aria-current="page"')
-    entries = join(html('<a href="{}"{}>{}</a>', to, marked if text == current else "", text) for text, to in pages)
-    badges_html = join(html('<span class="badge">{}</span>', badge) for badge in badges if badge)
-    title = html('<h1 class="unseen">{}</h1>', current) if current else ""
+    entries = join(_page_link_html(text, to, is_current=text == current) for text, to in pages)
+    badges_html = join(html(t'<span class="badge">{badge}</span>') for badge in badges if badge)
+    title = html(t'<h1 class="unseen">{current}</h1>') if current else ""
     if name and name != current:
-        title = html('<div class="run-title"><h1>{}</h1>{}</div>', name, badges_html)
-        badges_html = html("")
+        title = html(t'<div class="run-title"><h1>{name}</h1>{badges_html}</div>')
+        badges_html = html(t"")
     tools = [
         do("commands", "⋯", "commands", rank="quiet"),
         do("theme", "◐", "dark or light", rank="quiet"),
     ]
+    navigation = html(t'<nav aria-label="pages">{entries}</nav>') if entries else ""
+    links_html = join(html(t'<a href="{to}">{text}</a>') for text, to in links)
     return html(
-        '<div class="head"><span class="brand">{}workbench</span>{}<div class="right">{}{}{}</div></div>{}',
-        LOGO,
-        html('<nav aria-label="pages">{}</nav>', entries) if entries else "",
-        badges_html,
-        join(html('<a href="{}">{}</a>', to, text) for text, to in links),
-        join(tools),
-        title,
+        t'<div class="head"><span class="brand">{LOGO}workbench</span>{navigation}'
+        t'<div class="right">{badges_html}{links_html}{join(tools)}</div></div>{title}'
     )
+
+
+def _page_link_html(text: str, to: str, *, is_current: bool) -> str:
+    mark = html(t' aria-current="page"') if is_current else ""
+    return html(t'<a href="{to}"{mark}>{text}</a>')
 
 
 def table(label: str, heads: Sequence[str], rows: Iterable[str | Iterable[str]], css_class: str = "") -> str:
@@ -191,7 +192,7 @@ def table(label: str, heads: Sequence[str], rows: Iterable[str | Iterable[str]],
 
 def region(label: str, inner: str, css_class: str = "wide") -> str:
     """Return a part that scrolls, and can be reached by keyboard."""
-    return html('<div class="{}" tabindex="0" role="region" aria-label="{}">{}</div>', css_class, label, inner)
+    return html(t'<div class="{css_class}" tabindex="0" role="region" aria-label="{label}">{inner}</div>')
 
 
 def show_banner(pane: Any, sentence: str, *, bad: bool = False) -> None:
@@ -205,35 +206,29 @@ def banner(sentence: str, next_step: str = "", *, bad: bool = False) -> pn.pane.
 
 def banner_html(sentence: str, next_step: str = "", *, bad: bool = False) -> str:
     """Return a prominent sentence with the next step."""
-    more = html('<p class="quiet">{}</p>', next_step) if next_step else ""
-    return html('<div class="banner{}" role="status"><p>{}</p>{}</div>', " bad" if bad else "", sentence, more)
+    more = html(t'<p class="quiet">{next_step}</p>') if next_step else ""
+    bad_class = " bad" if bad else ""
+    return html(t'<div class="banner{bad_class}" role="status"><p>{sentence}</p>{more}</div>')
 
 
 def metric_card(what: str, number: str, more: str, meaning: str, *, bad: bool = False) -> str:
     """Return a number with its name, a second line, and its definition on hover."""
+    bad_class = " bad" if bad else ""
     return html(
-        '<div class="vital{}" title="{}"><div class="what">{}</div><div class="number">{}</div><div '
-        'class="more">{}</div></div>',
-        " bad" if bad else "",
-        meaning,
-        what,
-        number,
-        more,
+        t'<div class="vital{bad_class}" title="{meaning}"><div class="what">{what}</div>'
+        t'<div class="number">{number}</div><div class="more">{more}</div></div>'
     )
 
 
 def metric_cards(cards: Iterable[str], css_class: str = "vitals") -> str:
-    return html('<div class="{}">{}</div>', css_class, join(cards))
+    return html(t'<div class="{css_class}">{join(cards)}</div>')
 
 
 def copied_html(codes: dict[str, str], *parts: tuple[str, str]) -> str:
     """Return pieces of code with a name and a button that copies them, each given as (key, name)."""
-    return join(
-        html(
-            '<div class="dos"><span>{}</span>{}</div><pre tabindex="0">{}</pre>',
-            name,
-            do("copy", "copy", f"copy: {name}", rank="quiet", which=key),
-            codes[key],
-        )
-        for key, name in parts
-    )
+    pieces = []
+    for key, name in parts:
+        copy_button = do("copy", "copy", f"copy: {name}", rank="quiet", which=key)
+        pieces.append(html(t'<div class="dos"><span>{name}</span>{copy_button}</div>'))
+        pieces.append(html(t'<pre tabindex="0">{codes[key]}</pre>'))
+    return join(pieces)

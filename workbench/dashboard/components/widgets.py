@@ -162,7 +162,7 @@ class Browser(Component):
     pong: counts the answers to pings; -1 asks for no more
     """
 
-    scripts = ("make", "known", "nested_plots", "palette", "cell", "browser")
+    scripts = ("make", "known", "palette", "cell", "browser")
     place = param.Dict(default={})
     to = param.String(default="")
     signs = param.List(default=SIGNS)
@@ -223,8 +223,8 @@ class DescribedFigure:
         press = style.do("table", "table", name, rank="quiet", pressed=self.tabled, which=self._which)
         if self.tabled and figure is not None:
             table = style.region(f"numbers of the {self._which}", figure_table_html(figure), "scrolled")
-        caption = html('<span class="quiet grow">{}</span>', sentence) if sentence else ""
-        self.pane.object = html('<p class="dos">{} {}</p>{}', caption, press, table)
+        caption = html(t'<span class="quiet grow">{sentence}</span>') if sentence else ""
+        self.pane.object = html(t'<p class="dos">{caption} {press}</p>{table}')
 
     def turn(self) -> None:
         self.tabled = not self.tabled

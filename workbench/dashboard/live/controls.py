@@ -32,7 +32,7 @@ from workbench.supervisor.status import LearnerProcessStatus
 from workbench.views.markup import data_table, html, join
 from workbench.views.status import name_state
 
-VIEW_ONLY = html("View only. To control the run, open the other link that <code>workbench serve</code> printed.")
+VIEW_ONLY = html(t"View only. To control the run, open the other link that <code>workbench serve</code> printed.")
 
 
 class Controls:
@@ -69,7 +69,7 @@ class Controls:
         if "merge" in watcher.settings:
             self._selects.append(SettingSelect("merge rule", self._list_merge_options, watcher.settings, self.send))
 
-        self.changes = style.card(html("<h2>Your changes</h2>"), self._clicks_pane)
+        self.changes = style.card(html(t"<h2>Your changes</h2>"), self._clicks_pane)
         self.side = style.stack()
         self.faults = style.stack()
         self.settings = style.card()
@@ -92,14 +92,14 @@ class Controls:
         self.show_stop_button()
 
     def _lay_out_forms(self) -> None:
-        fault_card = style.card(html("<h2>Inject a fault</h2>"), self._fault_form.panel(), self._membership_pane)
-        storm_card = style.card(html("<h2>Random faults</h2>"), self._storm_form.panel())
+        fault_card = style.card(html(t"<h2>Inject a fault</h2>"), self._fault_form.panel(), self._membership_pane)
+        storm_card = style.card(html(t"<h2>Random faults</h2>"), self._storm_form.panel())
         self.faults[:] = [style.beside(style.column(fault_card), style.column(storm_card))]
         self.settings[:] = [self._settings_form.fields]
 
     def _replace_controls(self, reason: str) -> None:
         """Put a sentence in the place of everything that acts on the run."""
-        note = html('<p class="quiet">{}</p>', reason)
+        note = html(t'<p class="quiet">{reason}</p>')
         self.side[:] = [self._actions_pane, self._rule_pane, self._last_click_pane, style.pane(note)]
         self.faults[:] = [style.card(note)]
         self.settings[:] = [style.pane(note)]
@@ -154,7 +154,7 @@ class Controls:
         self._has_sought_advice = True
         advice = find_advice(self._watcher.config, scenario)
         if advice is not None:
-            text = html('<p class="advice">{} Then ask <b>What if not?</b></p>', advice)
+            text = html(t'<p class="advice">{advice} Then ask <b>What if not?</b></p>')
             self.advice.param.update(object=text, visible=True)
 
     def _show_learner_buttons(self) -> None:
@@ -166,7 +166,7 @@ class Controls:
             self._actions_pane.object = actions_html(status, may_control=self.may_control)
             if name_state(status) not in ("removed", "left"):
                 buttons.append(action_button("remove", self.learner))
-        self._membership_pane.object = html('<h2 class="next">Learners</h2><div class="dos">{}</div>', join(buttons))
+        self._membership_pane.object = html(t'<h2 class="next">Learners</h2><div class="dos">{join(buttons)}</div>')
 
     def _explain_missing_target(self) -> str | None:
         """Return why no fault can act on the chosen learner; None if one can."""
@@ -222,13 +222,13 @@ class Controls:
 
     def show_stop_button(self) -> None:
         button = style.do("stop", "stop the run", "stop the run cleanly; asks for confirmation", rank="quiet")
-        self._stop_pane.object = html('<div class="dos stop">{}</div>', button)
+        self._stop_pane.object = html(t'<div class="dos stop">{button}</div>')
 
     def ask_to_stop(self) -> None:
         """Ask for confirmation. Each answer has a message of its own, so one that comes twice undoes nothing."""
         confirm = style.do("stop_now", "yes, stop it", rank="danger")
         cancel = style.do("keep_running", "cancel")
-        self._stop_pane.object = html('<div class="dos stop">{}{}</div>', confirm, cancel)
+        self._stop_pane.object = html(t'<div class="dos stop">{confirm}{cancel}</div>')
 
     def stop_run(self) -> None:
         self.show_stop_button()
@@ -238,7 +238,7 @@ class Controls:
 def clicks_html(kept: Sequence[ControlCommand], *, may_control: bool = False) -> str:
     """Return a table of clicks with the newest on top; ``may_control`` adds the buttons that undo them."""
     if not kept:
-        return html('<p class="quiet">Your changes appear here.</p>')
+        return html(t'<p class="quiet">Your changes appear here.</p>')
     heads = ("click", "requested", "acknowledged", "seen", "")
     rows = [_list_cells(command, may_control) for command in reversed(kept)]
     return style.region("your changes", data_table(heads, rows, "clicks"), "scrolled")
@@ -246,7 +246,7 @@ def clicks_html(kept: Sequence[ControlCommand], *, may_control: bool = False) ->
 
 def _list_cells(command: ControlCommand, may_control: bool) -> tuple[str, ...]:
     if command.refused:
-        refusal = html('<td colspan="3">✕ refused: {}</td>', page_words(command.refused))
+        refusal = html(t'<td colspan="3">✕ refused: {page_words(command.refused)}</td>')
         return command.what, command.requested, refusal
 
     undo_button = ""

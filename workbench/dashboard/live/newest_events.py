@@ -34,4 +34,4 @@ class NewestEvents:
             self._list.rows = [row_of(UNNUMBERED, record.time_ns / 1e9 - history.origin_s, record) for record in newest]
 
         toggle = style.do("merges", "with merges", rank="quiet", pressed=self._with_merges)
-        self._title_pane.object = html('<div class="dos"><h2 class="grow">Newest events</h2>{}</div>', toggle)
+        self._title_pane.object = html(t'<div class="dos"><h2 class="grow">Newest events</h2>{toggle}</div>')

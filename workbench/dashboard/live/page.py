@@ -58,7 +58,7 @@ CURVES_EVERY_S = 15.0
 """Minimum time between two redraws of the curves, which read the whole tape [s]."""
 CURVES_AGE_SHARE = 0.05
 """The same minimum, as a fraction of the run's age."""
-EXPLORE = html("Step through it with <code>run.tape.wb.explore()</code>.")
+EXPLORE = html(t"Step through it with <code>run.tape.wb.explore()</code>.")
 
 
 def commands(learners: Sequence[int], *, may_control: bool) -> list[list[Any]]:
@@ -96,12 +96,11 @@ def make(session: Session) -> Any:
 def _make_not_running_page(session: Session, path: Path, reason: str) -> Any:
     name = session.address.run
     next_step = html(
-        'You can <a href="{}">open the tape</a>, or <a href="{}">choose another run</a>.',
-        session.link(REPLAY, name),
-        session.link(START),
+        t'You can <a href="{session.link(REPLAY, name)}">open the tape</a>, or <a href="{session.link(START)}">choose '
+        t"another run</a>."
     )
     if was_lost(path):
-        next_step = html("{}{}", next_step, resume_html(path))
+        next_step = html(t"{next_step}{resume_html(path)}")
     return style.page(session.header(name, "○ not running"), style.banner(reason, next_step), Browser())
 
 
@@ -423,26 +422,22 @@ class LiveView:
         setup = f"seed {watcher.config.seed}"
         if preset := preset_words(watcher.config):
             setup = f"{preset}, {setup}"
+        staleness = vitals.recent_staleness_html(watcher.history.summarize_staleness(clock_s))
         self._status_pane.object = html(
-            '{}<div class="boxed">{}<p class="quiet small">{}</p>{}</div>',
-            cards,
-            vitals.learners_html(cells),
-            setup,
-            vitals.recent_staleness_html(watcher.history.summarize_staleness(clock_s)),
+            t'{cards}<div class="boxed">{vitals.learners_html(cells)}<p class="quiet small">{setup}</p>'
+            t"{staleness}</div>"
         )
 
     def _export_html(self) -> str:
         if self.session.embedded:
-            return html("<p>{} <code>run.tape.wb.share(path)</code> saves it as one file.</p>", EXPLORE)
+            return html(t"<p>{EXPLORE} <code>run.tape.wb.share(path)</code> saves it as one file.</p>")
         link_text = "replay the run so far" if self.watcher.is_running else "replay the run"
         notify_button = style.do(
             "notify", "notify me", "notify me: show alerts as browser notifications", pressed=self._browser_notifies
         )
+        replay_url = self.session.link(REPLAY, self.session.address.run)
+        export_buttons = take_html("link", "png")
         return html(
-            '<p>For what-ifs, and to export HTML, a trace or tables, <a href="{}">{}</a>.</p>'
-            '<div class="dos">{}{}</div>',
-            self.session.link(REPLAY, self.session.address.run),
-            link_text,
-            take_html("link", "png"),
-            notify_button,
+            t'<p>For what-ifs, and to export HTML, a trace or tables, <a href="{replay_url}">{link_text}</a>.</p>'
+            t'<div class="dos">{export_buttons}{notify_button}</div>'
         )

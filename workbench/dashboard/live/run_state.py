@@ -254,10 +254,10 @@ def next_steps_html(path: Path, final_results: FinalResults | None, tape: str, r
     tape, runs: addresses of its replay page, and of the list of runs
     """
     if _is_folder_gone(final_results):
-        return html('Its folder is gone: <a href="{}">choose another run</a>.', runs)
-    tape_link = html('To step through the run, <a href="{}">open its tape</a>.', tape)
+        return html(t'Its folder is gone: <a href="{runs}">choose another run</a>.')
+    tape_link = html(t'To step through the run, <a href="{tape}">open its tape</a>.')
     if final_results is not None and final_results.state in (STOPPED, CUT_OFF):
-        return html("{}{}", tape_link, resume_html(path))
+        return html(t"{tape_link}{resume_html(path)}")
     return tape_link
 
 
@@ -265,8 +265,9 @@ def resume_html(path: Path) -> str:
     """Return how to continue a run, or why not to. It follows another sentence, and so begins with a space."""
     _, last_line = read_outcome(path) or (0, "")
     if last_line.startswith(DIVERGED):
-        return html(" It diverged, and would diverge again if resumed. Start a new run with a lower learning rate.")
-    return html(" To continue it: <code>{}</code>", f"workbench resume {shlex.quote(str(path))}")
+        return html(t" It diverged, and would diverge again if resumed. Start a new run with a lower learning rate.")
+    resume_command = f"workbench resume {shlex.quote(str(path))}"
+    return html(t" To continue it: <code>{resume_command}</code>")
 
 
 def was_lost(path: Path) -> bool:

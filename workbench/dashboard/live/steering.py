@@ -119,7 +119,7 @@ def action_button(name: str, learner: int) -> str:
         return button
     title = f"3× slower L{learner}: {ACTIONS[STRONG_SLOW].meaning}"
     strong_button = style.do("act", "3×", title, name=STRONG_SLOW, learner=learner)
-    return html('<span class="split">{}{}</span>', button, strong_button)
+    return html(t'<span class="split">{button}{strong_button}</span>')
 
 
 def actions_html(learner: LearnerProcessStatus, *, may_control: bool) -> str:
@@ -129,11 +129,8 @@ def actions_html(learner: LearnerProcessStatus, *, may_control: bool) -> str:
     if may_control:
         buttons = [action_button(name, number) for name in actions_for(learner)]
     return html(
-        '<div class="chosen"><h2>L{} <span class="quiet">{}</span></h2>'
-        '<span class="quiet small">or click another name</span></div><div class="dos acts">{}</div>',
-        number,
-        name_state(learner),
-        join(buttons),
+        t'<div class="chosen"><h2>L{number} <span class="quiet">{name_state(learner)}</span></h2>'
+        t'<span class="quiet small">or click another name</span></div><div class="dos acts">{join(buttons)}</div>'
     )
 
 
@@ -149,7 +146,7 @@ def last_click_html(command: ControlCommand) -> str:
         outcome = "acknowledged"
     else:
         outcome = "requested"
-    return html('<p class="{}" role="status"><b>{}</b>: {}</p>', css_class, command.what, outcome)
+    return html(t'<p class="{css_class}" role="status"><b>{command.what}</b>: {outcome}</p>')
 
 
 SettingValues = dict[str, Any]
@@ -212,7 +209,8 @@ def merge_options(settings: Mapping[str, Any], learners: int = 1, first_quorum: 
 def rule_html(settings: Mapping[str, Any]) -> str:
     """Return the quorum in force, which no menu shows, and what the merge rule does."""
     meaning = MERGE_RULES.get(settings.get("merge", ""), "")
-    return html('<p class="quiet small rule">Quorum {}. {}</p>', settings.get("quorum", 1), meaning)
+    quorum = settings.get("quorum", 1)
+    return html(t'<p class="quiet small rule">Quorum {quorum}. {meaning}</p>')
 
 
 class SettingSelect:

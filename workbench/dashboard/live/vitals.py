@@ -346,8 +346,8 @@ def learners_html(cells: Sequence[LearnerCell]) -> str:
     """Return a row for each learner: its state, its numbers, and its faults and restarts."""
     rows = [
         table_row(
-            html("<b>{}</b>", cell["label"]),
-            html('<span aria-hidden="true" style="color:{}">{}</span> {}', cell["colour"], cell["sign"], cell["word"]),
+            html(t"<b>{cell['label']}</b>"),
+            html(t'<span aria-hidden="true" style="color:{cell["colour"]}">{cell["sign"]}</span> {cell["word"]}'),
             cell["numbers"],
             table_cell(cell["note"], "long"),
         )
@@ -358,7 +358,7 @@ def learners_html(cells: Sequence[LearnerCell]) -> str:
 
 def recent_staleness_html(rows: Sequence[LearnerStaleness]) -> str:
     table = style.region("staleness by learner", staleness_html(rows))
-    return html('<h2 class="next">Staleness of recent work</h2>{}', table)
+    return html(t'<h2 class="next">Staleness of recent work</h2>{table}')
 
 
 def states_html(cells: Sequence[LearnerCell]) -> str:
@@ -369,7 +369,7 @@ def states_html(cells: Sequence[LearnerCell]) -> str:
 @lru_cache(maxsize=8)  # states change rarely
 def _list_states(states: tuple[tuple[str, str], ...]) -> str:
     items = [
-        html('<li class="cell" data-learner="{0}" data-state="{1}">{2} {1}</li>', learner, word, label)
+        html(t'<li class="cell" data-learner="{learner}" data-state="{word}">{label} {word}</li>')
         for learner, (label, word) in enumerate(states)
     ]
-    return html('<ul class="unseen" aria-label="states of the learners">{}</ul>', join(items))
+    return html(t'<ul class="unseen" aria-label="states of the learners">{join(items)}</ul>')

@@ -108,7 +108,7 @@ class _NewExperimentView:
         self.timeline.on_message = self._pointed
         self.preview = style.pane("")
         self.questions = style.pane("")
-        faults = html('<h2>Faults</h2><p class="quiet">Click a row to add one, or type. They apply to all runs.</p>')
+        faults = html(t'<h2>Faults</h2><p class="quiet">Click a row to add one, or type. They apply to all runs.</p>')
         self.fault_card = style.card(faults, self.fault_form.panel(), self.timeline)
         self.question: Question | None = None
         self.answer = style.pane("", visible=False)
@@ -149,7 +149,7 @@ class _NewExperimentView:
         links = []
         if name in site.all_swept():
             links.append(("its results", self.session.link(STUDY, site.folders.name(site.swept(name)))))
-        left = style.column(style.card(html("<h2>Settings</h2>"), self.form, self.upload), self.fault_card, share=6)
+        left = style.column(style.card(html(t"<h2>Settings</h2>"), self.form, self.upload), self.fault_card, share=6)
         right = style.column(self.answer, style.card(self.preview), share=5)
         header = self.session.header("new experiment", f"based on {name}", *links) if name else self.session.header()
         return style.page(header, self.questions, style.beside(left, right), self.browser)
@@ -383,11 +383,8 @@ def preview_html(experiment: Experiment, like: tuple[Path, float] | None = None)
     else:
         estimate = "No time estimate for these settings."
     return html(
-        '<h2>What it will do</h2><p class="answer">{}</p><p>{} It keeps running if you close this page.</p>'
-        "<details><summary>equivalent code</summary>{}</details>",
-        estimate,
-        cost,
-        rows,
+        t'<h2>What it will do</h2><p class="answer">{estimate}</p><p>{cost} It keeps running if you close this page.'
+        t"</p><details><summary>equivalent code</summary>{rows}</details>"
     )
 
 
@@ -412,15 +409,12 @@ def _describe_length(config: RunConfig, length: RunLength | None) -> str:
 
 def questions_html(chosen: Question | None) -> str:
     """Return a button for each question."""
-    buttons = (
-        html(
-            '<button type="button" class="question" data-do="ask" data-name="{}" aria-pressed="{}">'
-            "<b>{}</b><span>{}</span></button>",
-            name,
-            str(question is chosen).lower(),
-            question.title,
-            question.about,
+    buttons = []
+    for name, question in OFFERED.items():
+        pressed = "true" if question is chosen else "false"
+        button = html(
+            t'<button type="button" class="question" data-do="ask" data-name="{name}" aria-pressed="{pressed}">'
+            t"<b>{question.title}</b><span>{question.about}</span></button>"
         )
-        for name, question in OFFERED.items()
-    )
-    return html('<h1>What do you want to know?</h1><div class="questions">{}</div>', join(buttons))
+        buttons.append(button)
+    return html(t'<h1>What do you want to know?</h1><div class="questions">{join(buttons)}</div>')

@@ -91,12 +91,10 @@ def paper_preview_html(experiment: PaperExperiment) -> str:
     plan = experiment.plan
     arms = style.table("arms", ["arm", PAPER_HEAD], [[name, arm.paper] for name, arm in plan.spec.arms.items()])
     codes = {"command": experiment.command(), "python": experiment.python()}
+    workload = workload_text([cell.config for cell in plan.cells], [cell.config for cell in plan.first_trials])
+    code_html = style.copied_html(codes, ("command", "in a terminal"), ("python", "in Python"))
     return html(
-        '<h2>What it will do</h2><p class="answer">{}</p><p>{}. It keeps running if you close this page.</p>'
-        '{}<p class="quiet">The paper: {}</p><details><summary>equivalent code</summary>{}</details>',
-        plan.spec.question,
-        workload_text([cell.config for cell in plan.cells], [cell.config for cell in plan.first_trials]),
-        arms,
-        plan.spec.paper,
-        style.copied_html(codes, ("command", "in a terminal"), ("python", "in Python")),
+        t'<h2>What it will do</h2><p class="answer">{plan.spec.question}</p><p>{workload}. It keeps running if you '
+        t'close this page.</p>{arms}<p class="quiet">The paper: {plan.spec.paper}</p><details>'
+        t"<summary>equivalent code</summary>{code_html}</details>"
     )

@@ -161,7 +161,7 @@ class ShareCard:
     def panel(self) -> Any:
         left_out = {"svg", "link"} if self._session.embedded else {"svg"}  # the tab of curves saves its figures
         offered = [name for name in TAKE if name not in left_out]
-        return style.card(html('<h2>Export</h2><div class="dos">{}</div>', take_html(*offered)), self._banner)
+        return style.card(html(t'<h2>Export</h2><div class="dos">{take_html(*offered)}</div>'), self._banner)
 
     def take(self, what: str, at: PageAddress, theme: str, lanes: LaneOptions) -> None:
         if what == "code":
@@ -183,4 +183,4 @@ class ShareCard:
         self._show_status(f"{name}: {len(data):,} bytes, saved by your browser.")
 
     def _show_status(self, text: str) -> None:
-        self._banner.param.update(object=html('<p class="quiet">{}</p>', text), visible=True)
+        self._banner.param.update(object=html(t'<p class="quiet">{text}</p>'), visible=True)

@@ -18,8 +18,6 @@ MARKS = {
     "re_simulated": "≈ re-simulated: in virtual time after the branch",
     "recomputed": "∑ recomputed: same schedule, different arithmetic",
 }
-NUMBER = Markup("<th scope='col' class='num'>{}</th>")
-"""Head of a column of numbers."""
 
 
 def inspector_html(recording: Recording, details: EventDetails, holding: bool) -> str:
@@ -31,26 +29,18 @@ def inspector_html(recording: Recording, details: EventDetails, holding: bool) -
     hold = do("hold", "follow the cursor" if holding else "pin this event", "", event=event)
     counts = f"{before:,} events happened before it, {after:,} after it, and {beside:,} are concurrent."
     return html(
-        '<h2>{head}</h2><p><b>{process}</b>: {what}, at {time_s:.3f} s <span class="mark">{origin}</span></p>'
-        '{why}<p class="quiet">{counts}</p>{links}<p class="dos">{hold}</p>',
-        head=head,
-        process=who(record),
-        what=sentence(record),
-        time_s=recording.seconds(event),
-        origin=MARKS[details.mark],
-        why=_why(details),
-        counts=counts,
-        links=_links(recording, details),
-        hold=hold,
+        t"<h2>{head}</h2><p><b>{who(record)}</b>: {sentence(record)}, at {recording.seconds(event):.3f} s <span "
+        t'class="mark">{MARKS[details.mark]}</span></p>{_why(details)}<p class="quiet">{counts}</p>'
+        t'{_links(recording, details)}<p class="dos">{hold}</p>'
     )
 
 
 def _why(details: EventDetails) -> str:
     if details.why_unexplained:
-        return html('<p class="quiet">This tape cannot explain its merges: {}.</p>', details.why_unexplained)
+        return html(t'<p class="quiet">This tape cannot explain its merges: {details.why_unexplained}.</p>')
     if details.why is None:
-        return html('<p class="quiet">No merge before it.</p>')
-    return html('<p class="explained">{}</p>{}', details.why.sentence, _clock(details.why))
+        return html(t'<p class="quiet">No merge before it.</p>')
+    return html(t'<p class="explained">{details.why.sentence}</p>{_clock(details.why)}')
 
 
 def _clock(why: Why) -> str:
@@ -71,10 +61,11 @@ def _clock(why: Why) -> str:
         if other.came_seq > other.heard:
             explanation += f"; its record {other.came_seq:,} arrived too late"
         if other.decided >= 0:
-            explanation += html(" {}", do("go", "deciding event", "", event=other.decided))
-        rows.append((f"✕ L{other.learner}", table_cell(html("<b>{:,}</b>", other.heard)), explanation))
+            go_button = do("go", "deciding event", "", event=other.decided)
+            explanation += html(t" {go_button}")
+        rows.append((f"✕ L{other.learner}", table_cell(html(t"<b>{other.heard:,}</b>")), explanation))
     caption = "vector clock of the merge: each learner's last record that happened before it"
-    return data_table(("learner", NUMBER.format("entry"), ""), rows, caption=caption)
+    return data_table(("learner", _number_head_html("entry"), ""), rows, caption=caption)
 
 
 def _links(recording: Recording, details: EventDetails) -> str:
@@ -87,13 +78,13 @@ def _links(recording: Recording, details: EventDetails) -> str:
             for record in [recording.record(event)]
         ]
         if buttons:
-            parts.append(html('<p class="dos"><span class="quiet">{}</span> {}</p>', title, join(buttons)))
+            parts.append(html(t'<p class="dos"><span class="quiet">{title}</span> {join(buttons)}</p>'))
     return join(parts)
 
 
 NOTHING = html(
-    '<h2>Selection</h2><p class="quiet">Shift-drag on the timeline, or press R at the start and again at the end. '
-    "Statistics for that range appear here, and playback loops over it.</p>"
+    t'<h2>Selection</h2><p class="quiet">Shift-drag on the timeline, or press R at the start and again at the end. '
+    t"Statistics for that range appear here, and playback loops over it.</p>"
 )
 
 
@@ -107,15 +98,12 @@ def range_html(tape: Any, start_s: float, end_s: float) -> str:
             *(stats[column].values.tolist() for column in columns), strict=True
         )
     ]
-    heads = ("", *map(NUMBER.format, ("count", "mean")), "", NUMBER.format("total"), "")
+    heads = ("", *map(_number_head_html, ("count", "mean")), "", _number_head_html("total"), "")
     buttons = do("range", "clear", "clear the selection", how="clear") + do("range", "zoom in", how="fit")
+    statistics = table("statistics of the selection", heads, rows, "range")
     return html(
-        "<h2>Selection: {:.3f} to {:.3f} s ({:.3f} s)</h2>{}<div class='dos'>{}</div>",
-        start_s,
-        end_s,
-        end_s - start_s,
-        table("statistics of the selection", heads, rows, "range"),
-        buttons,
+        t"<h2>Selection: {start_s:.3f} to {end_s:.3f} s ({end_s - start_s:.3f} s)</h2>{statistics}"
+        t"<div class='dos'>{buttons}</div>"
     )
 
 
@@ -125,3 +113,7 @@ def _amount(value: float, unit: str) -> tuple[str, str]:
         return table_cell("–"), ""
     unit = "" if unit == "1" else unit.replace("learner s", "learner\N{NO-BREAK SPACE}s")
     return table_cell(f"{value:,.0f}" if abs(value) >= 1e4 else f"{value:.4g}"), unit
+
+
+def _number_head_html(heading: str) -> Markup:
+    return html(t"<th scope='col' class='num'>{heading}</th>")

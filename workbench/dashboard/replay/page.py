@@ -147,7 +147,7 @@ class ReplayView:
         self.curves = CurvesTab(session, recording, figures, theme, result.sums, [selects["figure"], selects["smooth"]])
         self.events = EventsTab(session, recording, result.story, selects["show"], self.go, self.choose)
         choices = style.beside(selects["axis"], selects["depth"])
-        view = style.card(html("<h2>Timeline</h2>"), choices, self._lane_box, gap=f"{style.SPACE}px")
+        view = style.card(html(t"<h2>Timeline</h2>"), choices, self._lane_box, gap=f"{style.SPACE}px")
         self._show_lane_choice()
         contents = {
             CURVES: self.curves.layout,

@@ -84,7 +84,7 @@ class ResultPanel:
             KeyFigure(label, "…", "\N{NO-BREAK SPACE}") for label in ("validation loss", "goodput", "tokens merged")
         ]
         self.heading = style.pane(self._heading_html(RunHeading("", READING, waiting)))
-        self.story = style.pane(html('<h2>Incidents</h2><p class="quiet">{}</p>', READING))
+        self.story = style.pane(html(t'<h2>Incidents</h2><p class="quiet">{READING}</p>'))
         self.sums = style.pane("")
         self.remedies = style.pane("")
 
@@ -132,22 +132,23 @@ def sums_html(report: OverviewReport) -> str:
         [style.metric_card(row.label, row.value, row.caption, row.help) for row in shown], "sums"
     )
     learners = style.region("staleness by learner", staleness_html(report["staleness"]["learners"]))
-    return html('{}<div class="boxed">{}</div>', cards, learners)
+    return html(t'{cards}<div class="boxed">{learners}</div>')
 
 
 def incidents_html(report: OverviewReport) -> str:
     lines = incident_text.label_incidents_beside_timeline(report, " (workbench inspect lists all)")
-    rows = [(html("<th>{}</th>", name), table_cell(text, "long")) for name, text in lines]
-    return html("<h2>Incidents</h2>{}", data_table((), rows) if rows else html('<p class="quiet">None.</p>'))
+    rows = [(html(t"<th>{name}</th>"), table_cell(text, "long")) for name, text in lines]
+    incidents = data_table((), rows) if rows else html(t'<p class="quiet">None.</p>')
+    return html(t"<h2>Incidents</h2>{incidents}")
 
 
 def remedies_html(report: OverviewReport, *, asks: bool) -> str:
     """Return the settings that would help, if there are any; ``asks``: with buttons for a what-if."""
-    helps = join(
-        html("<li>{}; try {} {}</li>", what, remedy, _ask(settings) if asks else "")
-        for what, remedy, settings in _remedies(report)
-    )
-    return html('<h2 class="next">What would help</h2><ul class="plain">{}</ul>', helps) if helps else ""
+    items = []
+    for what, remedy, settings in _remedies(report):
+        button = _ask(settings) if asks else ""
+        items.append(html(t"<li>{what}; try {remedy} {button}</li>"))
+    return html(t'<h2 class="next">What would help</h2><ul class="plain">{join(items)}</ul>') if items else ""
 
 
 def _remedies(report: OverviewReport) -> Iterator[tuple[str, str, Report]]:
@@ -179,6 +180,6 @@ def _ask(settings: Report) -> str:
 
 
 def imported_html(report: ImportedReport) -> str:
-    unsupported = join(html("<li>{}: {}</li>", name, str(why)) for name, why in report["untold"].items())
-    missing = html('<p>Not available from these logs:</p><ul class="plain">{}</ul>', unsupported) if unsupported else ""
-    return html("<h2>Imported from the logs of another trainer</h2>{}", missing)
+    unsupported = join(html(t"<li>{name}: {why!s}</li>") for name, why in report["untold"].items())
+    missing = html(t'<p>Not available from these logs:</p><ul class="plain">{unsupported}</ul>') if unsupported else ""
+    return html(t"<h2>Imported from the logs of another trainer</h2>{missing}")

@@ -141,19 +141,20 @@ class PatternSearch:
         return np.zeros(0, np.int64) if self._matches is None else np.unique(self._matches["event"].values[:, 0])
 
     def _show_status(self) -> None:
-        content = html('<p class="dos" role="status">{}</p>', self._status_html()) if self._pattern else ""
+        content = html(t'<p class="dos" role="status">{self._status_html()}</p>') if self._pattern else ""
         self.pane.param.update(object=content, visible=bool(self._pattern))
 
     def _status_html(self) -> str:
         close = style.do("match", "close", "close the search", how="clear")
-        head = html("<b>{}</b>", self._pattern.replace(", ", " → "))
+        sequence = self._pattern.replace(", ", " → ")
+        head = html(t"<b>{sequence}</b>")
         matches = self._matches
         if matches is None:
-            return html("{} <span class='quiet'>searching …</span> {}", head, close)
+            return html(t"{head} <span class='quiet'>searching …</span> {close}")
         count = int(matches.sizes["match"])
         events = matches["event"].values
         if not count:
-            return html("{} <span>was not found on this tape</span> {}", head, close)
+            return html(t"{head} <span>was not found on this tape</span> {close}")
         buttons = style.do("match", "◂ match", "previous match", how="previous")
         buttons += style.do("match", "match ▸", "next match", how="next")
         place = f"{count:,} {'match' if count == 1 else 'matches'}"
@@ -169,4 +170,4 @@ class PatternSearch:
                 style.do("go", word, f"{word}: event {event:,}", pressed=event == self._event, event=event)
                 for word, event in zip(matches["word"].values.tolist(), events[row].tolist(), strict=True)
             )
-        return html("{} <span>{}</span> {} {} {}", head, place, parts, buttons, close)
+        return html(t"{head} <span>{place}</span> {parts} {buttons} {close}")

@@ -53,10 +53,9 @@ class CurvesTab:
         self._grid = CurveGrid(session, theme, several=False)
         self._is_drawn = False
         described = figures.described
-        save = style.pane(
-            html('<div class="dos"><span class="quiet">Save these figures</span>{}</div>', take_html("png", "svg"))
-        )
-        more = style.card(html("<h2>More figures</h2>"), style.beside(*selects), described.plot, described.pane)
+        save_buttons = take_html("png", "svg")
+        save = style.pane(html(t'<div class="dos"><span class="quiet">Save these figures</span>{save_buttons}</div>'))
+        more = style.card(html(t"<h2>More figures</h2>"), style.beside(*selects), described.plot, described.pane)
         self.layout = style.stack(top, self._grid.card, more, save)
 
     def on_message(self, message: dict[str, Any]) -> bool:
@@ -104,8 +103,8 @@ class EventsTab:
         self._grid.on_message = lambda message: choose(message.get("choose", -1))
         self._list.on_message = lambda message: go(message.get("event"))
         listed = style.scrolled(300, self._list)
-        events = style.card(html("<h2>Events around the cursor</h2>"), select, listed, gap="6px")
-        learners = style.card(html("<h2>Learners at the cursor</h2>"), self._grid)
+        events = style.card(html(t"<h2>Events around the cursor</h2>"), select, listed, gap="6px")
+        learners = style.card(html(t"<h2>Learners at the cursor</h2>"), self._grid)
         left = style.column(events, learners, share=7)
         right = style.column(style.card(self._inspector), style.card(self._selection), share=5)
         self.layout = style.stack(self._cards, style.beside(left, right), style.card(story))
@@ -159,7 +158,7 @@ def settings_html(recording: Recording) -> str:
     text = str(attrs.get("config") or "")
     origin = data_table((), [(name, table_cell(value, "long")) for name, value in _origin(attrs) if value])
     if attrs.get("imported") or not text.strip():
-        return html('<h2>Settings</h2><p class="quiet">This tape does not include the run settings.</p>{}', origin)
+        return html(t'<h2>Settings</h2><p class="quiet">This tape does not include the run settings.</p>{origin}')
     tables = tables_of(recording.tape)
     config = tables.config
     base = starting_point(config)
@@ -174,15 +173,12 @@ def settings_html(recording: Recording) -> str:
         )
         for key, (usual, value) in diff(base, config).items()
     ]
-    changed = data_table(("setting", "this run", base_name), rows) if rows else html("<p>Same as {}.</p>", base_name)
+    changed = data_table(("setting", "this run", base_name), rows) if rows else html(t"<p>Same as {base_name}.</p>")
     live = [(moment(row["time_s"]), table_cell(describe_change(row), "long")) for row in settings_changed(tables)]
-    changed += html('<h2 class="next">Changed during the run</h2>{}', data_table((), live)) if live else ""
+    changed += html(t'<h2 class="next">Changed during the run</h2>{data_table((), live)}') if live else ""
     return html(
-        '<h2>Settings at the start</h2>{}<h2 class="next">Origin</h2>{}<details><summary>All settings</summary>'
-        '<pre tabindex="0">{}</pre></details>',
-        changed,
-        origin,
-        text,
+        t'<h2>Settings at the start</h2>{changed}<h2 class="next">Origin</h2>{origin}<details>'
+        t'<summary>All settings</summary><pre tabindex="0">{text}</pre></details>'
     )
 
 

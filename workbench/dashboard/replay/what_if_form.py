@@ -91,10 +91,10 @@ class ForkForm:
         self._show()
 
     def panel(self, *below: Any) -> Any:
-        head = html("<h2>What if …</h2>")
+        head = html(t"<h2>What if …</h2>")
         if not self._session.may_control:
             needs = "a tape that was opened from a run folder" if self._session.embedded else "the link with controls"
-            return style.card(head, html('<p class="quiet">View only: a what-if needs {}.</p>', needs), *below)
+            return style.card(head, html(t'<p class="quiet">View only: a what-if needs {needs}.</p>'), *below)
         save = style.button("save as a run", lambda _: self.save(), margin=(4, 0), width=120)
         return style.card(head, self.fields, self._where, save, self._results, *below)
 
@@ -152,7 +152,7 @@ class ForkForm:
 
     def _check(self, is_submitted: bool = False) -> list[WhatIfRequest]:
         """Return the questions, and show errors at their fields."""
-        self._where.object = html('<p class="quiet">{} {}</p>', self._acts(), ANSWERS)
+        self._where.object = html(t'<p class="quiet">{self._acts()} {ANSWERS}</p>')
         try:
             questions = self.questions()
             problems = {}
@@ -235,9 +235,10 @@ class ForkForm:
     def _link(self, fork: WhatIfJob) -> str:
         session = self._session
         if session.embedded:
-            return html("In a cell: <code>wb.compare(tape, {})</code>", repr(os.path.relpath(fork.out)))
+            fork_path = os.path.relpath(fork.out)
+            return html(t"In a cell: <code>wb.compare(tape, {fork_path!r})</code>")
         link = session.link(COMPARE, session.address.run, others=(session.site.folders.name(fork.out),))
-        return html('<a href="{}">Compare with the run</a>', link)
+        return html(t'<a href="{link}">Compare with the run</a>')
 
     def _poll_jobs(self) -> None:
         # First, since an answer may arrive while the rows are made.
@@ -245,4 +246,4 @@ class ForkForm:
             self._callback.stop()
             self._callback = None
         rows = [(fork.question.name, table_cell(fork.state, "long")) for fork in self.asked]
-        self._results.object = html('<div role="status">{}</div>', data_table((), rows))
+        self._results.object = html(t'<div role="status">{data_table((), rows)}</div>')

@@ -1,8 +1,7 @@
 const ASK_MS = 1500;  // between two questions to a server that was lost
 const LAYOUT_MAX = 65536;  // characters of a layout file; one more is sent, so that the server can refuse it
-export function render({ model, el, view }) {
+export function render({ model, el }) {
   el.style.display = "none";
-  layOutNestedPlots(view);
   if (model.embedded) whenEmbedded(model, el, cell => connect(model, cell));
   else connect(model, null);
 }

@@ -322,13 +322,8 @@ def answer_html(plan: Plan, case: PlanningCase, *, exact: bool, wrong: bool) -> 
         note = "Showing the last valid cluster. Correct the marked field."
     elif exact:
         note = f"{SEEDS} runs of {case.days:g} days for each number of learners; ± is a 95 % interval."
-    return html(
-        '<p class="answer"{}><b>{}:</b> {}</p><p class="quiet">{}</p>',
-        " role=status" if exact else "",
-        plan.advice,
-        plan.reason,
-        note,
-    )
+    role = " role=status" if exact else ""
+    return html(t'<p class="answer"{role}><b>{plan.advice}:</b> {plan.reason}</p><p class="quiet">{note}</p>')
 
 
 def table_html(curve: Simulation, knee: int, chosen: int, times: xr.Dataset | None = None) -> str:
@@ -352,16 +347,16 @@ def table_html(curve: Simulation, knee: int, chosen: int, times: xr.Dataset | No
     marked = {chosen: "num own", knee: "num knee"}  # the recommendation wins where both are the same
     css_classes = [marked.get(m, "num") for m in learners]
     heads = [
-        html('<th scope="col" class="{}">{}</th>', css_class, m)
+        html(t'<th scope="col" class="{css_class}">{m}</th>')
         for m, css_class in zip(learners, css_classes, strict=True)
     ]
     body = [
-        (html('<th scope="row">{}</th>', name), *map(table_cell, cells, css_classes, strict=True))
+        (html(t'<th scope="row">{name}</th>'), *map(table_cell, cells, css_classes, strict=True))
         for name, cells in rows.items()
     ]
-    table = style.table("goodput by learners", [html('<th scope="row">learners</th>'), *heads], body, "sizes")
+    table = style.table("goodput by learners", [html(t'<th scope="row">learners</th>'), *heads], body, "sizes")
     note = "Break-even: how many more tokens than a single learner they may need, and still finish as early."
-    return html('{}<p class="quiet">{}</p>', table, note)
+    return html(t'{table}<p class="quiet">{note}</p>')
 
 
 def _format_share(share: float) -> str:
@@ -385,8 +380,8 @@ def lost_html(curve: Simulation, learners: int, knee: int) -> str:
     lost_shares.sort(reverse=True)
     causes = [f"{share:.1%} {label}" for share, label in lost_shares if share >= SHOWN_FROM]
     if not causes:
-        return html("<p>{}. Lost time is negligible.</p>", headline)
-    return html("<p>{}. Lost time: {}.</p>", headline, ", ".join(causes))
+        return html(t"<p>{headline}. Lost time is negligible.</p>")
+    return html(t"<p>{headline}. Lost time: {', '.join(causes)}.</p>")
 
 
 def hints(case: PlanningCase, learners: int) -> dict[str, str]:

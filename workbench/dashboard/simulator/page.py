@@ -144,7 +144,7 @@ class TrainingCard:
         if learners > STARTED_MAX:
             description += f" For more than {STARTED_MAX} learners use a terminal, where they share one process."
         rows = style.copied_html(codes, ("train_command", "in a terminal"), ("train_python", "in Python"))
-        self._description.object = html("<h2>Train with these failures</h2><p>{}</p>{}", description, rows)
+        self._description.object = html(t"<h2>Train with these failures</h2><p>{description}</p>{rows}")
         self._button.visible = learners <= STARTED_MAX  # Bokeh raises if `disabled` changes while the page loads
 
     async def _start(self, _: Any) -> None:
@@ -152,11 +152,11 @@ class TrainingCard:
             return
         case, learners = self._asked
         self._button.disabled = True
-        self._button.name = "starting …"
+        self._button.label = "starting …"
         given = self._session.site.launch_under, case.cluster.set(learners=learners), case.method
         if not await self._session.start(self._browser, self._answer, *given):
             self._button.disabled = False
-            self._button.name = "Start"
+            self._button.label = "Start"
 
 
 DIALS = {
@@ -218,7 +218,7 @@ class _SimulatorView:
         self.browser.on_message = self._on_message
         self.trainer = TrainingCard(session, self.browser)
         self.answer = style.pane(
-            html('<p class="answer">Simulating …</p><p class="quiet">The first run takes a few seconds.</p>')
+            html(t'<p class="answer">Simulating …</p><p class="quiet">The first run takes a few seconds.</p>')
         )
         self.table, self.lost, self.code = (style.pane("") for _ in range(3))
         self.numbers = style.pane("", visible=False)
@@ -248,10 +248,10 @@ class _SimulatorView:
             trends.append(select("advise by", options, self.choice.trend, 300, choose_trend, margin=2))
         selects = pn.FlexBox(presets, methods, *trends, gap="8px", margin=0, sizing_mode="stretch_width")
         fields = style.card(
-            html("<h2>Cluster</h2>"), selects, *self.dials.values(), self.every, self.numbers, gap="3px"
+            html(t"<h2>Cluster</h2>"), selects, *self.dials.values(), self.every, self.numbers, gap="3px"
         )
         figure = pn.pane.Bokeh(self.curve.figure, sizing_mode="scale_width", aspect_ratio=WIDE, margin=0)
-        share = html('<div class="dos">{}</div>', SHARE)
+        share = html(t'<div class="dos">{SHARE}</div>')
         left = style.column(fields, self.trainer.panel(), share=5)
         right = style.column(style.card(figure, self.table, self.lost, share), style.card(self.code), share=7)
         return [style.card(self._trend_problem, self.answer), style.beside(left, right), self.browser]
@@ -298,7 +298,7 @@ class _SimulatorView:
         if self.case is None:  # the address holds it
             self.case, _ = case_of(SimulatorInputs(preset=self.choice.preset, method=self.choice.method))
             self._fill()
-            self.answer.object = html('<p class="answer">Correct the marked field to see the result.</p>')
+            self.answer.object = html(t'<p class="answer">Correct the marked field to see the result.</p>')
         for key, dial in self.dials.items():
             problem = self._problems.get(key, "")
             dial.param.update(problem=problem, **({"text": getattr(self.choice, key)} if problem else {}))
@@ -391,7 +391,7 @@ class _SimulatorView:
         self._codes = codes(self.choice, case, learners, self._trend.path if is_by_trend else None)
         labels = {"command": "in a terminal", "python": "in Python"}
         rows = style.copied_html(self._codes, *(row for row in labels.items() if row[0] in self._codes))
-        self.code.object = html("<h2>Reproduce this result</h2>{}", rows)
+        self.code.object = html(t"<h2>Reproduce this result</h2>{rows}")
         self.trainer.show(case, learners, self._codes)
         self._list()
 

@@ -38,12 +38,12 @@ class LiveStart:
         config = self._session.site.tiny
         length = f" for {config.until.seconds / 60:g} minutes" if config.until.seconds else ""
         cost = f"The run trains {config.learners} learners on this machine{length}, even if you close the page."
-        self.hint.object = html('<p role="status">{} <span class="quiet">{}</span></p>', ADVICE[name], cost)
+        self.hint.object = html(t'<p role="status">{ADVICE[name]} <span class="quiet">{cost}</span></p>')
 
     async def _start(self, _click: Any) -> None:
-        self.button.param.update(disabled=True, name="starting …")
+        self.button.param.update(disabled=True, label="starting …")
         if not await self._session.start(self._browser, self.refusal, self._launch):
-            self.button.param.update(disabled=False, name=LABEL)
+            self.button.param.update(disabled=False, label=LABEL)
 
     def _launch(self) -> Path:
         site = self._session.site

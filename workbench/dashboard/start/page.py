@@ -34,14 +34,14 @@ def runs_card(
     if not names:
         where = session.site.folders.description
         hint = f"No runs in {where} yet. Start one from the start page, or run"
-        code = html("<code>workbench train --preset lab-4 --out runs/first</code>")
-        return style.card(html("<h2>Runs</h2><p>{}<br>{}</p>", hint, code))
+        code = html(t"<code>workbench train --preset lab-4 --out runs/first</code>")
+        return style.card(html(t"<h2>Runs</h2><p>{hint}<br>{code}</p>"))
     table = RunTable(session, names, ticked, folds_studies)
     actions = RunActions(session, table, browser)
     table.start()
     parts = [style.beside(table.filter, table.count, actions.buttons), actions.form, actions.message, table.widget]
     if older := session.site.folders.left_out:
-        parts.append(html('<p class="quiet">not shown: {:,} older runs; serve their folder to see them</p>', older))
+        parts.append(html(t'<p class="quiet">not shown: {older:,} older runs; serve their folder to see them</p>'))
     return style.card(*parts, gap="4px")
 
 
@@ -67,8 +67,8 @@ def _scene_parts(session: Session, names: list[str]) -> list[Any]:
     """Return the scenes, with a link to their tape if it is served."""
     if not any(_is_demo(session, name) for name in names):
         return [scenes_pane()]
-    link = html('<a href="{}">Open the demo tape</a>', session.link(REPLAY, DEMO.name))
-    origin = html("<p>These scenes come from one recorded run. {} to try your own what-ifs.</p>", link)
+    link = html(t'<a href="{session.link(REPLAY, DEMO.name)}">Open the demo tape</a>')
+    origin = html(t"<p>These scenes come from one recorded run. {link} to try your own what-ifs.</p>")
     return [scenes_pane(), style.pane(origin)]
 
 
@@ -77,7 +77,7 @@ def _fold_scenes(session: Session, names: list[str], box: Any) -> Any:
 
     def toggle(_: Any) -> None:
         box.param.update(objects=[] if box.visible else _scene_parts(session, names), visible=not box.visible)
-        button.name = "Hide the scenes" if box.visible else "Five short scenes"
+        button.label = "Hide the scenes" if box.visible else "Five short scenes"
 
     box.visible = False
     button = style.button("Five short scenes", toggle, margin=0, width=150)
@@ -87,7 +87,7 @@ def _fold_scenes(session: Session, names: list[str], box: Any) -> Any:
 def _build_actions(session: Session, browser: Browser, is_first: bool, others: list[Any]) -> tuple[Any, Any]:
     """Return the column of buttons, and the pane for a refusal. A viewer gets only the ``others``."""
     if not session.may_control:
-        hint = html('<p class="quiet">To start a run, open the link with controls that the server printed.</p>')
+        hint = html(t'<p class="quiet">To start a run, open the link with controls that the server printed.</p>')
         return style.column(style.beside(*others), style.pane(hint), least=480), style.pane("", visible=False)
 
     live = LiveStart(session, browser, is_primary=is_first)

@@ -52,7 +52,7 @@ class RunActions:
             buttons.append(style.do("tick_none", "tick none"))
         if len(selected) > 1:
             buttons.append(style.do("compare", f"compare {len(selected)}", rank="primary"))
-            buttons.append(html('<span class="quiet">against</span>'))
+            buttons.append(html(t'<span class="quiet">against</span>'))
             for name in selected[:REFERENCES_MAX]:
                 text = DIGEST.sub("", name.rpartition("/")[2])[:24]
                 meaning = f"{name}: use as the baseline"
@@ -62,8 +62,8 @@ class RunActions:
         if selected and may_control:
             buttons.append(style.do("delete", "delete", rank="danger"))
         if len(selected) < 2:
-            buttons.append(html('<span class="quiet">Tick two or more runs to compare them.</span>'))
-        self.buttons.object = html('<p class="dos">{}</p>', join(buttons))
+            buttons.append(html(t'<span class="quiet">Tick two or more runs to compare them.</span>'))
+        self.buttons.object = html(t'<p class="dos">{join(buttons)}</p>')
         if selected != [self._edited]:
             self.form.visible = False
         if self._resumed is not None and self._resumed.over:
@@ -148,7 +148,7 @@ class RunActions:
         if not await self._apply(housekeeping.resume, name):
             self._resumed = site.resumes[path]
         elif mirror_url and not linked_url(path):
-            link = html('<a href="{}">Watch it live</a>', self._session.link(LIVE, name))
+            link = html(t'<a href="{self._session.link(LIVE, name)}">Watch it live</a>')
             self.message.object = style.banner_html(copy_warning(path, mirror_url), link, bad=True)
         else:
             self._browser.go(self._session.link(LIVE, name))

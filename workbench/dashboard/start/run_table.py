@@ -77,7 +77,8 @@ def sparkline(losses: tuple[float, ...]) -> str:
     points = (
         f"{90 * i / (len(losses) - 1):.0f},{16 - 15 * (loss - low) / (high - low or 1):.1f}" for i, loss in finite
     )
-    return html('<svg width="90" height="17" aria-hidden="true"><polyline points="{}"/></svg>', " ".join(points))
+    polyline = " ".join(points)
+    return html(t'<svg width="90" height="17" aria-hidden="true"><polyline points="{polyline}"/></svg>')
 
 
 def note_html(note: str) -> str:
@@ -90,8 +91,8 @@ def checkbox_html(name: str, is_selected: bool) -> str:
 
     Tabulator's own selection sends a row number, which means another run if the rows have changed meanwhile.
     """
-    checkbox = '<input type="checkbox" data-do="tick" data-name="{}" aria-label="select {}"{}>'
-    return html(checkbox, name, name, " checked" if is_selected else "")
+    checked = " checked" if is_selected else ""
+    return html(t'<input type="checkbox" data-do="tick" data-name="{name}" aria-label="select {name}"{checked}>')
 
 
 def what_differs(settings: Mapping[str, Mapping[str, Any]], paths: Mapping[str, Path]) -> dict[str, str]:
@@ -144,7 +145,7 @@ class RunTable:
         self._closed = False
         self.count = style.pane("", sizing_mode=None, styles={"align-self": "end"})
         self.filter: Any = pn.widgets.TextInput(
-            name="filter the runs", placeholder="merge=mean seed=2 #tag", margin=0, stylesheets=[style.WIDGET_SHEET]
+            label="filter the runs", placeholder="merge=mean seed=2 #tag", margin=0, stylesheets=[style.WIDGET_SHEET]
         )
         self.filter.param.watch(lambda _: self.show(), "value_input")
         self.widget: Any = pn.widgets.Tabulator(
@@ -274,7 +275,7 @@ class RunTable:
         count = shown + plural(len(self.paths), "run")
         if not shown and (folded := len(self.paths) - len(self.listed)):
             count = f"{plural(len(self.listed), 'run')}; the filter also finds the {folded:,} in studies"
-        self.count.object = html('<p class="quiet count" role="status">{}</p>', count)
+        self.count.object = html(t'<p class="quiet count" role="status">{count}</p>')
 
     def select(self, names: Sequence[str]) -> None:
         self.selected = [name for name in dict.fromkeys(names) if name in self.paths]

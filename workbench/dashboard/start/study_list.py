@@ -37,8 +37,8 @@ def _summary(study: Study) -> tuple[str, str, str]:
         shown = results.answers
         claims = state_map_answer(results.study_map)
     texts = {code: text for answer in shown for code, text in answer.caveats if code != answer.proviso}
-    words = (html('<span title="{}">{}</span>', text, code.replace("_", " ")) for code, text in texts.items())
-    caveats = html('<br><span class="quiet">Caveats: {}</span>', join(words, ", ")) if texts else ""
+    words = (html(t'<span title="{text}">{code.replace("_", " ")}</span>') for code, text in texts.items())
+    caveats = html(t'<br><span class="quiet">Caveats: {join(words, ", ")}</span>') if texts else ""
     return results.question, join([claims, caveats]), results.progress
 
 
@@ -50,7 +50,7 @@ class StudyList:
         self._studies = find_studies(session.site, names)
         self._summaries: dict[str, tuple[Any, tuple[str, str, str]]] = {}  # with the state that each was read in
         self._table = style.pane("")
-        self.card = style.card(html("<h2>Studies</h2>"), self._table)
+        self.card = style.card(html(t"<h2>Studies</h2>"), self._table)
         self._show()
 
     def start(self) -> None:
@@ -72,7 +72,8 @@ class StudyList:
         for number, study in enumerate(self._studies):
             unread = (study.folder.name, "…" if number < READ_MAX else "", f"{len(study.members)} runs")
             question, verdict, progress = self._summaries.get(study.name, (None, unread))[1]
-            link = html('<a href="{}"><b>{}</b></a>', self._session.link(STUDY, study.name), question)
+            study_url = self._session.link(STUDY, study.name)
+            link = html(t'<a href="{study_url}"><b>{question}</b></a>')
             rows.append([link, verdict, progress, study.name])
         self._table.object = style.table("studies", HEADS, rows, "studies")
         self.card.visible = bool(rows)

@@ -11,21 +11,24 @@ from workbench.views.markup import html, join
 from workbench.views.sharing.scenes import scenes_file
 
 INTRODUCTION = html(
-    '<div class="welcome"><h2>Train through failures, and see why</h2><p>This is a workbench for Decoupled DiLoCo: '
-    "training in which learners never wait for each other. Kill or slow one while it trains, then replay the run to "
-    "see what happened and what it cost.</p></div>"
+    t'<div class="welcome"><h2>Train through failures, and see why</h2><p>This is a workbench for Decoupled DiLoCo: '
+    t"training in which learners never wait for each other. Kill or slow one while it trains, then replay the run to "
+    t"see what happened and what it cost.</p></div>"
 )
 
 
 def maps_pane(session: Session) -> Any:
     """Return a link to each map and trend that comes with the package."""
-    template = '<a class="question" href="{}"><b>{}</b><span>See a finished study</span></a>'
-    links = [html(template, session.link(STUDY, study.name), read_question(study.folder)) for study in list_examples()]
-    return style.pane(html('<div class="questions">{}</div>', join(links)), visible=bool(links))
+    links = []
+    for study in list_examples():
+        url = session.link(STUDY, study.name)
+        question = read_question(study.folder)
+        links.append(html(t'<a class="question" href="{url}"><b>{question}</b><span>See a finished study</span></a>'))
+    return style.pane(html(t'<div class="questions">{join(links)}</div>'), visible=bool(links))
 
 
 def scenes_pane() -> Any:
     """Return the scenes in a frame; it is the file that the manual embeds too."""
     return style.pane(
-        html('<iframe class="scenes" title="five scenes of the demo tape" srcdoc="{}"></iframe>', scenes_file())
+        html(t'<iframe class="scenes" title="five scenes of the demo tape" srcdoc="{scenes_file()}"></iframe>')
     )

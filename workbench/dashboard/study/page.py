@@ -64,7 +64,7 @@ ADD_SEEDS = "add seeds"
 TUNE = "tune"
 RUNS = "runs"
 TRAINING_CURVES = "training curves"
-LOADING = html('<p class="quiet" role="status">Loading the runs …</p>')
+LOADING = html(t'<p class="quiet" role="status">Loading the runs …</p>')
 
 
 def make(session: Session) -> Any:
@@ -135,7 +135,8 @@ class StudyView:
         if job is not None and job.error:
             notes.append(style.banner_html(job.error, bad=True))
         if job is not None and is_running:
-            notes.append(html('<p role="status">{}</p>', job.progress or "The first runs are starting."))
+            progress = job.progress or "The first runs are starting."
+            notes.append(html(t'<p role="status">{progress}</p>'))
         self.answers.object = join([self._answers_html(results, is_running, is_complete), *notes])
         self.heading.object = self._heading_html(results, is_running, is_complete)
         if is_new:
@@ -198,8 +199,8 @@ class StudyView:
         row = [style.do(name, follow_up.label) for name, follow_up in offered.items()]
         if TUNE in offered and results.answers:
             results = results.with_caveats(lambda caveats: drop_stated_caveats(caveats, "untuned"))
-            row.append(html('<span class="quiet">Tuning them for each value may change the ranking.</span>'))
-        buttons = html('<p class="dos">{}</p>', join(row)) if row else ""
+            row.append(html(t'<span class="quiet">Tuning them for each value may change the ranking.</span>'))
+        buttons = html(t'<p class="dos">{join(row)}</p>') if row else ""
         study_map = results.study_map
         result: str
         if results.trends:
@@ -210,8 +211,8 @@ class StudyView:
         else:
             is_transposed = study_map.choice_key != results.settings[0]
             result = map_result_html(study_map, self._map_figure, None if is_transposed else self._study.rule)
-        remarks = (html('<p class="remark">{}</p>', remark) for remark in list_remarks(results.runs))
-        return join([result or html("<p>Not enough validation losses to compare.</p>"), *remarks, buttons])
+        remarks = (html(t'<p class="remark">{remark}</p>') for remark in list_remarks(results.runs))
+        return join([result or html(t"<p>Not enough validation losses to compare.</p>"), *remarks, buttons])
 
     def _follow_up(self, name: str) -> None:
         """Add seeds to this study, or tune it as a new one, so that the untuned answer stays."""
@@ -280,15 +281,14 @@ class StudyView:
         if not self._study.is_sweep:
             return ""
         name = site.folders.name(folder)
-        command = html("To share it: <code>workbench share {} --out study.html</code>", typed(name))
+        command = html(t"To share it: <code>workbench share {typed(name)} --out study.html</code>")
         steps = [command] if name == self._study.name else []  # else other sweeps are in its folder too
         plan = self._plan() if self._may_change else None
         # The form would drop these.
         if plan and not (plan.searches or plan.spec.arms or plan.spec.conditions or plan.spec.along):
-            steps.append(
-                html('<a href="{}">Change it, or train its missing runs</a>', self._session.link(NEW, folder.name))
-            )
-        return html('<p class="quiet">{}</p>', join(steps, " · "))
+            form_url = self._session.link(NEW, folder.name)
+            steps.append(html(t'<a href="{form_url}">Change it, or train its missing runs</a>'))
+        return html(t'<p class="quiet">{join(steps, " · ")}</p>')
 
     def _choose(self, field: str, value: Any) -> None:
         if getattr(self._choice, field) != value:

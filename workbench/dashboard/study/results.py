@@ -122,13 +122,13 @@ def table_html(results: xr.Dataset, link: LinkBuilder = lambda _: "") -> str:
         if PAPER in runs.coords:
             row.append(str(runs[PAPER].item()))
         mean = _link_to_runs(_format_mean_loss(runs), runs, link)
-        row.append(table_cell(html("<b>{}</b>", mean)))
+        row.append(table_cell(html(t"<b>{mean}</b>")))
         for seed_index in range(runs.sizes["seed"]):
             row.append(_render_run_cell(runs.isel(seed=seed_index), loss_range, link))
         rows.append(row)
 
     table = style.table("validation loss by setting", _list_heads(results), rows, "sweep")
-    return html('{}<p class="quiet">{}</p>', table, _explain_table(results))
+    return html(t'{table}<p class="quiet">{_explain_table(results)}</p>')
 
 
 def _list_heads(results: xr.Dataset) -> list[str]:
@@ -138,7 +138,7 @@ def _list_heads(results: xr.Dataset) -> list[str]:
         heads.append(PAPER_HEAD)
     seed_names = [f"seed {seed}" for seed in results["seed"].values]
     for name in ("mean", *seed_names):
-        heads.append(html('<th class="num">{}</th>', name))
+        heads.append(html(t'<th class="num">{name}</th>'))
     return heads
 
 
@@ -162,14 +162,16 @@ def _render_run_cell(run: xr.Dataset, loss_range: tuple[float, float], link: Lin
         outcome = run["outcome"].item()
         if outcome in UNTRAINED:
             outcome = "…"
-        return html('<td class="num" title="{}">{}</td>', run["failure"].item(), _link_to_runs(outcome, run, link))
+        failure = run["failure"].item()
+        return html(t'<td class="num" title="{failure}">{_link_to_runs(outcome, run, link)}</td>')
 
     lowest, highest = loss_range
     strength = 0.0
     if highest > lowest:
         strength = STRONGEST * (highest - loss) / (highest - lowest)
     shade = f"background: color-mix(in srgb, {style.PAST} {strength:.0f}%, transparent)"
-    return html('<td class="num" style="{}">{}</td>', shade, _link_to_runs(f"{loss:.4f}", run, link))
+    loss_link = _link_to_runs(f"{loss:.4f}", run, link)
+    return html(t'<td class="num" style="{shade}">{loss_link}</td>')
 
 
 def _link_to_runs(text: str, runs: xr.Dataset, link: LinkBuilder) -> str:
@@ -177,7 +179,7 @@ def _link_to_runs(text: str, runs: xr.Dataset, link: LinkBuilder) -> str:
     address = link(list_recorded_folders(runs))
     if not address:
         return text
-    return html('<a href="{}">{}</a>', address, text)
+    return html(t'<a href="{address}">{text}</a>')
 
 
 def _format_mean_loss(runs: xr.Dataset) -> str:

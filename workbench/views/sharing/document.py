@@ -4,7 +4,7 @@ import json
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, LiteralString, NamedTuple
+from typing import Any, NamedTuple
 
 from markupsafe import Markup
 
@@ -21,36 +21,9 @@ FIGURE_SIZE: dict[str, Any] = {"width": 620, "height": 250}
 THEMED_COLOURS = {LIGHT.ground: "card", LIGHT.text: "text", LIGHT.grid: "hair"}
 """Colours of a figure that follow the reader's theme, with their CSS variables."""
 FOOTER = html(
-    "<footer>Written by <code>workbench share</code>. This file works offline. Paths, URLs, keys, error messages and "
-    "the code of custom parts are left out.</footer>"
+    t"<footer>Written by <code>workbench share</code>. This file works offline. Paths, URLs, keys, error messages and "
+    t"the code of custom parts are left out.</footer>"
 )
-
-PAGE = """<!DOCTYPE html>
-<html lang="en">
-<head>
-<meta charset="utf-8">
-<meta http-equiv="Content-Security-Policy" content="{policy}">
-<meta name="viewport" content="width=device-width, initial-scale=1">
-<title>{title}</title>
-<link rel="icon" href="data:,">
-<style>
-{style}
-</style>
-<script>
-{theme}
-</script>
-</head>
-<body class="{kind}">
-<main>
-{body}
-</main>
-{timeline}
-<script>
-{script}
-</script>
-</body>
-</html>
-"""
 
 
 def document(title: str, parts: Iterable[str], kind: str = "shared") -> str:
@@ -65,17 +38,36 @@ def document(title: str, parts: Iterable[str], kind: str = "shared") -> str:
     kind
         The CSS class of the body.
     """
-    page = html(
-        PAGE,
-        policy=POLICY,
-        title=title,
-        style=Markup(variables_css() + PARTS_CSS) + _read_asset("document.css"),
-        theme=_read_asset("theme.js"),
-        kind=kind,
-        body=join(parts, "\n"),
-        timeline=timeline_assets(),
-        script=_read_asset("tabs.js"),
-    )
+    style = Markup(variables_css() + PARTS_CSS) + _read_asset("document.css")
+    theme_script = _read_asset("theme.js")
+    tabs_script = _read_asset("tabs.js")
+    body = join(parts, "\n")
+    page = html(t"""<!DOCTYPE html>
+<html lang="en">
+<head>
+<meta charset="utf-8">
+<meta http-equiv="Content-Security-Policy" content="{POLICY}">
+<meta name="viewport" content="width=device-width, initial-scale=1">
+<title>{title}</title>
+<link rel="icon" href="data:,">
+<style>
+{style}
+</style>
+<script>
+{theme_script}
+</script>
+</head>
+<body class="{kind}">
+<main>
+{body}
+</main>
+{timeline_assets()}
+<script>
+{tabs_script}
+</script>
+</body>
+</html>
+""")
     return str(page)
 
 
@@ -89,35 +81,30 @@ def card(title: str, *parts: str) -> Markup:
         return Markup()
     content = join(parts)
     if title:
-        content = html("<h2>{}</h2>", title) + content
-    return html('<section class="card">{}</section>', content)
+        content = html(t"<h2>{title}</h2>") + content
+    return html(t'<section class="card">{content}</section>')
 
 
 def columns(*parts: str) -> Markup:
     """Return parts side by side; nothing if all are empty."""
-    return _wrap_unless_empty('<div class="columns">{}</div>', join(parts))
+    content = join(parts)
+    return html(t'<div class="columns">{content}</div>') if content else Markup()
 
 
 def note_html(note: str) -> Markup:
     """Return the author's note to the reader; nothing if it is empty."""
-    return _wrap_unless_empty('<p class="note">{}</p>', note)
+    return html(t'<p class="note">{note}</p>') if note else Markup()
 
 
 def remark(text: str) -> Markup:
     """Return a side remark; nothing if it is empty."""
-    return _wrap_unless_empty('<p class="remark">{}</p>', text)
+    return html(t'<p class="remark">{text}</p>') if text else Markup()
 
 
 def definitions(rows: Iterable[tuple[str, str]]) -> Markup:
     """Return names with their values, one a line; nothing if there are none."""
-    items = join(html("<dt>{}</dt><dd>{}</dd>", name, value) for name, value in rows)
-    return _wrap_unless_empty("<dl>{}</dl>", items)
-
-
-def _wrap_unless_empty(template: LiteralString, content: str) -> Markup:
-    if not content:
-        return Markup()
-    return html(template, content)
+    items = join(html(t"<dt>{name}</dt><dd>{value}</dd>") for name, value in rows)
+    return html(t"<dl>{items}</dl>") if items else Markup()
 
 
 class TimelineTab(NamedTuple):
@@ -140,18 +127,15 @@ class TimelineTab(NamedTuple):
 
 def tabbed_timeline(label: str, tabs: Sequence[TimelineTab]) -> Markup:
     """Return one timeline below a row of tabs, with the first open. ``label`` names the row for screen readers."""
-    buttons = join(html('<button type="button" role="tab">{}</button>', tab.name) for tab in tabs)
-    texts = join(html('<div class="tab-text" hidden>{}</div>', tab.text) for tab in tabs)
+    buttons = join(html(t'<button type="button" role="tab">{tab.name}</button>') for tab in tabs)
+    texts = join(html(t'<div class="tab-text" hidden>{tab.text}</div>') for tab in tabs)
     # Without a literal "<", no text of a user can end the element.
     states = json.dumps([tab.state for tab in tabs], separators=(",", ":"), allow_nan=False).replace("<", "\\u003c")
+    timeline = timeline_html(tabs[0].state["data"])
     return html(
-        '<div class="tabbed"><div class="tabs" role="tablist" aria-label="{}">{}</div><div role="tabpanel">'
-        '<div class="tab-texts">{}</div>{}</div><script type="application/json">{}</script></div>',
-        label,
-        buttons,
-        texts,
-        timeline_html(tabs[0].state["data"]),
-        Markup(states),
+        t'<div class="tabbed"><div class="tabs" role="tablist" aria-label="{label}">{buttons}</div>'
+        t'<div role="tabpanel"><div class="tab-texts">{texts}</div>{timeline}</div>'
+        t'<script type="application/json">{Markup(states)}</script></div>'
     )
 
 
@@ -159,8 +143,8 @@ def figure_html(figure: Any, caption: str) -> Markup:
     """Return a figure of `workbench.views` in the light theme as inline SVG that follows the reader's theme."""
     from workbench.views import static
 
-    labelled_tag = html('<svg role="img" aria-label="{}"', caption)
+    labelled_tag = html(t'<svg role="img" aria-label="{caption}"')
     svg = static.svg_text(figure).replace('<svg role="img"', labelled_tag, 1)
     for colour, variable in THEMED_COLOURS.items():
         svg = re.sub(rf'(style="[^"]*?(?:fill|stroke): ){colour}', rf"\1var(--wb-{variable})", svg)
-    return html("<figure>{}<figcaption>{}</figcaption></figure>", Markup(svg), caption)
+    return html(t"<figure>{Markup(svg)}<figcaption>{caption}</figcaption></figure>")

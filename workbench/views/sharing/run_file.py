@@ -284,10 +284,10 @@ def _render_settings(run: RunFacts) -> Markup:
     # "changed" has for each setting the preset's value and the run's.
     changed = KeyRedactor().data({key: value for key, (_, value) in run["changed"].items() if key != "preset"})
     if not changed:
-        return document.card("Settings", html("<p>Same as {}.</p>", base))
+        return document.card("Settings", html(t"<p>Same as {base}.</p>"))
 
     rows = [(documented_key(key), _format_value(as_typed(key, value))) for key, value in changed.items()]
-    settings = html('<div class="settings">{}</div>', document.definitions(rows))
+    settings = html(t'<div class="settings">{document.definitions(rows)}</div>')
     return document.card("Settings", settings, document.remark(f"Initial settings that differ from {base}."))
 
 

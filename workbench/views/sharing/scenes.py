@@ -61,4 +61,5 @@ def _make_tab(scene: DemoScene) -> TimelineTab:
         "speed": scene["speed"],
         "playing": True,
     }
-    return TimelineTab(name=scene["name"], text=html('<p class="scene">{}</p>', scene["sentence"]), state=state)
+    sentence = scene["sentence"]
+    return TimelineTab(name=scene["name"], text=html(t'<p class="scene">{sentence}</p>'), state=state)

@@ -260,4 +260,5 @@ def _render_timelines(runs: xr.Dataset, tabs: list[document.TimelineTab]) -> Mar
     combinations = runs[RUN].size // runs.sizes[SEED]
     if len(tabs) < combinations:
         title += f", for {len(tabs)} of {plural(combinations, 'setting')}"
-    return html('<section class="timelines"><h2>{}</h2>{}</section>', title, document.tabbed_timeline("runs", tabs))
+    timeline = document.tabbed_timeline("runs", tabs)
+    return html(t'<section class="timelines"><h2>{title}</h2>{timeline}</section>')

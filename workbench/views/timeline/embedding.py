@@ -36,7 +36,8 @@ def timeline_css() -> str:
 def timeline_assets() -> Markup:
     """Return style and script for all timelines of a page; they stand once, after the last `timeline_html`."""
     script = f"(() => {{\n{timeline_script()}\nmountTimelines(document);\n}})();"
-    return html("<style>{}</style><script>{}</script>", Markup(timeline_css()), Markup(script))
+    css = Markup(timeline_css())
+    return html(t"<style>{css}</style><script>{Markup(script)}</script>")
 
 
 def timeline_html(
@@ -79,17 +80,16 @@ def timeline_html(
     }
     # Without a literal "<", no text of a user can end the element.
     text = json.dumps(state, separators=(",", ":"), allow_nan=False).replace("<", "\\u003c")
-    return html('<div data-timeline><script type="application/json">{}</script></div>', Markup(text))
+    return html(t'<div data-timeline><script type="application/json">{Markup(text)}</script></div>')
 
 
 def timeline_page(data: TimelineData, title: str, **options: Any) -> str:
     """Return a whole page with one timeline, light or dark as the system is; ``options`` are of `timeline_html`."""
     return html(
-        '<!doctype html><html lang="en"><head><meta charset="utf-8"><meta name="viewport" content="width=device-width">'
-        '<link rel="icon" href="data:,"><title>{title}</title><style>:root {{ color-scheme: light; font-family: '
-        "system-ui, sans-serif; }} @media (prefers-color-scheme: dark) {{ :root {{ color-scheme: dark; }} }} "
-        "h1 {{ font-size: 20px; }}</style></head><body><main><h1>{title}</h1>{timeline}</main>{assets}</body></html>",
-        title=title,
-        timeline=timeline_html(data, **options),
-        assets=timeline_assets(),
+        t'<!doctype html><html lang="en"><head><meta charset="utf-8">'
+        t'<meta name="viewport" content="width=device-width"><link rel="icon" href="data:,"><title>{title}</title>'
+        t"<style>:root {{ color-scheme: light; font-family: system-ui, sans-serif; }} "
+        t"@media (prefers-color-scheme: dark) {{ :root {{ color-scheme: dark; }} }} "
+        t"h1 {{ font-size: 20px; }}</style></head><body><main>"
+        t"<h1>{title}</h1>{timeline_html(data, **options)}</main>{timeline_assets()}</body></html>"
     )
