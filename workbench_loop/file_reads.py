@@ -24,7 +24,8 @@ FOLDERS_MAX = 1 << 15
 """Results of `_find_tracked_prefix` that are cached."""
 _ROOT = os.path.dirname(os.path.dirname(os.path.realpath(__file__)))
 _OURS = (os.path.dirname(__file__), os.path.join(_ROOT, "workbench"), os.path.join(_ROOT, "workbench_loop"))
-_IGNORED = (*_OURS, os.path.dirname(os.__file__), "/proc", "/sys")
+_STDLIB = os.path.dirname(os.__file__)
+_IGNORED = (*_OURS, _STDLIB, os.path.realpath(_STDLIB), "/proc", "/sys")  # uv and pyenv reach a Python by a link
 _IGNORED_PREFIXES = tuple(os.path.join(folder, "") for folder in _IGNORED)
 _IGNORED_NAMES = {"site-packages", "dist-packages", "__pycache__"}
 _EVENTS = frozenset(["open", "exec", "os.listdir", "os.scandir", "os.rename"])

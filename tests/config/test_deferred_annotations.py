@@ -1,14 +1,17 @@
-"""From Python 3.14 a custom part may be annotated with names that exist only for a type checker."""
+"""A stored part behaves as its original, whether its annotations are unread, undefined, or decide its result."""
 
+import functools
+import importlib
 import runpy
 import sys
+import textwrap
 
 import numpy as np
 import pytest
 
+from tests.config.test_stored_values import stored
 from workbench.config import RunConfig, registry
-
-pytestmark = pytest.mark.skipif(sys.version_info < (3, 14), reason="older Pythons evaluate annotations at once")
+from workbench.config.custom_code.capture import capture_function
 
 SOURCE = """
 from dataclasses import dataclass
@@ -54,3 +57,68 @@ def test_a_merge_rule_is_stored_with_its_class(functions):
 def test_a_schedule_is_stored(functions):
     config = RunConfig().set({"inner.schedule": functions["flat"]})
     assert registry.function_of("schedules", registry.read_part(config.inner.schedule))(7) == 0.25
+
+
+IMPORTS = """
+import dataclasses, functools, inspect, typing
+from dataclasses import KW_ONLY, InitVar, dataclass, fields
+from fractions import Fraction
+from typing import ClassVar, NamedTuple, NotRequired, TypedDict, get_type_hints
+import msgspec
+
+Shared = ClassVar[int]
+Passed = InitVar[int]
+Rate = Fraction | None
+"""
+CLASSES = {
+    "class_variable": ("@dataclass\nclass A:\n  n: ClassVar[int] = 1\n  x: int = 0", "A(3).x"),
+    "dotted": ("@dataclass\nclass A:\n  n: typing.ClassVar[int] = 1\n  x: int = 0", "A(3).x"),
+    "quoted": ("@dataclass\nclass A:\n  n: 'ClassVar[int]' = 1\n  x: int = 0", "A(3).x"),
+    "alias": ("@dataclass\nclass A:\n  n: Shared = 1\n  x: int = 0", "A(3).x"),
+    "passed": ("@dataclass\nclass A:\n  x: int\n  n: Passed = 1", "[field.name for field in fields(A)]"),
+    "keyword_only": ("@dataclass\nclass A:\n  x: int\n  _: KW_ONLY\n  n: int = 1", "A.__match_args__"),
+    "field_type": ("@dataclass\nclass A:\n  x: float\n  n: int", "[field.type is float for field in fields(A)]"),
+    "hints": ("class A(NamedTuple):\n  x: Fraction\n  rate: Rate", "get_type_hints(A)"),
+    "annotations": ("class A:\n  x: Fraction", "A.__annotations__"),
+    "optional_key": ("class A(TypedDict):\n  x: int\n  n: NotRequired[int]", "A.__required_keys__"),
+    "conversion": ("class A(msgspec.Struct):\n  x: tuple[float, Rate]", "repr(msgspec.convert({'x': [1, None]}, A))"),
+    "function_hints": ("def f(x: Fraction) -> Rate: ...", "get_type_hints(f)"),
+    "signature": ("def f(x: Fraction): ...", "inspect.signature(f).parameters['x'].annotation"),
+    "dispatch": (
+        "def make():\n  f = functools.singledispatch(lambda x: 0)\n"
+        "  @f.register\n  def _(x: Fraction):\n    return 3\n  return f",
+        "make()(Fraction(1))",
+    ),
+}
+
+
+@pytest.fixture
+def import_text(tmp_path, monkeypatch):
+    def load(text):
+        (tmp_path / "annotated_part.py").write_text(text)
+        monkeypatch.syspath_prepend(tmp_path)
+        return importlib.import_module("annotated_part")
+
+    yield load
+    del sys.modules["annotated_part"]
+
+
+@pytest.mark.parametrize("header", ["", "from __future__ import annotations"], ids=["deferred", "strings"])
+@pytest.mark.parametrize("is_inside", [False, True], ids=["beside", "inside"])
+@pytest.mark.parametrize("kind", CLASSES)
+def test_a_part_that_reads_annotations_gives_the_result_of_its_original(import_text, kind, is_inside, header):
+    definition, result = CLASSES[kind]
+    if is_inside:
+        body = f"def rule():\n{textwrap.indent(definition, '  ')}\n  return {result}"
+    else:
+        body = f"{definition}\ndef rule():\n  return {result}"
+    rule = import_text(f"{header}{IMPORTS}{body}\n").rule
+    assert stored(rule)() == rule()
+    assert stored(functools.partial(rule))() == rule()
+
+
+def test_annotations_that_nothing_reads_stay_out_of_the_text(import_text):
+    rule = import_text(f"{IMPORTS}@dataclass\nclass A:\n  x: Rate\ndef rule(x: Fraction):\n  return A(x).x").rule
+    text = capture_function(rule)
+    assert text.startswith("from __future__ import annotations\n")
+    assert "fractions" not in text

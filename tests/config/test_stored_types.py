@@ -2,6 +2,7 @@
 
 import functools
 import importlib
+import subprocess
 import sys
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 import workbench as wb
 from tests.config.test_stored_as_passed import rule_of
 from tests.config.test_stored_values import assert_same, stored, updates_of
+from tests.distribution import ROOT
 from workbench.config import registry
 
 IMPORTS = "import threading, optax\nfrom typing import *\nTree = Union[int, None, Iterable['Tree']]\nT = TypeVar('T')\n"
@@ -45,10 +47,9 @@ TYPES = {
     "generic_class": ("B = TypeVar('B', bound='Box')\nclass Box(Generic[B]):\n  x: B = 3", "Box[int]().x"),
     "protocol": ("class Has(Protocol[T]):\n  def get(self) -> T: ...\nclass A(Has[int]):\n  x = 3", "A().x"),
     "typed_dict": ("class Row(TypedDict):\n  x: Tree", "Row(x=3)['x']"),
+    "alias_statement": ("type Pair[U] = tuple[U, U]", "cast(Pair[int], 3)"),
+    "type_parameter": ("def same[U](x: U = 3) -> U:\n  return cast(U | Tree, x)", "same()"),
 }
-if sys.version_info >= (3, 12):
-    TYPES["alias_statement"] = ("type Pair[U] = tuple[U, U]", "cast(Pair[int], 3)")
-    TYPES["type_parameter"] = ("def same[U](x: U = 3) -> U:\n  return cast(U | Tree, x)", "same()")
 LIBRARY = """
 import math, threading, jax, optax
 from typing import List
@@ -125,3 +126,11 @@ def test_a_nan_in_a_module_is_a_change_only_if_it_came_or_went(library, name, va
     setattr(library.Meter, name, value)
     with pytest.raises(wb.ConfigError, match=f"Meter.{name}"):
         registry.custom_part(rule)
+
+
+@pytest.mark.usefixtures("real_processes")
+def test_the_standard_library_is_not_the_users_when_python_is_reached_by_a_link(tmp_path):
+    (tmp_path / "python").symlink_to(sys.base_prefix)
+    code = "import os, workbench_loop.file_reads as reads; assert not reads.is_tracked(os.path.realpath(os.__file__))"
+    environment = {"PYTHONHOME": str(tmp_path / "python"), "PYTHONPATH": str(ROOT)}
+    assert subprocess.run([sys.executable, "-c", code], env=environment).returncode == 0

@@ -17,6 +17,7 @@ from workbench.config.custom_code.inspection import (
     NO_ORIGIN,
     Definition,
     closure_of,
+    compile_as_stored,
     global_names,
     is_builtin,
     lambda_node,
@@ -158,9 +159,10 @@ class _SourceCapture:
         self._definitions[name] = f"{origin}\n{text}"
 
     def _add_class(self, kind: type) -> None:
-        name, origin, text = read_class(kind, self._root)
+        definition = read_class(kind, self._root)
+        name, origin, text = definition
         namespace = self._root.__globals__
-        for variable in global_names(compile(text, origin, "exec"), name):
+        for variable in global_names(compile_as_stored(definition), name):
             if variable in namespace and not variable.startswith("__"):
                 self._add(namespace[variable], Use(variable, name))
         self._definitions[name] = f"{origin}\n{text}"

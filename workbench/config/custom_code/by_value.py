@@ -7,18 +7,19 @@ attributes that were assigned later. Each source stands in a function of its own
 import ast
 import dataclasses
 import re
-import textwrap
 from collections.abc import Collection, Iterable
 from enum import Enum
 from functools import partial
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
+from workbench.config.custom_code.annotations import FIELD_MARKERS
 from workbench.config.custom_code.equivalence import ClassAttribute
 from workbench.config.custom_code.inspection import (
     NO_ORIGIN,
     Definition,
     closure_of,
+    compile_as_stored,
     definition_of,
     derivative_rules,
     file_text,
@@ -45,9 +46,8 @@ from workbench.config.custom_code.values import (
     write_dict,
 )
 
-PREAMBLE = """from __future__ import annotations
-
-import types as types_
+AS_STRINGS = "from __future__ import annotations\n\n"
+PREAMBLE = """import types as types_
 
 import numpy
 
@@ -58,8 +58,6 @@ def function_(source, variables, cells):
 """
 PLAIN_MODULES = ("argparse", "collections", "types")
 """Modules whose objects are only containers, and can be made by the protocol of `pickle` in any release of Python."""
-FIELD_MARKERS = {"ClassVar": "typing", "InitVar": "dataclasses", "KW_ONLY": "dataclasses"}
-"""Annotations that decide the fields of a dataclass, with their modules."""
 
 
 class LivePart(NamedTuple):
@@ -106,7 +104,10 @@ class ModuleWriter:
             self._lines.append(f"def {name}():\n    return {expression}")
         else:
             self._lines.append(f"{name} = {expression}")
-        return "\n".join([PREAMBLE, *self._lines, ""])
+        return "\n".join([self._write_preamble(), *self._lines, ""])
+
+    def _write_preamble(self) -> str:
+        return AS_STRINGS + PREAMBLE
 
     def write(self, value: Any, use: Use) -> str:
         """Return an expression for a value, after adding the statements that it needs."""
@@ -247,9 +248,8 @@ class ModuleWriter:
 
     def _execute_again(self, value: Any, definition: Definition, namespace: dict[str, Any]) -> str:
         """Return the variable of what a definition gives when it is executed again."""
-        name, origin, text = definition
-        code = compile(textwrap.dedent(text), origin, "exec")
-        self._assign_globals(namespace, read_globals(code, namespace, name), name)
+        name = definition.name
+        self._assign_globals(namespace, read_globals(compile_as_stored(definition), namespace, name), name)
         stored_namespace = self._write_namespace(namespace)
         self._add_source(definition)
         self._lines.append(f"types_.FunctionType(source_.__code__, {stored_namespace})()")

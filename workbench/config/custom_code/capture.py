@@ -6,11 +6,12 @@ from functools import partial
 from types import FunctionType
 from typing import Any
 
+from workbench.config.custom_code.annotations import reads_annotations
 from workbench.config.custom_code.as_written import source_of, source_of_optimizer
 from workbench.config.custom_code.by_value import LivePart, ModuleWriter
 from workbench.config.custom_code.equivalence import ClassAttribute, Mismatch, first_difference
 from workbench.config.custom_code.imported import refuse_changed_modules
-from workbench.config.custom_code.inspection import definition_of, innermost, not_a_function
+from workbench.config.custom_code.inspection import closure_of, definition_of, innermost, not_a_function
 from workbench.config.custom_code.loading import execute, line_about
 from workbench.config.custom_code.values import SOURCE_BYTES_MAX
 from workbench.config.custom_code.with_objects import source_with_objects
@@ -71,25 +72,48 @@ def _capture(part: LivePart, root: Any = None, write_as_written: Callable[[], st
 
     ``root`` is a function of the part's author. Data has none, and no source as written.
     """
+    try:
+        source = _write_plainest(part, root, write_as_written)
+    except ConfigError as refusal:
+        try:  # a class may need the values of its annotations to be made at all
+            source = _write_with_objects(part, root, with_annotations=True)
+        except ConfigError:
+            raise refusal from refusal.__cause__
+    else:
+        if reads_annotations(source, _list_variables(root)):
+            source = _write_with_objects(part, root, with_annotations=True)
+    refuse_changed_modules(part.name, source)
+    return source
+
+
+def _write_plainest(part: LivePart, root: Any, write_as_written: Callable[[], str] | None) -> str:
+    """Return the plainest text that rebuilds a part, apart from its annotations."""
     # This order keeps the digests of parts. The last text covers the most, and names the cause if it fails too.
-    source = None
     if write_as_written:
         with suppress(Exception):
             as_written = write_as_written()
             if not _compare_with_live(as_written, part):
-                source = as_written
-    if write_as_written and not source:
+                return as_written
         with suppress(Exception):
             author = _find_python_function(root)
-            source = _write_until_equal(part, lambda assigned: ModuleWriter(author, assigned).write_module(part))
-    if not source:
-        write = partial(source_with_objects, part, innermost(root))
-        try:
-            source = _write_until_equal(part, write, with_annotations=False)
-        except ConfigError:  # a dataclass's own constructor may refuse its fields, such as labels, or change them again
-            source = _write_until_equal(part, partial(write, copies_fields=True), with_annotations=False)
-    refuse_changed_modules(part.name, source)
-    return source
+            return _write_until_equal(part, lambda assigned: ModuleWriter(author, assigned).write_module(part))
+    return _write_with_objects(part, root, with_annotations=False)
+
+
+def _write_with_objects(part: LivePart, root: Any, with_annotations: bool) -> str:
+    write = partial(source_with_objects, part, innermost(root), with_annotations=with_annotations)
+    try:
+        return _write_until_equal(part, write, with_annotations)
+    except ConfigError:  # a dataclass's own constructor may refuse its fields, such as labels, or change them again
+        return _write_until_equal(part, partial(write, copies_fields=True), with_annotations)
+
+
+def _list_variables(root: Any) -> dict[str, Any]:
+    """Return what the function below a part's wrappers sees by name; nothing for data."""
+    function = innermost(root)
+    if not isinstance(function, FunctionType):
+        return {}
+    return function.__globals__ | closure_of(function)
 
 
 def _write_until_equal(

@@ -7,6 +7,7 @@ import builtins
 import dis
 import inspect
 import linecache
+import textwrap
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache, partial
@@ -160,8 +161,13 @@ def global_names(code: CodeType, user: str) -> Iterator[str]:
                     f"{user} changes the variable {instruction.argval} outside of it, which a restart or a replay "
                     "would lose; compute it from the arguments, of which a part of the method may name one `state`"
                 )
-            if instruction.opname in ("LOAD_GLOBAL", "LOAD_NAME"):
+            if instruction.opname in ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"):
                 yield instruction.argval
+
+
+def compile_as_stored(definition: Definition) -> CodeType:
+    """Return the code of a definition whose annotations are strings, so that it reads no variable for them."""
+    return compile(textwrap.dedent(definition.text), definition.origin, "exec", __future__.annotations.compiler_flag)
 
 
 def write_origin(filename: str, line: int) -> str:

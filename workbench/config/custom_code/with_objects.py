@@ -4,11 +4,14 @@ Large arrays and long containers go to files. An object of a library is made by 
 make it, but in statements that can be read. A function of an installed library keeps that library's variables.
 """
 
+import __future__
+
 import ast
 import copyreg
 import io
 import os
 import sys
+from annotationlib import Format, get_annotations
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -17,9 +20,11 @@ from types import FunctionType, MappingProxyType, ModuleType
 from typing import Any
 
 from workbench.config.custom_code import array_files
-from workbench.config.custom_code.by_value import PLAIN_MODULES, LivePart, ModuleWriter, Reduction, Unfinished
+from workbench.config.custom_code.annotations import read_annotated
+from workbench.config.custom_code.by_value import PLAIN_MODULES, PREAMBLE, LivePart, ModuleWriter, Reduction, Unfinished
 from workbench.config.custom_code.equivalence import ClassAttribute
 from workbench.config.custom_code.inspection import (
+    Definition,
     annotation_names,
     definition_of,
     innermost,
@@ -53,7 +58,11 @@ PUBLIC_MODULES = ("jax", "jax.sharding")
 
 
 def source_with_objects(
-    part: LivePart, root: Any, assigned: Collection[ClassAttribute], copies_fields: bool = False
+    part: LivePart,
+    root: Any,
+    assigned: Collection[ClassAttribute],
+    copies_fields: bool = False,
+    with_annotations: bool = False,
 ) -> str:
     """Return the text of a module that rebuilds a part, and keep its arrays.
 
@@ -65,10 +74,13 @@ def source_with_objects(
         As for `ModuleWriter`, but ``root`` may be any value. Only a function of the user's own files counts.
     copies_fields
         Whether a dataclass with a constructor of its own gets its fields copied, and that constructor is not called.
+    with_annotations
+        Whether annotations stay what they are in the live part, with all that they name.
     """
     if not isinstance(root, FunctionType) or _is_installed(root.__globals__):
         root = _make_function_in({})
-    writer = _ObjectWriter(root, assigned, copies_fields)
+    make_writer = _AnnotationWriter if with_annotations else _ObjectWriter
+    writer = make_writer(root, assigned, copies_fields)
     try:
         return writer.write_module(part)
     except ConfigError:
@@ -76,7 +88,7 @@ def source_with_objects(
         if not (writer.met_opaque and is_partial_of_importable):
             raise
     # Its module holds a lock or the like. An import gives that too, as it would to a function that calls this one.
-    return _ObjectWriter(_make_function_in({}), assigned, copies_fields).write_module(part)
+    return make_writer(_make_function_in({}), assigned, copies_fields).write_module(part)
 
 
 class _ObjectWriter(ModuleWriter):
@@ -415,6 +427,42 @@ class _ObjectWriter(ModuleWriter):
             return self.write(value, use)
         except Unfinished:
             raise unstorable(value, use) from None
+
+
+class _AnnotationWriter(_ObjectWriter):
+    """A writer for a part that reads its annotations."""
+
+    def _write_preamble(self) -> str:
+        """Keep annotations as strings only if the author's files do."""
+        namespaces = [namespace for namespace in self._namespaces.values() if not _is_installed(namespace)]
+        if all(namespace.get("annotations") is __future__.annotations for namespace in filter(None, namespaces)):
+            return super()._write_preamble()
+        return PREAMBLE
+
+    def _select_stored(self, variables: dict[str, Any], function: FunctionType) -> dict[str, Any]:
+        return variables
+
+    def _write_function(self, function: FunctionType) -> str:
+        variable = super()._write_function(function)
+        node = definition_of(function)
+        if node is None or _is_installed(function.__globals__):
+            return variable
+        user = function.__name__
+        self._assign_annotated(node, function.__globals__, user)
+        if annotations := get_annotations(function, format=Format.FORWARDREF):
+            self._assign(f"{variable}.__annotations__", annotations, Use("an annotation", user))
+        return variable
+
+    def _execute_again(self, value: Any, definition: Definition, namespace: dict[str, Any]) -> str:
+        self._assign_annotated(definition.text, namespace, definition.name)
+        return super()._execute_again(value, definition, namespace)
+
+    def _assign_annotated(self, definition: ast.AST | str, namespace: dict[str, Any], user: str) -> None:
+        """Assign the variables that annotations name. Those of a class's strings are looked up in its module."""
+        variables = read_annotated(definition, namespace)
+        self._assign_globals(namespace, variables, user)
+        for name, value in variables.items():
+            self._assign(f"globals()[{name!r}]", value, Use(name, user))
 
 
 def _get_variables(module: str) -> dict[str, Any]:
