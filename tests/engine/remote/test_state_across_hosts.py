@@ -18,28 +18,36 @@ from tests.engine.remote.test_two_networks import NEAR, hosts  # noqa: F401
 from tests.object_stores import FolderStore
 from tests.training.devices.test_mesh import SOON
 from workbench.config import from_toml
+from workbench.host.compile_cache import jax_settings
 from workbench.protocol.records import Kind, process_of
 from workbench.training.checkpoints.checkpoint_files import write_checkpoint
 from workbench.training.tensors.initial_weights import fragmentation_of
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_processes")]
+pytestmark = pytest.mark.usefixtures("real_processes")
 
 LINK_BYTES_PER_S = 500_000
 EIGHT_MILLION = {"model.width": 1024, "model.mlp": 1536, "model.heads": 8, "model.kv_heads": 4}
 
 
-def test_a_host_gets_only_what_it_cannot_make_and_takes_no_part_in_reading_a_checkpoint(port, tmp_path):
-    write_checkpoint(tmp_path, 1, {"snapshot": 1}, {"L0": {"parameters/0": np.arange(3, dtype=np.float32)}})
+def report_of_two_hosts(port, folder):
+    """Run `two_hosts`, each host with a compile cache of its own in the folder."""
     with ExitStack() as stack:
         processes = []
         for number in "01":
-            words = [sys.executable, "-m", "tests.engine.remote.two_hosts", number, f"tcp://127.0.0.1:{port}", tmp_path]
-            process = subprocess.Popen(words, stdout=subprocess.PIPE, env={**os.environ, "XLA_FLAGS": SOON})
+            words = [sys.executable, "-m", "tests.engine.remote.two_hosts", number, f"tcp://127.0.0.1:{port}", folder]
+            cache = {name.upper(): str(value) for name, value in jax_settings(folder / f"cache-{number}").items()}
+            process = subprocess.Popen(words, stdout=subprocess.PIPE, env={**os.environ, **cache, "XLA_FLAGS": SOON})
             processes.append(stack.enter_context(process))
             stack.callback(process.kill)
         outputs = [process.communicate(timeout=2 * GUARD_S)[0] for process in processes]
     assert [process.returncode for process in processes] == [0, 0]
-    report = json.loads(outputs[0])
+    return json.loads(outputs[0])
+
+
+def test_a_host_gets_only_what_it_cannot_make_also_after_an_earlier_run_has_filled_a_compile_cache(port, tmp_path):
+    write_checkpoint(tmp_path, 1, {"snapshot": 1}, {"L0": {"parameters/0": np.arange(3, dtype=np.float32)}})
+    report = report_of_two_hosts(port, tmp_path)
+    assert report_of_two_hosts(port, tmp_path) == report
     assert report["warm_up"] == report["steps"] == [0, 0]
     assert report["start"] == [report["params"], 0]
     assert report["adoption"] == [report["params"], report["matrices"] // 2 + report["vectors"]]
@@ -48,6 +56,7 @@ def test_a_host_gets_only_what_it_cannot_make_and_takes_no_part_in_reading_a_che
 
 
 @pytest.mark.timeout(1800)
+@pytest.mark.slow
 def test_two_hosts_start_a_learner_over_a_link_on_which_its_params_take_a_minute(hosts, tmp_path):  # noqa: F811
     here, there = (["ip", "netns", "exec", name] for name in hosts)
     shape = ("root", "tbf", "rate", f"{LINK_BYTES_PER_S}bps", "burst", "32kb", "latency", "200ms")
@@ -77,6 +86,7 @@ def test_two_hosts_start_a_learner_over_a_link_on_which_its_params_take_a_minute
     assert hand.replay()["bit_exact"]
 
 
+@pytest.mark.slow
 def test_a_learner_over_two_hosts_goes_on_from_its_checkpoint_after_a_failover(port, tmp_path):
     url = FolderStore(tmp_path).url("mirror")
     settings = {"learners": 1, "quorum": 1, "snapshot_every": 6, "inner.mesh": "data=2", "inner.donate": "always"}

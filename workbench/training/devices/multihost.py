@@ -79,6 +79,7 @@ class HostWorker:
     def __init__(self, config: RunConfig, order: InitHosts) -> None:
         reserve(config.inner.mesh)
         _check_connected(order.hosts)
+        _compile_alike()
         mesh = mesh_of(config.inner.mesh)
         assert mesh is not None
         self._number = order.number
@@ -132,10 +133,7 @@ class HostWorker:
         """Return the distinct indices into a leaf that a host holds, and which of them each of its devices has."""
         index_of = self._opt_state_shardings[place].devices_indices_map(self._opt_state_shapes[place])
         devices = [device for device, number in self._host_of.items() if number == host]
-        indices: list[Any] = []
-        for device in devices:
-            if index_of[device] not in indices:  # slices have no hash before Python 3.12
-                indices.append(index_of[device])
+        indices = list(dict.fromkeys(index_of[device] for device in devices))
         return indices, {device: indices.index(index_of[device]) for device in devices}
 
     def _put_shards(self, place: int, shards: list[np.ndarray]) -> jax.Array:
@@ -158,6 +156,17 @@ def _check_connected(hosts: int) -> None:
             code="conflict",
             key="inner.mesh",
         )
+
+
+def _compile_alike() -> None:
+    """Keep source locations out of the programs of a CPU host, also out of those from the compile cache.
+
+    Gloo's messages are tagged with a program's fingerprint, which covers the Python stack that traced it. The first
+    host has another stack than the others, so each would wait for messages that never come.
+    """
+    if jax.default_backend() == "cpu":
+        jax.config.update("jax_traceback_in_locations_limit", 0)
+        jax.config.update("jax_compilation_cache_include_metadata_in_key", True)
 
 
 def _meet(mesh: Mesh, number: int) -> dict[Any, int]:
