@@ -152,8 +152,8 @@ notebooks: $(STAMP)
 	$(PY) -m docs.make.notebooks
 
 lock: $(STAMP)
-	$(BIN)/uv pip compile --quiet $(LOCK_UPGRADE) --python-preference only-system $(LOCK_FLAGS) \
-		--extra dev --extra tasks pyproject.toml --output-file requirements.lock
+	echo python | $(BIN)/uv pip compile --quiet $(LOCK_UPGRADE) --python-preference only-system $(LOCK_FLAGS) \
+		--excludes /dev/stdin --extra dev --extra tasks pyproject.toml --output-file requirements.lock
 
 clean:
 	rm -rf $(VENV) $(DEMO) build .pytest_cache .ruff_cache .mypy_cache .import_linter_cache .hypothesis *.egg-info

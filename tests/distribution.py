@@ -16,10 +16,15 @@ JAX_FAMILY = ("jax", "jaxlib", "flax", "optax", "orbax-checkpoint")
 IGNORED = ("__pycache__", ".ipynb_checkpoints", "runs", "loss_gains.json")
 
 
+def parse_requirements(lines):
+    """Return the requirements that apply on this Python."""
+    return [each for each in map(Requirement, lines) if each.marker is None or each.marker.evaluate()]
+
+
 def requirements(*extras):
     """Return the declared dependencies, and those of some extras, by canonical name."""
     lines = [*PROJECT["dependencies"], *(line for extra in extras for line in PROJECT["optional-dependencies"][extra])]
-    return {canonicalize_name(requirement.name): requirement for requirement in map(Requirement, lines)}
+    return {canonicalize_name(requirement.name): requirement for requirement in parse_requirements(lines)}
 
 
 def bound(requirement, operator):

@@ -7,6 +7,7 @@ import sys
 import zipfile
 from functools import cache
 from importlib.metadata import packages_distributions
+from itertools import chain
 from pathlib import Path
 
 import pytest
@@ -14,7 +15,16 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import Version
 
-from tests.distribution import PROJECT, PYPROJECT, ROOT, bound, build_wheel, copy_source, requirements
+from tests.distribution import (
+    PROJECT,
+    PYPROJECT,
+    ROOT,
+    bound,
+    build_wheel,
+    copy_source,
+    parse_requirements,
+    requirements,
+)
 
 OPTIONAL = {"ipython", "ray", "torch"}
 """Packages that are imported only where they are already in use."""
@@ -31,11 +41,7 @@ UPPER_BOUNDS = {
     "tokenizers",
 }
 """Packages whose private names are used, or whose next release breaks something; pyproject.toml has the reasons."""
-EVERY_REQUIREMENT = [
-    Requirement(line)
-    for lines in (PROJECT["dependencies"], *PROJECT["optional-dependencies"].values())
-    for line in lines
-]
+EVERY_REQUIREMENT = parse_requirements(chain(PROJECT["dependencies"], *PROJECT["optional-dependencies"].values()))
 
 
 def locked_versions():
@@ -77,7 +83,7 @@ def test_every_lower_bound_is_the_version_of_the_lock():
     makefile = (ROOT / "Makefile").read_text(encoding="utf-8")
     (ray,) = re.findall(r"^RAY_VERSION \S*= (\S+)$", makefile, re.MULTILINE)  # only make test-ray installs it
     versions = locked_versions() | {"ray": Version(ray)}
-    for requirement in [*EVERY_REQUIREMENT, *map(Requirement, PYPROJECT["build-system"]["requires"])]:
+    for requirement in [*EVERY_REQUIREMENT, *parse_requirements(PYPROJECT["build-system"]["requires"])]:
         version = versions[canonicalize_name(requirement.name)]
         assert Version(bound(requirement, ">=") or "0") == version, requirement
         assert version in requirement.specifier, requirement
@@ -97,6 +103,7 @@ def test_the_project_the_workflows_and_the_recipes_name_one_python():
     version = (ROOT / ".python-version").read_text(encoding="utf-8").strip()
     assert re.fullmatch(r"3\.\d+", version)
     assert PROJECT["requires-python"] == f"=={version}.*"
+    assert PROJECT["dependencies"][0].endswith(f"-{version}.zip ; python_version != '{version}'")
     pages = ("README.md", "docs/start/installation.md", "docs/start/tutorial.md", "docs/deploy/*.md")
     named = {
         (path.name, number)
