@@ -61,7 +61,7 @@ def resume(
     trust : bool, function or list of functions
         As for `workbench.replay`: allows the run's custom parts to be executed.
     data : path, optional
-        Where the run's corpus is now, if it has moved.
+        Where the run's corpus is now, if it has moved, or the standard library that it trained on.
     out : path, optional
         For a mirror: the run's folder on this host; by default a new one under ``runs``.
     listening : Listening, optional

@@ -159,15 +159,12 @@ def list_figures():
     return names
 
 
-def draw_figures(tab, folder, **options):
-    """Assert that each figure, and the curves of a tape's pane, draw in a JupyterLab; then close the tab.
-
-    ``options`` are those of `opened_notebook`.
-    """
+def draw_figures(tab, folder):
+    """Assert that each figure, and the curves of a tape's pane, draw in a JupyterLab; then close the tab."""
     names = list_figures()
     figure_cells = [FIGURE_CELL.format(name=name, source=SOURCES.get(name, "tape")) for name in names]
     cells = [FIRST_CELL + SLOW_SCRIPT, "tape.wb.explore()", *figure_cells]
-    with opened_notebook(tab.page, folder, cells, **options) as notebook:
+    with opened_notebook(tab.page, folder, cells) as notebook:
         notebook.run(0)
         pane = notebook.run(1)
         wait_for_plots(pane, 1, "the pane of a tape")

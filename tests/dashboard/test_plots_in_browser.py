@@ -1,4 +1,4 @@
-"""Every plot has an area and marks with the lock's libraries; the plain install does the same tour with the oldest."""
+"""Every plot of the pages and of a notebook has an area and marks."""
 
 import re
 

@@ -7,7 +7,6 @@ import sys
 from types import SimpleNamespace
 
 import pytest
-from jax._src import compilation_cache
 
 from workbench.host.compile_cache import TRIM_STAMP, compiled, keep_compiled, trim_cache
 
@@ -30,17 +29,6 @@ jax.config.update("jax_persistent_cache_min_compile_time_secs", 0)
 jax.numpy.zeros(7) + 1
 assert not events["cache_misses"] + events["cache_hits"], "the caller's own programs have used our cache"
 """
-
-
-def test_pythons_with_and_without_zstd_have_different_folders(monkeypatch):
-    monkeypatch.setitem(sys.modules, "compression", SimpleNamespace(zstd=object()))
-    with_zstd = compiled()
-    monkeypatch.setitem(sys.modules, "compression", None)
-    assert (with_zstd.name, compiled().name) == ("compiled-zstd", "compiled")
-
-
-def test_the_folder_follows_the_compressor_that_jax_chose():
-    assert (compiled().name == "compiled-zstd") == (compilation_cache.zstd is not None)
 
 
 @pytest.mark.slow

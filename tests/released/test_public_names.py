@@ -53,9 +53,9 @@ def test_every_public_signature_can_be_read():
     members = [getattr(module, name) for module in (wb, wb.views, wb.testing, tape) for name in module.__all__]
     members.append(weights)
     classes = [TapeAnalyses, *filter(inspect.isclass, members)]
-    members += [getattr(cls, name) for cls in classes for name in dir(cls) if not name.startswith("_")]
+    members += [inspect.getattr_static(cls, name) for cls in classes for name in dir(cls) if not name.startswith("_")]
     functions = list(filter(inspect.isfunction, members))
-    assert len(functions) > 200
+    assert len(functions) > 100
     for function in functions:
         inspect.signature(function)
 

@@ -4,8 +4,8 @@ import math
 
 import numpy as np
 
-PIECE = 1 << 15 if np.lib.NumpyVersion(np.__version__) >= "2.3.0" else math.inf
-"""Most elements that are squared at a time. Earlier releases of numpy sum long vectors in another order."""
+PIECE = 1 << 15
+"""Most elements that are squared at a time."""
 
 
 def norm(values: np.ndarray, minus: np.ndarray | None = None) -> float:

@@ -38,7 +38,7 @@ class _Watchdog:
         with self._lock:
             deadline_s = self._deadlines_s.pop(thread_id, None)
             if deadline_s is None:  # the watchdog has fired: cancel its exception, in case that is still pending
-                _cancel_exception(thread_id)
+                ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread_id), None)
 
     def _interrupt_overdue_calls(self) -> None:
         """Poll for ever, and raise `TimeLimitExceeded` once in each thread that is past its deadline."""
@@ -51,21 +51,6 @@ class _Watchdog:
                     if now_s > deadline_s:
                         del self._deadlines_s[thread_id]
                         ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread_id), exception)
-
-
-class _Replacement(BaseException):
-    """An exception that takes the place of a pending one, and is caught at once."""
-
-
-def _cancel_exception(thread_id: int) -> None:
-    """Discard any pending asynchronous exception of this thread.
-
-    Clearing it with NULL would leave a flag set in Python 3.11, under which a debugger or a profiler hangs.
-    """
-    with contextlib.suppress(_Replacement):
-        ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread_id), ctypes.py_object(_Replacement))
-        while True:  # until the interpreter raises it
-            time.sleep(0)
 
 
 _watchdog = _Watchdog()

@@ -31,7 +31,7 @@ SHARED: dict[str, tuple[Any, ...]] = {
         float,
     ),
     "--out": ("--out FOLDER", "folder of the run (default: a new one in runs/)", Path),
-    "--data": ("--data PATH", "new path of the run's corpus, if it has moved"),
+    "--data": ("--data PATH", "where the run's corpus is now, or the standard library that it trained on"),
     "--strict": ("--strict", "exit with code 1 if a learner dropped out of the run, and name it"),
     "--trust": ("--trust", "allow code that is stored in a run: its custom parts, and its script's command"),
 }

@@ -128,7 +128,7 @@ def _parse_toml_or_word(text: str) -> Any:
     """Return the TOML value that a text spells, or the text itself if it spells none."""
     try:
         return tomllib.loads(f"value = {text}")["value"]
-    except tomllib.TOMLDecodeError:
+    except tomllib.TOMLDecodeError, RecursionError:
         return text
 
 

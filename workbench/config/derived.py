@@ -8,7 +8,6 @@ from workbench.config.data_paths import join_paths
 from workbench.config.defaults import preset_defaults
 from workbench.config.groups import BUILT_IN_OPTIMIZERS, CUSTOM_NUMERICS, InnerConfig, ModelConfig
 from workbench.config.hf.hub import HUB as HUB
-from workbench.config.hf.hub import NO_PACKAGES as NO_PACKAGES
 from workbench.config.hf.hub import file_of as file_of
 from workbench.config.hf.hub import pinned
 from workbench.config.hf.pretrained import FINE_TUNING, checkpoint_settings, parent_settings, with_pretrained

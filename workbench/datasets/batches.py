@@ -10,7 +10,7 @@ import xxhash
 
 from workbench.algorithms.rng import sub_seed
 from workbench.config import ModelConfig, RunConfig
-from workbench.config.derived import NO_PACKAGES, file_of
+from workbench.config.derived import file_of
 from workbench.config.examples import count_split
 from workbench.datasets.corpus import Corpus
 from workbench.datasets.images import Images
@@ -50,10 +50,8 @@ def tokens_of(windows: np.ndarray, model: ModelConfig) -> np.ndarray:
 
 @lru_cache(maxsize=4)
 def tokenizer(name: str) -> Any:
-    try:
-        from tokenizers import Tokenizer
-    except ImportError as error:
-        raise ConfigError(NO_PACKAGES) from error
+    from tokenizers import Tokenizer
+
     path = file_of(name, "tokenizer.json")
     try:
         return Tokenizer.from_file(str(path))

@@ -22,21 +22,8 @@ ENTRY_PATTERNS = ("*-cache", "program-*.done", "program-*.lock", "xla_gpu_per_fu
 
 
 def compiled() -> Path:
-    """Return the folder of the user's compile cache for this Python.
-
-    JAX compresses entries with the standard library's zstd where there is one, but gives them the keys of zlib entries.
-    A Python without it finds them, cannot read them, and compiles again at every start. So they are kept apart.
-    """
-    return user_cache() / ("compiled-zstd" if _has_stdlib_zstd() else "compiled")
-
-
-def _has_stdlib_zstd() -> bool:
-    """Return whether this is Python 3.14 or later, built with libzstd; JAX makes the same import."""
-    try:
-        from compression import zstd  # noqa: F401
-    except ImportError:
-        return False
-    return True
+    """Return the folder of the user's compile cache."""
+    return user_cache() / "compiled"
 
 
 def made_private(folder: Path) -> Path:

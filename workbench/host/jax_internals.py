@@ -63,15 +63,13 @@ def use_abstract_mesh_as_concrete() -> Iterator[None]:
     The public `jax.set_mesh` needs devices, and cannot be called in a trace.
     """
     import jax
-    from jax._src import config, mesh
+    from jax._src.mesh import device_context
 
-    # Which of the two modules has it depends on the version of JAX.
-    context = getattr(mesh, "device_context", None) or config.device_context  # type: ignore[attr-defined]
-    previous_mesh = context.swap_local(jax.sharding.get_abstract_mesh())
+    previous_mesh = device_context.swap_local(jax.sharding.get_abstract_mesh())
     try:
         yield
     finally:
-        context.set_local(previous_mesh)
+        device_context.set_local(previous_mesh)
 
 
 # cuDNN

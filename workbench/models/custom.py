@@ -28,7 +28,6 @@ from workbench.models.logical_axes import LogicalAxes
 from workbench.models.loss_metrics import LossMetrics
 from workbench.models.name_trees import children_of
 from workbench.models.nnx_adapter import from_nnx
-from workbench.models.nnx_state import mark_traced_arrays
 from workbench.models.numerics import NumericsFlags, numerics_of
 from workbench.models.pure_adapter import EQUINOX_RECIPE, PARTITION_ADVICE, from_functions
 from workbench.models.refusals import ModelProblems, model_name, model_refusal
@@ -277,7 +276,6 @@ def _adapt_seeded_nnx(
         model = _call_factory(factory, rngs=nnx.Rngs(key))
         if not isinstance(model.module, nnx.Module):
             raise ConfigError("a function of rngs must return an nnx.Module")
-        mark_traced_arrays(model.module)
         if not declared:
             declared.append(replace(model, module=None))
         return model.module, metrics.wrap(pass_mode(model.loss), model.loss)

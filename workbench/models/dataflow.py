@@ -166,11 +166,7 @@ def evaluate(outputs: Any, inputs: Any, args: Any) -> Any:
 
 def _bind(equation: Any, operands: Sequence[Any]) -> Any:
     """Apply the primitive of an equation, as `jax.core.eval_jaxpr` does: ``shard_map`` takes its body as a function."""
-    params = equation.primitive.get_bind_params(equation.params)
-    functions = ()
-    if isinstance(params, tuple):  # JAX 0.9.0 has the functions apart from the params
-        functions, params = params
-    return equation.primitive.bind(*functions, *operands, **params)
+    return equation.primitive.bind(*operands, **equation.primitive.get_bind_params(equation.params))
 
 
 def fingerprints(outputs: Any) -> Any:

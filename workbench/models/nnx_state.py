@@ -16,17 +16,6 @@ _NOT_STATE = (nnx.Param, nnx.BatchStat, nnx.RngState, nnx.Intermediate)
 _NUMBERS = (jax.Array, np.ndarray, np.generic, bool, int, float)
 
 
-def mark_traced_arrays(module: nnx.Module) -> None:
-    """Make the plain arrays of a module that was built in a trace its data, as they are outside one.
-
-    Before Python 3.12, Flax does not take a tracer for an array, and would keep it among the static attributes.
-    """
-    nodes = dict(nnx.iter_graph(module))
-    for path, node in nodes.items():
-        if isinstance(node, jax.Array) and not nnx.is_data(node) and isinstance(nodes.get(path[:-1]), nnx.Pytree):
-            setattr(nodes[path[:-1]], str(path[-1]), nnx.data(node))
-
-
 class ModuleBefore:
     """The arrays of a module before its forward pass."""
 

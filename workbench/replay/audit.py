@@ -211,7 +211,7 @@ def audit(
     trust : bool, function or list of functions
         Allows functions that are stored with the run to be executed: all, or those equal to these functions.
     data : path, optional
-        New location of the run's corpus, if it has moved. Its bytes must be unchanged.
+        New location of the run's corpus, or of the standard library that it trained on. Its bytes must be unchanged.
 
     Returns
     -------

@@ -220,7 +220,7 @@ def open_for_replay(
     trust : bool, function or list of functions
         The stored functions that may be executed; see `replay`.
     data : path or None
-        New location of the run's corpus, if it has moved.
+        New location of the run's corpus, or of the standard library that it trained on.
 
     Raises
     ------

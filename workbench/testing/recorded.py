@@ -61,7 +61,7 @@ def recorded_merge(
     trust : bool, function or list of functions
         Allows the run's custom parts to be executed; see `workbench.replay`.
     data : path, optional
-        Location of the run's corpus, if it has moved.
+        Location of the run's corpus, if it has moved, or of the standard library that it trained on.
 
     Returns
     -------
@@ -122,7 +122,7 @@ def assert_replays(run: PathArgument | xr.DataTree, *, trust: Any = False, data:
     trust : bool, function or list of functions
         Allows the run's custom parts to be executed; see `workbench.replay`.
     data : path, optional
-        Location of the run's corpus, if it has moved.
+        Location of the run's corpus, if it has moved, or of the standard library that it trained on.
 
     Raises
     ------

@@ -172,8 +172,5 @@ def _without_callers_mesh() -> Iterator[None]:
     if sharding is None or sharding.get_abstract_mesh().empty:
         yield
         return
-    import numpy as np
-
-    no_mesh = sharding.Mesh(np.empty((), object), ())  # JAX 0.9 does not take None
-    with sharding.set_mesh(no_mesh):
+    with sharding.set_mesh(None):
         yield

@@ -126,7 +126,7 @@ class _Marker:
         self.fields[start + _PIECE] += 1
         self.fields[start + _PART] = PARTS.index(part)
         self.fields[start + _STEP] = _NO_STEP if step is None else step
-        self.fields[start + _THREAD] = threading.get_native_id()  # Python 3.11 keeps a stale `native_id` in a fork
+        self.fields[start + _THREAD] = threading.get_native_id()
         self.fields[start + _PHASE] = phase
         return start
 

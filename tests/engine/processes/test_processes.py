@@ -64,7 +64,7 @@ def test_a_thread_exists_until_its_thread_local_data_are_destroyed() -> None:
     assert not thread_exists(thread)
     thread.start()
     try:
-        # Not is_alive: in later releases of Python 3.13 it joins a thread that is over, and would wait for this test.
+        # Not is_alive: it joins a thread that is over, and would wait for this test.
         until(lambda: thread.ident not in sys._current_frames(), "Python takes the thread to be over")
         assert thread_exists(thread)
     finally:

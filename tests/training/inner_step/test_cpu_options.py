@@ -6,8 +6,7 @@ import pytest
 
 from tests.training.test_custom_models import DECODER, config_of
 from workbench.models.building import initial_values
-from workbench.training.inner_step import cpu_options
-from workbench.training.inner_step.cpu_options import IN_PLACE, LEAST_MEMORY, LEAST_MEMORY_BEFORE, memory_options
+from workbench.training.inner_step.cpu_options import IN_PLACE, LEAST_MEMORY, memory_options
 from workbench.training.inner_step.step import TrainStep
 from workbench.training.optim.optimizer_context import OptimizerInputs
 from workbench.training.tensors.run_tensors import trained_tensors
@@ -16,18 +15,14 @@ BATCH = np.random.default_rng(0).integers(0, 256, (4, 9), np.int32)
 
 
 @pytest.mark.parametrize(
-    ("jaxlib", "flags", "has_mesh", "order"),
+    ("flags", "has_mesh", "order"),
     [
-        ("0.12.0.1", "--xla_backend_optimization_level=0", False, LEAST_MEMORY),
-        ("0.9.1", "", False, LEAST_MEMORY),
-        ("0.9.0.1", "", False, LEAST_MEMORY_BEFORE),
-        ("0.12.0.1", "", True, {}),
-        ("0.12.0.1", "--xla_cpu_scheduler_type=CPU_SCHEDULER_TYPE_CONCURRENCY_OPTIMIZED", False, {}),
-        ("0.9.0", "--xla_cpu_enable_concurrency_optimized_scheduler", False, {}),
+        ("--xla_backend_optimization_level=0", False, LEAST_MEMORY),
+        ("", True, {}),
+        ("--xla_cpu_scheduler_type=CPU_SCHEDULER_TYPE_CONCURRENCY_OPTIMIZED", False, {}),
     ],
 )
-def test_the_order_is_named_as_this_jaxlib_knows_it_unless_the_user_chose(monkeypatch, jaxlib, flags, has_mesh, order):
-    monkeypatch.setattr(cpu_options, "package_version", lambda package: jaxlib)
+def test_the_order_saves_memory_unless_the_user_chose(monkeypatch, flags, has_mesh, order):
     monkeypatch.setenv("XLA_FLAGS", flags)
     assert memory_options(has_mesh) == IN_PLACE | order
 

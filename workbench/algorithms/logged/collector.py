@@ -245,10 +245,7 @@ def current_trace() -> object:
     """Return a token for the innermost JAX transformation that is tracing, to compare with another."""
     import jax.extend.core
 
-    core: Any = jax.extend.core
-    if not hasattr(core, "get_opaque_trace_state"):  # an older JAX
-        core = jax.core
-    return core.get_opaque_trace_state()
+    return jax.extend.core.get_opaque_trace_state()
 
 
 @functools.cache

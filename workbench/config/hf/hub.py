@@ -21,7 +21,6 @@ CHAT_TEMPLATE = "chat_template.jinja"
 """File of the chat template in transformers 5; earlier versions kept it in `TOKENIZER_CONFIG`."""
 SETTINGS_FILES = (GENERATION_CONFIG, TOKENIZER_CONFIG, SPECIAL_TOKENS, CHAT_TEMPLATE)
 """Optional files of a published model, whose content an export keeps."""
-NO_PACKAGES = "this needs more packages; type pip install huggingface_hub safetensors 'tokenizers<1'"
 JSON_BYTES_MAX = 16 << 20
 
 

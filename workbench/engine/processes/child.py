@@ -188,7 +188,7 @@ def thread_exists(thread: threading.Thread) -> bool:
     `Thread.is_alive` is false before those have run. jaxlib's take locks, which would stay locked for ever in a child
     that is forked at that moment. Only Linux tells.
     """
-    # In this order, because in later releases of Python 3.13 is_alive blocks until the destructors have returned.
+    # In this order, because is_alive blocks until the destructors have returned.
     return os.path.exists(f"/proc/self/task/{thread.native_id}") or thread.is_alive()
 
 

@@ -8,28 +8,18 @@ change the results. With ``model.remat`` it keeps XLA's default order, which the
 ``--xla_cpu_scheduler_type`` in ``XLA_FLAGS``, your value is kept.
 """
 
-import re
-
-from workbench.training.devices.environment import package_version
 from workbench.utils.call_scope import work_variable
 
 IN_PLACE = {"xla_cpu_copy_insertion_use_region_analysis": True}
 """Without it XLA copies each donated buffer twice."""
 LEAST_MEMORY = {"xla_cpu_scheduler_type": "CPU_SCHEDULER_TYPE_MEMORY_OPTIMIZED"}
 """An order of operations with few live buffers; the default has as many operations ready at a time as it can."""
-LEAST_MEMORY_SINCE = (0, 9, 1)
-LEAST_MEMORY_BEFORE = {"xla_cpu_enable_concurrency_optimized_scheduler": False}
-"""The same for an older jaxlib, which refuses the option above; newer ones ignore this one."""
-
-
-def jaxlib_version() -> tuple[int, ...]:
-    return tuple(map(int, re.findall(r"\d+", package_version("jaxlib"))))
 
 
 def memory_options(has_mesh: bool, remat: bool = False) -> dict[str, str | bool]:
     """Return the options for a step that donates its opt_state; an order that ``XLA_FLAGS`` chooses stays in force."""
     flags = {flag.partition("=")[0].lstrip("-") for flag in work_variable("XLA_FLAGS").split()}
     # A mesh overlaps its collectives with other work. With remat, `LEAST_MEMORY` takes up to twice as much memory.
-    if has_mesh or remat or flags & {*LEAST_MEMORY, *LEAST_MEMORY_BEFORE}:
+    if has_mesh or remat or flags & LEAST_MEMORY.keys():
         return {**IN_PLACE}
-    return {**IN_PLACE, **(LEAST_MEMORY if jaxlib_version() >= LEAST_MEMORY_SINCE else LEAST_MEMORY_BEFORE)}
+    return {**IN_PLACE, **LEAST_MEMORY}

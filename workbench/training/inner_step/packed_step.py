@@ -17,15 +17,12 @@ import numpy as np
 
 from workbench.config import RunConfig
 from workbench.models.building import Parameters
-from workbench.training.inner_step.cpu_options import jaxlib_version
 from workbench.training.inner_step.step import StepOutput, TrainStep
 from workbench.training.optim.optimizer_context import OptimizerInputs
 
 ALIGNMENT_BYTES = 64
 PARAMS_MAX = 100_000
 """Parameters up to which a step is packed; the copies of a larger state cost what the fewer arrays save."""
-BARRIERS_SINCE = (0, 12)
-"""Oldest jaxlib whose CPU compiler is known to keep optimisation barriers until it has fused."""
 
 
 def is_packable(config: RunConfig, num_params: int) -> bool:
@@ -34,7 +31,7 @@ def is_packable(config: RunConfig, num_params: int) -> bool:
     inner = config.inner
     has_plain_loss = model.kind == "decoder" and model.dtype == "float32" and not (model.custom or config.data.custom)
     has_plain_update = inner.optimizer == "adamw" and inner.payload == "params" and not inner.gradient_delay
-    return has_plain_loss and has_plain_update and num_params <= PARAMS_MAX and jaxlib_version() >= BARRIERS_SINCE
+    return has_plain_loss and has_plain_update and num_params <= PARAMS_MAX
 
 
 class PackedOptState(NamedTuple):

@@ -18,7 +18,6 @@ from flax import core, errors, linen, nnx, traverse_util
 
 from workbench.models.adapters import LossFn, Tensors, with_mode
 from workbench.models.custom import CustomModel
-from workbench.models.nnx_state import mark_traced_arrays
 from workbench.models.variables import from_tensor
 
 _Path = tuple[Any, ...]
@@ -83,7 +82,6 @@ def like_of(array: Any) -> jax.ShapeDtypeStruct:
 
 def _build_seeded(model: CustomModel, key: jax.Array) -> tuple[nnx.Module, Any]:
     built = model.factory(rngs=nnx.Rngs(key))
-    mark_traced_arrays(built.module)  # as they are in a loop, which builds its module outside a trace
     return built.module, built.loss
 
 
