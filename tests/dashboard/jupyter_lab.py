@@ -6,7 +6,7 @@ import secrets
 import socket
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -72,14 +72,8 @@ def opened_notebook(
     folder: Path,
     cells: Sequence[str],
     settings: dict[str, Any] = ALL_CELLS_DRAWN,
-    command: Sequence[str] = (sys.executable, "-m", "jupyterlab"),
-    environment: Mapping[str, str] | None = None,
-    cwd: Path | None = None,
 ) -> Iterator[Notebook]:
-    """Start JupyterLab in a folder, with settings of its own, and open a new notebook of these cells.
-
-    ``command``, ``environment`` and ``cwd`` start that of another installation; the command must serve ``folder``.
-    """
+    """Start JupyterLab in a folder, with settings of its own, and open a new notebook of these cells."""
     notebook = nbformat.v4.new_notebook(cells=[nbformat.v4.new_code_cell(source) for source in cells])
     notebook.metadata.kernelspec = {"name": "python3", "display_name": "Python 3"}
     nbformat.write(notebook, folder / "test.ipynb")
@@ -90,14 +84,13 @@ def opened_notebook(
         path.parent.mkdir(parents=True)
         path.write_text(json.dumps(values))
     folders = dict.fromkeys(("JUPYTER_CONFIG_DIR", "JUPYTER_DATA_DIR", "JUPYTER_RUNTIME_DIR", "IPYTHONDIR"), str(home))
-    if environment is None:
-        paths = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(ROOT)]))
-        environment = {**os.environ, "PYTHONPATH": paths}
-    environment = {**environment, **folders, "JUPYTER_TOKEN": token, "JUPYTERHUB_SERVICE_PREFIX": PREFIX}
-    command = [*command, f"--port={_free_port('127.0.0.1')}", *FLAGS]
+    paths = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(ROOT)]))
+    environment = os.environ | folders
+    environment |= {"PYTHONPATH": paths, "JUPYTER_TOKEN": token, "JUPYTERHUB_SERVICE_PREFIX": PREFIX}
+    command = [sys.executable, "-m", "jupyterlab", f"--port={_free_port('127.0.0.1')}", *FLAGS]
     with (
         (folder / "lab.log").open("w") as log,
-        subprocess.Popen(command, cwd=cwd or folder, env=environment, stdout=log, stderr=log) as server,
+        subprocess.Popen(command, cwd=folder, env=environment, stdout=log, stderr=log) as server,
     ):
         try:
             until(lambda: "Use Control-C" in (folder / "lab.log").read_text(), "JupyterLab has started")
