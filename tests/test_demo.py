@@ -1,5 +1,6 @@
 """`make demo` itself. `test_real_run.py` has a smaller run of its kind, which CI trains."""
 
+import json
 import shlex
 import subprocess
 from pathlib import Path
@@ -38,6 +39,12 @@ def test_the_demo_is_long_enough_for_both_killed_learners_to_return(tmp_path):
     for kill in kills:
         remaining_s = (config.rounds - kill.at_merge) * steps_per_merge * config.machine.min_step_s
         assert remaining_s > kill.for_ns / 1e9 + RESTART_S
+
+
+@pytest.mark.parametrize("path", bar.ALONE, ids=lambda path: path.stem)
+def test_the_baseline_was_recorded_on_the_standard_library_of_the_python_that_make_takes(path):
+    recorded_with = json.loads(path.read_text())["versions"]["python"]
+    assert recorded_with.rpartition(".")[0] == (ROOT / ".python-version").read_text().strip()
 
 
 @pytest.fixture(scope="module")
