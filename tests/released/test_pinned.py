@@ -36,7 +36,7 @@ def test_every_method_is_pinned():
 @pytest.mark.parametrize("package", [name for name in LIBRARIES if name in PINNED["environment"]])
 def test_the_pins_were_recorded_with_the_locked_libraries(package):
     """Otherwise no machine would compare their bits."""
-    assert Version(PINNED["environment"][package]) in locked_versions(package)
+    assert Version(PINNED["environment"][package]) == locked_versions()[package]
 
 
 def assert_as_pinned(run, table, method):
