@@ -225,7 +225,7 @@ def test_equal_budgets_are_equal(seed, tmp_path):
     drawn = draw(seed)
     run = train(drawn, tmp_path / "run")
     if drawn.is_resumed:
-        resume_virtual(run, snapshot=1, trust=True)
+        resume_virtual(run, checkpoint=1, trust=True)
         assert wb.replay(run, trust=True).report.bit_exact
     assert rerun_machines(run).equal
 

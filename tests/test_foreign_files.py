@@ -91,7 +91,7 @@ OTHER_COMMANDS = {
         "stop",
     },
     "write only into folders from mkdtemp": {"learner", "doctor"},
-    "write nothing": {"fuzz", "explore"},
+    "write nothing": {"fuzz"},
 }
 
 
@@ -142,7 +142,7 @@ BUTTONS = [delete, rename, launch, sweep, fork, take_corpus, note]
 OTHER_ACTIONS = {
     "do what a command does": "resume resume_virtual launch_under",
     "write nothing": "check_idle check_removable has_shared_weights deletion_notes watcher watch guard is_using "
-    "trusts_sweep swept all_swept recording be_nice get_ready close",
+    "trusts_sweep swept all_swept recording get_ready close",
 }
 
 

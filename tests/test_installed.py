@@ -115,7 +115,7 @@ def test_the_project_the_workflows_and_the_recipes_name_one_python():
     assert {(name, number) for name, number in named if number != version} == set()
 
 
-@pytest.mark.parametrize("extra", ["cuda", "cuda12", "cuda13", "tpu"])
+@pytest.mark.parametrize("extra", ["cuda12", "cuda13", "tpu"])
 def test_accelerator_extras_have_the_range_of_jax(extra):
     assert requirements(extra)["jax"].specifier == requirements()["jax"].specifier
 

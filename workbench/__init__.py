@@ -13,7 +13,6 @@ import importlib
 import time
 from typing import TYPE_CHECKING, Any
 
-from workbench import _compat
 from workbench.utils.logs import install_handler as _install_log_handler
 
 if TYPE_CHECKING:
@@ -57,7 +56,6 @@ if TYPE_CHECKING:
     from workbench.tape.validity import changed_inputs
     from workbench.virtual.train import train_virtual
 
-_compat.install()
 _install_log_handler()
 
 __version__ = "0.26.0"

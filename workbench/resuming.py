@@ -14,7 +14,6 @@ from workbench.tape.checkpoints.resume_point import ResumableRun, rest_for, resu
 from workbench.tape.mirror.bucket import is_mirror
 from workbench.utils.call_scope import call_scope
 from workbench.utils.paths import PathArgument, path_text
-from workbench.utils.released_keywords import resolve_checkpoint
 
 if TYPE_CHECKING:
     from workbench.engine.remote.auth import Listening
@@ -28,7 +27,7 @@ logger = logging.getLogger(__name__)
 @call_scope()
 def resume(
     run: PathArgument,
-    snapshot: int | None = None,
+    checkpoint: int | None = None,
     detach: bool = False,
     faults: bool = True,
     trust: Any = False,
@@ -36,8 +35,6 @@ def resume(
     out: str | Path | None = None,
     listening: Listening | None = None,
     mirror: str | Path | None = None,
-    *,
-    checkpoint: int | None = None,
     **settings: Unpack[LiveKeywords],
 ) -> Run | TrainedRun:
     """Resume a run that ended, or was lost, before its last merge.
@@ -52,8 +49,6 @@ def resume(
         Its folder, or the URL of its mirror (`docs/deploy/mirror.md`).
     checkpoint : int, optional
         Number of a checkpoint to which the run returns.
-    snapshot : int, optional
-        Another name for ``checkpoint``.
     detach : bool
         Whether a run of real processes continues when this process ends.
     faults : bool
@@ -93,7 +88,6 @@ def resume(
     virtual time goes back to its autosave if that is newer. Later events then leave the tape, and the whole journal is
     kept as ``journal.ahead-1``.
     """
-    checkpoint = resolve_checkpoint(checkpoint, snapshot)
     run = path_text(run)
     changes = collect_live_settings(**settings)
     if is_mirror(run) or out is not None or listening is not None:

@@ -337,9 +337,3 @@ def _copy_compactly(values: np.ndarray) -> np.ndarray:
     if values.any():
         return np.array(values)
     return np.broadcast_to(np.zeros((), values.dtype), values.shape)
-
-
-# Released names, which a script may import.
-is_key = is_prng_key
-name_of = _format_path
-placed_like = place_like

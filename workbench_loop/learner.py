@@ -537,8 +537,3 @@ def _require_token_count(tokens: Any) -> int:
     if count < 1 or not count.is_integer():
         raise LoopRefusal("bad_argument", f"tokens must be a whole number of at least 1, and is {count}")
     return int(count)
-
-
-# Released names, which a script may import.
-in_run = is_in_run
-open_session = get_session

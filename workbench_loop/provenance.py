@@ -130,9 +130,3 @@ def _hash_value(hasher: Any, value: Any) -> None:
         if values.dtype.hasobject:
             raise LoopRefusal("bad_argument", f"batch= holds a {type(value).__name__}; give it the input tensor")
         hasher.update(values.tobytes())
-
-
-# Released names, which a script may import.
-batch_digest = compute_batch_digest
-own_sources = read_script_sources
-versions = get_versions

@@ -649,8 +649,3 @@ def _add_metrics(head: MessageHead, metrics: dict[str, float]) -> None:
             head["measures"][name] = value
         else:
             head.setdefault("nonfinite", {})[name] = value
-
-
-# Released names, which a script may import.
-as_number = require_number
-rank_and_ranks = get_rank_and_world_size

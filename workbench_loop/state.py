@@ -211,7 +211,3 @@ def unpack_opt_state(arrays: Sequence[np.ndarray]) -> FlatState:
         return header["description"], leaves
     except (ValueError, KeyError, TypeError) as error:
         raise opt_state_refusal(f"it cannot be read ({error})") from error
-
-
-# Released names, which a script may import.
-refuse_opt_state = opt_state_refusal

@@ -333,9 +333,3 @@ def _create_anonymous_file() -> int:
             return descriptor
     with tempfile.TemporaryFile() as file:
         return os.dup(file.fileno())
-
-
-# Released names, which a script may import.
-message_of = WireMessage.from_arrays
-places_of = lay_out_arrays
-views_of = view_arrays

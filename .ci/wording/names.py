@@ -35,13 +35,13 @@ RETIRED_WORDS = {
 """The word to use, by word that is refused in any name. Words that also have a plain sense, as "own", are not here."""
 
 KEPT_NAMES = {
-    "snapshot snapshots": "released argument, method and path; key of stored dicts; column of the tape",
+    "snapshot snapshots": "key of stored dicts; column of the tape",
     "snapshot_every snapshot_every_s snapshots_kept": "settings",
     "SNAPSHOT_RECORDED SNAPSHOT_COMPLETED SNAPSHOT_ABANDONED": "kinds of record, stored by name",
     "on_snapshot_recorded on_snapshot_abandoned": "called by the name of the kind of record",
-    "add_snapshot run_snapshot _snapshot": "called by the name of the verb",
-    "heldout yardstick_of": "exported by workbench.datasets",
-    "yardstick yardsticks": "tape.wb.yardstick, fields of the evaluations file and of --json",
+    "_snapshot": "called by the name of the control message",
+    "heldout": "exported by workbench.datasets",
+    "yardstick yardsticks": "fields of the evaluations file and of --json",
 }
 """Stored and released names that keep a retired word, with the reason."""
 KEPT = frozenset(name for row in KEPT_NAMES for name in row.split())

@@ -86,11 +86,12 @@ def test_a_run_is_measured_again_on_the_validation_set_of_another(runs: list[Pat
     config = config_of(runs[0].parent / "counting.bin", rounds=40, eval_every=20, eval_batches=1)
     small = train_virtual(config, tmp_path / "small").path
     apart = wb.compare(runs[1], small)
-    assert apart.yardsticks[0]["digest"] != apart.yardsticks[1]["digest"]
+    assert apart.validation_sets[0]["digest"] != apart.validation_sets[1]["digest"]
     assert (wb.open_runs([runs[1], small])["incomparable"] != "").any()
     wb.evaluate(small, like=runs[1])
     together = wb.open_runs([runs[1], small])
     assert (together["incomparable"] == "").all() and len(np.unique(together["val_loss"])) == 1
     comparison = wb.compare(runs[1], small)
-    assert comparison.yardsticks[0] == comparison.yardsticks[1] and comparison.differences["val_loss_last"] == [0, 0]
+    assert comparison.validation_sets[0] == comparison.validation_sets[1]
+    assert comparison.differences["val_loss_last"] == [0, 0]
     assert wb.open_tape(small).wb.summary()["val_loss_last"] == apart.figures[1]["val_loss_last"]

@@ -145,7 +145,7 @@ def test_a_rule_that_uses_everyone_and_an_export_without_the_column():
 @pytest.mark.slow
 def test_merges_that_were_rolled_back_do_not_count(tmp_path):
     run = wb.train_virtual(config_of(merge=drop_last, checkpoint_every=4, rounds=12), tmp_path / "run")
-    tape = wb.resume(run, snapshot=1, trust=True).tape
+    tape = wb.resume(run, checkpoint=1, trust=True).tape
     assert tape.wb.ledger()["tokens_rolled_back"] > 0
     dropped = overview(tape)["learners"][3]
     assert dropped["left_out_share"] == pytest.approx(dropped["merged_share"])

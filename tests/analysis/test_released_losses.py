@@ -39,7 +39,7 @@ def test_figures_that_were_right_are_the_same(run: Path) -> None:
         assert summary[name] == pytest.approx(released["summary"][name]), name
     for name in ("loss", "tokens_processed", "tokens_merged", "merges", "rounds"):
         assert efficiency[name].values.tolist() == released["efficiency"][name], name
-    validation_set = tape.wb.yardstick()
+    validation_set = tape.wb.validation_set()
     assert (validation_set.sequences, validation_set.context, validation_set.text_bytes) == (BATCH * BATCHES, 16, 1000)
 
 

@@ -159,7 +159,7 @@ def test_health_names_the_weight_and_gives_no_advice(world, tape):
 def test_a_curve_agrees_with_the_ledger_after_a_return_to_a_checkpoint(tmp_path):
     config = tiny().set(learners=3, rounds=24, eval_every=4, checkpoint_every=8, weights=sampled)
     run = wb.train_virtual(config, out=tmp_path / "run")
-    tape = wb.resume(run, snapshot=1, trust=True).tape
+    tape = wb.resume(run, checkpoint=1, trust=True).tape
     ledger = tape.wb.ledger()
     assert ledger["tokens_rolled_back"] > 0
     assert read_evaluations(tables_of(tape))["tokens_merged"][-1] == pytest.approx(ledger["tokens_merged"], abs=1)

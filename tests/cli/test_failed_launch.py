@@ -8,7 +8,8 @@ from tests.engine.real_runs import GUARD_S, tiny
 from tests.messages import assert_mentions
 from workbench.cli import overview
 from workbench.cli.main import main
-from workbench.engine.launch import RunEnded, launch
+from workbench.engine.launch import launch
+from workbench.engine.run import RunEnded
 from workbench.tape.run_folder import OUTCOME_FILE, read_outcome
 
 

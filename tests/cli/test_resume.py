@@ -1,4 +1,4 @@
-"""``workbench resume`` and ``workbench snapshot``: what cannot be is one line and exit code 2, and changes nothing."""
+"""``workbench resume`` and ``workbench checkpoint``: a refusal is one line and exit code 2, and changes nothing."""
 
 import os
 import re
@@ -36,17 +36,17 @@ def test_a_run_that_has_done_all_its_merges_has_nothing_to_go_on_with(
 def test_a_checkpoint_that_is_not_there_is_named_with_those_that_are(
     small_run: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert "no checkpoint 7" in refused(capsys, "resume", str(small_run), "--snapshot", "7")
-    assert_mentions(refused(capsys, "resume", str(small_run), "--snapshot", "0"), "allowed:", "from 1")
+    assert "no checkpoint 7" in refused(capsys, "resume", str(small_run), "--checkpoint", "7")
+    assert_mentions(refused(capsys, "resume", str(small_run), "--checkpoint", "0"), "allowed:", "from 1")
 
 
 def test_resume_and_checkpoint_refuse_a_missing_run(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    for verb in ("resume", "snapshot"):
+    for verb in ("resume", "checkpoint"):
         assert str(tmp_path / "none") in refused(capsys, verb, str(tmp_path / "none"))
 
 
 def test_a_run_that_is_over_takes_no_checkpoint(small_run: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert "is not running" in refused(capsys, "snapshot", str(small_run))
+    assert "is not running" in refused(capsys, "checkpoint", str(small_run))
 
 
 def test_a_refused_resume_does_not_store_the_place_of_the_corpus(
@@ -58,7 +58,7 @@ def test_a_refused_resume_does_not_store_the_place_of_the_corpus(
     refused(capsys, "resume", str(run), "--data", copy)
     assert (run / "config.toml").read_text() == before
     with pytest.raises(ConfigError):
-        wb.resume(run, snapshot=7, data=copy)
+        wb.resume(run, checkpoint=7, data=copy)
     assert (run / "config.toml").read_text() == before
 
 

@@ -194,7 +194,7 @@ def test_runs_without_a_folder_are_numbered(
 def test_a_wrong_configuration_is_refused_before_anything_is_loaded(calls: list[dict[str, Any]]) -> None:
     before = set(sys.modules)
     assert main(["train", *VIRTUAL, "--set", "quorum=9"]) == 2
-    assert {name for name in set(sys.modules) - before if name.startswith(("jax", "workbench.simulate"))} == set()
+    assert {name for name in set(sys.modules) - before if name.startswith(("jax", "workbench.virtual"))} == set()
 
 
 @pytest.mark.parametrize(

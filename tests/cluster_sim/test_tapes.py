@@ -9,7 +9,7 @@ import pytest
 import xarray as xr
 
 import workbench as wb
-from workbench.analysis.presence import faults
+from workbench.analysis.fault_times import injected_faults
 from workbench.analysis.tables import config_of, tables_of
 from workbench.cli.main import main
 from workbench.cluster_sim.protocol_rounds import outages_of
@@ -73,8 +73,8 @@ def test_training_has_the_same_outages_and_the_same_learners_in_each_merge(
     tape = wb.open_tape(simulated)
     other = trained
     assert (tape["merges"]["included"].values == other["merges"]["included"].values).all()
-    ours = faults(tables_of(tape))
-    theirs = faults(tables_of(other))
+    ours = injected_faults(tables_of(tape))
+    theirs = injected_faults(tables_of(other))
     assert len(ours.kind) > 20 and (ours.kind == theirs.kind).all()
     assert (ours.start_ns == theirs.start_ns).all() and (ours.end_ns == theirs.end_ns).all()
 
@@ -90,7 +90,7 @@ def test_training_under_outages_replays_bit_for_bit(trained: xr.DataTree) -> Non
 
 @pytest.mark.slow
 def test_what_if_without_an_outage(trained: xr.DataTree, tmp_path: Path) -> None:
-    injected = faults(tables_of(trained))
+    injected = injected_faults(tables_of(trained))
     place = np.flatnonzero((injected.kind == "shrink") & (injected.end_ns - injected.start_ns > 30e9))[0]
     child = wb.open_tape(wb.what_if(trained, without=[int(place) + 1], out=tmp_path / "child").runs[0])
     batches = []

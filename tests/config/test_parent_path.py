@@ -77,8 +77,7 @@ def test_a_child_of_a_notebook_in_an_uninstalled_checkout_gets_that_workbench_an
     tmp_path, monkeypatch
 ):
     copy = tmp_path / "workbench"
-    for name in ("utils", "_compat"):
-        shutil.copytree(PACKAGE / name, copy / name)
+    shutil.copytree(PACKAGE / "utils", copy / "utils")
     for file in PACKAGE.glob("*.py"):
         shutil.copy(file, copy)
     (copy / "probe.py").write_text(PROBE)

@@ -7,7 +7,8 @@ from workbench.cli.main import main
 from workbench.config import ConfigError, RunConfig, flatten
 from workbench.config.given_keys import with_adapting
 from workbench.config.length import NO_LIMIT
-from workbench.config.methods import horizon_of, method_of, step_tokens
+from workbench.config.length.conversions import horizon_of, step_tokens
+from workbench.config.methods import method_of
 from workbench.config.sync_interval import with_rare_hand_overs
 from workbench.protocol.records import Kind
 from workbench.virtual.backend import SymbolicBackend

@@ -204,7 +204,7 @@ def code(url: str, **headers: str) -> int:
 @pytest.mark.slow
 @pytest.mark.usefixtures("real_processes")
 @pytest.mark.parametrize("processes", [1, 2])
-def test_the_dashboard_behind_its_door_answers_as_the_server_does(processes: int, tmp_path: Path) -> None:
+def test_the_dashboard_behind_its_auth_module_answers_as_the_server_does(processes: int, tmp_path: Path) -> None:
     command = [
         sys.executable,
         "-m",
@@ -212,7 +212,7 @@ def test_the_dashboard_behind_its_door_answers_as_the_server_does(processes: int
         "serve",
         "apps/dashboard.py",
         "--auth-module",
-        "apps/door.py",
+        "apps/auth.py",
         "--address",
         "127.0.0.1",
         "--port",

@@ -14,7 +14,6 @@ from tests.analysis.tapes import taped
 from tests.messages import assert_mentions
 from workbench.cli.main import main
 from workbench.dashboard.compare.tables import LinkedRuns, figures_html, settings_html
-from workbench.dashboard.replay.recording import Recording
 from workbench.dashboard.study.figures import FigureChoice, comparison_figures
 from workbench.faults.scenario import format_scenario
 from workbench.protocol.records import Kind
@@ -135,21 +134,6 @@ def test_two_settings_are_one_phrase_and_json_keeps_its_released_names(tmp_path:
     assert main(["compare", *map(str, paths), "--json"]) == 0
     finding = json.loads(capsys.readouterr().out)["finding"]
     assert (finding["leading"], finding["behind"]) == (["quorum 1, adaptive"], ["quorum 2, none"])
-
-
-@pytest.mark.slow
-def test_the_parts_of_the_released_compare_page_still_draw(tmp_path: Path) -> None:
-    from workbench.dashboard.compare.strip import overview
-    from workbench.pages.replay.figures import Overlay
-
-    from workbench.dashboard.components.widgets import Scrubber
-
-    paths = [made(tmp_path / str(quorum), [6.0, 3.0, quorum], quorum=quorum) for quorum in (1, 2)]
-    figures = Overlay(linked(*paths), "tokens", "light")
-    figures.move(100.0)
-    assert figures.differences.renderers[-1].data_source.data["difference"][-1] == 1
-    scrubber = Scrubber(**overview(Recording(paths[0]), "wall"))
-    assert len(scrubber.line) == 20 and "slider" in scrubber._esm
 
 
 @pytest.mark.slow

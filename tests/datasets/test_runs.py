@@ -48,7 +48,7 @@ def test_a_run_outlives_its_cache_its_tokenizer_and_the_place_of_its_corpus(
     shutil.rmtree(cache)
     shutil.rmtree(run / "tape")
     os.truncate(run / "journal", (run / "journal").stat().st_size * 3 // 4)
-    assert main(["resume", str(run), "--snapshot", "1", "--data", *map(str, moved.iterdir())]) == 0
+    assert main(["resume", str(run), "--checkpoint", "1", "--data", *map(str, moved.iterdir())]) == 0
     assert wb.replay(run).report.bit_exact
 
     (moved / "train.jsonl.gz").write_bytes(gzip.compress(JSONL.replace(b"199", b"198")))

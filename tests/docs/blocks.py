@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).parents[2]
-PAGES = (ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md")))
+PAGES = (ROOT / "README.md", ROOT / "CHANGELOG.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md")))
 MADE = tuple(page.stem for page in PAGES if "This page is generated from the code" in page.read_text(encoding="utf-8"))
 """Pages made from the code: they hold no commands of their own."""
 PROGRAMS = ("workbench", "make", "python", "panel", ".", "pip")

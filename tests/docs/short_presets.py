@@ -3,7 +3,7 @@
 import sys
 
 from workbench.cli.main import main
-from workbench.config.methods import PRESETS
+from workbench.config.presets import PRESETS
 
 ENDLESS = 10**6
 SMALL = {

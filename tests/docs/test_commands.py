@@ -27,7 +27,7 @@ from tests.docs.blocks import MADE, PAGES, PROGRAMS, ROOT, blocks, commands, inl
 from tests.docs.short_presets import ENDLESS, SMALL, shorten
 from tests.engine.real_runs import until
 from workbench.cli.main import build_parser, main
-from workbench.config.methods import PRESETS
+from workbench.config.presets import PRESETS
 from workbench.effects.idle_workers import close_idle_workers
 from workbench.tape import TapeError
 from workbench.utils.files import write_toml

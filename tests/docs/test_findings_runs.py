@@ -16,7 +16,7 @@ from workbench.config.aliases import known_key
 from workbench.config.exchanges import all_reduces_in_practice
 from workbench.config.keys import SETTINGS
 from workbench.config.learning_rates import effective_values
-from workbench.config.methods import step_tokens
+from workbench.config.length.conversions import step_tokens
 from workbench.config.requirements import has_rows
 from workbench.datasets import open_text
 from workbench.errors import ConfigError

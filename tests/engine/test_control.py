@@ -48,7 +48,7 @@ def run(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Run:
         (lambda run: run.release(HUGE), "target = "),
         (lambda run: run.revive(HUGE), "target = "),
         (lambda run: run.add(who="\udcff"), "who = "),
-        (lambda run: run.snapshot(who="\udcff"), "who = "),
+        (lambda run: run.checkpoint(who="\udcff"), "who = "),
     ],
 )
 def test_values_that_cannot_be_sent_are_refused_in_one_line(

@@ -171,22 +171,22 @@ def ill_treated(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
     config = tiny(2, period=12, lead=6, eval_every=4, snapshots_kept=0, grace="fixed", grace_s=0.1)
     with launch(config, path) as run:
         run.wait(rounds=10, timeout_s=GUARD_S)
-        facts["first"] = run.snapshot()
+        facts["first"] = run.checkpoint()
         checkpoint_writer = named(run, "wb-keeper")
         room = resource.prlimit(checkpoint_writer, resource.RLIMIT_FSIZE)
         resource.prlimit(checkpoint_writer, resource.RLIMIT_FSIZE, (4096, room[1]))
         with pytest.raises(ConfigError) as raised:
-            run.snapshot()
+            run.checkpoint()
         facts["full"] = str(raised.value)
         assert explain_error(raised.value)[1] == 3
         resource.prlimit(checkpoint_writer, resource.RLIMIT_FSIZE, room)
-        facts["second"] = run.snapshot()
+        facts["second"] = run.checkpoint()
         for name in ("wb-keeper", "wb-recorder", "wb-evaluator"):
             pid = named(run, name)
             assert pid, f"there is a {name}"
             os.kill(pid, signal.SIGKILL)
             until(lambda pid=pid: not is_alive(pid), f"{name} is gone")  # type: ignore[misc]
-        facts["third"] = run.snapshot()
+        facts["third"] = run.checkpoint()
         until(lambda: named(run, "wb-recorder") > 0, "another recorder")
         with ThreadPoolExecutor(2) as both:
             facts["added"] = [future.result() for future in [both.submit(run.add), both.submit(run.add)]]
@@ -219,7 +219,7 @@ def kill_once_started(run: Run, learner: int, start: int) -> None:
 def outcome_of(run: Run) -> int | str:
     """Number of a checkpoint, or why there is none."""
     try:
-        return run.snapshot()
+        return run.checkpoint()
     except ConfigError as error:
         return str(error)
 

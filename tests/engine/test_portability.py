@@ -12,7 +12,8 @@ from tests.engine.real_runs import GUARD_S, tiny
 from workbench.algorithms.fragment_slots import reserve
 from workbench.config import ConfigError
 from workbench.engine import control
-from workbench.engine.launch import RunEnded, launch
+from workbench.engine.launch import launch
+from workbench.engine.run import RunEnded
 from workbench.engine.run_files import CONTROL_FILE, ControlAddress, save
 from workbench.tape.run_folder import held
 from workbench.training.program import compiling

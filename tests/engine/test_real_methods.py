@@ -88,10 +88,10 @@ def test_a_kill_and_a_resume_replay_bit_for_bit(settings, tmp_path):
         run.wait(rounds=5, timeout_s=GUARD_S)
         run.kill(1, down_s=0.1)
         until(lambda: journal.has_merged(1, Kind.LEARNER_JOINED, 2.0), "the victim is merged again")
-        checkpoint = run.snapshot()
+        checkpoint = run.checkpoint()
         kill_everything(run)
     lost_at = len(journal.records())
-    with resume(path, snapshot=checkpoint) as run:
+    with resume(path, checkpoint=checkpoint) as run:
         until(lambda: len(of_kind(journal.records()[lost_at:], Kind.MERGED)) > 5, "it merges again")
     assert run.outcome() == (0, "")
     report = replay(path)

@@ -38,7 +38,7 @@ def recovered_run(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
     run.kill(1, down_s=0.1)
     until(lambda: bool(adopted(journal, 1, "peer")), "the victim has a peer's state")
     until(lambda: journal.has_merged(1, Kind.LEARNER_JOINED, 2.0), "it is merged again")
-    facts["snapshot"] = run.snapshot(who="test")
+    facts["snapshot"] = run.checkpoint(who="test")
     until(lambda: run.status()["checkpoint"]["number"] == facts["snapshot"], "the status has the checkpoint")
     for learner in range(3):
         run.kill(learner, down_s=0.1)
@@ -54,7 +54,7 @@ def recovered_run(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
     assert run.outcome() == (0, "")
     facts["stopped_at"] = len(journal.records())
 
-    with resume(path, snapshot=facts["snapshot"]) as run:
+    with resume(path, checkpoint=facts["snapshot"]) as run:
         until(lambda: merges_since(journal, facts["stopped_at"]) > 10, "it merges once more")
         until(lambda: len(of_kind(journal.records(), Kind.RESTORED)) == 4, "all are what they were, the syncer too")
     assert run.outcome() == (0, "")
@@ -137,7 +137,7 @@ def test_a_resume_from_a_checkpoint_begins_an_epoch_with_its_state(
 
 def test_a_checkpoint_that_is_not_there_is_refused_in_one_line(recovered_run: dict[str, Any]) -> None:
     with pytest.raises(ConfigError, match=r"no checkpoint 99 .*there are: "):
-        resume(recovered_run["path"], snapshot=99)
+        resume(recovered_run["path"], checkpoint=99)
     assert recovered_run["snapshot"] in checkpoint_numbers(resumable(recovered_run["path"]))
 
 

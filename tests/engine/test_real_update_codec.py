@@ -116,7 +116,7 @@ def test_lost_updates_a_kill_and_a_failover_in_one_run_replay(tmp_path):
         lose_updates_of(run, journal, 1)
         run.kill(0, down_s=0.1)
         until(lambda: journal.has_merged(0, Kind.LEARNER_JOINED, 2.0), "the victim is merged again")
-        checkpoint = run.snapshot()
+        checkpoint = run.checkpoint()
         until(lambda: run.status()["mirror"]["checkpoint"] == checkpoint, "the checkpoint is mirrored")
         kill_everything(run)
     config = shutil.copy(first / "config.toml", tmp_path)

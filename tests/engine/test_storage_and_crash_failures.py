@@ -19,7 +19,8 @@ from workbench.analysis.metrics.incidents import storage_waits
 from workbench.analysis.tables import tables_of
 from workbench.datasets.stdlib import store_stdlib
 from workbench.engine import control
-from workbench.engine.launch import Run, RunEnded, launch
+from workbench.engine.launch import Run, launch
+from workbench.engine.run import RunEnded
 from workbench.engine.runtime_folder import RuntimeFolder
 from workbench.protocol.records import Kind, learner_of
 from workbench.replay.exact import replay

@@ -111,7 +111,7 @@ def test_a_resume_gives_the_learners_other_meshes(tmp_path):
     config = tiny(2, lead=12, **{"inner.meshes": "data=1 data=4", "inner.batch_sizes": (2, 4)})
     with launch(config, tmp_path / "run") as run:
         run.wait(rounds=4, timeout_s=GUARD_S)
-        number = run.snapshot()
+        number = run.checkpoint()
     with pytest.raises(ConfigError) as refusal:
         resume(run.path, inner_meshes="data=4 data=4")
     assert (refusal.value.code, refusal.value.key) == ("conflict", "inner.meshes")

@@ -62,7 +62,7 @@ def test_stored_weights_are_those_of_a_replay(run: TrainedRun) -> None:
     session = wb.replay(run.path)
     assert (weights.digest, weights.merges) == (f"{run.digest:016x}", 12)
     checkpoint = wb.load_weights(run.path, checkpoint=1)
-    assert wb.load_weights(run.path, snapshot=1).digest == checkpoint.digest
+    assert wb.load_weights(run.path, checkpoint=1).digest == checkpoint.digest
     assert checkpoint.merges == 5
     np.testing.assert_equal(checkpoint.params, session.weights(4))
     np.testing.assert_equal(weights.params, session.weights())
@@ -112,7 +112,7 @@ def test_damaged_weights_are_refused_and_can_be_recomputed(damage: str, run: Tra
 def test_a_run_starts_from_another_and_replays_after_that_has_changed(run: TrainedRun, copy: Path) -> None:
     child = train(copy.with_name("child"), model=str(copy))
     assert child.tape.attrs["initial_digest"] == f"{run.digest:016x}"
-    resumed = resume_virtual(copy, snapshot=1)
+    resumed = resume_virtual(copy, checkpoint=1)
     assert wb.load_weights(copy)[3:] == wb.load_weights(copy, recompute=True)[3:] == (12, f"{resumed.digest:016x}")
     (copy / "slots").unlink()
     assert wb.replay(child.path).bit_exact
@@ -153,7 +153,7 @@ def test_sampling_follows_its_seed_beyond_the_context(run: TrainedRun, capsys: A
     text = json.loads(capsys.readouterr().out)["text"]
     assert text.startswith(PROMPT)
     assert text == wb.sample(run.path, PROMPT, seed=1) != wb.sample(run.path, PROMPT, seed=2)
-    for flags in (["--prompt", "x" * 25], ["--temperature", "nan"], ["--snapshot", "9"], ["--tokenizer", "other"]):
+    for flags in (["--prompt", "x" * 25], ["--temperature", "nan"], ["--checkpoint", "9"], ["--tokenizer", "other"]):
         assert main(["sample", str(run.path), *flags]) == 2
 
 

@@ -210,7 +210,7 @@ def test_an_interrupted_import_leaves_nothing(tmp_path: Path, monkeypatch: pytes
 def test_times_of_a_log_without_any_rise(tmp_path: Path) -> None:
     (tmp_path / "log.csv").write_text(str(LOGS["lightning.csv"]))
     tape = wb.open_tape(import_logs([tmp_path / "log.csv"], None, tmp_path / "run").path)
-    assert np.all(np.diff(tape["steps"].dataset["end_ns"].values) > 0) and "goodput" in tape.wb.untold
+    assert np.all(np.diff(tape["steps"].dataset["end_ns"].values) > 0) and "goodput" in tape.wb.unsupported
 
 
 def test_a_log_of_failures_is_named_as_what_it_is(tmp_path: Path) -> None:

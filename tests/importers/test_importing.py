@@ -179,7 +179,7 @@ def test_analyses_work_where_the_log_suffices_and_are_refused_otherwise(
         of_ranks.wb.goodput()
     with pytest.raises(TapeError, match=r"no ledger.*tokens"):
         of_ranks.wb.ledger()
-    assert "goodput" not in tape.wb.untold and "uptime" in of_ranks.wb.untold
+    assert "goodput" not in tape.wb.unsupported and "uptime" in of_ranks.wb.unsupported
     with pytest.raises(TapeError, match="cannot be replayed"):
         wb.replay(tape)
     comparison = wb.compare(tape, of_ranks)
@@ -192,7 +192,7 @@ def test_a_run_of_the_workbench_tells_everything(tmp_path: Path) -> None:
     from tests.analysis.tapes import taped
 
     tape = taped(tmp_path / "run", [rec(Kind.RUN_ENDED)])
-    assert tape.wb.clocks == "recorded" and tape.wb.untold == {}
+    assert tape.wb.clocks == "recorded" and tape.wb.unsupported == {}
 
 
 def test_participants_that_are_not_listed_are_those_that_report(tmp_path: Path) -> None:

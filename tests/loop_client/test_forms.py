@@ -275,7 +275,7 @@ def test_a_trainers_patience_is_named_and_in_carry_it_survives_a_resume(command,
     wb.train_virtual(out=tmp_path / "lost", script=command(f"{trainer} patience"), **settings)
     run = wb.train_virtual(out=tmp_path / "run", script=command(f"{trainer} patience long carry"), **settings)
     assert saved(run.path / "script/final")["updates"] == 40  # the first epoch sets the best loss
-    resume_virtual(run.path, snapshot=1)
+    resume_virtual(run.path, checkpoint=1)
     assert saved(run.path / "script/final")["updates"] == 40
     assert ["EarlyStopping" in line for line in warnings_in(caplog) if "carry=" in line] == [True]
 

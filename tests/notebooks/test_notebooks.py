@@ -45,7 +45,7 @@ arms = {}
 """
 IDEA_TRIAL = """
 arms[name] = settings
-run = wb.resume(wb.train_virtual(base.set(settings), f"{out}/{name}", faults), snapshot=1)
+run = wb.resume(wb.train_virtual(base.set(settings), f"{out}/{name}", faults), checkpoint=1)
 assert wb.replay(run).verify().bit_exact, name
 logged = run.tape.wb.logged()
 merges = run.tape["merges"].to_dataset()

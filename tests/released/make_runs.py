@@ -103,7 +103,7 @@ def make() -> None:
         for learner in (0, 1):
             run.slow(learner, factor=50.0)  # few records while the snapshot is taken
         run.wait(12)
-        run.snapshot()
+        run.checkpoint()
         run.wait(20)
 
 

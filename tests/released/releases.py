@@ -16,6 +16,7 @@ IN_ORDER = [
     *BEFORE_VERSIONS,
     *sorted(FROZEN.keys() - BEFORE_VERSIONS, key=lambda commit: Version(FROZEN[commit]["version"])),
 ]
+NEWEST = IN_ORDER[-1]
 RUNS = [(commit, run) for commit in IN_ORDER for run in FROZEN[commit]["replay"]]
 IN_NEW_FORMAT = (
     ("5bbe941", "faults"),  # checkpoints with a history

@@ -289,7 +289,7 @@ def run_json(*words: str | Path) -> Any:
 def answers_of_verbs(scratch: Path) -> dict[str, Any]:
     """Keys of what verbs print that need no run that goes on; the stored runs lie in the working folder."""
     answers = {
-        "explore": run_json("explore", "--seeds", "2", "--processes", "1"),
+        "explore": run_json("fuzz", "--seeds", "2", "--processes", "1"),
         "doctor": run_json("doctor"),
         "keys": run_json("keys", scratch / "keys", "--learners", "1"),
         "export": run_json("export", "plain", "--format", "csv", "--out", scratch / "csv"),
@@ -306,7 +306,7 @@ def answers_of_running(run: Path) -> dict[str, Any]:
         "status": run_json("control", run, "status"),
         "set": run_json("control", run, "set", "outer_rate=0.4"),
         "stall": run_json("control", run, "stall", "1", "--for", "0.1"),
-        "snapshot": run_json("snapshot", run),
+        "snapshot": run_json("checkpoint", run),
         "stop": run_json("stop", run),
     }
     going.stop()

@@ -12,7 +12,8 @@ from tests.released import pin
 from tests.released.comparisons import assert_weights_agree, require_recorded_environment
 from tests.released.surface import ADDED_CHECKPOINTS, missing
 from tests.test_installed import locked_versions
-from workbench.config.methods import METHODS, PRESETS
+from workbench.config.methods import METHODS
+from workbench.config.presets import PRESETS
 from workbench.host.libraries import LIBRARIES
 
 PINNED = json.loads(lzma.decompress(pin.PINNED.read_bytes()))

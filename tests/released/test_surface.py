@@ -1,4 +1,4 @@
-"""Compatibility with released versions: names may be added, none may vanish or change its meaning."""
+"""Compatibility with released versions: names may be added, and vanish only through the changelog."""
 
 import json
 import shutil
@@ -9,14 +9,14 @@ from typing import Any
 import pytest
 
 import workbench as wb
-from tests.released import surface
+from tests.released import removed, surface
 from tests.released.surface import missing
 from workbench.protocol import rules
 from workbench.protocol.syncer import machine as syncer
 from workbench.replay.machines import rerun_machines
 from workbench.virtual import train as training_run
 
-OLD = json.loads(surface.FILE.read_text(encoding="utf-8"))
+OLD = removed.drop_removed(json.loads(surface.FILE.read_text(encoding="utf-8")))
 CORRECTED = {"eval_batches": 96}
 """Defaults that gave wrong results: as many sequences are evaluated now, however large a batch is."""
 
@@ -37,6 +37,12 @@ def test_a_comparison_finds_what_is_gone_and_what_has_changed() -> None:
     new = {"kept": 1, "added": 3, "inner": {"words": ["b", "c"], "value": 1.0}}
     assert missing(old, new) == ["/gone is gone", "/inner/words: 'a' is gone", "/inner/value: 1 has become 1.0"]
     assert missing(new, {**new, "more": 1}) == []
+
+
+@pytest.mark.parametrize("name", sorted({*(path[-1] for path in removed.PATHS), *removed.HEADS}))
+def test_the_changelog_has_a_row_for_each_removed_name(name):
+    lines = (Path(__file__).parents[2] / "CHANGELOG.md").read_text(encoding="utf-8").splitlines()
+    assert any(name in line.split("|")[1] for line in lines if line.startswith("|"))
 
 
 def test_released_names_and_arguments_stay(among_runs: Path) -> None:

@@ -120,7 +120,7 @@ def test_a_stopped_run_resumes_to_its_budget_and_merges_its_last_work(moment, co
 def test_a_finished_run_that_returned_to_a_checkpoint_can_be_stopped_and_resumed(corpus_path, tmp_path):
     train_virtual(budget_config(corpus_path).set(checkpoint_every=16), tmp_path / "run")
     with ctrl_c_when(MOMENTS["midway"]):
-        resume_virtual(tmp_path / "run", snapshot=1)
+        resume_virtual(tmp_path / "run", checkpoint=1)
     check_budget(resume_virtual(tmp_path / "run").tape.wb.records())
 
 

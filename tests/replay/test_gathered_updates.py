@@ -7,8 +7,8 @@ import pytest
 import workbench as wb
 from tests.replay import checkpointed
 from tests.replay.runs import SECOND, config_of, live, replayed, tape_of
+from tests.replay.traffic import count_traffic
 from tests.replay.what_if.test_from_checkpoint import both
-from workbench._compat.released_traffic import traffic_of
 from workbench.algorithms.digest import digest
 from workbench.cli.main import main
 from workbench.faults.kinds import Fault
@@ -125,7 +125,7 @@ def test_a_learner_downloads_what_the_topology_counts_and_a_fixed_head(healthy):
 @pytest.mark.slow
 def test_inspect_shows_the_bytes_up_and_down(healthy, capsys):
     run, _, folder = healthy
-    up, down = traffic_of(run.records, run.program.fragmentation.sizes)
+    up, down = count_traffic(run.records, run.program.fragmentation.sizes)
     assert main(["inspect", str(folder), "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["exchanges"]["payload_bytes"] == {"up": up, "down": down}
     assert main(["inspect", str(folder)]) == 0
@@ -141,7 +141,7 @@ def test_a_what_if_has_the_weights_and_the_bytes_of_such_a_run(change, keeps_sch
     answer = wb.what_if(tape, out=tmp_path / "child", **change)
     trained = live(parent.config.set(change))
     assert (answer.kind == "arithmetic") == keeps_schedule
-    assert answer.tape.wb.payload_bytes() == traffic_of(trained.records, parent.program.fragmentation.sizes)
+    assert answer.tape.wb.payload_bytes() == count_traffic(trained.records, parent.program.fragmentation.sizes)
     assert wb.replay(answer.tape).verify().final_digest == trained.digest
     assert rerun_machines(answer.tape).equal
 

@@ -10,9 +10,9 @@ import workbench as wb
 from tests.replay import checkpointed
 from tests.replay.runs import FAULTS, SECOND, config_of, live, replayed
 from tests.replay.test_from_checkpoint import check_every_checkpoint
+from tests.replay.traffic import count_traffic
 from tests.replay.what_if.conftest import check, train_parent
 from tests.replay.what_if.test_from_checkpoint import both
-from workbench._compat.released_traffic import traffic_of
 from workbench.algorithms.digest import digest
 from workbench.analysis.tables import tables_of
 from workbench.config import VirtualConfig, flatten, from_toml, to_toml
@@ -84,7 +84,7 @@ def test_other_methods_with_a_syncer_take_it(method, corpus_path, folded):
 def test_int4_both_ways_sends_at_most_three_tenths_of_bf16_both_ways(corpus_path):
     config = config_of(corpus_path, learners=2, rounds=150, period=2, fragments=1, overlap=1, lead=1, quorum=2)
     runs = [live(config.set(codec=codec, update_codec=codec)) for codec in ("int4", "bf16")]
-    int4, bf16 = (traffic_of(run.records, run.program.fragmentation.sizes) for run in runs)
+    int4, bf16 = (count_traffic(run.records, run.program.fragmentation.sizes) for run in runs)
     assert sum(int4) <= 0.3 * sum(bf16)
 
 
@@ -106,7 +106,7 @@ def test_late_merges_replay_from_every_checkpoint(late_run):
 @pytest.mark.slow
 def test_the_tape_counts_the_bytes_of_its_records(late_run):
     tape = wb.open_tape(late_run)
-    traffic = traffic_of(tape.wb.records(), tables_of(tape).sizes)
+    traffic = count_traffic(list(tape.wb.records()), tables_of(tape).sizes)
     assert tape.wb.payload_bytes() == traffic
     assert wb.open_runs([late_run])["bytes_down"].item() == traffic.down
 

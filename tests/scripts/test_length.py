@@ -77,7 +77,7 @@ def test_epochs_end_the_run_and_go_on_after_a_resume(tmp_path):
         out=tmp_path / "run", script=script_of(tmp_path, JOIN + EPOCHS), checkpoint_every=2, **LOCAL_SGD
     )
     assert_three_epochs(run.path)
-    resume_virtual(run.path, snapshot=1)
+    resume_virtual(run.path, checkpoint=1)
     first, resumed = np.split(batches_of(run.path), [15], axis=1)
     np.testing.assert_array_equal(resumed, first[:, -resumed.shape[1] :])
     with np.load(run.path / "script/final/final.npz") as saved:

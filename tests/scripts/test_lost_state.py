@@ -63,7 +63,7 @@ def test_a_rate_or_a_patience_that_no_source_shows_is_named_when_it_changes(trai
 )
 def test_in_carry_they_resume(train, caplog, state, carried):
     run = train(EPOCHS.format(state, carried), checkpoint_every=3, **LOCAL_SGD)
-    assert resume_virtual(run.path, snapshot=1).digest == run.digest
+    assert resume_virtual(run.path, checkpoint=1).digest == run.digest
     assert not warnings_in(caplog)
 
 
@@ -101,7 +101,7 @@ def test_in_carry_they_stop_a_resumed_run_in_the_same_epoch(train, caplog):
     entries = {name: f"state['{name}']" for name in ("best", "bad", "last")}
     run = train(PATIENCE.format(**entries), checkpoint_every=5, **LOCAL_SGD)
     assert run.tape["steps"]["tokens"].values.sum() == 7 * 8
-    assert resume_virtual(run.path, snapshot=1).digest == run.digest
+    assert resume_virtual(run.path, checkpoint=1).digest == run.digest
     assert not warnings_in(caplog)
 
 
@@ -136,7 +136,7 @@ def test_a_rate_that_a_restart_has_set_back_is_seen_on_the_tape(train, caplog, r
 def test_so_it_is_after_a_resume(train, caplog):
     run = train(OBSERVED.format(DECAY), checkpoint_every=5, **LOCAL_SGD)
     assert not warnings_in(caplog)
-    resume_virtual(run.path, snapshot=1)
+    resume_virtual(run.path, checkpoint=1)
     assert ["from 0.0312 to 1 " in line for line in warnings_in(caplog)] == [True]
 
 

@@ -84,7 +84,7 @@ def test_a_rate_that_falls_on_a_plateau_resumes_from_the_end_of_an_epoch(train):
             lr /= 4
     """
     run = train(source, checkpoint_every=3, **LOCAL_SGD)
-    assert resume_virtual(run.path, snapshot=1).digest == run.digest
+    assert resume_virtual(run.path, checkpoint=1).digest == run.digest
 
 
 HAND_MADE_SCHEDULES = """
@@ -118,7 +118,7 @@ HAND_MADE_SCHEDULES = """
 @pytest.mark.slow
 def test_rates_resume_with_the_counters_and_objects_behind_them(train, caplog):
     run = train(HAND_MADE_SCHEDULES, checkpoint_every=3, **LOCAL_SGD)
-    assert resume_virtual(run.path, snapshot=1).digest == run.digest
+    assert resume_virtual(run.path, checkpoint=1).digest == run.digest
     assert not warnings_in(caplog)
 
 
@@ -140,7 +140,7 @@ def test_state_that_changes_after_the_step_is_named_and_resumes_if_it_changes_be
     """
     run = train(source, checkpoint_every=1, **LOCAL_SGD)
     assert ["carry=" in line for line in warnings_in(caplog)] == [False, True] * is_late
-    assert is_late or resume_virtual(run.path, snapshot=1).digest == run.digest
+    assert is_late or resume_virtual(run.path, checkpoint=1).digest == run.digest
 
 
 STATEFUL = """

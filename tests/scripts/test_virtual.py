@@ -89,7 +89,7 @@ def test_a_what_if_may_cut_other_fragments(killed, tmp_path):
 def test_a_run_resumes_from_a_checkpoint_and_replays(killed, tmp_path):
     run = shutil.copytree(killed.path, tmp_path / "run", symlinks=True)
     shutil.rmtree(run / "script")
-    resume_virtual(run, snapshot=1)
+    resume_virtual(run, checkpoint=1)
     assert steps_of(run, "L0")[0]["before"] in {step["after"] for step in steps_of(killed.path, "L0")}
     assert_ended_once_on_final_weights(run)
     assert wb.replay(run).bit_exact

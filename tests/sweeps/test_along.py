@@ -10,7 +10,7 @@ import pytest
 import workbench as wb
 from tests.sweeps.test_fairness import trained  # noqa: F401
 from workbench.cli.main import main
-from workbench.config.methods import step_tokens
+from workbench.config.length.conversions import step_tokens
 from workbench.errors import ConfigError
 from workbench.sweeps.conditions import Conditions
 from workbench.sweeps.planning import plan_sweep

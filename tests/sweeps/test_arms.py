@@ -9,7 +9,8 @@ import xarray as xr
 
 import workbench as wb
 from tests.sweeps.test_fairness import trained  # noqa: F401
-from workbench.config.methods import NO_LIMIT, step_tokens
+from workbench.config.length import NO_LIMIT
+from workbench.config.length.conversions import step_tokens
 from workbench.sweeps.conditions import under_conditions
 from workbench.sweeps.planning import plan_sweep
 from workbench.sweeps.run_cache import specify_runs

@@ -14,7 +14,8 @@ from workbench.cli.main import main
 from workbench.config import ConfigError, RunConfig, from_toml, load
 from workbench.config.learning_rates import has_unknown_outer_learning_rate
 from workbench.config.length import RunLength
-from workbench.config.methods import METHODS, horizon_of, planned_merges, step_tokens
+from workbench.config.length.conversions import horizon_of, planned_merges, step_tokens
+from workbench.config.methods import METHODS
 from workbench.host.worker_pool import WorkerPool
 from workbench.sweeps.planning import plan_sweep
 from workbench.sweeps.run_cache import specify_runs

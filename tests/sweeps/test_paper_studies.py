@@ -6,7 +6,7 @@ import pytest
 
 import workbench as wb
 from workbench.cli.main import main
-from workbench.config.methods import step_tokens
+from workbench.config.length.conversions import step_tokens
 from workbench.sweeps.paper.catalog import STUDIES
 from workbench.sweeps.paper.corpus import SYMBOLS, tokenize, write_corpus
 from workbench.sweeps.planning import plan_sweep

@@ -176,19 +176,19 @@ def test_random_faults_make_other_runs_and_wrong_ones_are_refused_before_any(tmp
         wb.sweep({"merge": ["rda"]}, seeds=1, out=tmp_path, on="mars")
 
 
-def test_misnamed_variables_keep_their_values_and_xarray_its_methods(trained):
+def test_local_steps_are_not_called_staleness_and_xarray_keeps_its_methods(trained):
     results = trained[1]
-    np.testing.assert_array_equal(results["staleness"], results["local_steps"])
+    assert "staleness" not in results
     assert 0 < results.sel(merge="rda").mean("seed").participation <= 1
-    assert list(results[["val_loss", "staleness"]]) == ["val_loss", "staleness"]
+    assert list(results[["val_loss", "local_steps"]]) == ["val_loss", "local_steps"]
     assert not hasattr(xr.Dataset.__getitem__, "__wrapped__")
     assert "__getattr__" not in vars(xr.Dataset)
 
 
 def test_the_results_are_a_plain_dataset(trained, caplog):
     results = trained[1]
-    assert "staleness" in results.to_dataframe() and "staleness" in dict(results.items())
-    assert "val_loss" in repr(results) and "staleness" in results._repr_html_()
+    assert "local_steps" in results.to_dataframe() and "local_steps" in dict(results.items())
+    assert "val_loss" in repr(results) and "local_steps" in results._repr_html_()
     assert wb.verdict(results).pairs == 2
     assert results["val_loss"].units == wb.open_runs(results)["val_loss"].units == "nats per byte"
     restored = pickle.loads(pickle.dumps(results))

@@ -26,9 +26,9 @@ def results(path: Path, samples: int) -> dict[str, Any]:
     values: dict[str, Any] = {}
     for merge in spread_over(merges, samples):
         values[f"facts {merge}"] = merge_facts(tape, merge), merge_window(tape, merge // 2, merge)
-        if "why" not in tape.wb.untold:
+        if "why" not in tape.wb.unsupported:
             values[f"why {merge}"] = tape.wb.why(merge).to_dict()
-        if "rounds" not in tape.wb.untold:
+        if "rounds" not in tape.wb.unsupported:
             values[f"critical path {merge}"] = tape.wb.critical_path(merge).to_dict()
     for event in spread_over(recording.count, samples // 3):
         values[f"cursor {event}"] = _at_cursor(recording, event)

@@ -14,7 +14,6 @@ import xarray as xr
 
 from tests.tape.examples import RECORDS
 from tests.tape.test_recorder import written
-from workbench._compat.released_schema import describe_schema
 from workbench.config import ConfigError
 from workbench.protocol.records import Kind, Record
 from workbench.tape import (
@@ -47,12 +46,11 @@ def test_plain_xarray_opens_a_tape_without_a_warning(closed: Path) -> None:
 
 def test_every_variable_has_cf_attributes(closed: Path) -> None:
     tree = open_tape(closed)
-    text = describe_schema()
     for group in GROUPS.values():
         for variable in group.variables:
             stored = tree[group.where].dataset[variable.name]
             assert stored.attrs["units"] and stored.attrs["long_name"]
-            assert f"{variable.name} ({' x '.join(map(str, stored.dims))}, {variable.dtype})" in text
+            assert stored.dims == ((group.dim, variable.axis) if variable.axis else (group.dim,))
             if "flag_values" in stored.attrs:
                 assert len(stored.attrs["flag_values"]) == len(stored.attrs["flag_meanings"].split())
                 assert set(np.unique(stored.values)) <= set(stored.attrs["flag_values"])

@@ -58,39 +58,21 @@ def test_an_export_without_numbers_gets_them(tape):
     assert_numbers_survive(restored.wb.participation(), "merge")
 
 
-def test_slices_by_position_combine_by_position_and_all_else_by_number(tape):
-    norm = tape["merges"]["norm"]
-    np.testing.assert_array_equal(norm[1:] - norm[:-1], np.diff(norm.values))
-    np.testing.assert_array_equal(np.maximum(norm[1:], norm[:-1]), np.maximum(norm.values[1:], norm.values[:-1]))
-    for source in (norm, norm[:]):
-        overlap = source.sel(merge=slice(1, 4)) - source.sel(merge=slice(3, 6))
-        assert overlap.to_series().to_dict() == {3: 0, 4: 0}
-    assert not (norm.sortby(norm) - norm).any()
-
-
 @pytest.mark.parametrize(
     "convert",
     [
-        lambda part: part.astype("float32"),
-        lambda part: part.fillna(0),
-        lambda part: part.clip(max=3),
-        lambda part: part.where(part > 2, 0),
-        lambda part: part.round(1),
-        lambda part: abs(part),
-        lambda part: part.notnull() * part.values,
+        lambda norm: norm,
+        lambda norm: norm.rolling(merge=1).mean(),
+        lambda norm: xr.where(norm >= 0, norm, 0),
+        lambda norm: norm.where(norm >= 0, drop=True),
+        lambda norm: norm.astype("float64"),
     ],
 )
-def test_a_slice_stays_one_through_an_elementwise_method(tape, convert):
-    norm = tape["merges"]["norm"]
-    np.testing.assert_array_equal(convert(norm[1:]) - convert(norm[:-1]), np.diff(convert(norm).values))
-
-
-def test_differences_and_ends_are_slices(tape):
-    norm = tape["merges"]["norm"]
-    values = norm.values
-    np.testing.assert_array_equal(norm.diff("merge") / norm[:-1], np.diff(values) / values[:-1])
-    np.testing.assert_array_equal(norm.tail(5) - norm.head(5), values[-5:] - values[:5])
-    np.testing.assert_array_equal(norm[1:].where(norm[:-1] > 2, 0), np.where(values[:-1] > 2, values[1:], 0))
+def test_rows_align_by_their_numbers_whatever_has_made_the_array(tape, convert):
+    norm = convert(tape["merges"]["norm"])
+    assert (norm[1:5] - norm[3:7]).to_series().to_dict() == {3: 0, 4: 0}
+    assert not (norm.sortby(norm) - norm).any()
+    np.testing.assert_array_equal(norm.diff("merge"), np.diff(norm.values))
 
 
 def test_argsort_gives_positions_to_select_by(tape):

@@ -354,7 +354,7 @@ def test_an_imported_tape_without_merges_has_coordinates(steps, tmp_path):
     imported = xr.open_datatree(tmp_path / "run")
     selected = imported.sel(learner=1, time_s=slice(None)).compute()
     assert selected["steps"]["loss"].values.tolist() == [row["loss"] for row in rows if row["replica"] == 1]
-    for name in ACCESSORS.keys() - imported.wb.untold.keys():
+    for name in ACCESSORS.keys() - imported.wb.unsupported.keys():
         if isinstance(result := getattr(imported.wb, name)(), xr.Dataset):
             result.compute()
 

@@ -6,7 +6,7 @@ import pytest
 
 from workbench.config import InnerConfig, RunConfig
 from workbench.config.keys import CHOICES
-from workbench.config.methods import horizon_of
+from workbench.config.length.conversions import horizon_of
 from workbench.training.optim.optimizers import INNER_OPTIMIZERS, inner_optimizer
 from workbench.training.optim.schedules import learning_rate_factor
 

@@ -115,7 +115,7 @@ def check_two_learners(settings, path):
     kill = {"kind": "kill", "learner": 1, "at_merge": 2, "down_s": 0.1}
     first = wb.train_virtual(out=path, **settings, learners=2, fragments=2, rounds=8, checkpoint_every=4, faults=[kill])
     assert len(first.tape.wb.events("learner_joined")["learner"]) == 3
-    wb.resume(path, snapshot=1, trust=True)
+    wb.resume(path, checkpoint=1, trust=True)
     assert wb.load_weights(path).merges == 8
     assert wb.replay(path, trust=True).bit_exact
 

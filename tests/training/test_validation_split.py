@@ -190,7 +190,7 @@ def test_summaries_show_the_scalar_metrics(run, capsys):
 
 def test_the_baseline_and_a_copy_of_the_run_have_the_split(run, tmp_path, monkeypatch):
     copied = shutil.copytree(run.path, tmp_path / "copied")
-    assert identify_validation_set(wb.baseline(copied), manifest=[]) == run.tape.wb.yardstick()
+    assert identify_validation_set(wb.baseline(copied), manifest=[]) == run.tape.wb.validation_set()
     monkeypatch.setattr(array_files, "_folders", {})  # as in another process
     monkeypatch.setattr(sources, "_sources", {})
     with pytest.raises(wb.ConfigError, match="trust"):

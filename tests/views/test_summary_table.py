@@ -2,7 +2,7 @@ from tests.analysis.runs import CONFIG, simulated, with_evals
 from workbench.analysis import summary
 from workbench.analysis.reports import overview
 from workbench.analysis.tables import tables_of_records
-from workbench.cli.overview import vitals
+from workbench.cli.overview import summary_lines
 from workbench.dashboard.replay.result import CARDS, sums_html
 from workbench.views.run_heading import build_heading
 from workbench.views.summary_table import quantity, summary_rows
@@ -12,7 +12,7 @@ def test_terminal_and_page_show_the_labels_and_values_of_the_summary():
     tables = tables_of_records(with_evals(simulated()), CONFIG)
     report = overview(tables)
     numbers = summary(tables)
-    lines = dict(vitals(report))
+    lines = dict(summary_lines(report))
     page = sums_html(report)
     for key in ("merged_share", "goodput", "participation_of_possible"):
         label = quantity(key).label

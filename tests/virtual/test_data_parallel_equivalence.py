@@ -7,9 +7,9 @@ import jax
 import numpy as np
 import pytest
 
+from tests.training.plain_step import take_first_step
 from tests.virtual.worlds import config_of, contributors, finished, of_kind, world_of
 from workbench import analysis
-from workbench._compat.released_step import get_step_fn, init_opt_state
 from workbench.analysis.tables import tables_of_records
 from workbench.config import DataConfig, InnerConfig, ModelConfig, RunConfig
 from workbench.datasets import batch, open_text
@@ -46,7 +46,7 @@ def data(tmp_path_factory: pytest.TempPathFactory) -> DataConfig:
 
 def gradient(parameters: Parameters, batch: np.ndarray) -> Parameters:
     """Gradient of the model's loss on one batch: the way of a plain step with a rate of 1."""
-    moved, *_ = get_step_fn(MODEL, INNER)(parameters, init_opt_state(INNER, parameters), batch, np.float32(1))
+    moved, _ = take_first_step(MODEL, INNER, parameters, batch, 1.0)
     return jax.tree.map(lambda value, after: value - after, parameters, moved)
 
 

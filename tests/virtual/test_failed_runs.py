@@ -9,7 +9,7 @@ import workbench as wb
 from workbench.analysis.run_summary import facts
 from workbench.cli.main import main
 from workbench.config import RunConfig, to_toml
-from workbench.engine.launch import RunEnded
+from workbench.engine.run import RunEnded
 from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
 from workbench.virtual.results import RunFailed

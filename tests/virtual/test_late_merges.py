@@ -6,7 +6,7 @@ import pytest
 
 from tests.virtual.slow_links import FOREVER, course_of
 from tests.virtual.worlds import MS, SECOND, config_of, contributors, finished, of_kind
-from workbench.config.methods import horizon_of
+from workbench.config.length.conversions import horizon_of
 from workbench.faults.kinds import Fault, FaultPlan
 from workbench.protocol.events import SettingsRequested
 from workbench.protocol.records import Kind, process_of

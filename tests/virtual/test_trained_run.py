@@ -59,8 +59,8 @@ def test_a_fault_that_came_too_late_is_reported(tmp_path, caplog):
 def test_resume_takes_a_run_in_virtual_time(tmp_path):
     run = wb.train_virtual(tiny(2, rounds=24, checkpoint_every=8), tmp_path / "run")
     with pytest.raises(wb.ConfigError, match="detach"):
-        wb.resume(run, snapshot=1, detach=True)
-    resumed = wb.resume(run, snapshot=1, merge="mean")
+        wb.resume(run, checkpoint=1, detach=True)
+    resumed = wb.resume(run, checkpoint=1, merge="mean")
     assert resumed.merges == 24
     assert resumed.digest != run.digest
     assert wb.replay(resumed).verify().bit_exact

@@ -10,9 +10,7 @@ from workbench.analysis.merge_round import critical_path
 from workbench.analysis.metrics.validation import tokens_to
 from workbench.analysis.patterns import find
 from workbench.analysis.run_summary import within
-from workbench.analysis.tables import read_validation_set
 
 globals().update(ACCESSORS)  # each metric is a function of this package too
-yardstick = read_validation_set  # released name
 
-__all__ = ["ACCESSORS", *ACCESSORS, "critical_path", "find", "tokens_to", "why", "within", "yardstick"]
+__all__ = ["ACCESSORS", *ACCESSORS, "critical_path", "find", "tokens_to", "why", "within"]

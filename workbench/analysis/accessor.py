@@ -72,8 +72,8 @@ FURTHER = {
     ),
     "tokens": ("ledger", "left_out_share", "merged_share", "token_fates", "token_fates_by_round", "tokens_by_reason"),
     "time": ("goodput_over_time", "merge_availability", "rounds", "uptime", "within"),
-    "training": ("consensus", "payload_bytes", "router_load", "validation_curve", "validation_set", "yardstick"),
-    "the tape itself": ("clocks", "closed", "labels", "learners", "reasons", "unsupported", "untold"),
+    "training": ("consensus", "payload_bytes", "router_load", "validation_curve", "validation_set"),
+    "the tape itself": ("clocks", "closed", "labels", "learners", "reasons", "unsupported"),
 }
 """Public names that Tab does not offer, by topic."""
 _LABELLED = ("merge", "event", "a", "b")
@@ -160,7 +160,6 @@ class TapeAnalyses(TapeAccessor, ShortListing):
     why = _method(why)
     within = _method(within)
     validation_set = _method(read_validation_set, name="validation_set")
-    yardstick = validation_set  # released name
 
     # The one list of metrics. A line here makes the method, its row of ACCESSORS and its reference entry.
     behind = _metric(behind)

@@ -258,10 +258,6 @@ def run_checkpoint(arguments: argparse.Namespace) -> int:
     return 0
 
 
-add_snapshot = add_checkpoint
-run_snapshot = run_checkpoint
-
-
 def add_stop(parser: Parser) -> None:
     parser.shared("run")
 

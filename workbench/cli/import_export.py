@@ -114,7 +114,7 @@ def _print_suggested_map(path: Path) -> None:
 
 def add_checkpoint(parser: Parser, prefix: str = "") -> None:
     """Add the flag --checkpoint, whose help begins with ``prefix``."""
-    parser.add_argument("--checkpoint", "--snapshot", metavar="N", type=int, help=prefix + CHECKPOINT_HELP)
+    parser.add_argument("--checkpoint", metavar="N", type=int, help=prefix + CHECKPOINT_HELP)
 
 
 def add_export(parser: Parser) -> None:

@@ -35,7 +35,6 @@ VERBS_BY_TASK = {
         "serve": "show runs in a browser: live, with controls, and recorded",
         "control": "act on a running run: inject a fault, change a setting, show its status",
         "checkpoint": "save a checkpoint of a running run",
-        "snapshot": "another name for checkpoint",
         "stop": "end a running run cleanly",
     },
     "analyse a recorded run": {
@@ -60,7 +59,6 @@ VERBS_BY_TASK = {
     "simulate without training": {
         "simulate": "estimate a cluster's goodput under failures, and how many learners it should have",
         "fuzz": "run random fault schedules and check the protocol's invariants after every event",
-        "explore": "another name for fuzz; to explore a run in the browser, use serve",
     },
     "set up this machine": {
         "doctor": "check this machine, and show how to fix problems",
@@ -89,9 +87,7 @@ FIRST_COMMANDS = {
 """Commands that a newcomer needs, with which the help and the reference begin."""
 
 HOMES = {
-    "fuzz": "explore",
     "audit": "replay",
-    "snapshot": "control",
     "stop": "control",
     "evaluate": "inspect",
     "import": "import_export",

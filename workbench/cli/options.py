@@ -12,7 +12,8 @@ from workbench.cli.shell import print_note
 from workbench.config import PRESETS, RunConfig
 from workbench.config.data_paths import join_paths, missing_paths
 from workbench.config.keys import CHOICES
-from workbench.config.methods import METHODS, parse_until
+from workbench.config.length.budgets import parse_until
+from workbench.config.methods import METHODS
 from workbench.config.sources import ConfigSources
 from workbench.config.typed_settings import find_group_key, parse_sets
 from workbench.errors import ConfigError

@@ -14,13 +14,7 @@ from workbench.protocol.settings import require_live
 
 def add_resume(parser: Parser) -> None:
     parser.shared("run or URL")
-    parser.add_argument(
-        "--checkpoint",
-        "--snapshot",
-        metavar="N",
-        type=int,
-        help="go back to checkpoint N, and resume from there",
-    )
+    parser.flag("--checkpoint N", "go back to checkpoint N, and resume from there", int)
     parser.flag("--no-faults", "drop planned faults that are still due, and end lasting ones")
     parser.several(
         "--set KEY=VALUE",

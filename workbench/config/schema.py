@@ -38,7 +38,7 @@ from workbench.config.keywords import RunConfigNames, RunKeywords, collect_run_s
 from workbench.config.length import NO_LIMIT, RunLength
 from workbench.config.presets import warn_of_unused_preset
 from workbench.config.stored_keys import INNER_BATCH_SIZE
-from workbench.errors import ConfigError as ConfigError  # released under this path
+from workbench.errors import ConfigError
 
 WITH_MOMENTUM = ("nesterov", "momentum_lookahead", "heavy_ball")
 """Outer optimisers that use ``outer_momentum``, and show their buffer to parts."""

@@ -286,9 +286,6 @@ class Site:
             self._recordings[key] = Recording(path)
         return self._recordings[key]
 
-    def be_nice(self) -> None:
-        """Leave the priority as it is; servers that were written for earlier releases call this."""
-
     def get_ready(self) -> None:
         """Load the drawing libraries, and what the form of experiments needs, in the background."""
         if self.preloads:

@@ -10,8 +10,6 @@ from workbench.datasets.batches import ValidationSet, batch, check_text, heldout
 from workbench.datasets.corpus import Corpus, corpus_of, open_text
 from workbench.datasets.loader import DataLoader
 
-yardstick_of = identify_validation_set  # released name
-
 __all__ = [
     "Corpus",
     "DataLoader",
@@ -22,5 +20,4 @@ __all__ = [
     "heldout",
     "identify_validation_set",
     "open_text",
-    "yardstick_of",
 ]

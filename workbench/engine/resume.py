@@ -77,7 +77,7 @@ def find(run: Path | ResumableRun, request: ResumeRequest) -> tuple[ResumableRun
 
 def resume(
     run: str | Path,
-    snapshot: int | None = None,  # the released name for a checkpoint's number
+    checkpoint: int | None = None,
     detach: bool = False,
     faults: bool = True,
     trust: Any = False,
@@ -87,12 +87,12 @@ def resume(
     **settings: Any,
 ) -> Run:
     """Resume a run of real processes; the arguments are those of `workbench.resume`."""
-    request = ResumeRequest(snapshot, faults)
+    request = ResumeRequest(checkpoint, faults)
     if not is_mirror(run):
         if out is not None or listening is not None:
             raise ConfigError(f"--out and --listen go with the URL of a mirror; {run} is resumed in its own folder")
         return _resume(run, request, detach, trust, data, settings)
-    with restored_folder(run, out, snapshot) as (folder, mirrored):
+    with restored_folder(run, out, checkpoint) as (folder, mirrored):
         if listening is not None:
             save(folder.path / LISTENING_FILE, listening)
         return _resume(folder.path, request, detach, trust, data, settings, mirrored)

@@ -106,7 +106,6 @@ class Run(FaultActions, ShortListing):
             "outcome",
             "packet_loss",
             "release",
-            "snapshot",
         }
     )
 
@@ -352,23 +351,6 @@ class Run(FaultActions, ShortListing):
             The checkpoint failed; the message says why.
         """
         return int(self._ask({"verb": "snapshot", "who": who}, timeout_s)["snapshot"])
-
-    def snapshot(self, who: str = "api", timeout_s: float = CHECKPOINT_LIMIT_S) -> int:
-        """Save a checkpoint: another name for `checkpoint`.
-
-        Parameters
-        ----------
-        who : str
-            Name under which the tape records the request.
-        timeout_s : float
-            Longest wait for the checkpoint [s].
-
-        Returns
-        -------
-        int
-            The number of the checkpoint.
-        """
-        return self.checkpoint(who, timeout_s)
 
     def wait(self, rounds: int | None = None, timeout_s: float | None = None) -> int:
         """Wait for a number of merges, or without a number for the end of the run.

@@ -33,7 +33,6 @@ from workbench.trackers.tensorboard import ScalarWriter, start_time_s
 from workbench.utils.files import typed
 from workbench.utils.ownership import FILE, TREE, FileLayout, foreign_files, name_files, remove_own
 from workbench.utils.paths import local_path
-from workbench.utils.released_keywords import resolve_checkpoint
 from workbench.utils.run_layout import run_that_wrote
 
 FORMULA = ("=", "+", "-", "@", "\t", "\r")
@@ -289,7 +288,6 @@ def export(
     *,
     force: bool = False,
     checkpoint: int | None = None,
-    snapshot: int | None = None,
     recompute: bool = False,
     trust: Any = False,
     tokenizer: str | None = None,
@@ -312,8 +310,6 @@ def export(
         Replace a file that is no part of a run, or a folder that holds only an earlier export of this format.
     checkpoint : int, optional
         For a model: number of a checkpoint; by default the weights after the last merge.
-    snapshot : int, optional
-        Another name for ``checkpoint``.
     recompute : bool
         For a model: replay the tape to get its weights, as `workbench.load_weights` does.
     trust : bool, function or list of functions
@@ -356,7 +352,6 @@ def export(
     --------
     >>> wb.export("runs/first", "perfetto", "first.json")   # doctest: +SKIP
     """
-    checkpoint = resolve_checkpoint(checkpoint, snapshot)
     formats = (*WRITERS, *MODEL_FORMATS)
     if format not in formats:
         raise ConfigError(f"format {format!r} is unknown; allowed: {', '.join(formats)}; pictures: wb.views")

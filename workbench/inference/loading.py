@@ -26,7 +26,6 @@ from workbench.tape import run_files
 from workbench.tape.checkpoints.weights import RECOMPUTE, RunWeights, run_weights, stored_weights, with_counters
 from workbench.tape.errors import TapeError
 from workbench.utils.paths import local_path
-from workbench.utils.released_keywords import resolve_checkpoint
 
 
 def folder_of(run: RunLike) -> Path | None:
@@ -38,7 +37,6 @@ def load_weights(
     run: RunLike,
     *,
     checkpoint: int | None = None,
-    snapshot: int | None = None,
     recompute: bool = False,
     trust: Any = False,
     averaged: bool = True,
@@ -51,8 +49,6 @@ def load_weights(
         A run, finished or not.
     checkpoint : int, optional
         Number of a checkpoint; by default the weights after the last merge.
-    snapshot : int, optional
-        Another name for ``checkpoint``.
     recompute : bool
         Replay the tape instead, for a run that stores no weights, such as a what-if. This needs the corpus.
     trust : bool, function or list of functions
@@ -79,7 +75,6 @@ def load_weights(
     >>> weights.merges, weights.params["embedding"].shape
     (8, (256, 16))
     """
-    checkpoint = resolve_checkpoint(checkpoint, snapshot)
     if recompute and checkpoint is not None:
         raise ConfigError("--checkpoint reads stored weights and --recompute replays the tape; give one of them")
     if recompute:

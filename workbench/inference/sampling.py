@@ -21,7 +21,6 @@ from workbench.inference.source_settings import as_list, generation_settings, wa
 from workbench.models.generation import generate, sample_token
 from workbench.training.devices.process_setup import REPLAY, prepare_process
 from workbench.utils.call_scope import call_scope
-from workbench.utils.released_keywords import resolve_checkpoint
 
 
 @call_scope()
@@ -34,7 +33,6 @@ def sample(
     top_k: int = 50,
     seed: int = 0,
     checkpoint: int | None = None,
-    snapshot: int | None = None,
     tokenizer: str | None = None,
     progress: Callable[[int, int], None] | None = None,
 ) -> str:
@@ -57,8 +55,6 @@ def sample(
         Seed of the draws.
     checkpoint : int, optional
         Number of a checkpoint; by default the weights after the last merge.
-    snapshot : int, optional
-        Another name for ``checkpoint``.
     tokenizer : str, optional
         ``hf:NAME`` or a ``tokenizer.json``, for a run on token ids that recorded none.
     progress : callable, optional
@@ -80,7 +76,6 @@ def sample(
     --------
     >>> wb.sample("runs/first", "def main(", temperature=0)  # doctest: +SKIP
     """
-    checkpoint = resolve_checkpoint(checkpoint, snapshot)
     if not isinstance(prompt, str):
         raise ConfigError(f"prompt = {prompt!r:.60} is not text", code="wrong_type", key="prompt")
     numbers = {"max_new_tokens": max_new_tokens, "temperature": temperature, "top_k": top_k, "seed": seed}

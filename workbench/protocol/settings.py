@@ -24,8 +24,8 @@ from workbench.config.keys import (
 from workbench.config.keys import live_value as live_value
 from workbench.config.keys import require_live as require_live
 from workbench.config.length import NO_LIMIT, RunLength
-from workbench.config.length.conversions import joint_sequences, steps_of_rounds
-from workbench.config.methods import merges_per_fragment, step_tokens
+from workbench.config.length.conversions import joint_sequences, step_tokens, steps_of_rounds
+from workbench.config.methods import merges_per_fragment
 from workbench.config.registry import read_part, without_options
 from workbench.config.script_limits import LR_SCALE, check_script_rate, refuse_ignored
 from workbench.config.stored_keys import (

@@ -9,10 +9,6 @@ INCONCLUSIVE = "inconclusive"
 """Outcome of a difference that the data cannot resolve."""
 WORD_COLUMNS = 2
 """Number of leading columns that hold words; the others hold numbers."""
-RELEASED_TOKENS_HEAD = "tokens to reach a loss"
-"""Head of "tokens to target" up to release 0.12."""
-RELEASED_HEADS = frozenset({RELEASED_TOKENS_HEAD})
-"""Heads of columns that repeat another one in the words of an earlier release. Only programs get them."""
 
 TextColumn = tuple[str, ...]
 """A head, and then a text for each row."""
@@ -72,17 +68,14 @@ class ResultTable(NamedTuple):
 
     @property
     def further_columns(self) -> list[TextColumn]:
-        """The columns right of the forest plot, without empty ones and those of `RELEASED_HEADS`."""
-        return [column for column in self._cell_columns() if column[0] not in RELEASED_HEADS]
+        """The columns right of the forest plot, without empty ones."""
+        cells = [row.cells or ("",) * len(self.heads) for row in self.rows]
+        return list(filter(_has_entries, zip(self.heads, *cells, strict=True)))
 
     @property
     def texts(self) -> TextTable:
-        """The table for programs: all columns that have entries, with those of `RELEASED_HEADS`."""
-        return tuple(zip(*self.main_columns, *self._cell_columns(), strict=True)) if self.rows else ()
-
-    def _cell_columns(self) -> list[TextColumn]:
-        cells = [row.cells or ("",) * len(self.heads) for row in self.rows]
-        return list(filter(_has_entries, zip(self.heads, *cells, strict=True)))
+        """The table for programs: all columns that have entries."""
+        return tuple(zip(*self.main_columns, *self.further_columns, strict=True)) if self.rows else ()
 
     def to_json(self) -> dict[str, Any]:
         """Return everything as plain data."""

@@ -19,7 +19,8 @@ from workbench.config.derived import loss_unit
 from workbench.config.emulation import emulated
 from workbench.config.idle_settings import idle_notes
 from workbench.config.learning_rates import needed_tuning, untuned_of
-from workbench.config.methods import NO_LIMIT, step_tokens
+from workbench.config.length import NO_LIMIT
+from workbench.config.length.conversions import step_tokens
 from workbench.sweeps.run_result import SweepRunResult
 from workbench.sweeps.search_space import TuningResult
 from workbench.sweeps.spec import SweepSpec

@@ -22,7 +22,6 @@ class SweepRunResult(TypedDict, total=False):
     time: float | None
     goodput: float | None
     participation: float | None
-    staleness: float | None
     bytes: float | None
     merged_share: float | None
     participation_of_possible: float | None

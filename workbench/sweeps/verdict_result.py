@@ -48,8 +48,7 @@ class Verdict:
         Whether the whole interval lies within the margin; False if it lies beyond. None if the seeds do not decide,
         or without a margin.
     table : tuple of tuple of str
-        The numbers of the finding as text, with all costs: the heads, and a row for each value, the best first. If
-        it has the column "tokens to target", the last one repeats it under its earlier head, "tokens to reach a loss".
+        The numbers of the finding as text, with all costs: the heads, and a row for each value, the best first.
     trends : tuple of Trend
         Along an axis, the trend of each arm against the reference; none if there is only a map. The finding and the
         table then have the gap at each point. ``difference`` is the mean gap of the first such pair over the fitted

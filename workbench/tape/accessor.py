@@ -94,11 +94,6 @@ class TapeAccessor:
         """Tables that this tape cannot support, with the reason; empty for a run of the workbench."""
         return dict(self._tree.attrs.get("untold") or {})
 
-    @property
-    def untold(self) -> dict[str, str]:
-        """Another name for `unsupported`."""
-        return self.unsupported
-
     def events(self, kind: KindLike | Iterable[KindLike] | None = None) -> xr.Dataset:
         """Return the events, or those of some kinds; ``event`` keeps the index in the whole tape.
 

@@ -20,7 +20,7 @@ from workbench import display
 from workbench.tape import selection
 from workbench.tape.coordinates import ATTRIBUTES
 from workbench.tape.own_names import OwnName
-from workbench.tape.row_numbers import NUMBERED, align_slices, note_slices, with_row_numbers
+from workbench.tape.row_numbers import NUMBERED, with_row_numbers
 from workbench.tape.schema import FORMAT_NAME
 from workbench.tape.step_index import aligned_by_step, has_step_rows, with_step_rows
 
@@ -101,51 +101,6 @@ def _numbering_steps(method: Callable[..., Any]) -> Any:
     return wrapper
 
 
-def _noting_slices(isel: Callable[..., Any]) -> Any:
-    """Wrap ``isel``, so that `_combining_slices` can tell its slices from selections by label."""
-
-    @wraps(isel)
-    def wrapper(data: Any, indexers: Any = None, drop: bool = False, missing_dims: Any = "raise", **rows: Any) -> Any:
-        return note_slices(isel(data, indexers, drop, missing_dims, **rows), indexers or rows)
-
-    return wrapper
-
-
-def _combining_slices(binary_op: Callable[..., Any]) -> Any:
-    """Wrap xarray's arithmetic, so that two slices by position are combined by position."""
-
-    @wraps(binary_op)
-    def wrapper(data: Any, other: Any, *args: Any, **kwargs: Any) -> Any:
-        return binary_op(data, align_slices(data, other), *args, **kwargs)
-
-    return wrapper
-
-
-def _keeping_slices(method: Callable[..., Any]) -> Any:
-    """Wrap an elementwise method, whose result would be of xarray's class, and so align slices by their numbers."""
-
-    @_keeping_type
-    @wraps(method)
-    def wrapper(data: Any, *args: Any, **kwargs: Any) -> Any:
-        aligned_args = [align_slices(data, value) for value in args]
-        aligned_kwargs = {name: align_slices(data, value) for name, value in kwargs.items()}
-        return method(data, *aligned_args, **aligned_kwargs)
-
-    return wrapper
-
-
-def _making_slices(method: Callable[..., Any]) -> Any:
-    """Wrap a method that cuts rows off an end, such as ``diff``, so that its result counts as a slice by position."""
-
-    @wraps(method)
-    def wrapper(data: Any, *args: Any, **kwargs: Any) -> Any:
-        result = method(data, *args, **kwargs)
-        shortened = [dim for dim in NUMBERED if result.sizes.get(dim) != data.sizes.get(dim)]
-        return note_slices(result, dict.fromkeys(shortened, slice(None)))
-
-    return wrapper
-
-
 class _HoloViewsTable:
     """Registers `workbench.views.table_interface` when HoloViews first gets a table of contributions."""
 
@@ -168,24 +123,18 @@ class RowArray(OwnName, xr.DataArray, _HoloViewsTable):
     """DataArray of a tape or a metric. It selects as `RowDataset` does, and ``plot(hue=…)`` takes any coordinate."""
 
     __slots__ = ()
-    _binary_op = _combining_slices(xr.DataArray._binary_op)
-    isel = _noting_slices(xr.DataArray.isel)
-    diff = _making_slices(xr.DataArray.diff)
-    head = _making_slices(xr.DataArray.head)
-    tail = _making_slices(xr.DataArray.tail)
-    astype = _keeping_slices(xr.DataArray.astype)
-    clip = _keeping_slices(xr.DataArray.clip)
-    fillna = _keeping_slices(xr.DataArray.fillna)
-    isnull = _keeping_slices(xr.DataArray.isnull)
-    notnull = _keeping_slices(xr.DataArray.notnull)
-    where = _keeping_slices(xr.DataArray.where)
+    astype = _keeping_type(xr.DataArray.astype)
+    clip = _keeping_type(xr.DataArray.clip)
+    fillna = _keeping_type(xr.DataArray.fillna)
+    isnull = _keeping_type(xr.DataArray.isnull)
+    notnull = _keeping_type(xr.DataArray.notnull)
+    where = _keeping_type(xr.DataArray.where)
     to_dataframe = _numbering_steps(xr.DataArray.to_dataframe)
     to_pandas = _numbering_steps(xr.DataArray.to_pandas)
     to_series = _numbering_steps(xr.DataArray.to_series)
 
     def __array_ufunc__(self, ufunc: Any, method: str, *inputs: Any, **kwargs: Any) -> Any:  # type: ignore[override]
-        operands = [align_slices(self, operand) for operand in inputs]
-        return _keeping_type(super().__array_ufunc__)(ufunc, method, *operands, **kwargs)
+        return _keeping_type(super().__array_ufunc__)(ufunc, method, *inputs, **kwargs)
 
     def argsort(self, *args: Any, **kwargs: Any) -> Self:
         """Return the positions that would sort the values, without the numbers of rows, which would not fit them."""
@@ -215,13 +164,10 @@ class RowDataset(OwnName, xr.Dataset, _HoloViewsTable):
     """Dataset of a tape or a metric, whose rows are selected by the values of their columns."""
 
     __slots__ = ()
-    _binary_op = _combining_slices(xr.Dataset._binary_op)
-    isel = _noting_slices(xr.Dataset.isel)
-    diff = _making_slices(xr.Dataset.diff)
-    astype = _keeping_slices(xr.Dataset.astype)
-    clip = _keeping_slices(xr.Dataset.clip)
-    fillna = _keeping_slices(xr.Dataset.fillna)
-    where = _keeping_slices(xr.Dataset.where)
+    astype = _keeping_type(xr.Dataset.astype)
+    clip = _keeping_type(xr.Dataset.clip)
+    fillna = _keeping_type(xr.Dataset.fillna)
+    where = _keeping_type(xr.Dataset.where)
     to_dataframe = _numbering_steps(xr.Dataset.to_dataframe)
 
     def sel(
@@ -255,8 +201,6 @@ class RowDatasetView(OwnName, DatasetView, _HoloViewsTable):
 
     __slots__ = ()
     sel = RowDataset.sel
-    isel = RowDataset.isel
-    diff = RowDataset.diff
     astype = RowDataset.astype
     clip = RowDataset.clip
     fillna = RowDataset.fillna

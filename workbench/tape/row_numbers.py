@@ -1,10 +1,9 @@
 """The numbers of merges, events and contributions as an index, so that no selection counts them anew.
 
-Tables align by these numbers. The exception is arithmetic between two slices by position, as in
-``norm[1:] - norm[:-1]``, which would be zero then.
+Tables align by these numbers, as xarray aligns by any index.
 """
 
-from collections.abc import Hashable, Iterable, Mapping
+from collections.abc import Hashable, Iterable
 from typing import Any
 
 import numpy as np
@@ -17,8 +16,6 @@ NUMBERED = {
     "contribution": "row of /contributions",
 }
 """Dimensions whose positions are numbers that other tables, commands and pages refer to, with their long names."""
-_IS_SLICE = "is_slice_by_position"
-"""Key in the encoding of such a coordinate."""
 
 
 def number_rows(dim: str, count: int) -> xr.Coordinates:
@@ -59,29 +56,3 @@ def count_from_end(numbers: np.ndarray[Any, Any], label: Any) -> Any:
     if labels.min() < -len(ascending) or ascending[0] < 0:
         return label
     return np.where(labels < 0, ascending[np.minimum(labels, -1)], labels)
-
-
-def note_slices[Data: (xr.Dataset, xr.DataArray)](selected: Data, positions: Mapping[Any, Any]) -> Data:
-    """Note on the result of ``isel`` which of its numbered dimensions were cut by a slice."""
-    for dim, position in positions.items():
-        is_slice = isinstance(position, slice)
-        if has_row_numbers(selected, dim) and is_slice != _is_slice(selected, dim):
-            numbers = selected.coords.variables[dim].copy(deep=False)  # the whole table may share the variable
-            numbers.encoding = {_IS_SLICE: True} if is_slice else {}
-            variables = selected._variables if isinstance(selected, xr.Dataset) else selected._coords
-            variables[dim] = numbers
-    return selected
-
-
-def align_slices(first: Any, other: Any) -> Any:
-    """Return an operand with the numbers of the first one, where both are slices by position of the same length."""
-    for dim in NUMBERED:
-        if _is_slice(first, dim) and _is_slice(other, dim) and first.sizes[dim] == other.sizes[dim]:
-            other = other.assign_coords({dim: first.coords.variables[dim]})
-    return other
-
-
-def _is_slice(data: Any, dim: str) -> bool:
-    if not isinstance(data, xr.Dataset | xr.DataArray) or not has_row_numbers(data, dim):
-        return False
-    return _IS_SLICE in data.coords.variables[dim].encoding

@@ -203,7 +203,6 @@ class RunFolder:
     memory = _RunPath("memory")
     """Memory of the merge rule."""
     checkpoints = _RunPath("snapshots")
-    snapshots = checkpoints  # released name
     autosave = _RunPath("autosave")
     """States that a run in virtual time saves by wall time."""
     machines = _RunPath("machines")

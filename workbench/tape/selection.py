@@ -13,7 +13,7 @@ import xarray as xr
 
 from workbench.config.aliases import SEVERAL_MEANINGS, known_key
 from workbench.config.keys import SETTINGS
-from workbench.tape.row_numbers import NUMBERED, count_from_end, has_row_numbers, note_slices, with_row_numbers
+from workbench.tape.row_numbers import NUMBERED, count_from_end, has_row_numbers, with_row_numbers
 from workbench.tape.step_index import aligned_by_step
 from workbench.utils.array_type import Array
 from workbench.utils.scalars import plain_scalar
@@ -180,7 +180,6 @@ def select(table: xr.Dataset, indexers: Indexers, method: str | None, tolerance:
     if others:
         table = _select_in_indexes(table, others, method, tolerance, drop)
     selected = aligned_by_step(with_row_numbers(table, positions).isel(positions, drop=drop))
-    selected = note_slices(selected, dict.fromkeys([*positions, *others]))  # these rows were chosen by label
     return without_constants(selected, by_column) if drop else selected
 
 

@@ -1,4 +1,4 @@
-"""Packages that share their name with a public function: ``wb.replay`` and ``wb.simulate``.
+"""A package that shares its name with a public function: ``wb.replay``.
 
 Importing ``workbench.replay.exact`` binds the package to ``workbench.replay``, in place of the function. Both uses are
 public, so the package takes on the function's call, signature and docstring.

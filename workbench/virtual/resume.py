@@ -67,7 +67,7 @@ class _Resumption(NamedTuple):
 @call_scope()
 def resume_virtual(
     run: str | Path | ResumableRun,
-    snapshot: int | None = None,  # the released name for a checkpoint's number
+    checkpoint: int | None = None,
     progress: Callable[[TrainingProgress], None] | None = None,
     faults: bool = True,
     say: Callable[[str], None] = lambda line: None,
@@ -83,7 +83,7 @@ def resume_virtual(
     ----------
     run : path or ResumableRun
         Folder of the run, or the run as `resumable` has read it.
-    snapshot : int, optional
+    checkpoint : int, optional
         Number of a checkpoint to roll back to.
     progress : callable, optional
         Called repeatedly with a `TrainingProgress`.
@@ -112,7 +112,7 @@ def resume_virtual(
     if settings is None:
         settings = {}
 
-    stored = resumable(run, snapshot)
+    stored = resumable(run, checkpoint)
     if stored.header.get("clock") != "virtual":
         raise ConfigError(f"{stored.folder.path} is a run of real processes, and cannot be resumed in virtual time")
     admit_parts(stored, trust)
@@ -126,22 +126,22 @@ def resume_virtual(
     log_notes(logger, [room_warning], logging.WARNING)
     program = _reopen_program(placed)
 
-    if snapshot is None:
+    if checkpoint is None:
         has_rolled_back = _roll_back_to_autosave(stored, settings, say)
         if has_rolled_back:  # the journal has changed, so read it again
             stored = resumable(stored)
             remaining_faults = rest_for(stored, faults)
-    checkpoint = choose_checkpoint(stored, snapshot)
+    manifest = choose_checkpoint(stored, checkpoint)
     resumption = _Resumption(
         stored=stored,
-        checkpoint=checkpoint,
+        checkpoint=manifest,
         remaining_faults=remaining_faults,
-        changed_settings=replacements(stored, checkpoint, settings),
+        changed_settings=replacements(stored, manifest, settings),
         placed_config=placed.config,
     )
     for warning in describe_changed_parts(stored.header, stored.config, resumption.changed_settings):
         say(warning)
-    _prepare_folder(resumption, say, is_checkpoint_requested=snapshot is not None)
+    _prepare_folder(resumption, say, is_checkpoint_requested=checkpoint is not None)
 
     writer, backend = _open_for_writing(resumption, config, program)
     build_world = partial(_restore_world, resumption, backend, writer, say)

@@ -66,9 +66,6 @@ def tables() -> Iterator[str]:
     rest = []
     for name in sorted(set(dir(accessor)).union(*FURTHER.values())):
         method = getattr(accessor, name)
-        if name == "yardstick":  # an alias has no docstring of its own
-            rest.append("| `yardstick()` | Another name for `validation_set`. |")
-            continue
         if not callable(method):
             rest.append(f"| `{name}` | {sentence(getattr(type(accessor), name))} |")
             continue

@@ -9,8 +9,6 @@ from workbench.cli.main import FIRST_COMMANDS, VERBS, build_parser
 
 SHARED_BY_MIN = 3
 """Commands that must have a flag, with the same help, for it to be printed only once."""
-ALIASES = ("snapshot", "explore")
-"""Commands that are other names for commands."""
 
 
 def commands() -> Iterator[str]:
@@ -21,7 +19,7 @@ def commands() -> Iterator[str]:
     yield "\n## All commands\n\n| command | |\n|---|---|"
     yield from (f"| [`{verb}`](#workbench-{verb}) | {line} |" for verb, line in VERBS.items())
     yield "\n[Troubleshooting](../start/questions.md#exit-codes) explains the exit codes."
-    parsers = {verb: build_parser(verb) for verb in VERBS if verb not in ALIASES}
+    parsers = {verb: build_parser(verb) for verb in VERBS}
     verbs_with = defaultdict(list)
     for verb, parser in parsers.items():
         for flag in _flags(parser):
@@ -32,12 +30,8 @@ def commands() -> Iterator[str]:
 
 Every command has `--help`, `--json` to print only JSON, and `--debug` to show the traceback of an error."""
     yield table(("flag", "meaning", "commands"), ((*row, listed(verbs_with[row])) for row in shared))
-    for verb, line in VERBS.items():
+    for verb, parser in parsers.items():
         yield f"\n## workbench {verb}\n"
-        if verb not in parsers:
-            yield f"This is {line}."
-            continue
-        parser = parsers[verb]
         names = [flag.option_strings[0] for flag in _flags(parser) if _row(flag) in shared]
         for flag in _flags(parser):
             if len(verbs_with[_row(flag)]) >= SHARED_BY_MIN:

@@ -12,7 +12,7 @@ from workbench.protocol.rules import NEWEST, RuleFlags
 def rule_revisions() -> Iterator[str]:
     yield f"""# Rule revisions
 
-{MADE} [Compatibility](compatibility.md#releases) has the revision of each release.
+{MADE}
 
 ## The protocol
 

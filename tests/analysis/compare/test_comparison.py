@@ -69,9 +69,9 @@ def test_two_runs_side_by_side(tmp_path: Path) -> None:
 def test_the_dicts_of_a_comparison_have_their_declared_types(tmp_path: Path) -> None:
     other_seed = run(tmp_path / "seed", 2.1, CONFIG.set(seed=1), digest=5)
     comparison = wb.compare(run(tmp_path / "a", 2.0), other_seed, DEMO, reach=[3.0, 0.1])
-    assert comparison.runs[2]["faults"] and comparison.yardsticks[2]
+    assert comparison.runs[2]["faults"] and comparison.validation_sets[2]
     declared = get_type_hints(type(comparison))
-    for name in ("runs", "figures", "differences", "groups", "reached", "held", "yardsticks"):
+    for name in ("runs", "figures", "differences", "groups", "reached", "held", "validation_sets"):
         assert mismatches(getattr(comparison, name), declared[name], name) == []
 
 

@@ -266,10 +266,10 @@ def test_changes_say_who_asked_and_what_has_no_effect(slow: Slow) -> None:
 def test_evaluations_start_again_at_the_checkpoint_of_a_rollback(tmp_path: Path) -> None:
     with launch(tiny(2, eval_every=EVERY), tmp_path / "run") as run:
         run.wait(rounds=1, timeout_s=GUARD_S)
-        run.snapshot()
+        run.checkpoint()
         run.wait(rounds=run.status()["merges"] + 2 * EVERY, timeout_s=GUARD_S)
         run.stop()
-    with wb.resume(tmp_path / "run", snapshot=1) as run:
+    with wb.resume(tmp_path / "run", checkpoint=1) as run:
         until(lambda: run.status()["val_loss"] is not None, "the first evaluation is there")
         run.stop()
     records = records_of(tmp_path / "run")

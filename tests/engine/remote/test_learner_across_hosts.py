@@ -115,7 +115,7 @@ def test_a_learner_is_lost_with_one_of_its_hosts_and_the_others_train_on(port: i
         first = hand.learner(0, "first", *over, "0/2")
         second = hand.learner(0, "second", *over, "1/2")
         hand.stepping(0, 1)
-        hand.run.snapshot()  # takes the opt_state from both hosts
+        hand.run.checkpoint()  # takes the opt_state from both hosts
         name = socket.gethostname()
         assert hand.state(0)["where"] == f"{name}+{name}, pid {first.process.pid}"
         second.kill()

@@ -53,8 +53,8 @@ def test_learners_of_a_dead_node_come_back_on_the_other(tmp_path: Path) -> None:
             until(lambda: journal.is_merged(learner_of(ended.peer), since + 50), "it is merged again", LONG_S)
             cluster.add_node(**NODE)
             until(lambda: journal.is_merged(2, 0), "the node that joined is a learner", LONG_S)
-            number = run.snapshot()
-        with resume(run.path, snapshot=number, trust=True) as run:
+            number = run.checkpoint()
+        with resume(run.path, checkpoint=number, trust=True) as run:
             until(lambda: len(of_kind(journal.records(), Kind.RESTORED)) > 1, "a learner has its state again", LONG_S)
             run.wait(rounds=run.status()["merges"] + 3, timeout_s=LONG_S)
     started = [r for r in of_kind(records_of(run.path), Kind.PROCESS_STARTED) if r.peer == ended.peer]

@@ -53,6 +53,6 @@ def test_a_guard_that_leaves_the_recorded_schedule(config, tmp_path):
 @pytest.mark.slow
 def test_a_resumed_run_replays(config, tmp_path):
     run = wb.train_virtual(config.set({"checkpoint_every": 8, SYNCER_BANDWIDTH: 5e5, "rounds": 48}), tmp_path / "run")
-    resumed = wb.resume(run, snapshot=1)
+    resumed = wb.resume(run, checkpoint=1)
     assert resumed.merges == 48
     assert wb.replay(resumed).verify().bit_exact

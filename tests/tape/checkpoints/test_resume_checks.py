@@ -176,7 +176,7 @@ def test_a_checkpoint_that_is_asked_for_and_is_not_there_changes_nothing(real: P
     shutil.copytree(real, run)
     before = all_of(run)
     with pytest.raises(ConfigError, match="no checkpoint 99"):
-        resume(run, snapshot=99)
+        resume(run, checkpoint=99)
     initial_path(run).write_bytes(b"PK")
     before["snapshots/0/weights.npz"] = b"PK"
     with pytest.raises(ConfigError, match=r"the initial weights, .* cannot be read"):

@@ -183,7 +183,7 @@ def test_work_on_a_recorded_run_is_refused_before_it_writes(machine, tmp_path):
     refusal_of(wb.replay, run.path)
     refusal_of(wb.what_if, run.path, merge="mean", out=tmp_path / "other")
     refusal_of(wb.effect, run.path, merge="mean", pairs=2)
-    refusal_of(resume_virtual, run.path, snapshot=1)
+    refusal_of(resume_virtual, run.path, checkpoint=1)
     machine(disk=1000)
     refusal_of(wb.train_virtual, config, tmp_path / "other")
     assert not (tmp_path / "other").exists()

@@ -9,7 +9,7 @@ import pytest
 import workbench as wb
 from tests.training.test_custom_models import DECODER, config_of
 from workbench.analysis.utilisation import flops_per_token
-from workbench.config.methods import PRESETS
+from workbench.config.presets import PRESETS
 from workbench.models.gathers import sorted_scatter_add
 from workbench.training.inner_step.step import get_train_step
 from workbench.training.optim.optimizer_context import ZERO_INPUTS

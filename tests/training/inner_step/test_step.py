@@ -11,7 +11,7 @@ import jax
 import numpy as np
 import pytest
 
-from workbench._compat.released_step import get_step_fn, init_opt_state
+from tests.training.plain_step import take_first_step
 from workbench.config import InnerConfig, RunConfig, to_toml
 from workbench.datasets import Corpus
 from workbench.engine.learner import process as learner_process
@@ -30,7 +30,7 @@ def test_sgd_step_is_parameters_minus_rate_times_gradient(config: RunConfig, pro
     parameters = all_tensors(initial_weights(config), program.fragmentation)
     batch = program.batch(0, 1)
     gradients = jax.jit(jax.grad(measured_loss(config.model), has_aux=True))(parameters, batch)[0]
-    moved, *_ = get_step_fn(config.model, inner)(parameters, init_opt_state(inner, parameters), batch, np.float32(0.5))
+    moved, _ = take_first_step(config.model, inner, parameters, batch, 0.5)
     for name, value in parameters.items():
         expected = np.asarray(value) - np.float32(0.5) * np.asarray(gradients[name])
         np.testing.assert_allclose(np.asarray(moved[name]), expected, rtol=1e-6, atol=1e-7)
@@ -40,10 +40,8 @@ def test_accumulated_step_equals_one_with_the_joint_batch(config: RunConfig, pro
     inner = InnerConfig(optimizer="sgd", clip=0.0)
     parameters = all_tensors(initial_weights(config), program.fragmentation)
     micro = np.stack([program.batch(0, n) for n in (1, 2, 3)])
-    step = get_step_fn(config.model, inner)
-    state = init_opt_state(inner, parameters)
-    split, _, split_loss, _ = step(parameters, state, micro, np.float32(1.0))
-    joint, _, joint_loss, _ = step(parameters, state, micro.reshape(6, -1), np.float32(1.0))
+    split, split_loss = take_first_step(config.model, inner, parameters, micro, 1.0)
+    joint, joint_loss = take_first_step(config.model, inner, parameters, micro.reshape(6, -1), 1.0)
     assert float(split_loss) == pytest.approx(float(joint_loss), rel=1e-5)
     for name in parameters:
         np.testing.assert_allclose(np.asarray(split[name]), np.asarray(joint[name]), rtol=1e-4, atol=1e-5)

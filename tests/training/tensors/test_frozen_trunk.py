@@ -65,7 +65,7 @@ def test_the_trunk_is_stored_once_and_comes_back_in_its_dtype(run):
 
 def test_the_run_resumes_and_replays(run, tmp_path):
     copy = shutil.copytree(run, tmp_path / "run")
-    wb.resume(copy, snapshot=1, trust=True)
+    wb.resume(copy, checkpoint=1, trust=True)
     replay = wb.replay(copy, trust=True)
     assert replay.bit_exact
     assert_has_trunk(replay.report.weights())

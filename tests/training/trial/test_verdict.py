@@ -115,7 +115,7 @@ def test_built_in_models_replays_and_resumes_make_none(tmp_path, monkeypatch):
     run = wb.train_virtual(out=tmp_path / "run", model=pure, **SHORT | {"rounds": 4, "checkpoint_every": 2})
     monkeypatch.delattr(checks, "make_trial")
     assert wb.replay(run, trust=True).bit_exact
-    wb.resume(run.path, snapshot=1, trust=True)
+    wb.resume(run.path, checkpoint=1, trust=True)
     config = config_of(DECODER)
     program, _ = new_program(config, open_text(config.data), learners=1)
     assert program.trial_note is None

@@ -68,7 +68,8 @@ class Comparison:
 
     ``reached`` has for each ``loss`` the costs of reaching it (`REACHED`, None if it was not reached), and
     ``brackets``, the costs at the evaluations before and after. ``curves`` are losses on ``axis``, in ``unit``.
-    Losses on `validation_sets` of different digests do not compare, and get no difference.
+    ``validation_sets`` has that of each run, None where it is unknown. Losses on sets of different digests do not
+    compare, and get no difference.
 
     ``task_scores`` are those that `workbench.evaluate_tasks` has stored, by name. Each has its ``better`` direction,
     and for each of the ``runs`` its ``value`` and its ``difference`` to the first, unless their setups differ.
@@ -90,18 +91,13 @@ class Comparison:
     curves: xr.Dataset
     held: dict[str, HeldQuantity]
     cautions: list[str]
-    yardsticks: list[ComparedValidationSet | None]
+    validation_sets: list[ComparedValidationSet | None]
     unit: str
     failed: dict[int, str] = field(default_factory=dict)
     contest: Contest | None = None
     caveats: tuple[Caveat, ...] = ()
     sides: Sequence[Side] = field(default=(), compare=False)  # of the finding: the groups, or the runs of the only one
     task_scores: dict[str, ComparedMetric] = field(default_factory=dict)
-
-    @property
-    def validation_sets(self) -> list[ComparedValidationSet | None]:
-        """The validation set of each run, None where it is unknown; ``yardsticks`` is their released name."""
-        return self.yardsticks
 
     @property
     def unfairness(self) -> list[str]:
@@ -276,7 +272,7 @@ def compare(
         curves=align_losses(tapes, labels, axis),
         held=held_equal,
         cautions=cautions,
-        yardsticks=[describe_validation_set(tape) for tape in tapes],
+        validation_sets=[describe_validation_set(tape) for tape in tapes],
         unit=_choose_loss_unit(tapes),
         failed=failures,
         contest=_make_contest(rulings[0], groups),

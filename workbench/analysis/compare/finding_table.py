@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from workbench.analysis.compare.gaps import Contender, Gap
 from workbench.analysis.compare.judge import Judge, Ruling
-from workbench.reporting.result_table import INCONCLUSIVE, RELEASED_HEADS, RELEASED_TOKENS_HEAD, ResultRow, ResultTable
+from workbench.reporting.result_table import INCONCLUSIVE, ResultRow, ResultTable
 from workbench.utils.formatting import percent, plural
 
 AHEAD = "ahead"
@@ -72,7 +72,6 @@ class _ExtraColumns(NamedTuple):
     time: str = ""
     tokens: str = ""
     seeds_needed: str = ""
-    released_token_ratio: str = ""
 
 
 def select_standings(standings: Sequence[Standing], *outcomes: str) -> list[Standing]:
@@ -168,7 +167,6 @@ def tabulate(standings: Sequence[Standing], wording: Wording, margin: float = 0.
         time=TIME_HEAD,
         tokens=TOKENS_HEAD,
         seeds_needed="seeds to decide",
-        released_token_ratio=RELEASED_TOKENS_HEAD,  # the same ratio, for programs that read an earlier heading
     )
     other_rows = [_make_row(standing, shows_parity=bool(margin)) for standing in standings]
     return ResultTable(
@@ -210,7 +208,7 @@ def describe_rows(table: ResultTable, unit: str) -> list[str]:
             continue
         numbers = [f"{row.difference_text} {unit}".rstrip()]
         for head, cell in zip(table.heads, row.cells, strict=True):
-            if cell and head not in RELEASED_HEADS:
+            if cell:
                 numbers.append(f"{head}: {cell}")
         lines.append(f"{row.name} vs {reference.name}: {row.outcome}, {'; '.join(numbers)}.")
     return lines
@@ -245,10 +243,7 @@ def _make_row(standing: Standing, shows_parity: bool) -> ResultRow:
     if gap.seeds > 1 and gap.tokens_saved is not None:
         saving = gap.tokens_saved.swapped()  # its ratio is this side's tokens over the reference's
         interval = f"({saving.ratio_low:.2f} to {saving.ratio_high:.2f})"
-        cells = cells._replace(
-            token_ratio=f"{saving.ratio:.2f}× {interval}",
-            released_token_ratio=f"{saving.ratio:.2f} times {interval}",
-        )
+        cells = cells._replace(token_ratio=f"{saving.ratio:.2f}× {interval}")
     if gap.seeds > 1 and standing.outcome == INCONCLUSIVE and (seeds_needed := gap.seeds_needed()):
         rounded_seeds = float(f"{seeds_needed:.2g}")
         cells = cells._replace(seeds_needed=f"about {rounded_seeds:,.0f}")

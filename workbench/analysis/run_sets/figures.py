@@ -28,7 +28,6 @@ VARIABLES = {
     "time": SweepMetric("time_s", "s", "training time", "lower"),
     "goodput": SweepMetric("goodput", "1", "share of the learners' time that went into useful steps", "higher"),
     "participation": SweepMetric("participation", "1", "attendance: contributions merged of those expected", "higher"),
-    "staleness": SweepMetric("local_steps", "steps", "local steps, not staleness: see staleness_versions", "lower"),
     "bytes": SweepMetric("bytes", "B", "bytes that learners sent for merges", "lower"),
     "merged_share": SweepMetric("merged_share", "1", "share of the processed tokens that were merged", "higher"),
     "participation_of_possible": SweepMetric(
@@ -46,9 +45,9 @@ MISNAMED = {
     "staleness": ("local steps", "staleness_versions"),
     "participation": ("attendance", "participation_of_possible"),
 }
-"""Released variables of a sweep with a misleading name: what each holds, and the variable that has what the name says.
+"""Variables of a sweep with a misleading name: what each holds, and the variable that has what the name says.
 
-`open_runs` leaves them out.
+`open_runs` leaves them out. Only studies that were saved before 0.26 have ``staleness``.
 """
 
 TEXTS = {

@@ -1,5 +1,6 @@
 """Executing custom code: a user's file, and the instances of stored texts that a run calls."""
 
+import ast
 import functools
 import importlib.util
 import linecache
@@ -13,6 +14,7 @@ from typing import Any
 
 from workbench.config.custom_code.equivalence import first_difference
 from workbench.config.custom_code.inspection import ORIGIN
+from workbench.config.custom_code.moved_imports import update_imports
 from workbench.config.custom_code.named_files import names_code
 from workbench.config.custom_code.sources import digest_of, line_of, trusted
 from workbench.config.custom_code.submodules import import_submodules
@@ -70,8 +72,9 @@ def execute(name: str, source: str) -> Callable[..., Any]:
     module = ModuleType(f"workbench_part_{digest}")
     sys.modules[module.__name__] = module  # a dataclass looks for its module there
     try:
-        import_submodules(source, place)
-        exec(compile(source, place, "exec"), vars(module))
+        tree = update_imports(ast.parse(source, place))
+        import_submodules(tree, place)
+        exec(compile(tree, place, "exec"), vars(module))
         function: Callable[..., Any] = getattr(module, name)
     except (Exception, SystemExit) as error:
         raise ConfigError(f"{name} cannot be loaded again: {line_about(error)}") from error

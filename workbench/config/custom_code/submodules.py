@@ -15,17 +15,16 @@ AttributePath = tuple[str, ...]
 """A variable, and the attributes that are read from it in turn."""
 
 
-def import_submodules(source: str, filename: str) -> None:
+def import_submodules(tree: ast.Module, filename: str) -> None:
     """Import the submodules that a stored text reads, and that the import of their package does not give.
 
     Parameters
     ----------
-    source
-        The text of a module.
+    tree
+        The parsed text of a module.
     filename
         The name under which it is compiled, by which `workbench.utils.part_imports` finds the user's own packages.
     """
-    tree = ast.parse(source, filename)
     paths = sorted(set(_list_attribute_paths(tree)))
     aliases = [alias for statement in tree.body if isinstance(statement, ast.Import) for alias in statement.names]
     for alias in aliases:

@@ -6,9 +6,7 @@ recognises the method of a configuration that stores none, and `_layers` decides
 """
 
 from workbench.config.keys import METHOD
-from workbench.config.length import NO_LIMIT
-from workbench.config.length.budgets import ENDS, changes_for, parse_until
-from workbench.config.length.conversions import horizon_of, merges_per_fragment, planned_merges, step_tokens
+from workbench.config.length.conversions import merges_per_fragment
 from workbench.config.methods._base import COORDINATION, Fidelity, Method, SameAs
 from workbench.config.methods._catalog import METHODS, SYNONYMS, method_keys, method_name, resolved
 from workbench.config.methods._infer import method_of
@@ -31,9 +29,6 @@ from workbench.config.methods._switch import (
     without_method,
 )
 from workbench.config.methods.data_parallel import is_joint, joint_settings
-from workbench.config.presets import LARGE_MODEL_TIMEOUTS, PRESETS
-
-merges_per_period = merges_per_fragment  # released name
 
 __all__ = [
     "COORDINATION",
@@ -66,16 +61,4 @@ __all__ = [
     "split_chosen_method",
     "user_count",
     "without_method",
-]
-__all__ += [  # of `budgets` and `presets`, released under this path
-    "ENDS",
-    "LARGE_MODEL_TIMEOUTS",
-    "NO_LIMIT",
-    "PRESETS",
-    "changes_for",
-    "horizon_of",
-    "merges_per_period",
-    "parse_until",
-    "planned_merges",
-    "step_tokens",
 ]

@@ -11,7 +11,8 @@ from workbench.config.aliases import documented_key, documented_keys
 from workbench.config.capabilities import steps_in_process
 from workbench.config.combinations import WHOLE, needs_simulation
 from workbench.config.keys import METHOD, SETTINGS, live_keys, setting_of, slot_of
-from workbench.config.methods import horizon_of, method_name
+from workbench.config.length.conversions import horizon_of
+from workbench.config.methods import method_name
 from workbench.config.placeholders import BATCH_SCALE
 from workbench.config.registry import sources_in
 from workbench.config.script_limits import refuse_ignored

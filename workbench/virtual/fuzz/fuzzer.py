@@ -467,7 +467,7 @@ def explore(
 
         if outcome.failure:
             shrunk = shrink(draw_in_regime(outcome.seed))
-            command = f"workbench explore --schedule {shlex.quote(shrunk.text())}"
+            command = f"workbench fuzz --schedule {shlex.quote(shrunk.text())}"
             failures.append(ScheduleFailure(seed=outcome.seed, message=outcome.failure, command=command))
         if progress is not None:
             progress(done, seeds)

@@ -1,4 +1,4 @@
-"""Verb ``fuzz``, and its other name ``explore``.
+"""Verb ``fuzz``.
 
 Besides faults, the schedules include unplanned crashes of processes, so restarts and the end of a run are checked too.
 Every third schedule has equal steps, rounds longer than a step, and a narrow link. A schedule has a few thousand
@@ -74,10 +74,6 @@ def run_fuzz(arguments: argparse.Namespace) -> int:
     lines = ["seed {seed}: {message}\n  again: {command}".format(**failure) for failure in failures]
     print_result(arguments.json, data, [table, *lines])
     return choose_exit_code(has_failed=failures)
-
-
-add_explore = add_fuzz
-run_explore = run_fuzz
 
 
 def _print_trace(trace: ScheduleTrace, as_json: bool) -> int:

@@ -1,0 +1,28 @@
+"""Public names of frozen surfaces that were removed on purpose. `CHANGELOG.md` has the replacement of each."""
+
+from copy import deepcopy
+
+PATHS = (
+    *(("names", "workbench", name, "snapshot") for name in ("export", "load_weights", "resume", "sample")),
+    ("names", "Run", "snapshot"),
+    ("names", "tape.wb", "untold"),
+    ("names", "tape.wb", "yardstick"),
+    ("returned", "compare(…)", "yardsticks"),
+    ("verbs", "explore"),
+    ("verbs", "snapshot"),
+    *(("verbs", verb, "--snapshot") for verb in ("export", "resume", "sample")),
+)
+"""Keys that lead to each name in a surface."""
+HEADS = ("tokens to reach a loss",)
+IMPORTS = ("workbench.cluster:runs",)
+
+
+def drop_removed(surface):
+    """Return a copy of a frozen surface without `PATHS`."""
+    kept = deepcopy(surface)
+    for *keys, name in PATHS:
+        members = kept
+        for key in keys:
+            members = members.get(key, {})
+        members.pop(name, None)
+    return kept
