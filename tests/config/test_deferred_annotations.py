@@ -84,6 +84,16 @@ CLASSES = {
     "conversion": ("class A(msgspec.Struct):\n  x: tuple[float, Rate]", "repr(msgspec.convert({'x': [1, None]}, A))"),
     "function_hints": ("def f(x: Fraction) -> Rate: ...", "get_type_hints(f)"),
     "signature": ("def f(x: Fraction): ...", "inspect.signature(f).parameters['x'].annotation"),
+    "printed_signature": ("def f(x: int): ...", "str(inspect.signature(f))"),
+    "argspec": ("def f(x: int): ...", "inspect.getfullargspec(f).annotations"),
+    "type_by_name": ("@dataclass\nclass A:\n  x: int", "getattr(fields(A)[0], 'type')"),
+    "type_by_pattern": (
+        "@dataclass\nclass A:\n  x: int\ndef f():\n  match fields(A)[0]:\n    case object(type=t): return t",
+        "f()",
+    ),
+    "own_import": ("from typing import ClassVar as C\n@dataclass\nclass A:\n  n: C[int] = 1\n  x: int = 0", "A(3).x"),
+    "own_alias": ("C = ClassVar[int]\n@dataclass\nclass A:\n  n: C = 1\n  x: int = 0", "A(3).x"),
+    "second_alias": ("C = Shared\n@dataclass\nclass A:\n  n: C = 1\n  x: int = 0", "A(3).x"),
     "dispatch": (
         "def make():\n  f = functools.singledispatch(lambda x: 0)\n"
         "  @f.register\n  def _(x: Fraction):\n    return 3\n  return f",

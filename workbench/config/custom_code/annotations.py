@@ -22,7 +22,9 @@ READERS = {
     "annotation",
     "get_annotations",
     "get_type_hints",
+    "getfullargspec",
     "return_annotation",
+    "signature",
 }
 """Attributes and functions that give annotations, or what follows from them."""
 FIELD_READERS = {"fields", "__dataclass_fields__"}
@@ -58,7 +60,13 @@ def reads_annotations(source: str, variables: Mapping[str, Any]) -> bool:
     # Other classes are made when the text is loaded, so the comparison with the live part has checked their fields.
     functions = [node for node in ast.walk(tree) if isinstance(node, ast.FunctionDef) and node.name != "source_"]
     inner_fields = [field for function in functions for field in _list_fields(function)]
-    return any(_head_of(field.annotation).rpartition(".")[2] in FIELD_MARKERS for field in inner_fields)
+    if any(_head_of(field.annotation).rpartition(".")[2] in FIELD_MARKERS for field in inner_fields):
+        return True
+
+    # A function may also give a marker a name of its own.
+    names = {node.id for node in ast.walk(tree) if isinstance(node, ast.Name)}
+    has_marker = bool(words & FIELD_MARKERS.keys()) or any(_is_marker(variables.get(name)) for name in names)
+    return bool(inner_fields) and has_marker
 
 
 def read_annotated(definition: ast.AST | str, namespace: Mapping[str, Any]) -> dict[str, Any]:
@@ -78,8 +86,10 @@ def _list_words(tree: ast.AST) -> Iterator[str]:
         match node:
             case ast.Attribute(attr=name) | ast.alias(name=name) | ast.ImportFrom(module=str(name)):
                 yield name.partition(".")[0]
-            case ast.Constant(value=str(name)) if name.startswith("__"):  # as in getattr(kind, "__annotations__")
+            case ast.Constant(value=str(name)) if name.startswith("__") or name == "type":  # as in getattr(field, name)
                 yield name
+            case ast.MatchClass(kwd_attrs=names):
+                yield from names
 
 
 def _list_fields(tree: ast.AST) -> Iterator[ast.AnnAssign]:
