@@ -7,8 +7,6 @@ The word ``runtime`` as an argument leaves out the test tools and the browser.  
 only adds the extra for this host's GPU or TPU to a ready environment.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import hashlib

@@ -30,7 +30,7 @@ def files_up_to(count: int) -> Iterator[None]:
     """Let no file grow beyond so many bytes."""
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     with pytest.MonkeyPatch.context() as patch:
-        # Python 3.13.0 would keep a truncated .pyc, and every later import of that module would fail.
+        # The limit is for the run's files, and not for the bytecode of a module that is imported meanwhile.
         patch.setattr(sys, "dont_write_bytecode", True)
         resource.setrlimit(resource.RLIMIT_FSIZE, (count, hard))
         try:

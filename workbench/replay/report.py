@@ -23,7 +23,7 @@ __all__ = ["ReplayDiffers", "ReplayReport", "build_report"]
 _MATCH_TEXTS = {
     "bit": "every value is the same",
     "1e-6": "losses and norms agree within 1e-6",
-    "diverged": "losses and norms diverge",
+    "diverged": "losses and norms differ by more than 1e-6",
 }
 
 
