@@ -3,11 +3,13 @@
 from collections.abc import Mapping
 from functools import cache
 from types import UnionType
-from typing import Any, Literal, NotRequired, Union, get_args, get_origin, get_type_hints, is_typeddict
+from typing import Any, Literal, NotRequired, TypeAliasType, Union, get_args, get_origin, get_type_hints, is_typeddict
 
 
 def mismatches(value: object, typed_dict: Any, path: str = "") -> list[str]:
     """Return a line for each undeclared key, missing required key and value of another type, at any depth."""
+    if isinstance(typed_dict, TypeAliasType):
+        return mismatches(value, typed_dict.__value__, path)
     origin = get_origin(typed_dict)
     arguments = get_args(typed_dict)
     if origin is NotRequired:
