@@ -2,6 +2,7 @@
 
 import gzip
 import json
+from compression import zstd
 from pathlib import Path
 
 import pytest
@@ -50,8 +51,9 @@ FORMS = {
     "plain.csv": as_csv(ROWS).encode(),
     "blanks.csv": as_csv(ROWS).replace("\nb,40", "\n   \nb,40").encode(),
     "semicolons.csv": as_csv(ROWS, ";").encode("utf-8-sig"),
-    "title.csv": ("Failures of May\n" + as_csv(ROWS)).encode("utf-16"),
+    "title.csv": ("Failures of May\n" + as_csv(ROWS)).encode(),
     "packed.csv.gz": gzip.compress(as_csv(ROWS).encode()),
+    "packed.csv.zst": zstd.compress(as_csv(ROWS).encode()),
     "rows.json": json.dumps([dict(zip(("node", "time", "event"), row, strict=True)) for row in ROWS]).encode(),
 }
 

@@ -10,7 +10,7 @@ from workbench.config import ConfigError, load
 from workbench.config.length.budgets import parse_until
 from workbench.config.typed_numbers import seconds_of, unquoted_numbers
 from workbench.dashboard.components.fields import typed
-from workbench.importers.console import fields_of
+from workbench.importers.console import parse_line
 
 POWERS = {"k": 3, "K": 3, "M": 6, "G": 9, "T": 12}
 READERS = {
@@ -48,7 +48,7 @@ def test_floats_and_imported_logs_take_suffixes_exactly():
     for text, value in draw_whole_numbers("kM", digits_max=15):
         assert load(sets=[f"virtual.bandwidth={text}"]).virtual.bandwidth == value
     for text, value in draw_whole_numbers("kMG", digits_max=15):
-        assert fields_of(f"step=1 loss=2.5 tokens={text}")["tokens"] == value
+        assert parse_line(f"step=1 loss=2.5 tokens={text}")["tokens"] == value
 
 
 @pytest.mark.parametrize(("unit", "unit_s"), [("ms", Fraction(1, 1000)), ("min", 60), ("h", 3600), ("d", 86400)])

@@ -64,6 +64,12 @@ def test_texts_tell_a_plan_and_give_it_back(tmp_path: Path) -> None:
         assert [fault.planned for fault in again.faults] == list(range(1, len(plan.faults) + 1))
 
 
+def test_a_pasted_scenario_that_an_earlier_release_stored_gives_its_faults() -> None:
+    pasted = "```toml\n" + SCENARIO.replace("= ", "=\u00a0").replace('"kill"', "“kill”") + "```\n"
+    faults = decode_plan({"chaos": "", "scenario": SCENARIO}, CONFIG, "real").faults
+    assert faults and decode_plan({"chaos": "", "scenario": pasted}, CONFIG, "real").faults == faults
+
+
 def test_random_faults_go_on_when_a_virtual_run_takes_longer_than_expected() -> None:
     spec = "mtbi=40s,kinds=kill"
     expected_s = estimate_run_s(CONFIG)

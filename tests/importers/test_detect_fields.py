@@ -3,11 +3,13 @@
 import gzip
 import json
 import struct
+from compression import zstd
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
+from tensorboardX.proto.event_pb2 import Event
 
 import workbench as wb
 from workbench.importers.api import import_logs
@@ -121,6 +123,25 @@ def test_event_files_of_tensorboard(tmp_path: Path) -> None:
     assert wb.open_tape(report.path)["steps"].dataset["loss"].values.tolist() == LOSSES
 
 
+def test_a_damaged_event_is_refused_with_its_number(tmp_path: Path) -> None:
+    (tmp_path / "events").write_bytes(event_file() + struct.pack("<QI", 3, 0) + b"\xff" * 3 + bytes(4))
+    with pytest.raises(TapeError, match="record 5"):
+        list(open_log(tmp_path / "events").rows())
+
+
+def test_only_tensors_of_one_float_are_scalars(tmp_path: Path) -> None:
+    event = Event(wall_time=1e9, step=7)
+    event.summary.value.add(tag="zero", simple_value=0.0)
+    event.summary.value.add(tag="float", tensor={"dtype": "DT_FLOAT", "float_val": [2.5]})
+    event.summary.value.add(tag="double", tensor={"dtype": "DT_DOUBLE", "double_val": [0.1]})
+    event.summary.value.add(tag="pair", tensor={"dtype": "DT_FLOAT", "tensor_content": bytes(8)})
+    event.summary.value.add(tag="text", tensor={"dtype": "DT_STRING", "string_val": [b"note"]})
+    record = event.SerializeToString()
+    (tmp_path / "events").write_bytes(struct.pack("<QI", len(record), 0) + record + bytes(4))
+    ((_, row),) = open_log(tmp_path / "events").rows()
+    assert row == {"step": 7, "wall_time": 1e9, "zero": 0.0, "float": 2.5, "double": 0.1}
+
+
 def test_commits_of_torchft_as_documents_in_a_row(tmp_path: Path) -> None:
     rows = [
         {"attributes": {"replica_id": f"train_{r}", "rank": 0, "step": n, "commit_result": n != 1}, "timestamp": t}
@@ -133,12 +154,12 @@ def test_commits_of_torchft_as_documents_in_a_row(tmp_path: Path) -> None:
     assert report.replicas == ("train_0", "train_1") and (report.steps, report.syncs) == (6, 2)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le"])
-def test_encodings_and_compression_change_nothing(encoding: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("compress", [gzip.compress, zstd.compress], ids=["gzip", "zstd"])
+def test_a_byte_order_mark_and_compression_change_nothing(compress: Any, tmp_path: Path) -> None:
     for at, name in enumerate(("wandb.jsonl", "lightning.csv", "hugging_face.json")):
         text = str(LOGS[name]).replace("\n", "\r\n")
-        path = tmp_path / f"{name}.gz"
-        path.write_bytes(gzip.compress(text.encode(encoding)))
+        path = tmp_path / f"{name}.packed"
+        path.write_bytes(compress(text.encode("utf-8-sig")))
         report = import_logs([path], None, tmp_path / str(at))
         assert wb.open_tape(report.path)["steps"].dataset["loss"].values.tolist() == LOSSES
 

@@ -258,7 +258,6 @@ def test_a_torn_last_line_is_counted(tmp_path: Path) -> None:
 BAD = [
     (b"{not json}\n", "line 2: no JSON", "a JSON object on one line"),
     (b"[1, 2]\n", "line 2: a JSON list", "a JSON object"),
-    (b'{"t": "\xff"}\n', "line 2: no UTF-8", "a JSON object"),
     (b"[" * 100_000 + b"\n", "line 2: tables nested too deep|line 2: no JSON", "a JSON object"),
     (json.dumps(step(1, "a", 5) | {"t": "noon"}).encode(), "line 2: t is 'noon'", "a time in s"),
     (json.dumps(step(1, "a", 5) | {"t": 1e300}).encode(), r"line 2: t is 1e\+300", "a time in s"),

@@ -21,7 +21,7 @@ from workbench.algorithms.jit import aligned
 from workbench.algorithms.pages import prefer_huge_pages
 from workbench.config.sizes import slots_needed as slots_needed
 from workbench.errors import ConfigError
-from workbench.utils.files import sync_descriptor
+from workbench.utils.files import private, replacing, sync_descriptor
 from workbench.utils.ownership import is_own, layout_at
 from workbench.utils.run_layout import MEMORY_LAYOUT
 
@@ -223,9 +223,8 @@ class RuleMemory:
         _delete_state_files(self._folder, fragment, versions_to_keep)
         if state:
             self._folder.mkdir(mode=0o700, exist_ok=True)
-            draft = self._folder / f".{fragment}-{os.getpid()}"
-            draft.write_bytes(state)
-            draft.rename(self._folder / f"{fragment}-{version}")
+            with replacing(self._folder / f"{fragment}-{version}") as draft:
+                draft.write_bytes(state)
 
     def _drop_states(self, fragment: int, versions_to_keep: range) -> None:
         """Forget the states of this fragment's other versions."""
@@ -451,22 +450,16 @@ def reserve(path: Path, nbytes: int, head: np.ndarray, *, durable: bool = False)
     durable : bool
         Whether to wait until the content is on the disk.
     """
-    draft = path.with_name(f".{path.name}.{os.getpid()}")
-    flags = os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW
-    fd = os.open(draft, flags, 0o600)
     try:
-        _fill_with_zeros(fd, nbytes)
-        os.pwrite(fd, head.tobytes(), 0)
-        if durable:
-            sync_descriptor(fd)
-        os.replace(draft, path)
+        with replacing(path) as draft, open(draft, "xb", buffering=0, opener=private) as file:
+            _fill_with_zeros(file.fileno(), nbytes)
+            os.pwrite(file.fileno(), head.tobytes(), 0)
+            if durable:
+                sync_descriptor(file.fileno())
     except OSError as error:
-        draft.unlink(missing_ok=True)
         if not error.filename:  # the system names no file for a full disk
             error.filename = str(path)
         raise
-    finally:
-        os.close(fd)
 
 
 def _fill_with_zeros(fd: int, nbytes: int) -> None:

@@ -4,10 +4,7 @@ import codecs
 import csv
 import io
 import json
-import lzma
-import zlib
 from collections.abc import Callable, Generator, Iterable, Iterator
-from compression.zstd import ZstdError
 from contextlib import closing, contextmanager
 from functools import partial
 from typing import Any
@@ -15,11 +12,10 @@ from typing import Any
 import numpy as np
 
 from workbench.datasets.cache import cached_until_changed
-from workbench.datasets.compression import import_pyarrow, open_content
 from workbench.datasets.records import BLOCK_BYTES, Document, documents_in, fields_to_read
-from workbench.datasets.sources import SourceFile
+from workbench.datasets.sources import SourceFile, encoding_of
 from workbench.errors import ConfigError
-from workbench.utils.files import encoding_of
+from workbench.utils.compression import DECOMPRESSION_ERRORS, open_content
 
 RECORD_BYTES_MAX = 1 << 28
 """Longest line of JSONL, and largest JSON array: each is parsed in memory."""
@@ -40,8 +36,8 @@ def decompressed(file: SourceFile) -> Iterator[tuple[io.BufferedReader, Callable
         raise ConfigError(f"{file.location}: {error}", code=error.code, key=error.key) from error
     except UnicodeDecodeError as error:
         nearby = error.object[max(0, error.start - 20) : error.end + 20]
-        raise ConfigError(f"{file.location} is not UTF-8 at {nearby!r}; convert it, for example with iconv") from error
-    except (OSError, EOFError, ValueError, RecursionError, zlib.error, lzma.LZMAError, ZstdError, csv.Error) as error:
+        raise ConfigError(f"{file.location} is not UTF-8 at {nearby!r}; save it as UTF-8") from error
+    except (OSError, ValueError, RecursionError, csv.Error, *DECOMPRESSION_ERRORS) as error:
         cause = " ".join(str(error).split())
         raise ConfigError(f"{file.location} is truncated or damaged: {cause:.200}") from error
 
@@ -98,6 +94,13 @@ def _csv(content: io.BufferedReader, field: str) -> Generator[Document]:
             if len(row) != len(fields):
                 raise ConfigError(f"row {number} has {len(row)} fields; expected {len(fields)}, as in the header")
             yield from documents_in(dict(zip(fields, row, strict=True)), field, f"row {number}")
+
+
+def import_pyarrow() -> Any:
+    """Import pyarrow at first use: it starts threads, and the supervisor, which imports this module, forks."""
+    import pyarrow.parquet  # type: ignore[import-untyped]
+
+    return pyarrow
 
 
 def _parquet(content: io.BufferedReader, field: str) -> Generator[Document]:

@@ -6,10 +6,10 @@ import os
 import re
 
 from workbench.config.splits import SPLITS
-from workbench.datasets.compression import COMPRESSED
 from workbench.datasets.documents import decompressed
 from workbench.datasets.shards import HEADERLESS, LLMC_DTYPES, index_of
 from workbench.datasets.sources import HEAD, SourceFile, no_text
+from workbench.utils.compression import COMPRESSED
 
 UNKNOWN = ""
 COMPRESSION_SUFFIX = re.compile(r"\.(gz|gzip|dz|zst|zstd|bz2|xz)$")

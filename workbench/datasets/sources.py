@@ -1,5 +1,6 @@
 """Files on disk: walking a folder, and telling from their first bytes which can be used."""
 
+import codecs
 import os
 import stat
 from collections.abc import Iterator, Sequence
@@ -8,7 +9,6 @@ from typing import NamedTuple
 
 from workbench.datasets.streams import FileSet, TextFile
 from workbench.errors import ConfigError
-from workbench.utils.files import encoding_of
 
 HEAD = 1 << 14
 """Number of bytes by which text is recognised; shorter files are read whole."""
@@ -28,6 +28,14 @@ MARKS = (
 """First bytes of common files that are not text."""
 TELLING = (*(mark for mark, _ in MARKS), b"\xff\xfe", b"\xfe\xff")
 """First bytes that require further checks; without them, and without a zero byte, a file is text."""
+# UTF-32 comes first: its little-endian mark begins with that of UTF-16.
+_BYTE_ORDER_MARKS = (
+    (codecs.BOM_UTF32_LE, "utf-32"),
+    (codecs.BOM_UTF32_BE, "utf-32"),
+    (codecs.BOM_UTF8, "utf-8-sig"),
+    (codecs.BOM_UTF16_LE, "utf-16"),
+    (codecs.BOM_UTF16_BE, "utf-16"),
+)
 
 
 class SourceFile(NamedTuple):
@@ -156,6 +164,24 @@ def probe(location: str, root: str, only_text: bool = False, regular: bool = Fal
     if size == 0:
         return "is empty", 0, b""
     return no_text(head) if only_text else "", size, head
+
+
+def encoding_of(head: bytes) -> str:
+    """Return the encoding of a corpus file from its first bytes: by its mark, by zero bytes, else UTF-8.
+
+    This decides the tokens of JSON and CSV, and so the weights of stored runs. It must not change.
+    """
+    for mark, name in _BYTE_ORDER_MARKS:
+        if head.startswith(mark):
+            return name
+    pairs = len(head) // 2
+    if pairs >= 2:
+        # Windows tools also write UTF-16 without a mark; Latin text then has a zero in every other byte.
+        if head[1 : 2 * pairs : 2].count(0) > 0.8 * pairs and head[0 : 2 * pairs : 2].count(0) == 0:
+            return "utf-16-le"
+        if head[0 : 2 * pairs : 2].count(0) > 0.8 * pairs and head[1 : 2 * pairs : 2].count(0) == 0:
+            return "utf-16-be"
+    return "utf-8"
 
 
 def no_text(head: bytes) -> str:

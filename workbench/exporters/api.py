@@ -30,7 +30,7 @@ from workbench.tape.checkpoints.weights import write_safetensors
 from workbench.tape.errors import FULL, is_full, no_room
 from workbench.tape.schema import DETAILS, GROUPS, INPUTS, GroupSpec, VariableSpec
 from workbench.trackers.tensorboard import ScalarWriter, start_time_s
-from workbench.utils.files import typed
+from workbench.utils.files import name_draft, typed
 from workbench.utils.ownership import FILE, TREE, FileLayout, foreign_files, name_files, remove_own
 from workbench.utils.paths import local_path
 from workbench.utils.run_layout import run_that_wrote
@@ -191,7 +191,7 @@ class AtomicOutput:
         self._force = force
         if not str(path).strip() or "\0" in str(path) or path.name in ("", ".."):
             raise ConfigError(f"--out {str(path)!r} is not a name; type --out NAME, for example --out trace.json")
-        self._partial = path.with_name(f".{path.name}.{os.getpid()}")
+        self._partial = name_draft(path)
         try:
             self._check()
             self._partial.lstat()
@@ -235,7 +235,6 @@ class AtomicOutput:
 
     def __enter__(self) -> Path:
         try:
-            self._remove(self._partial)
             if self._folder:
                 self._partial.mkdir(mode=0o700)
             else:  # only tried: its writer makes the file

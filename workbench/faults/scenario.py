@@ -22,7 +22,7 @@ from workbench.faults.tables import (
     parse_fault,
     parse_faults,
 )
-from workbench.utils.files import HEAD_BYTES, READ_ERRORS, encoding_of, open_bytes, parse_toml, read_text, value_text
+from workbench.utils.files import HEAD_BYTES, READ_ERRORS, decode_text, load_toml, open_bytes, read_text, value_text
 from workbench.utils.limits import LISTED_FAULTS_MAX, PLANNED_FAULTS_MAX, SCENARIO_VALUES_MAX, check_total, take_values
 from workbench.utils.logs import log_notes
 
@@ -116,7 +116,7 @@ def is_scenario(path: str | Path) -> bool:
     if head is None:
         return True  # reading it as a scenario raises a helpful error
 
-    text = head.decode(encoding_of(head), errors="replace")
+    text = head.decode("utf-8-sig", errors="replace")  # either reader refuses what is not UTF-8
     lines = [line for line in map(str.strip, text.splitlines()) if line and not line.startswith("#")]
     if path.suffix.lower() == ".toml" or any(map(_TOML_START.match, lines)):
         return True
@@ -142,7 +142,7 @@ def load_faults(path: str | Path, config: RunConfig) -> FaultPlan:
     uncommented = re.sub(r"#.*", "", text)
     check_total(f"values in {path}", uncommented.count(","), SCENARIO_VALUES_MAX, key="faults")
 
-    document = parse_toml(text, where)
+    document = load_toml(text, where)
     for key in document:
         if key not in ("fault", "link"):
             raise ConfigError(f"{where}: unknown table or key {quote_value(key)}; allowed: [[fault]], [[link]]")
@@ -174,15 +174,18 @@ def _check_first_statement(path: Path, where: str) -> None:
     head = _read_head(path)
     if head is None or len(head) < HEAD_BYTES:
         return
-    lines = head.decode(encoding_of(head), errors="replace").split("\n")
+    try:
+        lines = decode_text(head, is_whole=False).split("\n")
+    except ValueError as error:
+        raise ConfigError(f"{where} cannot be read: {error}") from error
     if len(lines) > 1:
         lines.pop()  # it may be cut off; a single line of this length is judged all the same
     for number, line in enumerate(lines, 1):
-        statement = line.replace("\N{ZERO WIDTH SPACE}", "").strip()
+        statement = line.strip()
         if not statement or statement.startswith("#"):
             continue
         if not _TOML_START.match(statement):
-            parse_toml("\n".join(lines[:number]), where)  # for the parser's error
+            load_toml("\n".join(lines[:number]), where)  # for the parser's error
         return
 
 

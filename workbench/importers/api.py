@@ -139,14 +139,14 @@ def import_logs(
     -----
     The logs in a folder must all be of one kind: event files, ``trainer_state.json``, ``*.jsonl``, ``*.csv`` or
     ``*.log``. Name any other file, such as ``log.txt`` or a compressed log, yourself. If a folder holds several
-    checkpoints of Hugging Face's ``Trainer``, only the last one is read, because it has the whole history. Files may be
-    UTF-8 or UTF-16, and compressed with gzip, bzip2 or xz. Lines of a JSON log that cannot be parsed are reported and
-    skipped, as long as they are at most one line in twenty. An invalid value, such as a step that is not a number,
+    checkpoints of Hugging Face's ``Trainer``, only the last one is read, because it has the whole history. Text must be
+    UTF-8, and may be compressed with gzip, zstd, bzip2 or xz. Lines of a JSON log that cannot be parsed are reported
+    and skipped, as long as they are at most one line in twenty. An invalid value, such as a step that is not a number,
     stops the import with its file and line. Hidden files and folders are skipped.
 
     Where a log is ambiguous, the importer assumes the following:
 
-    - Numbers can have decimal commas and thousands separators, and durations a unit, as in ``250 ms``. The other cells
+    - Numbers can have decimal commas and thousands separators, and durations units, as in ``1m 30s``. The other cells
       of its column show what ``1,500`` or ``1.500`` means. If they do not, it is refused or a remark names its line.
     - A date such as 02/03/2026 is read with the month first, unless another line rules that out. A remark names it.
     - A time without a zone is read as UTC. A remark names it if other times of its file have a zone.

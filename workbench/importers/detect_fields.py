@@ -11,7 +11,8 @@ import numpy as np
 
 from workbench.config.keys import quote_value
 from workbench.importers.cells import is_missing
-from workbench.importers.console import AFTER_LAST_STEP, fields_of
+from workbench.importers.console import AFTER_LAST_STEP, parse_line
+from workbench.importers.dates import has_day
 from workbench.importers.deltas import RISES_MIN, TOTAL
 from workbench.importers.field_map import FILE, ISO, LogMap, toml_of
 from workbench.importers.numbers import is_clock_reading, parse_duration, parse_number
@@ -224,7 +225,7 @@ def _console_has_step(log: LogFile) -> bool:
     """Return whether a step is among the first lines of a console; parsing all of them would take minutes."""
     with closing(log.text_lines()) as lines:
         for line in lines:
-            if _DIGIT.search(line) and _MAY_HOLD_STEP.search(line) and _find_step(fields_of(line)):
+            if _DIGIT.search(line) and _MAY_HOLD_STEP.search(line) and _find_step(parse_line(line)):
                 return True
             if log.position > CONSOLE_PROBE_BYTES:
                 break
@@ -290,7 +291,7 @@ def _checked(log: LogFile, values: dict[str, Any], fields: dict[str, str]) -> De
     notes = []
     if fields["val_loss"] == AFTER_LAST_STEP:
         notes.append("validation losses have no step number: each is placed at the last step logged before it")
-    if _normalize_name(fields["time"]) == "elapsed time" and np.isnan(_float(values[fields["time"]])):
+    if fields["time"] and _is_unreadable_duration(log, fields["time"], values[fields["time"]]):
         notes.append(
             f"{fields['time']} is {quote_value(values[fields['time']])}, no duration, so it is not taken as the time"
         )
@@ -322,6 +323,15 @@ def _checked(log: LogFile, values: dict[str, Any], fields: dict[str, str]) -> De
     }
     left_out = [path for path in numbers if path not in fields.values() and f"{path} (ms)" not in values]
     return DetectedFields(LogMap(**log_map), tuple(sorted(left_out)), tuple(notes))
+
+
+def _is_unreadable_duration(log: LogFile, name: str, value: Any) -> bool:
+    """Return whether a field that is named like a time should hold a duration, and does not."""
+    if not np.isnan(_float(value)):
+        return False
+    if _normalize_name(name) == "elapsed time":
+        return True
+    return log.shape == CONSOLE and isinstance(value, str) and not has_day(value)
 
 
 def _series(log: LogFile, fields: dict[str, str], path: str, most: int | None) -> tuple[Array, Array]:

@@ -11,7 +11,7 @@ from workbench.config.aliases import nearest
 from workbench.errors import ConfigError
 from workbench.importers.deltas import TOKEN_KINDS
 from workbench.tape.errors import TapeError
-from workbench.utils.files import parse_toml, read_text
+from workbench.utils.files import load_toml, read_text
 
 UNITS_NS = {"s": 1e9, "ms": 1e6, "us": 1e3, "ns": 1.0, "d": 86400e9}
 """Nanoseconds in each unit of time."""
@@ -80,7 +80,7 @@ def load_map(path: str | Path) -> LogMap:
 
 def map_of(text: str, where: str = "the map") -> LogMap:
     """Read a map from TOML text; ``where`` names it in errors."""
-    table = parse_toml(text, where)
+    table = load_toml(text, where)
     for key, value in table.items():
         _check(key, value, where)
     missing = [key for key in _NEEDED if key not in table]

@@ -60,6 +60,13 @@ class AmbiguousNumber(float):
     text: str
 
 
+class PrintedDuration(float):
+    """A duration in a console's line [s]. Its column reads the ``text``, with that column's decimal mark and unit."""
+
+    __slots__ = ("text",)
+    text: str
+
+
 def keep_if_ambiguous(number: float, text: str) -> float:
     """Return a parsed number; as an `AmbiguousNumber` if its text has two readings or may be rounded."""
     if not (_AMBIGUOUS.fullmatch(text) or ("E" in text and _ROUNDED.fullmatch(text))):
@@ -133,7 +140,9 @@ def is_clock_reading(text: str) -> bool:
 
 
 def parse_duration(text: str) -> Readings:
-    """Return the readings of a duration that shows its unit [s].
+    """Return the readings of a duration that shows its unit [s]; none unless the whole text is one.
+
+    `pandas.Timedelta` will not do: it reads ``1,5 h`` as 15 hours, ``PT1.5H`` as 5 hours and ``P1M`` as a minute.
 
     >>> [parse_duration(text)[","] for text in ("1,5 h", "1h 30m", "1:30:00", "0-01:30:00", "PT1H30M")]
     [5400.0, 5400.0, 5400.0, 5400.0, 5400.0]
@@ -254,7 +263,7 @@ class NumberColumn:
         return POINT in self._proven[POINT] and POINT in self._first_ambiguous
 
     def _parse(self, cell: Any, line: int) -> tuple[str, Readings]:
-        text = cell.text if isinstance(cell, AmbiguousNumber) else cell
+        text = getattr(cell, "text", cell)
         if isinstance(text, str):
             if readings := parse_number(text):
                 return text, readings

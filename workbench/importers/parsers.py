@@ -4,124 +4,24 @@ JSON lines, one JSON array or document, JSON documents one after another, CSV, t
 event files.
 """
 
-import codecs
 import csv
 import io
 import json
 import re
-import struct
 from collections.abc import Callable, Generator, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import chain, islice
 from pathlib import Path
-from typing import Any, BinaryIO, TextIO
+from typing import Any
 
 import msgspec
 
 from workbench.config.keys import quote_value
-from workbench.importers.console import AFTER_LAST_STEP, fields_of, has_fields
+from workbench.importers.console import AFTER_LAST_STEP, has_fields, parse_line
+from workbench.importers.event_files import is_event_file, read_events
 from workbench.importers.numbers import has_decimal_comma, parse_cell, parse_name
 from workbench.tape.errors import TapeError
-from workbench.utils.files import READ_ERRORS, encoding_of, open_bytes, unpacked_size
-
-RECORD_BYTES_MAX = 256 << 20
-_FIRST_TIME = b"\x09"
-"""First byte of an event: field 1, eight bytes wide."""
-
-
-def is_event_file(path: Path) -> bool:
-    """Return whether a file starts like an event file."""
-    with path.open("rb") as stream:
-        head = stream.read(13)
-    return len(head) == 13 and 9 <= struct.unpack("<Q", head[:8])[0] < 4096 and head[12:] == _FIRST_TIME
-
-
-def events_of(path: Path) -> Iterator[tuple[int, dict[str, Any]]]:
-    """Yield the number of each event of a TensorBoard file that holds scalars, and ``step``, ``wall_time`` [s] and the
-    tags.
-
-    The file is a sequence of records: 8 bytes of length, 4 of its checksum, the event, 4 of its checksum. An event is a
-    protocol buffer with the time (field 1), the step (2) and a summary (5) of values (1), each with a tag (1) and a
-    number (2), or a tensor (8) that holds it. A last record that a crash cut off is left out.
-    """
-    number = 0
-    with path.open("rb") as stream:
-        while len(head := stream.read(12)) == 12:
-            number += 1
-            length = struct.unpack("<Q", head[:8])[0]
-            if length > RECORD_BYTES_MAX:
-                raise TapeError(f"{path}, record {number}: {length:,} bytes; the file is damaged from here on")
-            data = stream.read(length)
-            if len(data) < length or len(stream.read(4)) < 4:
-                return
-            row = _event(data)
-            if len(row) > 2:
-                yield number, row
-
-
-def _event(data: bytes) -> dict[str, Any]:
-    row: dict[str, Any] = {"step": 0}
-    for number, value in _fields(data):
-        if number == 1:
-            row["wall_time"] = struct.unpack("<d", value)[0]
-        elif number == 2:
-            row["step"] = value
-        elif number == 5:
-            row |= dict(_scalars(value))
-    return row
-
-
-def _scalars(summary: bytes) -> Iterator[tuple[str, float]]:
-    for number, value in _fields(summary):
-        if number != 1:
-            continue
-        fields = dict(_fields(value))
-        tag = bytes(fields.get(1, b"")).decode("utf-8", "replace")
-        scalar = struct.unpack("<f", fields[2])[0] if 2 in fields else _tensor(fields.get(8, b""))
-        if tag and scalar is not None:
-            yield tag, scalar
-
-
-def _tensor(data: bytes) -> float | None:
-    """Return the one number of a tensor of floats (type 1, list in field 5) or doubles (type 2, list in field 6).
-
-    Field 4 may hold the same bytes instead of the list.
-    """
-    fields = dict(_fields(data))
-    code, values = {1: ("<f", 5), 2: ("<d", 6)}.get(fields.get(1, 0), ("", 0))
-    content = fields.get(4, b"") or fields.get(values, b"")
-    return struct.unpack(code, content)[0] if code and len(content) == struct.calcsize(code) else None
-
-
-def _fields(data: bytes) -> Iterator[tuple[int, Any]]:
-    """Yield the fields of a protocol buffer: number, and a whole number or bytes."""
-    at = 0
-    while at < len(data):
-        key, at = _varint(data, at)
-        kind = key & 7
-        if kind == 0:
-            value, at = _varint(data, at)
-            yield key >> 3, value
-            continue
-        if kind == 2:
-            size, at = _varint(data, at)
-        else:
-            size = {1: 8, 5: 4}.get(kind, len(data))
-        yield key >> 3, data[at : at + size]
-        at += size
-
-
-def _varint(data: bytes, at: int) -> tuple[int, int]:
-    value = shift = 0
-    while at < len(data):
-        byte = data[at]
-        at += 1
-        value |= (byte & 127) << shift
-        if byte < 128:
-            break
-        shift += 7
-    return value, at
-
+from workbench.utils.files import READ_ERRORS, decode_text, explain_decode_error, open_bytes, unpacked_size
 
 LINE_BYTES_MAX = 1 << 20
 """Longest line [bytes]."""
@@ -139,7 +39,11 @@ CSV = "CSV"
 CONSOLE = "console text"
 EVENT_FILE = "TensorBoard events"
 
-_BETWEEN = re.compile(r"[\s,]*")
+type NumberedRows = Iterator[tuple[int, dict[str, Any]]]
+"""The number of each line or record, from 1, and its fields."""
+
+_LINES_PER_TICK = 1 << 15
+_DOCUMENT_START = re.compile(r"[^\s,]")
 _JSON_KEY = re.compile(r'"([^"\n]{1,200})"\s*:')
 
 
@@ -181,7 +85,7 @@ class LogFile:
         """Yield the number of each line or record, from 1, and its fields."""
         self.lines = self.damaged = self.torn = self.position = 0
         if self.shape == EVENT_FILE:
-            for number, row in events_of(self.path):
+            for number, row in read_events(self.path):
                 self.lines += 1
                 yield number, row
             return
@@ -195,33 +99,52 @@ class LogFile:
             raise TapeError(self.first_damaged)
 
     def text_lines(self) -> Generator[str]:
-        """Yield the lines of the text; refuse one that is too long without reading it whole."""
+        """Yield the lines of the text; refuse one that is not UTF-8, or too long, without reading it whole."""
         self.position = 0
-        with open_bytes(self.path) as stream, _text(stream) as text:
-            number = 0
-            while line := text.readline(LINE_BYTES_MAX + 1):
-                number += 1
-                self.position += len(line)
-                if len(line) > LINE_BYTES_MAX and self.shape != CONSOLE:
-                    raise _long_line(self.path, number)
-                if not line.endswith("\n"):
-                    self.unended_line = number
-                yield line
-                while not line.endswith("\n") and (line := text.readline(LINE_BYTES_MAX)):  # a console's is cut off
-                    self.position += len(line)
+        whole_lines = 0
+        with open_bytes(self.path) as stream, io.TextIOWrapper(stream, encoding="utf-8-sig") as text:
+            try:
+                while line := self._read_line(text, number=whole_lines + 1):
+                    yield line
+                    whole_lines += 1
+                    if whole_lines % _LINES_PER_TICK == 0:
+                        self.tick(self.position)
+            except UnicodeDecodeError as error:
+                is_cut_off = error.reason == "unexpected end of data"
+                if self.shape == CSV or not is_cut_off:
+                    raise unreadable(self.path, explain_decode_error(error, whole_lines)) from error
+                self.lines += 1
+                self.tear(whole_lines + 1, "it ends within a character")
+
+    def _read_line(self, text: io.TextIOBase, number: int) -> str:
+        """Return the next line. Of a console's long line that is the beginning."""
+        line = text.readline(LINE_BYTES_MAX + 1)
+        self.position += len(line)
+        if len(line) > LINE_BYTES_MAX and self.shape != CONSOLE:
+            raise TapeError(f"{self.path}, line {number}: more than {LINE_BYTES_MAX:,} bytes; expected shorter lines")
+        if line and not line.endswith("\n"):
+            self.unended_line = number
+
+        rest = line
+        while rest and not rest.endswith("\n"):
+            rest = text.readline(LINE_BYTES_MAX)
+            self.position += len(rest)
+        return line
 
     def first_keys(self) -> list[str] | None:
         """Return the keys at the beginning of a large JSON document, without parsing it; None for any other file."""
         if self.shape != JSON_DOCUMENT:
             return None
-        try:
-            with open_bytes(self.path) as stream, _text(stream) as text:
-                beginning = text.read(PROBE_BYTES + 1)
-        except READ_ERRORS as error:
-            raise unreadable(self.path, error) from error
+        beginning = _read_beginning(self.path, PROBE_BYTES + 1)
         if len(beginning) <= PROBE_BYTES:
             return None
-        return list(dict.fromkeys(key[1] for key in _JSON_KEY.finditer(beginning)))
+        keys = _JSON_KEY.findall(_decode_beginning(self.path, beginning))
+        return list(dict.fromkeys(keys))
+
+    def tear(self, number: int, what: str) -> None:
+        """Note the line from which a crash cut off the file."""
+        self.torn = 1
+        self.first_torn = f"{self.path}, line {number}: {what}"
 
     def damage(self, number: int, what: str) -> None:
         """Count a damaged line, and refuse a file that begins with nothing else."""
@@ -279,34 +202,39 @@ class TableHeader:
         return {name: parse(cell) for name, parse, cell in columns if cell.strip()}
 
 
-def unreadable(path: Path, error: Exception) -> TapeError:
-    """Return the error for a file that cannot be opened or decompressed."""
-    return TapeError(f"{path} cannot be read as a log: {error}")
+def unreadable(path: Path, cause: Exception | str) -> TapeError:
+    """Return the error for a file that cannot be opened, decompressed or decoded."""
+    return TapeError(f"{path} cannot be read as a log: {cause}")
 
 
-def _long_line(path: Path, number: int) -> TapeError:
-    return TapeError(f"{path}, line {number}: more than {LINE_BYTES_MAX:,} bytes; expected shorter lines")
+def _read_beginning(path: Path, count: int) -> bytes:
+    """Return up to ``count`` bytes of a log, after decompression."""
+    try:
+        with open_bytes(path) as stream:
+            return stream.read(count)
+    except READ_ERRORS as error:
+        raise unreadable(path, error) from error
+
+
+def _decode_beginning(path: Path, beginning: bytes) -> str:
+    try:
+        return decode_text(beginning, is_whole=False)
+    except ValueError as error:
+        raise unreadable(path, error) from error
 
 
 def open_log(path: Path) -> LogFile:
-    """Recognise the shape of a log by its first bytes; refuse an archive, or bytes that are no text."""
+    """Recognise the shape of a log by its first bytes; refuse an archive, or bytes that are not UTF-8."""
     if is_event_file(path):
         return LogFile(path, EVENT_FILE)
-    try:
-        with open_bytes(path) as stream:
-            head = stream.read(HEAD)
-    except READ_ERRORS as error:
-        raise unreadable(path, error) from error
-    if encoding_of(head) == "utf-8" and b"\0" in head:
-        raise TapeError(f"{path} cannot be read as a log: it is not text")
-    text = head.decode(encoding_of(head), errors="replace").lstrip("\ufeff \t\r\n")
-    if text.startswith("```"):
+    head = _decode_beginning(path, _read_beginning(path, HEAD)).lstrip("\ufeff \t\n")
+    if head.startswith("```"):
         raise TapeError(f"{path} begins with ``` of the page that it was copied from; delete this line and the last")
-    return LogFile(path, _shape(text), head=re.sub(r"\r\n?", "\n", text))
+    return LogFile(path, _shape(head), head=head)
 
 
 def _shape(text: str) -> str:
-    if re.match(r'(?:(?:#|//)[^\n]*\n\s*)+\{"[^\n]*\}\r?\n', text):  # the comments count as damaged lines
+    if re.match(r'(?:(?:#|//)[^\n]*\n\s*)+\{"[^\n]*\}\n', text):  # the comments count as damaged lines
         return JSON_LINES
     first = text.split("\n", 1)[0].strip()
     if text.startswith("{'"):  # printed by Python
@@ -352,97 +280,85 @@ def _is_number(cell: str) -> bool:
     return True
 
 
-def _lines(log: LogFile, stream: BinaryIO) -> Iterator[tuple[int, bytes]]:
-    """Yield lines of bounded length that are not empty."""
-    number = 0
-    while raw := stream.readline(LINE_BYTES_MAX + 1):
-        number += 1
-        if len(raw) > LINE_BYTES_MAX:
-            raise _long_line(log.path, number)
-        log.position += len(raw)
-        if not number & 0x7FFF:
-            log.tick(stream.tell())
-        if raw.strip():
-            log.lines += 1
-            yield number, raw
-
-
-def _utf8_lines(log: LogFile) -> Iterator[tuple[int, bytes]]:
-    with open_bytes(log.path) as stream:
-        encoding = encoding_of(stream.read(HEAD))
-        stream.seek(len(codecs.BOM_UTF8) if encoding == "utf-8-sig" else 0)
-        plain: Any = stream if encoding.startswith("utf-8") else codecs.EncodedFile(stream, "utf-8", encoding)
-        yield from _lines(log, plain)
-
-
-def _json_lines(log: LogFile) -> Iterator[tuple[int, dict[str, Any]]]:
-    decode = msgspec.json.Decoder().decode
-    for number, raw in _utf8_lines(log):
-        wrong = ""
+def _read_json_lines(log: LogFile) -> NumberedRows:
+    for number, line in enumerate(log.text_lines(), 1):
+        if line.isspace():
+            continue
+        log.lines += 1
         try:
-            row = decode(raw)
-        except msgspec.DecodeError, RecursionError:
-            row, wrong = _loosely(raw)
+            row = _parse_json(line)
+        except ValueError as error:
+            if line.endswith("\n"):
+                log.damage(number, f"{error}; expected a JSON object on one line")
+            else:
+                log.tear(number, str(error))
+            continue
         if isinstance(row, dict):
             yield number, row
-        elif wrong and not raw.endswith(b"\n"):
-            log.torn += 1
-            log.first_torn = f"{log.path}, line {number}: {wrong}"
         else:
-            log.damage(number, f"{wrong or f'a JSON {type(row).__name__}'}; expected a JSON object on one line")
+            log.damage(number, f"a JSON {type(row).__name__}; expected a JSON object on one line")
 
 
-def _loosely(raw: bytes) -> tuple[Any, str]:
-    """Return a row with NaN or Infinity, which Python writes against the standard, or why the line is no JSON."""
+def _parse_json(line: str) -> Any:
+    """Return the value in a line; raise `ValueError` with the reason if it is no JSON."""
     try:
-        return json.loads(raw), ""
-    except UnicodeDecodeError:
-        return None, "no UTF-8 text"
+        return msgspec.json.decode(line)
+    except msgspec.DecodeError, RecursionError:
+        pass  # msgspec is faster, but refuses the NaN and Infinity that Python writes
+    try:
+        return json.loads(line)
     except RecursionError:
-        return None, "tables nested too deep"
+        raise ValueError("tables nested too deep") from None
     except ValueError as error:
-        return None, f"no JSON ({str(error)[:80]})"
+        raise ValueError(f"no JSON ({str(error)[:80]})") from error
 
 
-def _text(stream: BinaryIO) -> TextIO:
-    encoding = encoding_of(stream.read(HEAD))
-    stream.seek(0)
-    return io.TextIOWrapper(stream, encoding=encoding, errors="replace", newline=None)
-
-
-def _documents(log: LogFile) -> Iterator[tuple[int, dict[str, Any]]]:
+def _read_documents(log: LogFile) -> NumberedRows:
     """Yield the objects of one array, of a document's longest list, or of several documents in a row."""
     if unpacked_size(log.path, DOCUMENT_BYTES_MAX) > DOCUMENT_BYTES_MAX:
         raise TapeError(f"{log.path} has over {DOCUMENT_BYTES_MAX:,} bytes; expected one JSON object on each line")
-    with open_bytes(log.path) as stream, _text(stream) as opened:
-        text = opened.read()
-    decoder = json.JSONDecoder()
-    at = 0
-    documents: list[Any] = []
-    while at < len(text):
-        at = _BETWEEN.match(text, at).end()  # type: ignore[union-attr]  # it also matches nothing
-        if at >= len(text):
-            break
-        try:
-            value, at = decoder.raw_decode(text, at)
-        except (ValueError, RecursionError) as error:
-            line = text.count("\n", 0, getattr(error, "pos", 0)) + 1
-            log.first_torn = f"{log.path}, line {line}: no JSON ({str(error)[:80]})"
-            if not documents:
-                raise TapeError(f"{log.first_torn}; expected an object") from error
-            log.torn = 1
-            break
-        documents.append(value)
-    rows = documents[0] if len(documents) == 1 and isinstance(documents[0], list) else documents
-    if len(rows) == 1 and isinstance(rows[0], dict):
-        lists = [each for each in rows[0].values() if isinstance(each, list) and each and isinstance(each[0], dict)]
-        rows = max(lists, key=len, default=rows)
-    for number, row in enumerate(rows, 1):
+    with open_bytes(log.path) as stream:
+        text = decode_text(stream.read(), is_whole=False)  # a crash may have cut it off
+
+    for number, row in enumerate(_select_rows(_parse_documents(log, text)), 1):
         log.lines += 1
         if isinstance(row, dict):
             yield number, row
         else:
             log.damage(number, f"a JSON {type(row).__name__}; expected an object")
+
+
+def _parse_documents(log: LogFile, text: str) -> list[Any]:
+    """Return the JSON documents in a text, up to the first that is damaged."""
+    decoder = json.JSONDecoder()
+    documents: list[Any] = []
+    position = 0
+    while start := _DOCUMENT_START.search(text, position):
+        try:
+            document, position = decoder.raw_decode(text, start.start())
+        except (ValueError, RecursionError) as error:
+            line = text.count("\n", 0, getattr(error, "pos", 0)) + 1
+            log.tear(line, f"no JSON ({str(error)[:80]})")
+            if not documents:
+                raise TapeError(f"{log.first_torn}; expected an object") from error
+            break
+        documents.append(document)
+    return documents
+
+
+def _select_rows(documents: list[Any]) -> list[Any]:
+    """Return the items of a single array, the longest list of objects in a single object, or else the documents."""
+    rows = documents
+    if len(rows) == 1 and isinstance(rows[0], list):
+        rows = rows[0]
+    if len(rows) != 1 or not isinstance(rows[0], dict):
+        return rows
+
+    lists_of_objects = []
+    for value in rows[0].values():
+        if isinstance(value, list) and value and isinstance(value[0], dict):
+            lists_of_objects.append(value)
+    return max(lists_of_objects, key=len, default=rows)
 
 
 def split_rows(
@@ -473,7 +389,7 @@ def split_rows(
         raise TapeError(f"{path}, line {number}: {error}; expected shorter cells, and every quote closed") from error
 
 
-def _csv(log: LogFile) -> Iterator[tuple[int, dict[str, Any]]]:
+def _read_csv(log: LogFile) -> NumberedRows:
     lines = log.text_lines()
     beginning = list(islice(lines, 20))
     first = [line for line in beginning if line.strip()]
@@ -493,17 +409,17 @@ def _csv(log: LogFile) -> Iterator[tuple[int, dict[str, Any]]]:
             yield number, header.parse(cells)
 
 
-def _console(log: LogFile) -> Iterator[tuple[int, dict[str, Any]]]:
+def _read_console(log: LogFile) -> NumberedRows:
     """Yield the pairs of name and number in each line, with ``time`` and ``rank`` where its beginning has them."""
     last_step = {"step": 0}
     for number, line in enumerate(log.text_lines(), 1):
         if not line.strip():
             continue
         log.lines += 1
-        row = fields_of(line)
+        row = parse_line(line)
         if "step" in row:
             last_step = {name: row[name] for name in ("step", "time", "rank") if name in row}
         yield number, last_step | row if AFTER_LAST_STEP in row else row
 
 
-_READERS = {JSON_LINES: _json_lines, JSON_DOCUMENT: _documents, CSV: _csv, CONSOLE: _console}
+_READERS = {JSON_LINES: _read_json_lines, JSON_DOCUMENT: _read_documents, CSV: _read_csv, CONSOLE: _read_console}

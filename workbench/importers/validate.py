@@ -17,7 +17,7 @@ from workbench.importers.cells import CellError, CellNote, is_missing
 from workbench.importers.dates import DateReader, has_day
 from workbench.importers.detect_fields import OF_VALIDATION, marked, unfolded
 from workbench.importers.field_map import FILE, ISO, MEANINGS, UNITS_NS, LogMap
-from workbench.importers.numbers import NumberColumn, find_rounded_time
+from workbench.importers.numbers import NumberColumn, PrintedDuration, find_rounded_time
 from workbench.importers.ordering import NUMBER_MAX, TIME_NS_MAX, LogLines
 from workbench.importers.parsers import CONSOLE, LogFile, unreadable
 from workbench.tape.errors import TapeError
@@ -144,6 +144,9 @@ class _RowReader:
         self.codes: dict[Any, int] = {}
         names = (each.name for each in fields(log_map) if isinstance(getattr(log_map, each.name), str))
         self.get = {name: _getter(getattr(log_map, name)) for name in names}
+        if log.shape == CONSOLE:
+            self.get["time"] = _console_time_getter(log_map.time)
+            self.get["duration"] = _console_time_getter(log_map.duration)
         self.counted = Counter[str]()
         self.others = {"step": Counter[str](), "sync": Counter[str]()}
 
@@ -168,8 +171,6 @@ class _RowReader:
         if not kept:
             return 0
         of_steps = {name: self.get[name](rows) for name in ("loss", "tokens", "duration")}
-        if self.log.shape == CONSOLE:
-            of_steps["duration"] = _in_either_unit(self.map.duration, rows)
         if None in step:
             of_steps = {
                 name: [None if n is None else value for n, value in zip(step, values, strict=True)]
@@ -374,14 +375,23 @@ class _RowReader:
         return (timestamp - _EPOCH) // _MICROSECOND * 1000
 
 
-def _in_either_unit(field: str, rows: Rows) -> list[Any]:
-    """Return a console's durations in the unit of a field such as ``dt (ms)``; a line may have printed the other."""
-    for unit, other_unit in (("ms", "s"), ("s", "ms")):
-        if field.endswith(f" ({unit})"):
-            other = field.replace(f" ({unit})", f" ({other_unit})")
-            scale = UNITS_NS[other_unit] / UNITS_NS[unit]
-            return [row[other] * scale if field not in row and other in row else row.get(field) for row in rows]
-    return _getter(field)(rows)
+def _console_time_getter(field: str) -> Callable[[Rows], list[Any]]:
+    """Return what looks up a console's field such as ``dt (ms)``, for which a line may have printed the other unit."""
+    name, _, unit = field.rpartition(" ")
+    other_units = {"(ms)": "(s)", "(s)": "(ms)"}
+    if unit not in other_units:
+        return _getter(field)
+    other_field = f"{name} {other_units[unit]}"
+
+    def look_up(row: dict[str, Any]) -> Any:
+        if field in row:
+            return row[field]
+        value = row.get(other_field)
+        if isinstance(value, int | float) and not isinstance(value, PrintedDuration):  # only its name has the unit
+            return f"{value} {other_units[unit].strip('()')}"
+        return value
+
+    return lambda rows: list(map(look_up, rows))
 
 
 def _present(values: Sequence[Any]) -> Array:

@@ -14,7 +14,7 @@ from workbench.config.typed_settings import TYPED, without_trust
 from workbench.errors import ConfigError
 from workbench.sweeps.along import SweepPoints, read_points
 from workbench.sweeps.arms import PAPER, SweepArm, arms_of, split_conditions
-from workbench.utils.files import dotted, parse_toml, read_small, read_text, value_text
+from workbench.utils.files import dotted, load_toml, read_small, read_text, value_text
 
 QUESTION = "# Question: "
 """Start of the first line of a sweep's file, if it was made from a question."""
@@ -63,7 +63,7 @@ def read_sweep(path: str | Path) -> SweepSpec:
 def spec_of(path: str | Path) -> SweepSpec:
     """Return what a file says about a sweep, which may be only a part of one; this executes no custom part."""
     text = read_text(Path(path), "the sweep")
-    tree = parse_toml(text, str(path))
+    tree = load_toml(text, str(path))
     varied = tree.pop("sweep", {})
     arms = arms_of(tree.pop("arms", {}))
     along = read_points(tree.pop(ALONG)) if ALONG in tree else None

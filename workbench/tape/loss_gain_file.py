@@ -14,7 +14,7 @@ import xxhash
 from workbench.host.cores import user_cache
 from workbench.tape.errors import TapeError
 from workbench.tape.run_folder import RunFolder, has_begun
-from workbench.utils.files import write_private
+from workbench.utils.files import locking_folder, write_private
 from workbench.utils.run_layout import read_run_file
 from workbench.utils.stored_versions import check_json_format
 
@@ -62,17 +62,23 @@ class LossGainFile:
 
     def add(self, measured: Iterable[MergeLosses]) -> None:
         """Store more merges in the first place that can be written; warn if there is none."""
-        by_key = {(losses.merge, losses.history): losses for losses in (*self.read(), *measured)}
-        contents = _LossGainContents(FORMAT, self.run_id, self.validation_set, [by_key[key] for key in sorted(by_key)])
+        new_losses = list(measured)
         failures = []
         for path in self._paths():
             try:
                 path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-                write_private(path, msgspec.json.encode(contents))
+                with locking_folder(path.parent):
+                    write_private(path, self._encode([*self.read(), *new_losses]))
                 return
             except OSError as error:
                 failures.append(f"{path} ({error.strerror})")
         logger.warning("loss gains are not kept, and will be computed again; cannot write %s", " or ".join(failures))
+
+    def _encode(self, merges: Iterable[MergeLosses]) -> bytes:
+        """Return the file's content; of two entries for one merge the later counts."""
+        by_key = {(losses.merge, losses.history): losses for losses in merges}
+        contents = _LossGainContents(FORMAT, self.run_id, self.validation_set, [by_key[key] for key in sorted(by_key)])
+        return msgspec.json.encode(contents)
 
     def _paths(self) -> list[Path]:
         key = xxhash.xxh3_128_hexdigest(f"{self.run_id} {self.validation_set}".encode())

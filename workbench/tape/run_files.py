@@ -21,7 +21,7 @@ from workbench.errors import ConfigError
 from workbench.protocol.settings import LIVE_KEYS
 from workbench.tape.errors import FULL, TapeError, no_room
 from workbench.tape.run_folder import RunFolder
-from workbench.utils.files import typed, write_private
+from workbench.utils.files import locking_folder, typed, write_private
 from workbench.utils.run_layout import read_run_file
 from workbench.utils.stored_versions import check_json_format
 
@@ -232,16 +232,13 @@ def add_evaluations(
     folder: Path, run_id: str, rows: Sequence[EvaluationRow], validation_set: Mapping[str, Any]
 ) -> None:
     """Add rows to the file of a run; it is replaced as a whole."""
-    known, validation_sets = read_evaluations(folder, run_id)
-    new = {(row.yardstick, row.behind): row for row in (*known, *rows)}
-    contents = _EvaluationsFile(
-        FORMAT,
-        run_id,
-        {**validation_sets, str(validation_set["digest"]): dict(validation_set)},
-        [new[key] for key in sorted(new)],
-    )
     try:
-        write_private(folder / FILE, msgspec.json.format(msgspec.json.encode(contents), indent=1))
+        with locking_folder(folder):
+            known, validation_sets = read_evaluations(folder, run_id)
+            validation_sets[str(validation_set["digest"])] = dict(validation_set)
+            by_key = {(row.yardstick, row.behind): row for row in (*known, *rows)}
+            contents = _EvaluationsFile(FORMAT, run_id, validation_sets, [by_key[key] for key in sorted(by_key)])
+            write_private(folder / FILE, msgspec.json.format(msgspec.json.encode(contents), indent=1))
     except OSError as error:
         if error.errno in FULL:
             raise no_room(folder / FILE) from error

@@ -218,7 +218,7 @@ class RunFolder:
 
     def read_config_text(self) -> str:
         """Return ``config.toml``, which may be that of any project. Raises OSError or UnicodeDecodeError."""
-        return read_small(self.config).decode().replace("\r\n", "\n")
+        return read_small(self.config).decode("utf-8-sig").replace("\r\n", "\n")
 
 
 def being_written(path: str | Path) -> bool:

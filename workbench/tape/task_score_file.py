@@ -10,7 +10,7 @@ from workbench.tape.checkpoints.weights import read_current_versions
 from workbench.tape.errors import FULL, TapeError, no_room
 from workbench.tape.reader import open_tape
 from workbench.tape.run_folder import RunFolder
-from workbench.utils.files import write_private
+from workbench.utils.files import locking_folder, write_private
 from workbench.utils.run_layout import read_run_file
 from workbench.utils.stored_versions import check_json_format
 
@@ -124,13 +124,14 @@ def read_task_results(run: Path) -> list[TaskResult]:
 
 def add_task_results(run: Path, weights: str, results: Sequence[TaskResult]) -> None:
     """Store results as the newest, for the weights that `identify_weights` has named; those of others are dropped."""
-    contents = _read_contents(run)
-    known = contents.results if contents is not None and contents.weights == weights else []
     replaced = {(result.task, result.setup) for result in results}
-    kept = [result for result in known if (result.task, result.setup) not in replaced]
-    contents = _TaskScoreContents(format=FORMAT, weights=weights, results=[*kept, *results])
     try:
-        write_private(run / FILE, msgspec.json.format(msgspec.json.encode(contents), indent=1))
+        with locking_folder(run):
+            contents = _read_contents(run)
+            known = contents.results if contents is not None and contents.weights == weights else []
+            kept = [result for result in known if (result.task, result.setup) not in replaced]
+            contents = _TaskScoreContents(format=FORMAT, weights=weights, results=[*kept, *results])
+            write_private(run / FILE, msgspec.json.format(msgspec.json.encode(contents), indent=1))
     except OSError as error:
         if error.errno in FULL:
             raise no_room(run / FILE) from error

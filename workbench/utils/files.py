@@ -1,28 +1,27 @@
-"""Text files in all common encodings and compressions, with size limits; and TOML, with helpful errors."""
+"""Reading text and TOML with size limits and helpful errors, and writing files whole or not at all."""
 
-import bz2
 import codecs
 import errno
 import fcntl
-import gzip
 import json
-import lzma
 import os
 import re
 import shlex
 import tomllib
-import zlib
-from collections.abc import Generator, Mapping
+import unicodedata
+from collections.abc import Generator, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 from workbench.errors import ConfigError
 from workbench.utils import work_marks
+from workbench.utils.compression import COMPRESSED, DECOMPRESSION_ERRORS, MAGIC_BYTES, open_content
 from workbench.utils.paths import local_path
 
 TEXT_BYTES_MAX = 64 << 20
 """Largest file that is read whole [bytes], also after decompression."""
-READ_ERRORS = (OSError, EOFError, ValueError, lzma.LZMAError, zlib.error)
+READ_ERRORS = (OSError, ValueError, *DECOMPRESSION_ERRORS)
 """Errors of reading through `open_bytes`, for a file that is missing, damaged or cut off."""
 SMALL_BYTES_MAX = 4 << 20
 """Largest file that is read whole for its name alone, before anything shows that it is ours [bytes]."""
@@ -36,20 +35,7 @@ _TOML_LONG_KEY = re.compile(
 )
 """A line that begins with too deep a key. `tomllib` takes up to 1,000 parts, and then 4 MB for each such line."""
 
-# UTF-32 comes first: its little-endian mark begins with that of UTF-16.
-_MARKS = (
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
-_PACKED: tuple[tuple[bytes, str, Any], ...] = (
-    (b"\x1f\x8b", "gzip", gzip.open),
-    (b"BZh", "bzip2", bz2.open),
-    (b"\xfd7zXZ\x00", "xz", lzma.open),
-)
-_UNPACKED = ((b"PK\x03\x04", "a zip archive"), (b"\x28\xb5\x2f\xfd", "compressed with zstd"))
+_ZIP_MAGIC = b"PK\x03\x04"
 _TYPOGRAPHIC = str.maketrans({"\u00a0": " ", "\u202f": " ", "\u200b": "", "“": '"', "”": '"', "‘": "'", "’": "'"})
 _FENCE = re.compile(r"\A\s*```[^\n`]*\n(.*?)\n?```\s*\Z", re.DOTALL)
 
@@ -64,7 +50,7 @@ def typed(path: str | Path) -> str:
 
 
 def read_text(path: str | Path, what: str) -> str:
-    """Return the text of a regular file of any common encoding and compression; ``what`` names it in errors."""
+    """Return the text of a regular file in UTF-8, which may be compressed; ``what`` names it in errors."""
     file = local_path(path, what)
     try:
         if file.exists() and not file.is_file():
@@ -76,7 +62,7 @@ def read_text(path: str | Path, what: str) -> str:
             raw = stream.read(TEXT_BYTES_MAX + 1)
         if len(raw) > TEXT_BYTES_MAX:
             raise ConfigError(f"{what} {_short(path)} has over {TEXT_BYTES_MAX} bytes when decompressed")
-        return decoded(raw)
+        return decode_text(raw)
     except READ_ERRORS as error:
         if isinstance(error, ConfigError):
             raise
@@ -98,15 +84,14 @@ def read_small(path: Path) -> bytes:
     return path.read_bytes()
 
 
-def open_bytes(path: Path) -> Any:
-    """Open a file for reading bytes, decompressed if it is a gzip, bzip2 or xz file; refuse other archives by name."""
-    with path.open("rb") as stream:
-        head = stream.read(6)
-    for mark, name in _UNPACKED:
-        if head.startswith(mark):
-            raise ValueError(f"it is {name}; unpack it first")
-    opener = next((opener for mark, _, opener in _PACKED if head.startswith(mark)), None)
-    return opener(path, "rb") if opener else path.open("rb")
+@contextmanager
+def open_bytes(path: Path) -> Iterator[BinaryIO]:
+    """Open a file for reading its bytes, decompressed if it is compressed."""
+    with path.open("rb") as raw:
+        if raw.peek(MAGIC_BYTES).startswith(_ZIP_MAGIC):
+            raise ValueError("it is a zip archive or an office document; unpack it, or save it as text")
+        with open_content(raw) as content:
+            yield content
 
 
 def unpacked_blocks(path: Path) -> Generator[bytes]:
@@ -118,9 +103,8 @@ def unpacked_blocks(path: Path) -> Generator[bytes]:
 
 def unpacked_size(path: Path, limit: int) -> int:
     """Return the size of a file after decompression [bytes]; counting stops above ``limit``."""
-    with path.open("rb") as stream:
-        if not stream.read(6).startswith(tuple(mark for mark, _, _ in _PACKED)):
-            return path.stat().st_size
+    if not COMPRESSED.match(read_head(path, MAGIC_BYTES)):
+        return path.stat().st_size
     size = 0
     for block in unpacked_blocks(path):
         size += len(block)
@@ -134,15 +118,45 @@ def private(path: str, flags: int) -> int:
     return os.open(path, flags, 0o600)
 
 
+def name_draft(path: Path) -> Path:
+    """Return a hidden name beside ``path`` that no other thread, process or host uses: ``.NAME.NUMBER``.
+
+    The file is not made, as `tempfile` would, so that its writer chooses the permissions.
+    """
+    number = int.from_bytes(os.urandom(8))
+    return path.with_name(f".{path.name}.{number}")
+
+
+@contextmanager
+def replacing(path: Path) -> Iterator[Path]:
+    """Yield the name of a draft to write, which then replaces ``path``. After an error nothing of it is left."""
+    draft = name_draft(path)
+    try:
+        yield draft
+        draft.replace(path)
+    except BaseException:
+        draft.unlink(missing_ok=True)
+        raise
+
+
 def write_private(path: Path, content: bytes | memoryview) -> None:
     """Write a file (0600), whole or not at all."""
-    draft = path.with_name(f".{path.name}.{os.getpid()}")
+    with replacing(path) as draft, open(draft, "wb", opener=private) as file:
+        file.write(content)
+
+
+@contextmanager
+def locking_folder(folder: Path) -> Iterator[None]:
+    """Wait until no other thread or process locks a folder, in order to read a file of it and write it again."""
+    fd = os.open(folder, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        with open(draft, "wb", opener=private) as file:
-            file.write(content)
-        draft.replace(path)
+        with suppress(OSError):  # a file system without locks, on which the last writer wins
+            fcntl.flock(fd, fcntl.LOCK_EX)
+        yield
     finally:
-        draft.unlink(missing_ok=True)
+        with suppress(OSError):
+            fcntl.flock(fd, fcntl.LOCK_UN)  # closing is not enough if a child was forked meanwhile
+        os.close(fd)
 
 
 def sync_to_disk(path: Path) -> None:
@@ -171,52 +185,38 @@ def _sync_fully(fd: int) -> None:
     os.fsync(fd)
 
 
-def encoding_of(head: bytes) -> str:
-    """Return the encoding of a file from its first bytes: by its mark, by zero bytes, else UTF-8."""
-    for mark, name in _MARKS:
-        if head.startswith(mark):
-            return name
-    pairs = len(head) // 2
-    if pairs >= 2:
-        # Windows tools also write UTF-16 without a mark; Latin text then has a zero in every other byte.
-        if head[1 : 2 * pairs : 2].count(0) > 0.8 * pairs and head[0 : 2 * pairs : 2].count(0) == 0:
-            return "utf-16-le"
-        if head[0 : 2 * pairs : 2].count(0) > 0.8 * pairs and head[1 : 2 * pairs : 2].count(0) == 0:
-            return "utf-16-be"
-    return "utf-8"
+def decode_text(raw: bytes, *, is_whole: bool = True) -> str:
+    r"""Return UTF-8 as text with line ends ``\n``; raise `ValueError` with the remedy for other bytes.
 
+    Unless ``raw`` is whole, it may end within a character.
 
-def decoded(raw: bytes) -> str:
-    r"""Return text with line ends ``\n``; for bytes of another encoding the error has the line and the remedy.
-
-    >>> decoded("a = 1\r\n".encode("utf-16"))
+    >>> decode_text("a = 1\r\n".encode("utf-8-sig"))
     'a = 1\n'
     """
-    encoding = encoding_of(raw[:4096])
+    if b"\0" in raw[:HEAD_BYTES]:  # Latin text in UTF-16 would pass as UTF-8
+        raise ValueError("it has zero bytes, so it is UTF-16 or not text; save it as UTF-8")
     try:
-        text = raw.decode(encoding)
+        text = codecs.getincrementaldecoder("utf-8-sig")().decode(raw, final=is_whole)
     except UnicodeDecodeError as error:
-        line = raw[: error.start].count(b"\n") + 1
-        what = f"byte 0x{raw[error.start]:02x} in line {line} is not {encoding.removesuffix('-sig').upper()} text"
-        raise ValueError(f"{what}; save the file as UTF-8") from error
+        raise ValueError(explain_decode_error(error)) from error
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
-def parse_toml(text: str, where: str) -> dict[str, Any]:
-    r"""Return the tables of TOML text; an error names ``where`` it is from, the line and the likely cause.
+def explain_decode_error(error: UnicodeDecodeError, lines_before: int = 0) -> str:
+    """Return the byte that is not UTF-8, its line and the remedy; ``lines_before`` were decoded earlier."""
+    line = lines_before + error.object.count(b"\n", 0, error.start) + 1
+    return f"byte 0x{error.object[error.start]:02x} in line {line} is not UTF-8; save it as UTF-8"
 
-    Code fences and typographic spaces or quotes, such as from a copied web page, are accepted.
 
-    >>> parse_toml("```toml\nrounds =\u00a05\n```", "the text")
-    {'rounds': 5}
-    """
-    fenced = _FENCE.match(text)
-    text = fenced[1] if fenced else text
+def load_toml(text: str, where: str) -> dict[str, Any]:
+    """Return the tables of TOML text; an error names ``where`` it is from, the line and the likely cause."""
     too_deep = f"{where} has too many nested lists or tables; allowed: up to {TOML_DEPTH_MAX}"
-    if _TOML_LONG_KEY.search(text.translate(_TYPOGRAPHIC)):
+    if _TOML_LONG_KEY.search(text):
         raise ConfigError(too_deep)
     try:
-        tables = _load_toml(text, where)
+        tables = tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        raise ConfigError(f"{where} is not TOML: {_cause(text, error)}") from error
     except RecursionError:
         raise ConfigError(too_deep) from None
     if _nests_deeper(tables, TOML_DEPTH_MAX):
@@ -224,14 +224,21 @@ def parse_toml(text: str, where: str) -> dict[str, Any]:
     return tables
 
 
-def _load_toml(text: str, where: str) -> dict[str, Any]:
+def parse_toml(text: str, where: str) -> dict[str, Any]:
+    r"""Return the tables of the scenario on a tape. All other TOML is read by `load_toml`.
+
+    A tape holds the text of the user's file. Earlier releases took that with a code fence and typographic spaces or
+    quotes, and the run's faults are what they read.
+
+    >>> parse_toml("```toml\n[[fault]]\nlearner =\u00a01\n```", "scenario")
+    {'fault': [{'learner': 1}]}
+    """
+    if fenced := _FENCE.match(text):
+        text = fenced[1]
     try:
-        return tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
-        try:
-            return tomllib.loads(text.translate(_TYPOGRAPHIC))
-        except tomllib.TOMLDecodeError:
-            raise ConfigError(f"{where} is not TOML: {_cause(text, error)}") from error
+        return load_toml(text, where)
+    except ConfigError:
+        return load_toml(text.translate(_TYPOGRAPHIC), where)
 
 
 def _nests_deeper(container: dict[str, Any] | list[Any], levels: int) -> bool:
@@ -245,6 +252,12 @@ def _cause(text: str, error: tomllib.TOMLDecodeError) -> str:
     message = str(error)
     lines = text.split("\n")
     line = lines[error.lineno - 1].strip()
+    if line.startswith("```"):
+        return f"{message}; delete the lines with ``` of the page that it was copied from"
+    character = error.doc[error.pos : error.pos + 1]
+    if not character.isascii():
+        name = unicodedata.name(character, "a character")
+        return f"{message}; {name} (U+{ord(character):04X}) stands there; type plain spaces and straight quotes"
     start = next((each.strip() for each in lines if each.strip() and not each.strip().startswith("#")), "")
     if start.startswith("{") or (start.startswith("[") and not re.match(r"\[\[?[\w.\"' -]+\]\]?\s*(#|$)", start)):
         return f"{message}; this looks like JSON; expected lines such as rounds = 5"
@@ -289,7 +302,7 @@ def value_text(value: Any) -> str:
 
 def read_toml(text: str, where: str = "the TOML text") -> dict[str, Any]:
     """Return the values in TOML text by dotted key, without checking the keys."""
-    return dotted(parse_toml(text, where))
+    return dotted(load_toml(text, where))
 
 
 def dotted(tree: Mapping[str, Any]) -> dict[str, Any]:

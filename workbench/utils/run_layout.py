@@ -24,7 +24,7 @@ _DIGEST = "[0-9a-f]{16,}"
 
 
 def _files(*patterns: str) -> FolderLayout:
-    """Return the layout of some files, with the drafts ``.NAME.PID`` that a killed writer leaves."""
+    """Return the layout of some files, with the drafts ``.NAME.NUMBER`` that a killed writer leaves."""
     names = "|".join(patterns)
     return {rf"{names}|\.({names})(\.\d+)?": FILE}
 
@@ -80,7 +80,7 @@ _CHECKPOINTS: FolderLayout = {
     **CHECKPOINT_DRAFTS,
 }
 AUTOSAVE_LAYOUT: FolderLayout = {r"syncer|L\d+": _CHECKPOINTS}
-MEMORY_LAYOUT: FolderLayout = {r"\.?\d+-\d+": FILE}
+MEMORY_LAYOUT: FolderLayout = _files(r"\d+-\d+")
 LOCAL_SLOTS_LAYOUT: FolderLayout = {**_files("run", "slots", r"copied\.npy"), "memory": MEMORY_LAYOUT}
 """The local folder of a run on a network file system."""
 

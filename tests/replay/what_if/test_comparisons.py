@@ -1,6 +1,7 @@
 """Comparisons of related runs: by the faults that they really had, and never before the fork."""
 
 import shutil
+from copy import replace
 
 import numpy as np
 import pytest
@@ -14,6 +15,7 @@ from workbench.analysis.metrics.shared_evaluations import count_common_merges
 from workbench.analysis.reports import overview
 from workbench.analysis.tables import tables_of
 from workbench.effects.findings import CostBand, CostRow, EffectFinding, identify_fault, write_finding
+from workbench.faults.scenario import build_fault_plan
 from workbench.protocol.records import Kind
 from workbench.tape.run_files import folder_of
 from workbench.utils.formatting import two_digits
@@ -23,17 +25,17 @@ from workbench.views.measured_effect import report_with_effect
 
 KILL = {"kind": "kill", "learner": 1, "at_s": 1, "down_s": 0.5}
 PASTED = '```toml\n[[fault]]\nkind = "kill"\nlearner =\u00a01\nat_merge = 8\ndown_s = 0.5\n```\n'
-"""A scenario as copied from a web page. Its fault is tied to a merge, so another schedule moves it in time."""
+"""A scenario from a web page, as earlier releases stored it. Its fault is tied to a merge, so a schedule moves it."""
 
 
 @pytest.fixture(scope="module")
 def runs(corpus_path, tmp_path_factory):
     folder = tmp_path_factory.mktemp("family")
     config = config_of(corpus_path, rounds=20, eval_every=4)
-    (folder / "kill.toml").write_text(PASTED, encoding="utf-8")
+    plan = build_fault_plan([{"kind": "kill", "learner": 1, "at_merge": 8, "down_s": 0.5}], config)
     tapes = {
         "calm": wb.train_virtual(config, folder / "calm").tape,
-        "killed": wb.train_virtual(config, folder / "killed", faults=folder / "kill.toml").tape,
+        "killed": wb.train_virtual(config, folder / "killed", faults=replace(plan, scenario=PASTED)).tape,
     }
     for name, parent, question in (
         ("added", "calm", {"added": [KILL]}),

@@ -22,7 +22,7 @@ import xxhash
 
 from workbench.errors import ConfigError
 from workbench.host.cores import user_cache
-from workbench.utils.files import private, sync_to_disk
+from workbench.utils.files import private, replacing, sync_to_disk
 
 if TYPE_CHECKING:
     import numpy as np
@@ -203,13 +203,8 @@ def chunks_of(array: np.ndarray) -> Iterator[bytes]:
 
 
 def _write(path: Path, chunks: Iterable[bytes]) -> None:
-    draft = path.with_name(f".{path.name}.{os.getpid()}")
-    try:
-        with open(draft, "wb", opener=private) as file:
-            file.writelines(chunks)
-        draft.replace(path)
-    finally:
-        draft.unlink(missing_ok=True)
+    with replacing(path) as draft, open(draft, "wb", opener=private) as file:
+        file.writelines(chunks)
 
 
 def _find_in_other_runs(run: Path, name: str) -> Iterator[Path]:

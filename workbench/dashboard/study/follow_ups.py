@@ -10,7 +10,7 @@ from workbench.sweeps.plan import SweepPlan
 from workbench.sweeps.planning import list_seeds
 from workbench.sweeps.run_cache import find_uncached
 from workbench.sweeps.tuning import searches_of
-from workbench.utils.files import parse_toml, value_text
+from workbench.utils.files import load_toml, value_text
 
 SEEDS_ADDED_MIN = 2
 SEEDS_ADDED_MAX = 5
@@ -28,7 +28,7 @@ def with_more_seeds(toml: str, plan: SweepPlan, folder: Path) -> FollowUp:
     added = min(max(len(plan.seeds), SEEDS_ADDED_MIN), SEEDS_ADDED_MAX)
     after = max(plan.seeds) + 1
     seeds = list_seeds([*plan.seeds, *range(after, after + added)], 0)
-    are_listed = isinstance(parse_toml(toml, "the sweep").get("seeds"), list)
+    are_listed = isinstance(load_toml(toml, "the sweep").get("seeds"), list)
     runs = added * len(plan.cells) // len(plan.seeds)
     cost = f"{runs} runs"
     if plan.searches:
@@ -54,6 +54,6 @@ def _with_key(toml: str, key: str, value: Any) -> str:
     changed, count = re.subn(rf"(?m)^[ \t]*{key}[ \t]*=[ \t]*(\[[^\]]*\]|[\w'\"]+)", line, toml, count=1)
     if not count:
         changed = re.sub(r"\A(#.*\n)*", lambda comments: f"{comments[0]}{line}\n", toml, count=1)
-    if parse_toml(changed, "the sweep") != parse_toml(toml, "the sweep") | {key: value}:
+    if load_toml(changed, "the sweep") != load_toml(toml, "the sweep") | {key: value}:
         raise ConfigError(f"{key} cannot be changed in this sweep's file; write {line} into it", key=key)
     return changed

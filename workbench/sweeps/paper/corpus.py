@@ -4,7 +4,6 @@ A small vocabulary keeps the head cheap, so that params and time go into the lay
 """
 
 import gzip
-import os
 import re
 import string
 import zlib
@@ -15,6 +14,7 @@ import xxhash
 
 from workbench.errors import ConfigError
 from workbench.host.cores import user_cache
+from workbench.utils.files import name_draft
 
 DICTIONARY = Path("/usr/share/dictd/gcide.dict.dz")
 """Path of the text in Debian's package dict-gcide."""
@@ -62,6 +62,7 @@ def write_corpus(dictionary: Path, folder: Path) -> None:
     folder.mkdir(parents=True, exist_ok=True)
     for name, shard in (("train", blocks[~is_validation]), ("val", blocks[is_validation])):
         # Beside the folder, because another process may be reading every file in it.
-        draft = folder.with_name(f"{folder.name}.{os.getpid()}.npy")
-        np.save(draft, shard.ravel())
+        draft = name_draft(folder)
+        with draft.open("wb") as file:
+            np.save(file, shard.ravel())
         draft.replace(folder / f"{name}.npy")

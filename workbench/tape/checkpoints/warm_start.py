@@ -1,6 +1,5 @@
 """Checkpoint that a new run starts from: frozen and checked before its corpus is tokenized."""
 
-import os
 from copy import replace
 from pathlib import Path
 
@@ -10,6 +9,7 @@ from workbench.config.toml_text import restore_config
 from workbench.datasets import open_text
 from workbench.errors import ConfigError
 from workbench.tape.checkpoints.weights import stored_weights, write_safetensors
+from workbench.utils.files import replacing
 
 
 def resolve_pretrained(config: RunConfig) -> RunConfig:
@@ -58,13 +58,10 @@ def _with_frozen_parent(config: RunConfig) -> RunConfig:
     weights = stored_weights(config.model.pretrained)
     path = Path(config.model.pretrained, "checkpoints", f"{weights.digest}.safetensors").resolve()
     if not path.exists():
-        draft = path.with_name(f".{path.name}.{os.getpid()}")
         try:
             path.parent.mkdir(mode=0o700, exist_ok=True)
-            write_safetensors(weights, draft)
-            draft.replace(path)
+            with replacing(path) as draft:
+                write_safetensors(weights, draft)
         except OSError as error:
             raise ConfigError(f"{error}; export the run elsewhere (--format safetensors) and give that file") from error
-        finally:
-            draft.unlink(missing_ok=True)
     return replace(config, model=replace(config.model, pretrained=str(path)))

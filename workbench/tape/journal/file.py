@@ -41,7 +41,7 @@ from workbench.tape.journal.frames import (
 )
 from workbench.tape.run_folder import FileLock
 from workbench.tape.store.batches import ColumnarRecords
-from workbench.utils.files import sync_descriptor
+from workbench.utils.files import replacing, sync_descriptor
 from workbench.utils.stored_versions import check_known
 
 __all__ = ["Input", "JournalContents", "JournalWriter", "read_header", "read_journal"]
@@ -311,13 +311,9 @@ class JournalWriter:
         if len(payload) > HEADER_BYTES_MAX:
             raise TapeError(f"the journal's header has {len(payload)} bytes; allowed: up to {HEADER_BYTES_MAX}")
 
-        draft = self.path.with_name(f".{self.path.name}.{os.getpid()}")
-        try:
-            self._fd = os.open(draft, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+        with replacing(self.path) as draft:
+            self._fd = os.open(draft, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
             self._write_frames(pack_frame(HEADER, payload))
-            draft.replace(self.path)
-        finally:
-            draft.unlink(missing_ok=True)
 
     def _continue_existing(self, fd: int, run_id: str | None, sound_bytes: int) -> None:
         """Find the last whole frame from ``sound_bytes`` on, and cut off what follows. Refuse another run's journal.

@@ -1,9 +1,14 @@
-"""Streaming decompression of gzip, bzip2, xz and zstd."""
+"""Streaming decompression of gzip, bzip2, xz and zstd, for corpora, logs and all other input.
+
+The first bytes decide, and not the name: browsers unpack a download and keep its suffix, and files of the Hugging Face
+cache have none.
+"""
 
 import bz2
 import gzip
 import lzma
 import re
+import zlib
 from compression import zstd
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
@@ -17,6 +22,8 @@ MAGIC_BYTES = 10
 """Length of the longest beginning that `COMPRESSED` matches."""
 ZSTD_WINDOW_LOG_MAX = 31
 """Admits the window of 2 GB that ``zstd --long=31`` writes; the default ends at 128 MB."""
+DECOMPRESSION_ERRORS = (EOFError, lzma.LZMAError, zlib.error, zstd.ZstdError)
+"""Errors for a file that is damaged or cut off, beside `OSError`."""
 OPENERS: dict[str | None, Any] = {
     "gzip": gzip.open,
     "bzip2": bz2.open,
@@ -25,14 +32,10 @@ OPENERS: dict[str | None, Any] = {
 }
 
 
-def import_pyarrow() -> Any:
-    """Import pyarrow at first use: it starts threads, and the supervisor, which imports this module, forks."""
-    import pyarrow.parquet  # type: ignore[import-untyped]
-
-    return pyarrow
-
-
 def open_content(raw: Any) -> AbstractContextManager[Any]:
     """Return the content of a file that is open at its start, compressed or not."""
     compression = COMPRESSED.match(raw.peek(MAGIC_BYTES))
-    return OPENERS[compression.lastgroup](raw) if compression else nullcontext(raw)
+    if compression is None:
+        return nullcontext(raw)
+    content: AbstractContextManager[Any] = OPENERS[compression.lastgroup](raw)
+    return content
