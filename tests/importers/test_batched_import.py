@@ -12,7 +12,7 @@ import pytest
 from workbench.importers import records as telling
 from workbench.importers import validate
 from workbench.importers.detect_fields import recognise
-from workbench.importers.ordering import LogLines, history_of
+from workbench.importers.ordering import LogLines, build_history
 from workbench.importers.parsers import open_log
 from workbench.protocol.records import Record
 from workbench.tape.store.batches import ColumnarRecords, StringTable, convert_to_columns
@@ -44,7 +44,7 @@ def records(path: Path) -> tuple[validate.LineCounts, ColumnarRecords]:
     lines = LogLines()
     counts = validate.read_log(opened, 0, recognise(opened).log_map, "a", lines)
     lines.close()
-    return counts, ColumnarRecords(list(telling.records_of(history_of(lines, [path]))))
+    return counts, ColumnarRecords(list(telling.build_records(build_history(lines, [path]))))
 
 
 @pytest.mark.parametrize("seed", range(5))

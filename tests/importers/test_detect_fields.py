@@ -14,7 +14,7 @@ from tensorboardX.proto.event_pb2 import Event
 import workbench as wb
 from workbench.importers.api import import_logs
 from workbench.importers.detect_fields import recognise
-from workbench.importers.field_map import map_of, toml_of
+from workbench.importers.field_map import format_map, map_of
 from workbench.importers.ordering import LogLines
 from workbench.importers.parsers import open_log
 from workbench.importers.validate import read_log
@@ -198,7 +198,7 @@ def test_a_suggested_map_reads_what_was_recognised(tmp_path: Path) -> None:
     path = tmp_path / "log.jsonl"
     path.write_text(str(LOGS["wandb.jsonl"]))
     log_map = recognise(open_log(path)).log_map
-    assert map_of(toml_of(log_map)) == log_map
+    assert map_of(format_map(log_map)) == log_map
 
 
 @pytest.mark.parametrize(

@@ -10,11 +10,11 @@ import numpy as np
 import pytest
 
 import workbench as wb
-from workbench.importers.detect_fields import recognise, suggested_map
-from workbench.importers.field_map import logs_in
-from workbench.importers.ordering import LogLines, ReplicaSteps, history_of
+from workbench.importers.detect_fields import recognise, suggest_map
+from workbench.importers.field_map import find_logs
+from workbench.importers.ordering import LogLines, ReplicaSteps, build_history
 from workbench.importers.parsers import open_log
-from workbench.importers.validate import names_of, read_log
+from workbench.importers.validate import name_replicas, read_log
 from workbench.tape import TapeError
 
 
@@ -33,7 +33,7 @@ def program_of(rows: Iterable[Any], tokens_are: str = "") -> ReplicaSteps:
     lines = LogLines()
     read_log(log, 0, recognise(log).log_map, "a", lines)
     lines.close()
-    return history_of(lines, [log.path], tokens_are).programs[0]
+    return build_history(lines, [log.path], tokens_are).programs[0]
 
 
 FORMS = {
@@ -134,7 +134,7 @@ def test_replicas_that_all_call_themselves_rank_0_are_refused() -> None:
 
 
 def test_a_map_is_suggested_for_unknown_names_too() -> None:
-    text = suggested_map(open_log(write(["u:1 nll:9.5", "u:2 nll:9.0"])))
+    text = suggest_map(open_log(write(["u:1 nll:9.5", "u:2 nll:9.0"])))
     assert "nll" in text
     log_map = write([text.replace('step = ""', 'step = "u"')], "map.toml")
     assert wb.import_logs(["log"], log_map, "run").steps == 2
@@ -144,7 +144,7 @@ def test_hidden_copies_are_skipped_and_names_stay_short() -> None:
     for folder in ("version_0", "version_0/.ipynb_checkpoints", "old/version_1"):
         Path("logs", folder).mkdir(parents=True)
         write(["step,loss"], f"logs/{folder}/metrics.csv")
-    assert names_of(logs_in([Path("logs")])) == ["old/version_1", "version_0"]
+    assert name_replicas(find_logs([Path("logs")])) == ["old/version_1", "version_0"]
 
 
 def test_a_line_with_the_steps_of_several_replicas_is_no_restart() -> None:

@@ -102,14 +102,14 @@ def _render_import(imported: Imported, has_map: bool) -> Iterator[Any]:
 
 def _print_suggested_map(path: Path) -> None:
     """Print a map for a log, or for the first log in a folder."""
-    from workbench.importers.detect_fields import suggested_map
-    from workbench.importers.field_map import logs_in
+    from workbench.importers.detect_fields import suggest_map
+    from workbench.importers.field_map import find_logs
     from workbench.importers.parsers import open_log
     from workbench.importers.validate import check_files
 
-    log = logs_in([path])[0]
+    log = find_logs([path])[0]
     check_files([log])
-    print(suggested_map(open_log(log)))
+    print(suggest_map(open_log(log)))
 
 
 def add_checkpoint(parser: Parser, prefix: str = "") -> None:

@@ -3,6 +3,7 @@
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -11,11 +12,11 @@ import xxhash
 
 from workbench.algorithms.digest import digest
 from workbench.importers.detect_fields import DetectedFields, recognise
-from workbench.importers.field_map import ISO, MEANINGS, LogMap, load_map, logs_in
-from workbench.importers.ordering import LogHistory, LogLines, ReplicaSteps, history_of
+from workbench.importers.field_map import ISO, MEANINGS, LogMap, find_logs, load_map
+from workbench.importers.ordering import LogHistory, LogLines, ReplicaSteps, build_history
 from workbench.importers.parsers import LogFile, open_log
-from workbench.importers.records import records_of
-from workbench.importers.validate import LineCounts, check_files, names_of, read_log
+from workbench.importers.records import build_records
+from workbench.importers.validate import LineCounts, check_files, name_replicas, read_log
 from workbench.protocol.records import Record
 from workbench.tape.errors import TapeError
 from workbench.tape.journal.file import JournalWriter
@@ -33,6 +34,7 @@ CELLS = 1 << 22
 """Most entries of their vector clocks, which shortens the commits of many replicas."""
 READING = 0.4
 """Share of the work that is done when all is read."""
+LEFT_OUT_NAMED_MAX = 8
 ImportProgress = Callable[[float, str], None]
 DERIVED = "derived"
 """Value of the attribute ``clocks`` on tapes whose clocks were derived from a log."""
@@ -171,35 +173,22 @@ def import_logs(
       other formats, such a line is skipped.
     - If losses are NaN from some step to the end, the run diverged at that step.
     """
-    progress = resolve_progress(progress)
-    paths = logs_in([local_path(file) for file in files])
+    report = resolve_progress(progress) or (lambda share, activity: None)
+    paths = find_logs([local_path(file) for file in files])
     check_files(paths)
-    wanted = load_map(log_map) if isinstance(log_map, str | Path) else log_map
-    logs = [open_log(path) for path in paths]
-    fields = [DetectedFields(wanted, ()) if wanted else recognise(log) for log in logs]
-    digests = {path: _digest(path) for path in paths}
-    firsts: dict[str, Path] = {}
-    for path in paths:
-        if (first := firsts.setdefault(digests[path], path)) is not path:
-            raise TapeError(f"{path} holds the same as {first}; leave one of them out")
-    report = progress or (lambda share, what: None)
-    sources = list[_LogSource]()
+    if isinstance(log_map, str | Path):
+        log_map = load_map(log_map)
+
     lines = LogLines()
-    total = sum(path.stat().st_size for path in paths) or 1
-    before = 0
-    for number, (log, detected, replica) in enumerate(zip(logs, fields, names_of(paths), strict=True)):
-        path = log.path
-        log.tick = _ticker(report, before, total, path.name)
-        before += path.stat().st_size
-        sources.append(
-            _LogSource(log, detected, digests[path], read_log(log, number, detected.log_map, replica, lines))
-        )
+    sources = _read_logs(paths, log_map, lines, report)
     lines.close()
     _warn_of_doubts(sources)
-    history = history_of(lines, paths, max(source.detected.log_map.tokens_are for source in sources))
+
+    tokens_are = max(source.detected.log_map.tokens_are for source in sources)
+    history = build_history(lines, paths, tokens_are)
     del lines  # they may be large
-    header = _header(sources, history)
-    events = _write(Path(out), header, history, report)
+    header = _build_header(sources, history)
+    events = _write_run(Path(out), header, history, report)
     about = header["imported"]
     return Imported(
         path=Path(out),
@@ -219,34 +208,74 @@ def import_logs(
     )
 
 
-def _ticker(progress: ImportProgress, before: int, total: int, name: str) -> Callable[[int], None]:
-    """Return a function that turns the bytes read of a log into progress of the whole import."""
-    return lambda at: progress(READING * min(1.0, (before + at) / total), f"reading {name}")
-
-
 class _LogSource(NamedTuple):
+    """A log that has been read."""
+
     log: LogFile
     detected: DetectedFields
     digest: str
     counts: LineCounts
 
 
+def _read_logs(paths: list[Path], log_map: LogMap | None, lines: LogLines, report: ImportProgress) -> list[_LogSource]:
+    """Add the lines of all logs to ``lines``. Without a map, each log's fields are recognised first."""
+    logs = [open_log(path) for path in paths]
+    fields = [_choose_fields(log, log_map) for log in logs]
+    digests = _hash_distinct_files(paths)
+
+    sources = []
+    total_bytes = sum(path.stat().st_size for path in paths) or 1
+    done_bytes = 0
+    for number, (log, detected, replica) in enumerate(zip(logs, fields, name_replicas(paths), strict=True)):
+        log.tick = partial(_report_reading, report, log.path.name, done_bytes, total_bytes)
+        counts = read_log(log, number, detected.log_map, replica, lines)
+        sources.append(_LogSource(log=log, detected=detected, digest=digests[log.path], counts=counts))
+        done_bytes += log.path.stat().st_size
+    return sources
+
+
+def _choose_fields(log: LogFile, log_map: LogMap | None) -> DetectedFields:
+    if log_map is None:
+        return recognise(log)
+    return DetectedFields(log_map, left_out=())
+
+
+def _hash_distinct_files(paths: list[Path]) -> dict[Path, str]:
+    """Return the digest of each file; refuse two with the same content."""
+    path_by_digest: dict[str, Path] = {}
+    for path in paths:
+        first = path_by_digest.setdefault(_hash_file(path), path)
+        if first is not path:
+            raise TapeError(f"{path} holds the same as {first}; leave one of them out")
+    return {path: file_digest for file_digest, path in path_by_digest.items()}
+
+
+def _report_reading(report: ImportProgress, name: str, done_bytes: int, total_bytes: int, position: int) -> None:
+    """Report the position in a log, after ``done_bytes`` of earlier ones, as progress of the whole import."""
+    share = min(1.0, (done_bytes + position) / total_bytes)
+    report(READING * share, f"reading {name}")
+
+
 def _warn_of_doubts(sources: list[_LogSource]) -> None:
     """Log the first doubt about the lines that were read, since a script may never look at the remarks."""
-    if notes := [note for source in sources for note in source.counts.notes]:
-        others = f" (the remarks name {len(notes) - 1:,} more)" if len(notes) > 1 else ""
-        logger.warning("%s%s", notes[0], others)
+    notes: list[str] = []
+    for source in sources:
+        notes += source.counts.notes
+    if len(notes) == 1:
+        logger.warning("%s", notes[0])
+    elif notes:
+        logger.warning("%s (the remarks name %s more)", notes[0], f"{len(notes) - 1:,}")
 
 
-def _header(sources: list[_LogSource], history: LogHistory) -> dict[str, Any]:
-    files = [
-        {"path": str(s.log.path), "bytes": s.log.path.stat().st_size, "digest": s.digest, "lines": s.counts.lines}
-        for s in sources
-    ]
-    maps = [_mapped(s.detected.log_map) for s in sources]
-    identity = digest(repr([files, maps[0] if all(each == maps[0] for each in maps) else maps]).encode())
-    first = min((int(program.columns["time_ns"][0]) for program in history.programs if len(program)), default=0)
-    unit = sources[0].detected.log_map.time_unit
+def _build_header(sources: list[_LogSource], history: LogHistory) -> dict[str, Any]:
+    files = [_describe_file(source) for source in sources]
+    maps = [_encode_map(source.detected.log_map) for source in sources]
+    if maps.count(maps[0]) == len(maps):
+        identity = digest(repr([files, maps[0]]).encode())
+    else:
+        identity = digest(repr([files, maps]).encode())
+
+    nonfinite_since = _find_divergences(history)
     return {
         "run_id": f"import-{identity:016x}",
         "clock": "imported",
@@ -258,70 +287,103 @@ def _header(sources: list[_LogSource], history: LogHistory) -> dict[str, Any]:
             "files": files,
             "map": maps[0],
             "replicas": [program.name for program in history.programs],
-            "steps": _steps(history),
+            "steps": _count_steps(history),
             "steps_by_replica": [program.steps for program in history.programs],
-            "nonfinite_since": {p.name: step for p in history.programs if (step := _nonfinite_since(p)) is not None},
+            "nonfinite_since": nonfinite_since,
             "syncs": len(history.syncs),
             "evaluations": sum(len(program.evals) for program in history.programs),
-            "skipped_lines": sum(s.counts.skipped for s in sources),
-            "torn_lines": sum(s.counts.torn for s in sources),
-            "damaged_lines": sum(s.counts.damaged for s in sources),
+            "skipped_lines": sum(source.counts.skipped for source in sources),
+            "torn_lines": sum(source.counts.torn for source in sources),
+            "damaged_lines": sum(source.counts.damaged for source in sources),
             "placed_by_time": sum(sync.placed for sync in history.syncs),
-            "first_time": datetime.fromtimestamp(first // 10**9, UTC).isoformat() if unit == ISO else first / 1e9,
-            "recognised": _recognised(sources),
-            "remarks": _remarks(sources, history),
+            "first_time": _find_first_time(history, sources[0].detected.log_map.time_unit),
+            "recognised": _describe_fields(sources),
+            "remarks": _collect_remarks(sources, history),
             "notes": list(NOTES),
         },
         "untold": _explain_unsupported(sources, history),
     }
 
 
-def _mapped(log_map: LogMap) -> dict[str, Any]:
-    return {
-        name: dict(value) if isinstance(value, Mapping) else value for name, value in vars(log_map).items() if value
-    }
+def _describe_file(source: _LogSource) -> dict[str, Any]:
+    path = source.log.path
+    return {"path": str(path), "bytes": path.stat().st_size, "digest": source.digest, "lines": source.counts.lines}
 
 
-def _recognised(sources: list[_LogSource]) -> list[str]:
+def _encode_map(log_map: LogMap) -> dict[str, Any]:
+    """Return the keys of a map that are set, as plain data."""
+    encoded = {}
+    for name, value in vars(log_map).items():
+        if isinstance(value, Mapping):
+            value = dict(value)
+        if value:
+            encoded[name] = value
+    return encoded
+
+
+def _find_first_time(history: LogHistory, time_unit: str) -> str | float:
+    """Return the time of the first step: a date if the logs have dates, and else in seconds."""
+    first_times_ns = [int(program.columns["time_ns"][0]) for program in history.programs if len(program)]
+    first_ns = min(first_times_ns, default=0)
+    if time_unit == ISO:
+        return datetime.fromtimestamp(first_ns // 10**9, UTC).isoformat()
+    return first_ns / 1e9
+
+
+def _describe_fields(sources: list[_LogSource]) -> list[str]:
+    """Return a line for each distinct shape and set of fields among the logs."""
     lines = []
     for source in sources:
-        log_map = source.detected.log_map
-        fields = ", ".join(f"{name} = {value}" for name, value in vars(log_map).items() if name in MEANINGS and value)
-        left = source.detected.left_out
-        more = ", …" if len(left) > 8 else ""
-        rest = f"; left out: {', '.join(left[:8])}{more}" if left else ""
-        lines.append(f"{source.log.shape}: {fields}{rest}")
+        fields = []
+        for name, value in vars(source.detected.log_map).items():
+            if name in MEANINGS and value:
+                fields.append(f"{name} = {value}")
+        line = f"{source.log.shape}: {', '.join(fields)}"
+
+        left_out = source.detected.left_out
+        if left_out:
+            line += f"; left out: {', '.join(left_out[:LEFT_OUT_NAMED_MAX])}"
+        if len(left_out) > LEFT_OUT_NAMED_MAX:
+            line += ", …"
+        lines.append(line)
     return list(dict.fromkeys(lines))
 
 
-def _remarks(sources: list[_LogSource], history: LogHistory) -> list[str]:
+def _collect_remarks(sources: list[_LogSource], history: LogHistory) -> list[str]:
     """Return notes on these logs for readers of the tape."""
-    remarks = [note for source in sources for note in (*source.counts.notes, *source.detected.notes)]
-    remarks += [note for program in history.programs for note in program.notes]
+    remarks: list[str] = []
+    for source in sources:
+        remarks += source.counts.notes
+        remarks += source.detected.notes
     for program in history.programs:
-        if (step := _nonfinite_since(program)) is not None:
-            remarks.append(f"the loss of {program.name} is NaN or infinite from step {step:,} on")
-    remarks += [
-        f"{s.counts.first_damaged}; {s.counts.damaged:,} damaged lines were passed over"
-        for s in sources
-        if s.counts.damaged
-    ]
+        remarks += program.notes
+    for name, step in _find_divergences(history).items():
+        remarks.append(f"the loss of {name} is NaN or infinite from step {step:,} on")
+    for source in sources:
+        if source.counts.damaged:
+            remarks.append(f"{source.counts.first_damaged}; {source.counts.damaged:,} damaged lines were passed over")
+
     if not history.syncs:
         remarks.append("the logs report no committed syncs: steps and losses are there, merges are not")
     if any(not source.detected.log_map.time for source in sources):
         remarks.append("the logs have no times: durations add up, or lines lie a second apart")
-    again = {
-        program.name: program.incarnations[-1]
-        for program in history.programs
-        if program.incarnations and program.incarnations[-1]
-    }
-    if again:
-        most = max(again, key=lambda name: again[name])
-        remarks.append(f"step numbers of {most} go back {again[most]} times: each is taken as a new start")
+    most_restarted = max(history.programs, key=lambda program: program.restarts)
+    if restarts := most_restarted.restarts:
+        remarks.append(f"step numbers of {most_restarted.name} go back {restarts} times: each is taken as a new start")
     return list(dict.fromkeys(remarks))
 
 
-def _nonfinite_since(program: ReplicaSteps) -> int | None:
+def _find_divergences(history: LogHistory) -> dict[str, int]:
+    """Return the result of `_find_divergence` for each replica that has one, by name."""
+    steps = {}
+    for program in history.programs:
+        step = _find_divergence(program)
+        if step is not None:
+            steps[program.name] = step
+    return steps
+
+
+def _find_divergence(program: ReplicaSteps) -> int | None:
     """Return the step from which all training losses, or else all validation losses, are NaN or infinite."""
     logged = program.columns["has_loss"]
     training = program.columns["step"][logged], program.columns["loss"][logged]
@@ -343,7 +405,7 @@ def _counts_anew(history: LogHistory) -> bool:
     return False
 
 
-def _digest(path: Path) -> str:
+def _hash_file(path: Path) -> str:
     """Return the xxh3-64 of a file, in hexadecimal."""
     hasher = xxhash.xxh3_64()
     with path.open("rb") as file:
@@ -352,7 +414,7 @@ def _digest(path: Path) -> str:
     return hasher.hexdigest()
 
 
-def _steps(history: LogHistory) -> int:
+def _count_steps(history: LogHistory) -> int:
     return sum(program.steps for program in history.programs)
 
 
@@ -369,9 +431,11 @@ def _explain_unsupported(sources: list[_LogSource], history: LogHistory) -> dict
         reasons["step_times"] = _NOT_EVERY_STEP
     if _counts_anew(history):
         reasons |= dict.fromkeys(_OF_DURATIONS, _COUNTS_ANEW)
-    if not _steps(history) or any((each["duration_ns"] < 0).any() for each in columns):
-        mapped = any(source.detected.log_map.duration for source in sources)
-        reasons |= dict.fromkeys(_OF_DURATIONS, _BAD_DURATIONS if mapped else _NO_DURATIONS)
+    if not _count_steps(history) or any((each["duration_ns"] < 0).any() for each in columns):
+        if any(source.detected.log_map.duration for source in sources):
+            reasons |= dict.fromkeys(_OF_DURATIONS, _BAD_DURATIONS)
+        else:
+            reasons |= dict.fromkeys(_OF_DURATIONS, _NO_DURATIONS)
     if any(not source.detected.log_map.time for source in sources):
         reasons |= dict.fromkeys((*_OF_DURATIONS, "time_s"), _NO_TIMES)
     if not any(each["tokens"].any() for each in columns):
@@ -379,13 +443,16 @@ def _explain_unsupported(sources: list[_LogSource], history: LogHistory) -> dict
     return reasons
 
 
-def _in_bulks(records: Iterable[Record | StepColumns], most: int) -> Iterator[ColumnarRecords]:
+def _gather_bulks(records: Iterable[Record | StepColumns], most: int) -> Iterator[ColumnarRecords]:
     """Gather records until there are about ``most``."""
     parts = list[Record | StepColumns]()
     count = 0
     for part in records:
         parts.append(part)
-        count += len(part) if isinstance(part, StepColumns) else 1
+        if isinstance(part, StepColumns):
+            count += len(part)
+        else:
+            count += 1
         if count >= most:
             yield ColumnarRecords(parts)
             parts = []
@@ -394,7 +461,7 @@ def _in_bulks(records: Iterable[Record | StepColumns], most: int) -> Iterator[Co
         yield ColumnarRecords(parts)
 
 
-def _write(out: Path, header: dict[str, Any], history: LogHistory, progress: ImportProgress) -> int:
+def _write_run(out: Path, header: dict[str, Any], history: LogHistory, progress: ImportProgress) -> int:
     """Write journal and tape; half an import never stays, since nothing could continue it."""
     existed = out.exists()
     folder = create_run_folder(out, "# imported from the logs of another trainer: there is no configuration\n")
@@ -403,7 +470,7 @@ def _write(out: Path, header: dict[str, Any], history: LogHistory, progress: Imp
         steps = sum(map(len, history.programs))
         most = min(BATCH, CELLS // len(history.programs))
         with JournalWriter(folder.journal, header) as journal, Recorder(folder, steps=steps) as recorder:
-            for bulk in _in_bulks(records_of(history), most):
+            for bulk in _gather_bulks(build_records(history), most):
                 recorder.take(bulk, journal.append_bulk(bulk))
                 events += len(bulk)
                 if len(bulk) >= most:  # short imports need no progress

@@ -27,7 +27,9 @@ def has_day(text: str) -> bool:
 
 def _find_year_last(text: str) -> re.Match[str] | None:
     """Find a date that ends with its year; the ``3. 1. 10`` of ``2026. 3. 1. 10:00`` is none."""
-    return None if _YEAR_FIRST.match(text) else _YEAR_LAST.search(text)
+    if _YEAR_FIRST.match(text):
+        return None
+    return _YEAR_LAST.search(text)
 
 
 class DateReader:
@@ -139,7 +141,9 @@ def _parse_dates(texts: Sequence[str], day_first: bool) -> pd.Series | None:
 
 
 def _unless_incomplete(dates: pd.Series) -> pd.Series | None:
-    return None if dates.isna().any() else dates
+    if dates.isna().any():
+        return None
+    return dates
 
 
 def _find_unreadable(texts: Sequence[str], day_first: bool) -> int:

@@ -41,11 +41,23 @@ def logging_interval(step: Array, incarnation: Array, has_loss: Array) -> tuple[
 
 
 def steps_per_line(step: Array, first: Array, interval: int, *, may_catch_up: bool) -> LineDeltas:
-    """Return the steps that a replica made up to each line since the one before."""
+    """Return the steps that a replica made up to each line since the one before.
+
+    Parameters
+    ----------
+    step, first
+        The number of each line's step, and whether it begins an incarnation.
+    interval
+        The usual number of steps between two lines.
+    may_catch_up
+        Whether a jump in the numbers means that the replica took a peer's state, and did not make those steps.
+    """
     counts = np.diff(step, prepend=step[:1])
     if (counts[~first] == 1).all() and not first.all():
         return LineDeltas(np.ones_like(counts))
-    notes = [f"a line stands for about {interval:,} steps: steps are counted by their numbers"] if interval > 1 else []
+    notes = []
+    if interval > 1:
+        notes.append(f"a line stands for about {interval:,} steps: steps are counted by their numbers")
     for line in np.flatnonzero(first).tolist():
         counts[line] = _steps_before_first_line(int(step[line]), interval, int(step[-1]))
     jumps = counts > interval
@@ -65,14 +77,26 @@ def _steps_before_first_line(step: int, interval: int, last_step: int) -> int:
     >>> [_steps_before_first_line(step, 50, 2000) for step in (0, 1, 49, 50, 1001, 1050)]
     [1, 1, 50, 50, 1, 50]
     """
-    counts_from_0 = (step + 1) % interval == 0 and (interval > 2 or last_step % interval != 0)
     if step == 0:
         return 1
-    return interval if counts_from_0 else step % interval or interval
+    counts_from_0 = (step + 1) % interval == 0 and (interval > 2 or last_step % interval != 0)
+    if counts_from_0:
+        return interval
+    return step % interval or interval
 
 
 def tokens_per_line(tokens: Array, step: Array, counts: Array, incarnation: Array, kind: str) -> LineDeltas:
-    """Return the tokens of the ``counts`` steps of each line; ``kind`` is one of `TOKEN_KINDS`."""
+    """Return the tokens of the steps that each line stands for.
+
+    Parameters
+    ----------
+    tokens
+        The logged values; 0 where a line has none.
+    step, counts, incarnation
+        The number of each line's step, how many steps the line stands for, and its incarnation.
+    kind
+        The meaning of ``tokens``, one of `TOKEN_KINDS`.
+    """
     known = np.flatnonzero(tokens)
     if not len(known) or kind == PER_LINE:
         return LineDeltas(tokens)
@@ -85,7 +109,9 @@ def tokens_per_line(tokens: Array, step: Array, counts: Array, incarnation: Arra
         increments = np.diff(np.cumsum(counts)[known], prepend=0)
         of_incarnation = np.cumsum(counts) - (np.cumsum(counts) - counts)[np.searchsorted(incarnation, incarnation)]
         from_zero = values / np.minimum(increments, of_incarnation[known])
-        usual = _next_known(rates, rises) if rises.any() else values / np.maximum(1, steps)
+        usual = values / np.maximum(1, steps)
+        if rises.any():
+            usual = _next_known(rates, rises)
         # after a resume the total includes the checkpoint's tokens, unless the counter began anew
         began_anew = (steps <= of_incarnation[known]) | (from_zero < 1.5 * usual)
         rates = np.where(rises, rates, np.where(began_anew, from_zero, usual))
@@ -118,7 +144,9 @@ def token_kind(tokens: Array, step: Array, incarnation: Array) -> str:
     over_steps = np.median(values[rises] / (np.median(rates[rises]) * np.maximum(1, steps[rises])))
     counts_from_step_0 = over_steps <= 2 and (over_steps > 0.5 or rises.sum() >= RISES_MIN)
     counts_from_first_line = values[0] < 1.5 * np.median(np.diff(values, prepend=0)[rises])
-    return TOTAL if counts_from_step_0 or counts_from_first_line else PER_STEP
+    if counts_from_step_0 or counts_from_first_line:
+        return TOTAL
+    return PER_STEP
 
 
 def _next_known(values: Array, known: Array) -> Array:
@@ -128,7 +156,15 @@ def _next_known(values: Array, known: Array) -> Array:
 
 
 def durations_per_line(duration_ns: Array, time_ns: Array, counts: Array, first: Array) -> LineDeltas:
-    """Return the time of the steps of each line [ns]; -1 where the log has none, or its time stamps disagree."""
+    """Return the time of the steps of each line [ns]; -1 where the log has none, or its time stamps disagree.
+
+    Parameters
+    ----------
+    duration_ns, time_ns
+        The logged durations, -1 where a line has none; and the time stamps.
+    counts, first
+        How many steps each line stands for, and whether it begins an incarnation.
+    """
     elapsed_ns = np.diff(time_ns, prepend=time_ns[:1])
     known = duration_ns >= 0
     checked = known & ~first

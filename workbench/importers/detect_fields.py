@@ -4,7 +4,6 @@ import re
 import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import closing
-from itertools import islice
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -14,7 +13,7 @@ from workbench.importers.cells import is_missing
 from workbench.importers.console import AFTER_LAST_STEP, parse_line
 from workbench.importers.dates import has_day
 from workbench.importers.deltas import RISES_MIN, TOTAL
-from workbench.importers.field_map import FILE, ISO, LogMap, toml_of
+from workbench.importers.field_map import FILE, ISO, LogMap, format_map
 from workbench.importers.numbers import is_clock_reading, parse_duration, parse_number
 from workbench.importers.parsers import CONSOLE, PROBE_BYTES, LogFile
 from workbench.tape.errors import TapeError
@@ -166,30 +165,36 @@ def recognise(log: LogFile) -> DetectedFields:
     """Find the fields of a log; refuse one without the number of a step."""
     keys = log.first_keys()
     if keys is not None and not _find_step(dict.fromkeys(keys)):
-        raise _without_steps(log, dict.fromkeys(keys))
-    values = _first_values(log)
-    fields = _by_name(log, values)
+        raise _explain_missing_steps(log, dict.fromkeys(keys))
+    values = _read_first_values(log)
+    fields = _match_names(log, values)
     if not fields["step"]:
-        raise _without_steps(log, values)
-    if several := _several_runs(values, fields):
+        raise _explain_missing_steps(log, values)
+    if several := _list_runs_of_chart(values, fields):
         raise TapeError(
             f"{log.path} holds the curves of several runs ({', '.join(several[:4])}); name one in a map "
             "(--map MAP.toml; --suggest-map begins one)"
         )
-    return _checked(log, values, fields)
+    return _check_fields(log, values, fields)
 
 
-def suggested_map(log: LogFile) -> str:
+def suggest_map(log: LogFile) -> str:
     """Return the text of a map with the fields that were recognised, and the others as comments."""
-    values = _first_values(log)
-    fields = _by_name(log, values)
-    recognised = _checked(log, values, fields)
-    missing = [] if fields["step"] else ['step = ""  # fill in one of the fields below']
+    values = _read_first_values(log)
+    fields = _match_names(log, values)
+    recognised = _check_fields(log, values, fields)
+
+    lines = []
+    if not fields["step"]:
+        lines.append('step = ""  # fill in one of the fields below')
+    lines.append(format_map(recognised.log_map))
     comments = [*recognised.notes, *(f"left out: {name}" for name in recognised.left_out)]
-    return "\n".join([*missing, toml_of(recognised.log_map), *(f"# {' '.join(c.splitlines())}" for c in comments)])
+    for comment in comments:
+        lines.append(f"# {' '.join(comment.splitlines())}")
+    return "\n".join(lines)
 
 
-def _first_values(log: LogFile) -> dict[str, Any]:
+def _read_first_values(log: LogFile) -> dict[str, Any]:
     """Return the first value of each field in the whole log: its first evaluation may come late.
 
     Reading stops early if the beginning of the file has no step.
@@ -200,7 +205,9 @@ def _first_values(log: LogFile) -> dict[str, Any]:
     counters = {*_USUAL["step"], *_USUAL["sync"]}
     probe_bytes: float = PROBE_BYTES
     if log.shape == CONSOLE:
-        probe_bytes = np.inf if _console_has_step(log) else CONSOLE_SAMPLE_BYTES
+        probe_bytes = CONSOLE_SAMPLE_BYTES
+        if _console_has_step(log):
+            probe_bytes = np.inf
     for _, row in log.rows():
         if log.position > probe_bytes:
             if not _find_step(of_steps or values):
@@ -210,7 +217,7 @@ def _first_values(log: LogFile) -> dict[str, Any]:
             continue
         # a console also prints settings and source code
         counted = log.shape != CONSOLE or "s" in row or not counters.isdisjoint(map(_normalize_name, row))
-        for path, value in _leaves(marked(unfolded(row))):
+        for path, value in _walk_leaves(marked(unfold_row(row))):
             if not is_missing(value):
                 (of_steps if counted else values).setdefault(path, value)
         settled |= (row.keys() & of_steps.keys()) - {*_NAME_KEYS, *_MARKS}
@@ -234,18 +241,23 @@ def _console_has_step(log: LogFile) -> bool:
 
 def _find_step(values: dict[str, Any]) -> str:
     """Return the field with the number of a step, empty if there is none."""
-    return _first(values, _USUAL["step"]) or (_LLM_C["step"] if {"s", "trl"} <= values.keys() else "")
+    step = _find_field(values, _USUAL["step"])
+    if not step and {"s", "trl"} <= values.keys():
+        return _LLM_C["step"]
+    return step
 
 
-def _by_name(log: LogFile, values: dict[str, Any]) -> dict[str, str]:
+def _match_names(log: LogFile, values: dict[str, Any]) -> dict[str, str]:
     """Return the field of each meaning, empty if the log has none."""
-    fields = {meaning: _first(values, names) for meaning, names in _USUAL.items()}
+    fields = {meaning: _find_field(values, names) for meaning, names in _USUAL.items()}
     if not fields["step"] and {"s", "trl"} <= values.keys():
         fields |= {meaning: name for meaning, name in _LLM_C.items() if name in values}
     if not fields["loss"] and {"Step", "Wall time", "Value"} <= values.keys():
         # TensorBoard's download of one curve names it only in the file's name.
-        is_validation = re.search(r"val|eval|test", log.path.stem, re.IGNORECASE)
-        fields["val_loss" if is_validation else "loss"] = "Value"
+        if re.search(r"val|eval|test", log.path.stem, re.IGNORECASE):
+            fields["val_loss"] = "Value"
+        else:
+            fields["loss"] = "Value"
     if isinstance(sync := values.get(fields["sync"]), str) and not parse_number(sync):
         fields["sync"] = ""  # such as a commit of git
     if fields["committed"] and not fields["sync"]:
@@ -260,14 +272,16 @@ def _by_name(log: LogFile, values: dict[str, Any]) -> dict[str, str]:
     return fields
 
 
-def _several_runs(values: dict[str, Any], fields: dict[str, str]) -> list[str]:
+def _list_runs_of_chart(values: dict[str, Any], fields: dict[str, str]) -> list[str]:
     """Return the columns of a chart from W&B, ``RUN - METRIC``, if it has one metric of several runs."""
     _, dash, metric = (fields["loss"] or fields["val_loss"]).rpartition(" - ")
     columns = [path for path in values if dash and path.endswith(dash + metric)]
-    return columns if len(columns) > 1 else []
+    if len(columns) < 2:
+        return []
+    return columns
 
 
-def _without_steps(log: LogFile, values: dict[str, Any]) -> TapeError:
+def _explain_missing_steps(log: LogFile, values: dict[str, Any]) -> TapeError:
     if all(any(map(sign.search, values)) for sign in _FAILURES):
         return TapeError(
             f"{log.path} looks like a log of failures, with no steps; train under them: "
@@ -285,69 +299,95 @@ def _without_steps(log: LogFile, values: dict[str, Any]) -> TapeError:
     )
 
 
-def _checked(log: LogFile, values: dict[str, Any], fields: dict[str, str]) -> DetectedFields:
+def _check_fields(log: LogFile, values: dict[str, Any], fields: dict[str, str]) -> DetectedFields:
     """Return the map without a time or a duration whose values contradict its name."""
     fields = dict(fields)
     notes = []
     if fields["val_loss"] == AFTER_LAST_STEP:
         notes.append("validation losses have no step number: each is placed at the last step logged before it")
-    if fields["time"] and _is_unreadable_duration(log, fields["time"], values[fields["time"]]):
-        notes.append(
-            f"{fields['time']} is {quote_value(values[fields['time']])}, no duration, so it is not taken as the time"
-        )
+
+    time_unit, time_note = _check_time(log, values, fields)
+    if time_note is not None:
+        notes.append(time_note)
+    if time_unit is None:
         fields["time"] = ""
-    time = fields["time"]
-    duration = fields["duration"]
-    time_unit = _time_unit(time, values.get(time))
-    if time and time_unit != ISO and abs(_float(values[time])) < SINCE_1970:
-        steps, times = _series(log, fields, time, None)  # a clock may start again anywhere
-        if not _is_clock(steps, times):
-            fields["time"] = ""
-            notes.append(f"{time} does not rise with the steps, so it is not taken as the time")
-        elif _is_in_days(times):
-            time_unit = "d"
-            notes.append(f"{time} is taken as a spreadsheet's day numbers (time_unit in a map changes that)")
-    if duration:
-        _, durations = _series(log, fields, duration, SAMPLE)
-        rises = len(durations) > RISES_MIN and (np.diff(durations) > 0).mean() > 0.9
-        same_as_time = fields["time"] and time_unit != ISO and duration in (time, f"{time} (s)")
-        if rises or same_as_time or (durations >= SINCE_1970).any():
-            fields["duration"] = ""
-            notes.append(f"{duration} holds readings of a clock, so it is not taken as the duration of a step")
-    numbers = [path for path, value in values.items() if isinstance(value, int | float)]
+    if fields["duration"] and _holds_clock_readings(log, fields, time_unit):
+        notes.append(f"{fields['duration']} holds readings of a clock, so it is not taken as the duration of a step")
+        fields["duration"] = ""
+
     log_map: dict[str, Any] = fields | {
         "replica": fields["replica"] or FILE,
-        "time_unit": time_unit if fields["time"] else "s",
-        "duration_unit": _unit_in(fields["duration"]),
-        "tokens_are": TOTAL if _normalize_name(fields["tokens"]) in _TOTALS else "",
+        "time_unit": time_unit or "s",
+        "duration_unit": _find_unit(fields["duration"]),
     }
-    left_out = [path for path in numbers if path not in fields.values() and f"{path} (ms)" not in values]
-    return DetectedFields(LogMap(**log_map), tuple(sorted(left_out)), tuple(notes))
+    if _normalize_name(fields["tokens"]) in _TOTALS:
+        log_map["tokens_are"] = TOTAL
+
+    left_out = []
+    for path, value in values.items():
+        if isinstance(value, int | float) and path not in fields.values() and f"{path} (ms)" not in values:
+            left_out.append(path)
+    return DetectedFields(log_map=LogMap(**log_map), left_out=tuple(sorted(left_out)), notes=tuple(notes))
+
+
+def _check_time(log: LogFile, values: dict[str, Any], fields: dict[str, str]) -> tuple[str | None, str | None]:
+    """Return the unit of the log's time, None if that field is not to be used; and a note on what was assumed."""
+    time = fields["time"]
+    if not time:
+        return None, None
+    value = values[time]
+    if _is_unreadable_duration(log, time, value):
+        return None, f"{time} is {quote_value(value)}, no duration, so it is not taken as the time"
+
+    unit = _guess_time_unit(time, value)
+    if unit != ISO and abs(_estimate_number(value)) < SINCE_1970:
+        steps, times = _read_series(log, fields, time, None)  # a clock may start again anywhere
+        if not _is_clock(steps, times):
+            return None, f"{time} does not rise with the steps, so it is not taken as the time"
+        if _is_in_days(times):
+            return "d", f"{time} is taken as a spreadsheet's day numbers (time_unit in a map changes that)"
+    return unit, None
+
+
+def _holds_clock_readings(log: LogFile, fields: dict[str, str], time_unit: str | None) -> bool:
+    """Return whether the field that is named like a duration keeps rising, is the log's time, or holds dates."""
+    time = fields["time"]
+    _, durations = _read_series(log, fields, fields["duration"], SAMPLE)
+    keeps_rising = len(durations) > RISES_MIN and (np.diff(durations) > 0).mean() > 0.9
+    is_the_time = time and time_unit != ISO and fields["duration"] in (time, f"{time} (s)")
+    return bool(keeps_rising or is_the_time or (durations >= SINCE_1970).any())
 
 
 def _is_unreadable_duration(log: LogFile, name: str, value: Any) -> bool:
     """Return whether a field that is named like a time should hold a duration, and does not."""
-    if not np.isnan(_float(value)):
+    if not np.isnan(_estimate_number(value)):
         return False
     if _normalize_name(name) == "elapsed time":
         return True
     return log.shape == CONSOLE and isinstance(value, str) and not has_day(value)
 
 
-def _series(log: LogFile, fields: dict[str, str], path: str, most: int | None) -> tuple[Array, Array]:
+def _read_series(log: LogFile, fields: dict[str, str], path: str, most: int | None) -> tuple[Array, Array]:
     """Return the steps of the log's first replica that have a field, and its values."""
     log.holds_names = lambda column: column == fields["replica"]
+    sample = []
     with closing(log.rows()) as rows:
-        flat = (dict(_leaves(unfolded(row))) for _, row in rows)
-        triples = ((row.get(fields["replica"]), row.get(fields["step"]), row.get(path)) for row in flat)
-        sample = list(islice((triple for triple in triples if None not in triple[1:]), most))
-    pairs = np.array([(_float(step), _float(value)) for replica, step, value in sample if replica == sample[0][0]])
-    pairs = pairs.reshape(-1, 2)
+        for _, row in rows:
+            leaves = dict(_walk_leaves(unfold_row(row)))
+            if leaves.get(fields["step"]) is not None and leaves.get(path) is not None:
+                sample.append((leaves.get(fields["replica"]), leaves[fields["step"]], leaves[path]))
+            if len(sample) == most:
+                break
+
+    of_first_replica = [
+        (_estimate_number(step), _estimate_number(value)) for replica, step, value in sample if replica == sample[0][0]
+    ]
+    pairs = np.array(of_first_replica).reshape(-1, 2)
     steps, numbers = pairs[np.isfinite(pairs).all(axis=1)].T
     return steps, numbers
 
 
-def _float(value: Any) -> float:
+def _estimate_number(value: Any) -> float:
     """Return a value as a number, NaN if it is none; a rough reading, by which a field is only recognised."""
     if isinstance(value, str):
         return next(iter((parse_number(value) or parse_duration(value)).values()), np.nan)
@@ -377,10 +417,10 @@ def marked(row: dict[str, Any]) -> dict[str, Any]:
     return row
 
 
-def unfolded(row: dict[str, Any]) -> dict[str, Any]:
+def unfold_row(row: dict[str, Any]) -> dict[str, Any]:
     """Return a row of one named value with a field of that name, as a log with a column for each value has it.
 
-    >>> unfolded({"key": "loss", "value": 2.5, "step": 7})["loss"]
+    >>> unfold_row({"key": "loss", "value": 2.5, "step": 7})["loss"]
     2.5
     """
     if _NAMED.isdisjoint(row):  # nearly all rows of a long log
@@ -388,9 +428,16 @@ def unfolded(row: dict[str, Any]) -> dict[str, Any]:
     name = next((row[key] for key in _NAME_KEYS if isinstance(row.get(key), str)), None)
     if name is None:
         return row
-    inner = row["data"] if isinstance(row.get("data"), dict) else row
-    value = next((inner[key] for key in _VALUE_KEYS if _is_metric(name, inner.get(key))), None)
-    return row if value is None or name in row else {**row, name: value}
+    if name in row:
+        return row
+
+    table = row
+    if isinstance(row.get("data"), dict):
+        table = row["data"]
+    for key in _VALUE_KEYS:
+        if _is_metric(name, table.get(key)):
+            return {**row, name: table[key]}
+    return row
 
 
 def _is_metric(name: str, value: Any) -> bool:
@@ -400,11 +447,11 @@ def _is_metric(name: str, value: Any) -> bool:
     return isinstance(value, int | float)
 
 
-def _leaves(row: dict[str, Any], before: str = "", depth: int = 3) -> Iterator[tuple[str, Any]]:
+def _walk_leaves(row: dict[str, Any], before: str = "", depth: int = 3) -> Iterator[tuple[str, Any]]:
     """Yield the path of each field, with dots into tables, and its value."""
     for key, value in row.items():
         if isinstance(value, dict) and depth:
-            yield from _leaves(value, f"{before}{key}.", depth - 1)
+            yield from _walk_leaves(value, f"{before}{key}.", depth - 1)
         else:
             yield f"{before}{key}", value
 
@@ -413,29 +460,34 @@ def _normalize_name(name: str) -> str:
     return re.sub(r"[^a-z0-9()%]+", " ", name.lower()).strip()
 
 
-def _first(values: dict[str, Any], names: Sequence[str]) -> str:
+def _find_field(values: dict[str, Any], names: Sequence[str]) -> str:
     """Return the path of the field with the first of some names, empty if the log has none.
 
     A field inside a table, or after the name of a run, goes by its own name alone, too.
     """
     paths_by_name = {_normalize_name(path): path for path in reversed(values)}
-    last = {_normalize_name(re.split(r"\.| - ", path)[-1]): path for path in reversed(values)}
-    return next((where[name] for name in names for where in (paths_by_name, last) if name in where), "")
+    paths_by_own_name = {_normalize_name(re.split(r"\.| - ", path)[-1]): path for path in reversed(values)}
+    for name in names:
+        if name in paths_by_name:
+            return paths_by_name[name]
+        if name in paths_by_own_name:
+            return paths_by_own_name[name]
+    return ""
 
 
-def _unit_in(name: str) -> str:
+def _find_unit(name: str) -> str:
     """Return the unit of time that ends a name; seconds without one."""
     unit = re.search(r"[ _(]([mun]s)\)?$", name.lower())
     return unit[1] if unit else "s"
 
 
-def _time_unit(name: str, value: Any) -> str:
+def _guess_time_unit(name: str, value: Any) -> str:
     """Return the unit of a time: text is a date, and since 2001 a number of seconds has ten digits, others more."""
-    size = abs(_float(value))
+    size = abs(_estimate_number(value))
     is_time_of_day = isinstance(value, str) and is_clock_reading(value) and "elapsed" not in name.lower()
     if isinstance(value, str) and (np.isnan(size) or is_time_of_day):
         return ISO
     for unit, threshold in (("ns", 1e17), ("us", 1e14), ("ms", 1e11)):
         if size > threshold:
             return unit
-    return _unit_in(name)
+    return _find_unit(name)

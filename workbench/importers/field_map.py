@@ -69,7 +69,7 @@ class LogMap:
 MEANINGS = ("time", "replica", "step", "loss", "val_loss", "tokens", "duration", "sync", "participants", "committed")
 """Keys of a map that name fields."""
 _TABLES = ("step_when", "sync_when")
-_NEEDED = ("step",)
+_UNITS = {"time_unit": (*UNITS_NS, ISO), "duration_unit": tuple(UNITS_NS)}
 _NAMES = tuple(each.name for each in fields(LogMap))
 
 
@@ -83,9 +83,8 @@ def map_of(text: str, where: str = "the map") -> LogMap:
     table = load_toml(text, where)
     for key, value in table.items():
         _check(key, value, where)
-    missing = [key for key in _NEEDED if key not in table]
-    if missing:
-        raise ConfigError(f'{where} lacks {", ".join(missing)}; type for example {missing[0]} = "{missing[0]}"')
+    if "step" not in table:
+        raise ConfigError(f'{where} lacks step; type for example step = "step"')
     return LogMap(**table)
 
 
@@ -99,20 +98,18 @@ def _check(key: str, value: Any, where: str) -> None:
         raise ConfigError(f"{where}: {key} = {value!r}; expected the name of a field as text")
     if key == "tokens_are" and value not in TOKEN_KINDS:
         raise ConfigError(f"{where}: {key} = {value!r}; allowed: {', '.join(TOKEN_KINDS)}")
-    if key.endswith("_unit"):
-        units = (*UNITS_NS, ISO) if key == "time_unit" else tuple(UNITS_NS)
-        if value not in units:
-            raise ConfigError(f"{where}: {key} = {value!r}; allowed: {', '.join(units)}")
+    if key in _UNITS and value not in _UNITS[key]:
+        raise ConfigError(f"{where}: {key} = {value!r}; allowed: {', '.join(_UNITS[key])}")
 
 
-def toml_of(log_map: LogMap) -> str:
+def format_map(log_map: LogMap) -> str:
     """Return a map as the text of its file."""
-    units = {"time_unit": "time", "duration_unit": "duration"}
-    lines = [
-        f"{name} = {json.dumps(value, ensure_ascii=False)}"
-        for name, value in vars(log_map).items()
-        if isinstance(value, str) and value and (name not in units or getattr(log_map, units[name]))
-    ]
+    field_by_unit = {"time_unit": log_map.time, "duration_unit": log_map.duration}
+    lines = []
+    for name, value in vars(log_map).items():
+        is_idle_unit = name in field_by_unit and not field_by_unit[name]
+        if isinstance(value, str) and value and not is_idle_unit:
+            lines.append(f"{name} = {json.dumps(value, ensure_ascii=False)}")
     return "\n".join(lines)
 
 
@@ -121,12 +118,18 @@ PATTERNS = ("*tfevents*", "trainer_state.json", "*.jsonl", "*.csv", "*.log")
 _CHECKPOINT = re.compile(r"checkpoint-(\d+)")
 
 
-def logs_in(paths: Sequence[Path]) -> list[Path]:
+def find_logs(paths: Sequence[Path]) -> list[Path]:
     """Return the files, and in the place of each folder the logs below it, which must be of one kind."""
-    return [log for path in paths for log in (_below(path) if path.is_dir() else [path])]
+    logs = []
+    for path in paths:
+        if path.is_dir():
+            logs += _find_logs_below(path)
+        else:
+            logs.append(path)
+    return logs
 
 
-def _below(folder: Path) -> list[Path]:
+def _find_logs_below(folder: Path) -> list[Path]:
     def is_visible(path: Path) -> bool:
         return path.is_file() and not any(part.startswith((".", "__MACOSX")) for part in path.relative_to(folder).parts)
 
@@ -137,14 +140,17 @@ def _below(folder: Path) -> list[Path]:
     if len(kinds) > 1:
         names = ", ".join(str(logs[0]) for logs in kinds)
         raise TapeError(f"{folder} holds several kinds of log; name those of one kind: {names}")
-    return _last_states(kinds[0])
+    return _drop_earlier_checkpoints(kinds[0])
 
 
-def _last_states(logs: list[Path]) -> list[Path]:
+def _drop_earlier_checkpoints(logs: list[Path]) -> list[Path]:
     """Leave out the logs of earlier checkpoints: the last one has their history, too."""
     last: dict[Path, tuple[int, Path]] = {}
     for log in logs:
-        checkpoint = _CHECKPOINT.fullmatch(log.parent.name)
-        run, step = (log.parent.parent / log.name, int(checkpoint[1])) if checkpoint else (log, 0)
+        run = log
+        step = 0
+        if checkpoint := _CHECKPOINT.fullmatch(log.parent.name):
+            run = log.parent.parent / log.name
+            step = int(checkpoint[1])
         last[run] = max(last.get(run, (-1, log)), (step, log))
     return [log for _, log in last.values()]

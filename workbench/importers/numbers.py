@@ -95,7 +95,9 @@ def parse_name(text: str) -> Any:
     >>> [parse_name(text) for text in ("1", "1.0", "01", "1.1", "1.10")]
     [1, 1.0, '01', '1.1', '1.10']
     """
-    return parse_cell(text) if _PLAIN_NUMBER.fullmatch(text) else text.strip()
+    if _PLAIN_NUMBER.fullmatch(text):
+        return parse_cell(text)
+    return text.strip()
 
 
 def find_rounded_time(cells: Sequence[Any], lines: Sequence[int], times_s: Array) -> CellNote | None:
@@ -153,6 +155,9 @@ def parse_duration(text: str) -> Readings:
         return dict.fromkeys(_SPELLINGS, ((days * 24 + hours) * 60 + minutes) * 60 + seconds)
     if iso := _ISO_DURATION.fullmatch(text):
         text = "".join(iso.groups(""))
+    if not text:
+        return {}
+
     totals_s = dict.fromkeys(_SPELLINGS, 0.0)
     at = 0
     while at < len(text):
@@ -163,7 +168,7 @@ def parse_duration(text: str) -> Readings:
         readings = parse_number(term[1])
         totals_s = {mark: totals_s[mark] + readings[mark] * unit_s for mark in totals_s if mark in readings}
         at = term.end()
-    return totals_s if text else {}
+    return totals_s
 
 
 def has_decimal_comma(text: str) -> bool:
@@ -300,7 +305,9 @@ class NumberColumn:
         proven = self._proven[separator]
         if len(proven) == 1:
             return _Choice(next(iter(proven)))
-        return self._choose_for_point() if separator == POINT else self._choose_for_comma()
+        if separator == POINT:
+            return self._choose_for_point()
+        return self._choose_for_comma()
 
     def _choose_for_point(self) -> _Choice:
         """Choose for ``1.500``, which is a fraction unless something hints at another country's spelling."""

@@ -72,10 +72,10 @@ class LogLines:
 
     def __init__(self) -> None:
         self.names: list[str] = []
-        self.columns: dict[str, np.ndarray[Any, Any]] = {}
+        self.columns: dict[str, Array] = {}
         self._codes: dict[str, int] = {}
         self.listed: dict[tuple[int, int], tuple[str, ...]] = {}
-        self._parts: dict[str, list[np.ndarray[Any, Any]]] = {name: [] for name in _DTYPES}
+        self._parts: dict[str, list[Array]] = {name: [] for name in _DTYPES}
 
     def __len__(self) -> int:
         return len(self.columns["file"])
@@ -100,7 +100,8 @@ class LogLines:
     def line(self, row: int) -> LogLine:
         values: dict[str, Any] = {name: column[row].item() for name, column in self.columns.items()}
         for name in ("step", "sync"):
-            values[name] = values[name] if values[name] >= 0 else None
+            if values[name] < 0:
+                values[name] = None
         listed = self.listed.get((values["file"], values["number"]))
         return LogLine(**{**values, "replica": self.names[values["replica"]]}, participants=listed)
 
@@ -127,7 +128,7 @@ class ReplicaSteps:
     name: str
     rows: array[int] = field(default_factory=lambda: array("q"))
     incarnations: array[int] = field(default_factory=lambda: array("q"))
-    columns: dict[str, np.ndarray[Any, Any]] = field(default_factory=dict)
+    columns: dict[str, Array] = field(default_factory=dict)
     evals: list[tuple[int, LogLine]] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
 
@@ -138,6 +139,13 @@ class ReplicaSteps:
     def steps(self) -> int:
         """Steps made, logged or not."""
         return int(self.columns["count"].sum())
+
+    @property
+    def restarts(self) -> int:
+        """Number of its incarnations after the first."""
+        if not self.incarnations:
+            return 0
+        return self.incarnations[-1]
 
     def measure(self, lines: LogLines, interval: int, tokens_are: str, may_catch_up: bool) -> None:
         """Fill the columns once all rows are known."""
@@ -154,9 +162,9 @@ class ReplicaSteps:
             columns[name] = amounts.values.astype(np.int64)
             self.notes += amounts.notes
 
-    def add(self, rows: np.ndarray[Any, Any], incarnations: int) -> None:
+    def add(self, rows: Array, incarnations: int) -> None:
         """Add steps of its last incarnation, or of the one that comes ``incarnations`` after it."""
-        incarnation = (self.incarnations[-1] if self.incarnations else 0) + incarnations
+        incarnation = self.restarts + incarnations
         self.rows.frombytes(rows.astype(np.int64).tobytes())
         self.incarnations.extend([incarnation] * len(rows))
 
@@ -187,12 +195,21 @@ class LogHistory:
     syncs: list[Sync]
 
 
-def history_of(lines: LogLines, files: Sequence[Path], tokens_are: str = "") -> LogHistory:
+def build_history(lines: LogLines, files: Sequence[Path], tokens_are: str = "") -> LogHistory:
     """Sort lines into a history; refuse lines that contradict each other.
 
     A replica's lines are ordered by their time stamps, and by position where these are equal. A sync comes after every
     step that a participant reports before it, and before the next one. The participant's own report of the sync
     decides. Without one, the time stamps of its steps are compared with that of the first report.
+
+    Parameters
+    ----------
+    lines
+        The lines of all logs, closed.
+    files
+        The logs, for messages.
+    tokens_are
+        One of `TOKEN_KINDS`; if empty, the values decide.
     """
     order = np.lexsort([lines.columns[name] for name in ("number", "file", "time_ns")])
     _keep_rises(lines.columns, order)
@@ -207,8 +224,9 @@ def history_of(lines: LogLines, files: Sequence[Path], tokens_are: str = "") -> 
         programs[name].notes.append(f"replica {name} counted syncs anew until it caught up: {count} are left out")
     if not syncs and not any(programs.values()):
         raise TapeError(f"{files[0]}: no line reports a step or a sync; expected the fields that the map names")
-    numbered = all(name.isdecimal() for name in programs)
-    ordered = sorted(programs.values(), key=lambda program: (int(program.name) if numbered else 0, program.name))
+    ordered = sorted(programs.values(), key=lambda program: program.name)
+    if all(name.isdecimal() for name in programs):
+        ordered.sort(key=lambda program: int(program.name))
     if (3 + len(ordered)) * (len(lines) + len(syncs)) > CELLS_MAX or len(ordered) > PROCESSES_MAX - 64:
         most = CELLS_MAX // (3 + len(ordered))
         raise TapeError(
@@ -217,7 +235,7 @@ def history_of(lines: LogLines, files: Sequence[Path], tokens_are: str = "") -> 
         )
     chain = [syncs[number] for number in sorted(syncs)]
     _measure(ordered, lines, tokens_are, has_peers=len(ordered) > 1 and bool(chain))
-    _place(chain, ordered, files)
+    _place_syncs(chain, ordered, files)
     return LogHistory(ordered, chain)
 
 
@@ -255,7 +273,9 @@ def _report_steps(columns: dict[str, Array], rows: Array) -> Array:
     valued = columns["has_loss"][rows] | (amounts & ~evaluated)
     if not valued.any():
         bare = (step >= 0) & ~evaluated
-        return np.asarray(bare if bare.sum() >= evaluated.sum() else evaluated & (step > 0))
+        if bare.sum() >= evaluated.sum():
+            return np.asarray(bare)
+        return np.asarray(evaluated & (step > 0))
     reports = np.asarray(valued | ((step >= 0) & (columns["sync"][rows] >= 0)))
     # lines without a loss count if they lead from the start of training, at the usual interval, to the first with one
     first = int(np.flatnonzero(valued)[0])
@@ -270,7 +290,7 @@ def _report_steps(columns: dict[str, Array], rows: Array) -> Array:
     return reports
 
 
-def _keep_rises(columns: dict[str, np.ndarray[Any, Any]], order: np.ndarray[Any, Any]) -> None:
+def _keep_rises(columns: dict[str, Array], order: Array) -> None:
     """Keep a sync where its number rises, if a replica's lines repeat it.
 
     Many trainers write the number of syncs so far on each step's line. The first such number is no sync of its own.
@@ -324,7 +344,7 @@ class _HistoryBuilder:
     def place(self, line: LogLine) -> str:
         return f"{self.files[line.file]}, line {line.number}"
 
-    def take_all(self, order: np.ndarray[Any, Any]) -> None:
+    def take_all(self, order: Array) -> None:
         """Add all lines: consecutive steps of a replica many at a time, the others one by one."""
         replicas = self.lines.columns["replica"][order]
         grouped = np.argsort(replicas, kind="stable")
@@ -336,14 +356,14 @@ class _HistoryBuilder:
             self.reports_step[rows] = _report_steps(self.lines.columns, rows)
             self._check_one_writer(rows[self.reports_step[rows]])
         done = [0] * len(own)
-        for at in np.flatnonzero(~self._going_on(order[grouped])[np.argsort(grouped)]).tolist():
+        for at in np.flatnonzero(~self._continues_steps(order[grouped])[np.argsort(grouped)]).tolist():
             replica = int(replicas[at])
             place = int(places[at])
-            self._go_on(replica, own[replica][done[replica] : place])
+            self._add_steps(replica, own[replica][done[replica] : place])
             done[replica] = place + 1
             self.take(int(order[at]))
         for replica, rows in enumerate(own):
-            self._go_on(replica, rows[done[replica] :])
+            self._add_steps(replica, rows[done[replica] :])
 
     def _check_one_writer(self, rows: Array) -> None:
         """Refuse files that take turns with the same steps of a replica: they are of several, all named alike."""
@@ -358,7 +378,7 @@ class _HistoryBuilder:
                 'if each file is another replica, say so in a map: replica = "@file"'
             )
 
-    def _going_on(self, rows: np.ndarray[Any, Any]) -> np.ndarray[Any, Any]:
+    def _continues_steps(self, rows: Array) -> Array:
         """Return whether each line, sorted by replica, is a step like the line before it, and has a higher number."""
         replica, step, sync = (self.lines.columns[name][rows] for name in ("replica", "step", "sync"))
         plain: Array = self.reports_step[rows] & (sync < 0) & ~self.lines.columns["evaluated"][rows]
@@ -366,7 +386,7 @@ class _HistoryBuilder:
         plain[:1] = False
         return plain
 
-    def _go_on(self, replica: int, rows: np.ndarray[Any, Any]) -> None:
+    def _add_steps(self, replica: int, rows: Array) -> None:
         if len(rows):
             self.programs[self.lines.names[replica]].add(rows, 0)
 
@@ -375,38 +395,49 @@ class _HistoryBuilder:
         line = self.lines.line(row)
         program = self.programs.setdefault(line.replica, ReplicaSteps(line.replica))
         if line.step is not None:
-            self._step(program, row, line, line.step)
+            self._take_step(program, row, line, line.step)
         if line.sync is not None:
-            self._sync(program, line, line.sync)
+            self._take_sync(program, line, line.sync)
 
-    def _step(self, program: ReplicaSteps, row: int, line: LogLine, step: int) -> None:
+    def _take_step(self, program: ReplicaSteps, row: int, line: LogLine, step: int) -> None:
         """Enter a step.
 
         Trainers log some values of a step on lines of their own, so a line with the last step's number adds to that
         step. A smaller number begins another incarnation.
         """
-        last_step = self.lines.columns["step"][program.rows[-1]] if program.rows else -1
         if self.reports_step[row]:
-            last = self.lines.line(program.rows[-1]) if step == last_step else None
-            went_back = step < last_step or (last is not None and _made_again(last, line))
-            restarts = max(self._fresh_starts(program, step), int(went_back))
-            if last is None or restarts:
-                program.add(np.array([row]), restarts)
-            else:
-                self.lines.put(program.rows[-1], _joined(last, line))
+            self._add_or_join(program, row, line, step)
         # Some trainers repeat the last evaluation on each line that follows it.
         repeated = line.has_loss and program.evals and program.evals[-1][1].val_loss == line.val_loss
         if line.evaluated and not repeated:
             program.evals.append((len(program), line))
 
-    def _fresh_starts(self, program: ReplicaSteps, step: int) -> int:
+    def _add_or_join(self, program: ReplicaSteps, row: int, line: LogLine, step: int) -> None:
+        """Add a line as the program's next step, or join its values to the last step if it is of that."""
+        if not program.rows:
+            program.add(np.array([row]), incarnations=0)
+            return
+
+        last = self.lines.line(program.rows[-1])
+        is_same_step = step == last.step
+        went_back = step < self.lines.columns["step"][program.rows[-1]]
+        is_made_again = is_same_step and _is_made_again(last, line)
+        restarts = max(self._count_fresh_starts(program, step), int(went_back or is_made_again))
+        if is_same_step and not restarts:
+            self.lines.put(program.rows[-1], _join_lines(last, line))
+        else:
+            program.add(np.array([row]), restarts)
+
+    def _count_fresh_starts(self, program: ReplicaSteps, step: int) -> int:
         """Return how often a replica that is back at its first step has begun since its last, by evaluating step 0."""
         if not program.rows or not 0 < step <= self.lines.columns["step"][program.rows[0]]:
             return 0
         places = [rows for rows, line in program.evals if line.step == 0]
-        return places.count(len(program)) // places.count(0) if 0 in places else 0
+        if 0 not in places:
+            return 0
+        return places.count(len(program)) // places.count(0)
 
-    def _sync(self, program: ReplicaSteps, line: LogLine, number: int) -> None:
+    def _take_sync(self, program: ReplicaSteps, line: LogLine, number: int) -> None:
         before, where = self.newest.get(program.name, (-1, line))
         if number <= before:
             raise TapeError(
@@ -414,7 +445,7 @@ class _HistoryBuilder:
                 "expected numbers that rise"
             )
         self.newest[program.name] = (number, line)
-        sync = self.syncs.setdefault(number, Sync(number, line.time_ns, line, line.participants))
+        sync = self.syncs.setdefault(number, Sync(number, time_ns=line.time_ns, first=line, listed=line.participants))
         if line.participants is not None and set(line.participants) != set(sync.listed or ()):
             raise TapeError(
                 f"{self.place(line)}: sync {number} with {', '.join(line.participants)}; expected the participants of "
@@ -423,30 +454,29 @@ class _HistoryBuilder:
         sync.reported[program.name] = len(program)
 
 
-def _made_again(step: LogLine, more: LogLine) -> bool:
+def _is_made_again(step: LogLine, more: LogLine) -> bool:
     """Return whether a line of the same step has a duration of its own, which began after a pause of several steps."""
     timed = step.duration_ns > 0 and more.duration_ns > 0 and more.sync is None and not more.evaluated
     return timed and more.time_ns - step.time_ns > 3 * more.duration_ns + 10**9  # stamps may be whole seconds
 
 
-def _joined(step: LogLine, more: LogLine) -> LogLine:
+def _join_lines(step: LogLine, more: LogLine) -> LogLine:
     """Return a step with the values that another line adds; a duration ends at the time of its own line."""
-    timed = more if step.duration_ns < 0 <= more.duration_ns else step
-    return step._replace(
-        loss=more.loss if math.isnan(step.loss) else step.loss,
-        has_loss=step.has_loss or more.has_loss,
-        tokens=max(step.tokens, more.tokens),
-        duration_ns=timed.duration_ns,
-        time_ns=timed.time_ns,
-    )
+    if math.isnan(step.loss):
+        step = step._replace(loss=more.loss)
+    if step.duration_ns < 0 <= more.duration_ns:
+        step = step._replace(duration_ns=more.duration_ns, time_ns=more.time_ns)
+    return step._replace(has_loss=step.has_loss or more.has_loss, tokens=max(step.tokens, more.tokens))
 
 
-def _place(chain: list[Sync], programs: list[ReplicaSteps], files: Sequence[Path]) -> None:
+def _place_syncs(chain: list[Sync], programs: list[ReplicaSteps], files: Sequence[Path]) -> None:
     """Find the participants of every sync, and its place between their steps."""
     numbers = {program.name: place for place, program in enumerate(programs)}
     own: list[list[Sync]] = [[] for _ in programs]
     for sync in chain:
-        names = sync.listed if sync.listed is not None else tuple(sync.reported)
+        names = sync.listed
+        if names is None:
+            names = tuple(sync.reported)
         unknown = [name for name in names if name not in numbers]
         if unknown:
             raise TapeError(
@@ -461,7 +491,7 @@ def _place(chain: list[Sync], programs: list[ReplicaSteps], files: Sequence[Path
 
 
 def _place_own(replica_syncs: list[Sync], place: int, program: ReplicaSteps) -> None:
-    """Return the places of one replica's syncs: its own reports first, the others by time between them."""
+    """Set the places of one replica's syncs: its own reports first, the others by time between them."""
     times = program.columns["time_ns"]
     limit = len(times)
     upper = []

@@ -42,6 +42,7 @@ EVENT_FILE = "TensorBoard events"
 type NumberedRows = Iterator[tuple[int, dict[str, Any]]]
 """The number of each line or record, from 1, and its fields."""
 
+_TABLE_PROBE_LINES = 20
 _LINES_PER_TICK = 1 << 15
 _DOCUMENT_START = re.compile(r"[^\s,]")
 _JSON_KEY = re.compile(r'"([^"\n]{1,200})"\s*:')
@@ -230,10 +231,10 @@ def open_log(path: Path) -> LogFile:
     head = _decode_beginning(path, _read_beginning(path, HEAD)).lstrip("\ufeff \t\n")
     if head.startswith("```"):
         raise TapeError(f"{path} begins with ``` of the page that it was copied from; delete this line and the last")
-    return LogFile(path, _shape(head), head=head)
+    return LogFile(path, _detect_shape(head), head=head)
 
 
-def _shape(text: str) -> str:
+def _detect_shape(text: str) -> str:
     if re.match(r'(?:(?:#|//)[^\n]*\n\s*)+\{"[^\n]*\}\n', text):  # the comments count as damaged lines
         return JSON_LINES
     first = text.split("\n", 1)[0].strip()
@@ -242,32 +243,43 @@ def _shape(text: str) -> str:
     if text.startswith("{"):
         # A document over several lines begins with a line that is no whole object, and the next is no new one.
         after = text[len(first) :].lstrip()
-        lines = (first.endswith("}") and after) or after.startswith("{")
-        return JSON_LINES if lines else JSON_DOCUMENT
-    if text.startswith("[") and re.match(r"\[\s*[{\]]", text):
+        if (first.endswith("}") and after) or after.startswith("{"):
+            return JSON_LINES
         return JSON_DOCUMENT
-    if _delimiter(text.splitlines()[:20]):
+    if re.match(r"\[\s*[{\]]", text):
+        return JSON_DOCUMENT
+    if _find_delimiter(text.splitlines()[:_TABLE_PROBE_LINES]):
         return CSV
-    return CONSOLE if has_fields(text) or "{'" in text else JSON_LINES
+    if has_fields(text) or "{'" in text:
+        return CONSOLE
+    return JSON_LINES
 
 
-def _delimiter(lines: list[str]) -> str:
-    """Return what separates the cells of a table, empty if the lines are no table."""
+def _find_delimiter(lines: list[str]) -> str | None:
+    """Return what separates the cells of a table; None if the lines are no table."""
     rows = [line for line in lines if line.strip()]
-    rows_fitting: dict[str, int] = {}
+    if not rows:
+        return None
+    # A title may stand above the header; below it all rows are as wide as it.
+    full_rows_min = max(min(2, len(rows)), len(rows) - 2)
+
+    full_rows_by_delimiter: dict[str, int] = {}
     for delimiter in (",", ";", "\t", "|"):
         widths = [len(next(csv.reader([row], delimiter=delimiter), [])) for row in rows]
-        # A title may stand above the header; below it all rows are as wide as it.
-        if not rows or widths[-1] < 2 or widths.count(max(widths)) < max(min(2, len(rows)), len(rows) - 2):
-            continue
-        header = _header(rows, delimiter)
-        # W&B puts names of runs, such as lr=0.1, into its header
-        if "Step" in header or not any(_is_number(cell) or has_fields(f"{cell} ") for cell in header):
-            rows_fitting[delimiter] = widths.count(max(widths))
-    return max(rows_fitting, key=lambda delimiter: rows_fitting[delimiter], default="")  # cells may hold the other ones
+        full_rows = widths.count(max(widths))
+        if widths[-1] >= 2 and full_rows >= full_rows_min and _is_header(_find_header(rows, delimiter)):
+            full_rows_by_delimiter[delimiter] = full_rows
+    # Cells may hold the other delimiters.
+    return max(full_rows_by_delimiter, key=lambda delimiter: full_rows_by_delimiter[delimiter], default=None)
 
 
-def _header(lines: list[str], delimiter: str) -> list[str]:
+def _is_header(cells: list[str]) -> bool:
+    if "Step" in cells:  # W&B puts names of runs, such as lr=0.1, into its header
+        return True
+    return not any(_is_number(cell) or has_fields(f"{cell} ") for cell in cells)
+
+
+def _find_header(lines: list[str], delimiter: str) -> list[str]:
     """Return the cells of a table's header: the first row that has the most; spreadsheets fill titles up."""
     return max(csv.reader(lines, delimiter=delimiter), key=lambda cells: sum(bool(cell.strip()) for cell in cells))
 
@@ -366,7 +378,19 @@ def split_rows(
 ) -> Iterator[tuple[int, list[str]]]:
     """Yield the line in which each row of a table begins, and its cells; one in quotes may span several lines.
 
-    Raises TapeError for a quote that is never closed, which would make one cell of all later rows.
+    Parameters
+    ----------
+    path
+        The file, for messages.
+    lines, first_line
+        Its lines with their ends, and the number of the first.
+    delimiter, skip_blanks
+        What separates the cells, and whether blanks after it are dropped.
+
+    Raises
+    ------
+    TapeError
+        A quote is never closed, which would make one cell of all later rows.
     """
     is_exhausted = False
 
@@ -391,18 +415,19 @@ def split_rows(
 
 def _read_csv(log: LogFile) -> NumberedRows:
     lines = log.text_lines()
-    beginning = list(islice(lines, 20))
+    beginning = list(islice(lines, _TABLE_PROBE_LINES))
     first = [line for line in beginning if line.strip()]
-    delimiter = _delimiter(first)
-    if not delimiter:
+    delimiter = _find_delimiter(first)
+    if delimiter is None:
         raise TapeError(f"{log.path}: its first lines have unequal numbers of cells; expected a table with a header")
-    wanted = _header(first, delimiter)
+    wanted = _find_header(first, delimiter)
     first_cells = chain.from_iterable(csv.reader(first, delimiter=delimiter))
     log.decimal_commas_likely = delimiter == ";" or any(map(has_decimal_comma, first_cells))
     header: TableHeader | None = None
     for number, cells in split_rows(log.path, chain(beginning, lines), delimiter):
         if header is None:
-            header = TableHeader(log, cells) if cells == wanted else None
+            if cells == wanted:  # titles may stand above it
+                header = TableHeader(log, cells)
         elif any(cells):
             log.lines += 1
             header.check(number, cells)
@@ -419,7 +444,9 @@ def _read_console(log: LogFile) -> NumberedRows:
         row = parse_line(line)
         if "step" in row:
             last_step = {name: row[name] for name in ("step", "time", "rank") if name in row}
-        yield number, last_step | row if AFTER_LAST_STEP in row else row
+        if AFTER_LAST_STEP in row:
+            row = last_step | row
+        yield number, row
 
 
 _READERS = {JSON_LINES: _read_json_lines, JSON_DOCUMENT: _read_documents, CSV: _read_csv, CONSOLE: _read_console}

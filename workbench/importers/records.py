@@ -35,7 +35,7 @@ CELLS = 1 << 20
 _STEP_COLUMNS = ("process", "incarnation", "seq", "time_ns", "step", "tokens", "start_ns")
 
 
-def records_of(history: LogHistory) -> Iterator[Record | StepColumns]:
+def build_records(history: LogHistory) -> Iterator[Record | StepColumns]:
     """Return records in an order that agrees with everything proved, and otherwise with the time stamps.
 
     Steps come as columns, as many at once as nothing else happens between.
@@ -59,35 +59,35 @@ class _RecordBuilder:
         self.steps = [array("q") for _ in range(count)]
         self.tokens = [array("q") for _ in range(count)]
         self.known = [0] * count
-        self.origin = self._origin()
+        self.origin = self._find_origin()
         self.ends_ns = [0] * count
-        self.bounds = [self._bounds(place) for place in range(count)]
+        self.bounds = [self._list_bounds(place) for place in range(count)]
         self.merged_ns = 0
         self.merges = self.merged_tokens = 0
         self.evaluated = [0] * count
-        self.eventful = [self._eventful(program) for program in self.programs]
+        self.eventful = [self._mark_eventful(program) for program in self.programs]
 
-    def _origin(self) -> int:
+    def _find_origin(self) -> int:
         columns = [program.columns for program in self.programs if len(program)]
         starts = [int(each["time_ns"][0]) - max(0, int(each["duration_ns"][0])) for each in columns]
         return min([*starts, *(sync.time_ns for sync in self.syncs)])
 
-    def _bounds(self, place: int) -> list[int]:
+    def _list_bounds(self, place: int) -> list[int]:
         """Return the places of a replica's syncs in ascending order, then the end of its program."""
         positions = [sync.positions[place] for sync in self.syncs if place in sync.positions]
         return [*positions, len(self.programs[place])][::-1]
 
     def to_records(self) -> Iterator[Record | StepColumns]:
-        yield self._record(Kind.ROUNDS_BEGAN, SYNCER, 0, value=float(len(self.programs)), reason="log")
+        yield self._write_record(Kind.ROUNDS_BEGAN, SYNCER, 0, value=float(len(self.programs)), reason="log")
         for version, sync in enumerate(self.syncs, 1):
             for place in sync.participants:
                 self.bounds[place].pop()
-            yield from self._steps(sync)
-            yield from self._sync(sync, version)
-        yield from self._steps(None)
-        yield from self._ends()
+            yield from self._write_steps(sync)
+            yield from self._write_sync(sync, version)
+        yield from self._write_steps(None)
+        yield from self._write_ends()
 
-    def _steps(self, sync: Sync | None) -> Iterator[Record | StepColumns]:
+    def _write_steps(self, sync: Sync | None) -> Iterator[Record | StepColumns]:
         """Write the steps before a sync: those of its participants, and older free ones of others."""
         parts: list[tuple[Array, ...]] = []
         for place, program in enumerate(self.programs):
@@ -104,16 +104,18 @@ class _RecordBuilder:
                 parts.append((np.full(len(numbers), place), numbers, times, self.eventful[place][own]))
                 self.done[place] = until
         if parts:
-            yield from self._in_turn(*map(np.concatenate, zip(*parts, strict=True)))
+            yield from self._write_in_turn(*map(np.concatenate, zip(*parts, strict=True)))
 
     def _free_until(self, place: int, time_ns: int) -> int:
         """Return the end of the steps up to a time that are not behind a later sync."""
         times = self.programs[place].columns["time_ns"]
         most = self.bounds[place][-1]
         at = self.done[place]
-        return at + int(np.searchsorted(times[at:most], time_ns, "right")) if most > at else at
+        return at + int(np.searchsorted(times[at:most], time_ns, "right"))
 
-    def _in_turn(self, places: Array, numbers: Array, times: Array, eventful: Array) -> Iterator[Record | StepColumns]:
+    def _write_in_turn(
+        self, places: Array, numbers: Array, times: Array, eventful: Array
+    ) -> Iterator[Record | StepColumns]:
         """Write steps in the order of their times: one by one where something else comes between."""
         order = np.argsort(times, kind="stable")
         places = places[order]
@@ -122,25 +124,25 @@ class _RecordBuilder:
         for at in [*np.flatnonzero(eventful[order]).tolist(), len(places)]:
             for first in range(begin, at, self.most):
                 part = slice(first, min(at, first + self.most))
-                yield self._block(places[part], numbers[part])
+                yield self._write_block(places[part], numbers[part])
             if at < len(places):
-                yield from self._step(int(places[at]), int(numbers[at]))
+                yield from self._write_step(int(places[at]), int(numbers[at]))
             begin = at + 1
 
-    def _eventful(self, program: ReplicaSteps) -> Array:
+    def _mark_eventful(self, program: ReplicaSteps) -> Array:
         """Return whether each step begins an incarnation, or an evaluation follows it."""
         eventful = np.diff(np.array(program.incarnations), prepend=-1) > 0
         eventful[[steps - 1 for steps, _ in program.evals if steps]] = True
         return eventful
 
-    def _block(self, places: Array, numbers: Array) -> StepColumns:
+    def _write_block(self, places: Array, numbers: Array) -> StepColumns:
         """Return steps between which nothing else happens."""
         columns: dict[str, Array] = {name: np.empty(len(places), np.int64) for name in _STEP_COLUMNS}
         columns["value"] = np.empty(len(places))
         clock = np.empty((len(places), len(self.clocks)), np.int64)
         for place in np.unique(places).tolist():
             at = np.flatnonzero(places == place)
-            replica_rows = self._of_replica(place, slice(int(numbers[at[0]]), int(numbers[at[-1]]) + 1))
+            replica_rows = self._count_replica_steps(place, slice(int(numbers[at[0]]), int(numbers[at[-1]]) + 1))
             for name, column in replica_rows.items():
                 columns[name][at] = column
             process = process_of(place)
@@ -149,7 +151,7 @@ class _RecordBuilder:
             self.clocks[process][process] += len(at)
         return StepColumns(columns, clock)
 
-    def _of_replica(self, place: int, part: slice) -> dict[str, Any]:
+    def _count_replica_steps(self, place: int, part: slice) -> dict[str, Any]:
         """Return the columns of successive steps of one replica, and count them."""
         columns = {name: column[part] for name, column in self.programs[place].columns.items()}
         ends = columns["time_ns"] - self.origin
@@ -157,7 +159,7 @@ class _RecordBuilder:
         begun = np.minimum(np.concatenate(([self.ends_ns[place]], ends[:-1])), ends)
         starts = np.where(columns["duration_ns"] >= 0, np.maximum(0, ends - columns["duration_ns"]), begun)
         self.ends_ns[place] = int(ends[-1])
-        steps_before, tokens_before = self._counted(place)
+        steps_before, tokens_before = self._count_since_sync(place)
         self.steps[place].frombytes((steps_before + np.cumsum(columns["count"])).tobytes())
         self.numbers[place].frombytes(columns["step"].tobytes())
         self.tokens[place].frombytes((tokens_before + np.cumsum(columns["tokens"])).tobytes())
@@ -174,27 +176,29 @@ class _RecordBuilder:
             "start_ns": starts,
         }
 
-    def _step(self, place: int, at: int) -> Iterator[Record | StepColumns]:
+    def _write_step(self, place: int, at: int) -> Iterator[Record | StepColumns]:
         """Write one step, with what comes before and after it."""
         program = self.programs[place]
         line = {name: column[at].item() for name, column in program.columns.items()}
         end = line["time_ns"] - self.origin
         while program.incarnations[at] > self.incarnation[place]:
-            start = max(0, end - line["duration_ns"]) if line["duration_ns"] >= 0 else end
+            start = end
+            if line["duration_ns"] >= 0:
+                start = max(0, end - line["duration_ns"])
             yield from self._begin_incarnation(place, start, line["step"] - line["count"] + 1)
             self.ends_ns[place] = start
-        yield from self._evals(place, at)  # of the untrained model
-        yield self._block(np.array([place]), np.array([at]))
-        yield from self._evals(place, at + 1)
+        yield from self._write_evals(place, at)  # of the untrained model
+        yield self._write_block(np.array([place]), np.array([at]))
+        yield from self._write_evals(place, at + 1)
 
-    def _evals(self, place: int, steps: int) -> Iterator[Record]:
+    def _write_evals(self, place: int, steps: int) -> Iterator[Record]:
         """Evaluations after a number of steps of a replica."""
         evals = self.programs[place].evals
         while self.evaluated[place] < len(evals) and evals[self.evaluated[place]][0] <= steps:
             line = evals[self.evaluated[place]][1]
             self.evaluated[place] += 1
             self._merge_clock(EVALUATOR, process_of(place))
-            yield self._record(
+            yield self._write_record(
                 Kind.EVALUATED,
                 EVALUATOR,
                 max(self.ends_ns[place], line.time_ns - self.origin),
@@ -210,7 +214,7 @@ class _RecordBuilder:
         peer = process_of(place)
         if self.incarnation[place] >= 0:
             number = self.incarnation[place] + 1
-            yield self._record(
+            yield self._write_record(
                 Kind.LEARNER_LOST, SUPERVISOR, self.ends_ns[place], peer=peer, version=number, reason="exit", step=step
             )
             kept = bisect_left(self.numbers[place], step)
@@ -218,7 +222,7 @@ class _RecordBuilder:
         self.incarnation[place] += 1
         self.known[place] = 0 if self.incarnation[place] == 0 else -1
         number = self.incarnation[place] + 1
-        yield self._record(
+        yield self._write_record(
             Kind.LEARNER_JOINED,
             SUPERVISOR,
             time_ns,
@@ -228,13 +232,15 @@ class _RecordBuilder:
             version=number,
             step=step,
         )
-        yield self._record(Kind.LEARNER_HEALED, SUPERVISOR, time_ns, peer=peer, step=step)
+        yield self._write_record(Kind.LEARNER_HEALED, SUPERVISOR, time_ns, peer=peer, step=step)
 
-    def _counted(self, place: int) -> tuple[int, int]:
+    def _count_since_sync(self, place: int) -> tuple[int, int]:
         """Return the steps and tokens of a replica since its last sync, without those that it made again."""
-        return (self.steps[place][-1], self.tokens[place][-1]) if self.steps[place] else (0, 0)
+        if not self.steps[place]:
+            return 0, 0
+        return self.steps[place][-1], self.tokens[place][-1]
 
-    def _sync(self, sync: Sync, version: int) -> Iterator[Record]:
+    def _write_sync(self, sync: Sync, version: int) -> Iterator[Record]:
         participants = sync.participants
         for place in participants:
             if self.incarnation[place] < 0:
@@ -242,7 +248,7 @@ class _RecordBuilder:
         self.merged_ns = max(self.merged_ns, sync.time_ns - self.origin)
         for place in participants:
             self._merge_clock(SYNCER, process_of(place))
-        counted = [self._counted(place) for place in participants]
+        counted = [self._count_since_sync(place) for place in participants]
         detail: Detail = {
             "learners": participants,
             "steps_captured": [self._last_step(place) for place in participants],
@@ -250,7 +256,7 @@ class _RecordBuilder:
             "c_tokens": [tokens for _, tokens in counted],
             "base_versions": [version - 1 if self.known[place] == version - 1 else -1 for place in participants],
         }
-        yield self._record(
+        yield self._write_record(
             Kind.MERGED,
             SYNCER,
             self.merged_ns,
@@ -265,20 +271,22 @@ class _RecordBuilder:
         self.merged_tokens += sum(tokens for _, tokens in counted)
         number = self.clocks[SYNCER][SYNCER]
         for place in participants:
-            yield self._fold(sync, place, version, number)
+            yield self._write_fold(sync, place, version, number)
 
     def _last_step(self, place: int) -> int:
-        return int(self.programs[place].columns["step"][self.done[place] - 1]) if self.done[place] else -1
+        if not self.done[place]:
+            return -1
+        return int(self.programs[place].columns["step"][self.done[place] - 1])
 
-    def _fold(self, sync: Sync, place: int, version: int, number: int) -> Record:
+    def _write_fold(self, sync: Sync, place: int, version: int, number: int) -> Record:
         process = process_of(place)
         before = self.known[place]
-        steps, tokens = self._counted(place)
+        steps, tokens = self._count_since_sync(place)
         del self.numbers[place][:], self.steps[place][:], self.tokens[place][:]
         self.known[place] = version
         self._merge_clock(process, SYNCER)
         self.ends_ns[place] = max(self.ends_ns[place], self.merged_ns)
-        return self._record(
+        return self._write_record(
             Kind.UPDATE_FOLDED,
             process,
             self.ends_ns[place],
@@ -294,23 +302,22 @@ class _RecordBuilder:
             detail={"included": 1},
         )
 
-    def _ends(self) -> Iterator[Record]:
+    def _write_ends(self) -> Iterator[Record]:
         close = max([self.merged_ns, *self.ends_ns])
-        last = self.syncs[-1] if self.syncs else None
         for place in range(len(self.programs)):
-            took_part = last is not None and place in last.positions
+            took_part = bool(self.syncs) and place in self.syncs[-1].positions
             if self.incarnation[place] >= 0 and not took_part and self.ends_ns[place] < self.merged_ns:
                 peer = process_of(place)
                 number = self.incarnation[place] + 1
-                yield self._record(
+                yield self._write_record(
                     Kind.LEARNER_LOST, SUPERVISOR, self.ends_ns[place], peer=peer, version=number, reason=LEFT
                 )
-        yield self._record(Kind.RUN_ENDED, SYNCER, close, reason="log_ends", value=float(len(self.syncs)))
+        yield self._write_record(Kind.RUN_ENDED, SYNCER, close, reason="log_ends", value=float(len(self.syncs)))
 
     def _merge_clock(self, process: int, other: int) -> None:
         self.clocks[process] = list(map(max, self.clocks[process], self.clocks[other], strict=True))
 
-    def _record(
+    def _write_record(
         self,
         kind: Kind,
         process: int,

@@ -15,7 +15,7 @@ import numpy as np
 from workbench.config.keys import quote_value
 from workbench.importers.cells import CellError, CellNote, is_missing
 from workbench.importers.dates import DateReader, has_day
-from workbench.importers.detect_fields import OF_VALIDATION, marked, unfolded
+from workbench.importers.detect_fields import OF_VALIDATION, marked, unfold_row
 from workbench.importers.field_map import FILE, ISO, MEANINGS, UNITS_NS, LogMap
 from workbench.importers.numbers import NumberColumn, PrintedDuration, find_rounded_time
 from workbench.importers.ordering import NUMBER_MAX, TIME_NS_MAX, LogLines
@@ -56,9 +56,10 @@ def check_files(files: Sequence[Path]) -> None:
         raise TapeError(f"{len(files)} logs; allowed: up to {FILES_MAX}")
     total = 0
     for path in files:
+        if not path.exists():
+            raise unreadable(path, "there is no such file")
         if not path.is_file():
-            what = "it is not a regular file" if path.exists() else "there is no such file"
-            raise TapeError(f"{path} cannot be read as a log: {what}")
+            raise unreadable(path, "it is not a regular file")
         try:
             total += unpacked_size(path, FILE_BYTES_MAX - total)
         except READ_ERRORS as error:
@@ -67,10 +68,10 @@ def check_files(files: Sequence[Path]) -> None:
             raise TapeError(f"the logs have at least {total:,} bytes; allowed: up to {FILE_BYTES_MAX:,}")
 
 
-def names_of(files: Sequence[Path]) -> list[str]:
+def name_replicas(files: Sequence[Path]) -> list[str]:
     """Return a name for each file's replica: the file's own, or the parts of its path that differ from the others'.
 
-    >>> names_of([Path("w0/metrics.jsonl"), Path("w1/metrics.jsonl")])
+    >>> name_replicas([Path("w0/metrics.jsonl"), Path("w1/metrics.jsonl")])
     ['w0', 'w1']
     """
     for names in ([path.stem for path in files], [path.name for path in files]):
@@ -91,8 +92,21 @@ ROWS = 1 << 14
 def read_log(log: LogFile, file: int, log_map: LogMap, replica: str, lines: LogLines) -> LineCounts:
     """Add the lines of one log that report a step, a sync or an evaluation to ``lines``.
 
-    ``file`` is its place among the files, ``replica`` that of lines without a name. An invalid value is refused with
-    file, line, value and what is expected.
+    Parameters
+    ----------
+    log, file
+        The log, and its place among the files of the import.
+    log_map
+        Its fields by meaning.
+    replica
+        The replica of its lines if the map names no field for that.
+    lines
+        The lines of all logs so far.
+
+    Raises
+    ------
+    TapeError
+        A value is invalid. The message has its file and line, and what is expected.
     """
     reader = _RowReader(log, file, log_map, replica, lines)
     log.holds_names = lambda column: column == log_map.replica
@@ -100,8 +114,14 @@ def read_log(log: LogFile, file: int, log_map: LogMap, replica: str, lines: LogL
     taken = 0
     while block := list(islice(rows, ROWS)):
         taken += reader.take(*zip(*block, strict=True))
-    skipped = log.lines - log.torn - log.damaged - taken
-    return LineCounts(log.lines, skipped, log.torn, log.damaged, log.first_damaged, reader.notes())
+    return LineCounts(
+        lines=log.lines,
+        skipped=log.lines - log.torn - log.damaged - taken,
+        torn=log.torn,
+        damaged=log.damaged,
+        first_damaged=log.first_damaged,
+        notes=reader.notes(),
+    )
 
 
 Rows = Sequence[dict[str, Any]]
@@ -116,7 +136,9 @@ def _getter(path: str) -> Callable[[Rows], list[Any]]:
             return row[path]
         value: Any = row
         for part in parts:
-            value = value.get(part) if isinstance(value, dict) else None
+            if not isinstance(value, dict):
+                return None
+            value = value.get(part)
         return value
 
     if not path:
@@ -153,68 +175,74 @@ class _RowReader:
     def take(self, numbers: Sequence[int], rows: Rows) -> int:
         """Add what lines report; return the number of those that report something."""
         if self.map.loss or self.map.val_loss:
-            rows = list(map(unfolded, rows))
+            rows = list(map(unfold_row, rows))
         if self.map.val_loss == OF_VALIDATION:
             rows = list(map(marked, rows))
         self.numbers = numbers
-        step = self._reported("step", self.map.step_when, rows)
-        sync = self._reported("sync", self.map.sync_when, rows)
+        step = self._read_reported("step", self.map.step_when, rows)
+        sync = self._read_reported("sync", self.map.sync_when, rows)
         if self.map.committed:
-            committed = self.get["committed"](rows)
-            sync = [n if n is not None and self._is_true(at, committed[at]) else None for at, n in enumerate(sync)]
+            for at, committed in enumerate(self.get["committed"](rows)):
+                if sync[at] is not None and not self._is_true(at, committed):
+                    sync[at] = None
+
         kept = [at for at, pair in enumerate(zip(step, sync, strict=True)) if pair != (None, None)]
         if len(kept) < len(rows):
             self.numbers = [numbers[at] for at in kept]
             rows = [rows[at] for at in kept]
             step = [step[at] for at in kept]
             sync = [sync[at] for at in kept]
-        if not kept:
-            return 0
+        if kept:
+            self._add_lines(rows, step, sync)
+        return len(kept)
+
+    def _add_lines(self, rows: Rows, step: list[Any], sync: list[Any]) -> None:
+        """Check and add rows, of which each has the number of a ``step``, of a ``sync``, or both."""
         of_steps = {name: self.get[name](rows) for name in ("loss", "tokens", "duration")}
         if None in step:
-            of_steps = {
-                name: [None if n is None else value for n, value in zip(step, values, strict=True)]
-                for name, values in of_steps.items()
-            }
-        duration_ns = self._durations_ns(of_steps["duration"])
-        step_numbers = self._whole("step", step, "the number of a step")
+            for at, number in enumerate(step):
+                if number is None:
+                    for values in of_steps.values():
+                        values[at] = None
+
+        duration_ns = self._read_durations_ns(of_steps["duration"])
+        step_numbers = self._read_integers("step", step, "the number of a step")
         val_losses = self.get["val_loss"](rows)
         columns = {
             "file": self.file,
             "number": self.numbers,
-            "replica": self._replicas(rows),
-            "time_ns": self._times_ns(rows) if self.map.time else self._made_up_times_ns(step_numbers, duration_ns),
+            "replica": self._read_replicas(rows),
+            "time_ns": self._find_times_ns(rows, step_numbers, duration_ns),
             "step": step_numbers,
-            "tokens": np.maximum(0, self._whole("tokens", of_steps["tokens"], "a number of tokens")),
-            "loss": self._real("loss", of_steps["loss"], "a loss"),
+            "tokens": np.maximum(0, self._read_integers("tokens", of_steps["tokens"], "a number of tokens")),
+            "loss": self._read_reals("loss", of_steps["loss"], "a loss"),
             "duration_ns": duration_ns,
-            "sync": self._whole("sync", sync, "the number of a sync"),
-            "val_loss": self._real("val_loss", val_losses, "a loss"),
-            "has_loss": _present(of_steps["loss"]),
-            "evaluated": _present(val_losses),
+            "sync": self._read_integers("sync", sync, "the number of a sync"),
+            "val_loss": self._read_reals("val_loss", val_losses, "a loss"),
+            "has_loss": _has_values(of_steps["loss"]),
+            "evaluated": _has_values(val_losses),
         }
-        self.lines.extend(columns, len(kept))
+        self.lines.extend(columns, len(rows))
         if self.map.participants:
             for at, listed in enumerate(self.get["participants"](rows)):
                 if sync[at] is not None:
-                    self.lines.listed[self.file, self.numbers[at]] = self._participants(at, listed)
-        return len(kept)
+                    self.lines.listed[self.file, self.numbers[at]] = self._read_participants(at, listed)
 
-    def bad(self, name: str, at: int, value: Any, expected: str) -> NoReturn:
+    def refuse(self, name: str, at: int, value: Any, expected: str) -> NoReturn:
         """Refuse the value of a field in the ``at``-th of the lines."""
         raise TapeError(self._describe(name, CellNote(self.numbers[at], value, f"expected {expected}")))
 
     def _describe(self, name: str, note: CellNote) -> str:
         return note.describe(self.log.path, getattr(self.map, name), self.log.counted_as)
 
-    def _reported(self, name: str, when: Mapping[str, Any], rows: Rows) -> list[Any]:
+    def _read_reported(self, name: str, when: Mapping[str, Any], rows: Rows) -> list[Any]:
         """Return the number of the step or sync that each row reports, None where the map's condition is not met."""
         numbers = self.get[name](rows)
         if str in set(map(type, numbers)):
             numbers = [None if is_missing(number) else number for number in numbers]
         for at, values in enumerate(zip(*(_getter(path)(rows) for path in when), strict=True)):
-            if numbers[at] is not None and not all(map(_same, values, when.values(), strict=True)):
-                self.others[name][" ".join(map(_short, values))] += 1
+            if numbers[at] is not None and not all(map(_is_same, values, when.values(), strict=True)):
+                self.others[name][" ".join(map(_quote, values))] += 1
                 numbers[at] = None
         self.counted[name] += len(numbers) - numbers.count(None)
         return numbers
@@ -244,36 +272,36 @@ class _RowReader:
         if isinstance(value, str):
             value = WORDS.get(value.strip().lower(), value)
         if not isinstance(value, int | float):
-            self.bad("committed", at, value, "true or false")
+            self.refuse("committed", at, value, "true or false")
         return bool(value)
 
-    def _replicas(self, rows: Rows) -> Any:
+    def _read_replicas(self, rows: Rows) -> Any:
         """Return the place of each row's replica in the names of all."""
         if self.map.replica == FILE:
             return self.lines.code(self.replica)
         values = self.get["replica"](rows)
         for at, value in enumerate(values):
             if type(value) not in (int, str) or value not in self.codes:
-                values[at] = self._name("replica", at, value)
+                values[at] = self._read_name("replica", at, value)
                 self.codes[values[at]] = self.codes[value] = self.lines.code(values[at])
         return [self.codes[value] for value in values]
 
-    def _name(self, name: str, at: int, value: Any) -> str:
+    def _read_name(self, name: str, at: int, value: Any) -> str:
         if isinstance(value, float) and value.is_integer():
             value = int(value)  # tables write whole numbers so where a column has gaps
         if isinstance(value, bool) or not isinstance(value, str | int) or not str(value) or len(str(value)) > NAME_MAX:
-            self.bad(name, at, value, "the name or number of a replica")
+            self.refuse(name, at, value, "the name or number of a replica")
         return str(value)
 
-    def _participants(self, at: int, value: Any) -> tuple[str, ...]:
+    def _read_participants(self, at: int, value: Any) -> tuple[str, ...]:
         if not isinstance(value, list) or not 0 < len(value) <= PROCESSES_MAX:
-            self.bad("participants", at, value, "a list of replicas, of one at least")
-        names = tuple(self._name("participants", at, each) for each in value)
+            self.refuse("participants", at, value, "a list of replicas, of one at least")
+        names = tuple(self._read_name("participants", at, each) for each in value)
         if len(set(names)) < len(names):
-            self.bad("participants", at, value, "each replica once")
+            self.refuse("participants", at, value, "each replica once")
         return names
 
-    def _real(
+    def _read_reals(
         self, name: str, values: Sequence[Any], what: str, *, is_whole: bool = False, unit: str | None = None
     ) -> Array:
         """Return the numbers of a field, NaN where there is none; ``unit`` is that of a time."""
@@ -293,20 +321,20 @@ class _RowReader:
         """Refuse the first value that is not right."""
         if not right.all():
             at = int(np.argmin(right))
-            self.bad(name, at, values[at], expected)
+            self.refuse(name, at, values[at], expected)
 
-    def _whole(self, name: str, values: Sequence[Any], what: str) -> Array:
+    def _read_integers(self, name: str, values: Sequence[Any], what: str) -> Array:
         """Return the whole numbers of a field, -1 where there is none."""
-        numbers = self._real(name, values, what, is_whole=True)
-        none = ~_present(values)
+        numbers = self._read_reals(name, values, what, is_whole=True)
+        none = ~_has_values(values)
         if name == "tokens":
             none |= np.isnan(numbers)  # tables fill their gaps so
         right = none | ((numbers >= 0) & (numbers <= NUMBER_MAX) & (numbers == np.rint(numbers)))
         self._check(name, values, right, f"{what}, whole, from 0 to {NUMBER_MAX}")
         return np.where(none, -1, numbers).astype(np.int64)
 
-    def _durations_ns(self, values: Sequence[Any]) -> Array:
-        durations = self._real("duration", values, "a length of time", unit=self.map.duration_unit)
+    def _read_durations_ns(self, values: Sequence[Any]) -> Array:
+        durations = self._read_reals("duration", values, "a length of time", unit=self.map.duration_unit)
         unit_ns = UNITS_NS[self.map.duration_unit]
         none = np.isnan(durations)
         self._check(
@@ -317,7 +345,12 @@ class _RowReader:
         )
         return np.where(none, -1, np.rint(durations * unit_ns)).astype(np.int64)
 
-    def _made_up_times_ns(self, steps: Array, durations_ns: Array) -> Array:
+    def _find_times_ns(self, rows: Rows, steps: Array, durations_ns: Array) -> Array:
+        if self.map.time:
+            return self._read_times_ns(rows)
+        return self._make_up_times_ns(steps, durations_ns)
+
+    def _make_up_times_ns(self, steps: Array, durations_ns: Array) -> Array:
         """Return times for a log that has none: durations add up over the steps, or rows lie a second apart."""
         timed = durations_ns >= 0
         gaps_ns = np.full(len(steps), 0.0 if self.map.duration else 1e9)
@@ -332,24 +365,24 @@ class _RowReader:
         self.clock_ns = int(times[-1])
         return times
 
-    def _times_ns(self, rows: Rows) -> Array:
+    def _read_times_ns(self, rows: Rows) -> Array:
         values = self.get["time"](rows)
         unit = self.map.time_unit
         if unit == ISO:
             try:
-                return np.array([self._iso_ns(at, value) for at, value in enumerate(values)], np.int64)
+                return np.array([self._read_iso_ns(at, value) for at, value in enumerate(values)], np.int64)
             except TapeError:
-                if (times := self._dates_ns(values)) is None:
+                if (times := self._read_dates_ns(values)) is None:
                     raise
                 return times
-        in_units = self._real("time", values, f"a time in {unit}", unit=unit)
+        in_units = self._read_reals("time", values, f"a time in {unit}", unit=unit)
         expected = f"a time in {unit}; the map's time_unit may name another unit"
         self._check("time", values, np.abs(in_units) < TIME_NS_MAX / UNITS_NS[unit], expected)
         times_s = in_units * (UNITS_NS[unit] / 1e9)
         self.first_rounded = self.first_rounded or find_rounded_time(values, self.numbers, times_s)
         return np.rint(in_units * UNITS_NS[unit]).astype(np.int64)
 
-    def _dates_ns(self, values: Sequence[Any]) -> Array | None:
+    def _read_dates_ns(self, values: Sequence[Any]) -> Array | None:
         """Return the nanoseconds since 1970 of dates in another spelling than ISO's; None if they are no dates."""
         # a time of day alone would scramble the lines at midnight
         if not isinstance(values[0], str) or not has_day(values[0]):
@@ -364,14 +397,15 @@ class _RowReader:
         times: Array = dates.dt.as_unit("ns").astype("int64").to_numpy()
         return times
 
-    def _iso_ns(self, at: int, value: Any) -> int:
+    def _read_iso_ns(self, at: int, value: Any) -> int:
         """Return the nanoseconds since 1970 of a time that is text."""
         try:
             timestamp = datetime.fromisoformat(value.strip().removesuffix(" UTC"))
         except AttributeError, TypeError, ValueError:
-            self.bad("time", at, value, "a time such as 2026-01-31T12:00:00.5Z")
+            self.refuse("time", at, value, "a time such as 2026-01-31T12:00:00.5Z")
         self.dates.observe_zone(value, self.numbers[at], has_zone=timestamp.tzinfo is not None)
-        timestamp = timestamp if timestamp.tzinfo else timestamp.replace(tzinfo=UTC)
+        if timestamp.tzinfo is None:
+            timestamp = timestamp.replace(tzinfo=UTC)
         return (timestamp - _EPOCH) // _MICROSECOND * 1000
 
 
@@ -394,19 +428,19 @@ def _console_time_getter(field: str) -> Callable[[Rows], list[Any]]:
     return lambda rows: list(map(look_up, rows))
 
 
-def _present(values: Sequence[Any]) -> Array:
+def _has_values(values: Sequence[Any]) -> Array:
     """Return whether each row has a value, which may be NaN."""
     if str in set(map(type, values)):
         return np.array([not is_missing(value) for value in values])
     return np.array([value is not None for value in values])
 
 
-def _same(value: Any, wanted: Any) -> bool:
+def _is_same(value: Any, wanted: Any) -> bool:
     """Compare a field with the map's value; for text, case and outer blanks do not matter."""
     if isinstance(value, str) and isinstance(wanted, str):
         return value.strip().casefold() == wanted.strip().casefold()
     return bool(value == wanted)
 
 
-def _short(value: Any) -> str:
+def _quote(value: Any) -> str:
     return "missing" if value is None else quote_value(value)
