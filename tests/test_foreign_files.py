@@ -87,7 +87,6 @@ OTHER_COMMANDS = {
     "only the run writes; tests/engine/mirror plants files in a real one": {
         "control",
         "checkpoint",
-        "snapshot",
         "stop",
     },
     "write only into folders from mkdtemp": {"learner", "doctor"},
