@@ -6,7 +6,6 @@ from typing import Any
 from workbench.config import RunConfig, VirtualConfig
 from workbench.faults.kinds import Fault, FaultPlan
 from workbench.protocol.records import EVALUATOR, SUPERVISOR, SYNCER, Kind, Record, process_of
-from workbench.protocol.rules import FAR_PACE
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.world import World
 
@@ -37,10 +36,13 @@ EVERY_FAULT = (
 
 
 @cache
-def simulated(faults: tuple[Fault, ...] = FAULTS, config: RunConfig = CONFIG, rules: int = FAR_PACE) -> list[Record]:
+def simulated(
+    faults: tuple[Fault, ...] = FAULTS, config: RunConfig = CONFIG, drops_late_work: bool = True
+) -> list[Record]:
     """Records of a run in virtual time, to its end; by default late work is dropped, for reports to explain."""
+    if drops_late_work:
+        config = config.set(max_staleness=0, early_pull=False)
     world = World(config, SymbolicBackend(config.fragments), FaultPlan(faults))
-    world.syncer.machine.state.rules = rules
     world.run(until_ns=300 * SECOND)
     assert world.finished, world.failed
     return world.records

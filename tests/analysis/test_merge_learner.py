@@ -21,7 +21,6 @@ from workbench.dashboard.live.history import RunHistory
 from workbench.dashboard.live.tracks import explain_absences
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind, learner_of
-from workbench.protocol.rules import NEWEST
 from workbench.tape.causality.rollbacks import is_undone
 from workbench.tape.ledger.by_merge import FATES
 from workbench.views.timeline import picture
@@ -32,7 +31,7 @@ SLOW = (Fault("slow", SECOND, learner=2, for_ns=300 * SECOND, factor=3.0),)
 
 
 def straggler_records(early_pull=True):
-    return simulated(SLOW, CONFIG.set(grace="none", early_pull=early_pull, rounds=30), NEWEST)
+    return simulated(SLOW, CONFIG.set(grace="none", early_pull=early_pull, rounds=30), drops_late_work=False)
 
 
 @pytest.fixture(scope="module")

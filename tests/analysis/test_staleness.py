@@ -11,7 +11,6 @@ from workbench.analysis.metrics.sync_intervals import measure_sync_intervals
 from workbench.analysis.metrics.versions_behind import measure_versions_behind
 from workbench.analysis.tables import Tables, tables_of_records
 from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, Record, learner_of, process_of
-from workbench.protocol.rules import LATE_MERGES
 from workbench.tape.schema import CONTRIBUTIONS, MERGED, MERGES
 
 
@@ -70,7 +69,7 @@ def test_staleness_of_a_contribution_by_hand() -> None:
 
 
 def test_a_run_in_virtual_time_against_a_walk_over_its_records() -> None:
-    records = simulated(rules=LATE_MERGES)
+    records = simulated(drops_late_work=False)
     staleness = measure_contributions(tables_of_records(records))
     bases: dict[tuple[int, int], tuple[int, int]] = {}
     rounds: dict[tuple[int, int], int] = {}

@@ -17,7 +17,6 @@ from workbench.cli.main import main
 from workbench.exporters import perfetto
 from workbench.faults.kinds import Fault, build_injected_columns
 from workbench.protocol.records import Kind
-from workbench.protocol.rules import NEWEST
 from workbench.sweeps.training import RESULT, VARIABLES, RunSpec, result_from, result_of
 from workbench.views.sources import read_fault_bands
 from workbench.views.summary_table import quantity, summary_rows
@@ -30,7 +29,7 @@ KILL = Fault("kill", 3 * SECOND, learner=1, for_ns=2 * SECOND)
 def run(tmp_path_factory):
     """A run in which L2 is far enough to be stale, and L1 is killed."""
     folder = tmp_path_factory.mktemp("words") / "run"
-    taped(folder, with_evals(simulated((KILL,), FAR, NEWEST)), config=FAR)
+    taped(folder, with_evals(simulated((KILL,), FAR, drops_late_work=False)), config=FAR)
     return folder
 
 

@@ -9,7 +9,6 @@ from tests.effects.test_differences import DESIGN
 from workbench.effects.calibration import is_affordable, shorten_settings
 from workbench.effects.equivalents import Calibration
 from workbench.effects.store import ArmCurve, ArmPoint
-from workbench.protocol.rules import EQUAL_PARTS
 
 
 def loss(tokens):
@@ -71,5 +70,4 @@ def test_the_schedule_shrinks_with_whatever_ends_the_run():
     assert shorten_settings(own_schedule) == {"until.tokens": 40_960, "inner.horizon": 80}
     both = config.set({"rounds": 160, "until.tokens": 51_200})
     assert shorten_settings(both) == {"rounds": 128, "until.tokens": 40_960}
-    assert shorten_settings(both, EQUAL_PARTS) == {"rounds": 128, "until.tokens": 40_960, "inner.horizon": 384}
     assert not shorten_settings(config.ending_at(loss=2.5))

@@ -19,7 +19,6 @@ from workbench.protocol import events
 from workbench.protocol.actions import CopyState, Leave, StartStep
 from workbench.protocol.messages import Pull
 from workbench.protocol.records import Kind
-from workbench.protocol.rules import NEWEST, flags_of
 from workbench.training.learner.fragment_copies import copy_incoming
 
 
@@ -98,7 +97,7 @@ def test_the_machine_is_woken_for_heartbeats_while_a_pull_waits_for_an_accelerat
         return []
 
     fixed = SimpleNamespace(flow_report_ns=1, heartbeat_ns=10**9, state_limit_ns=10**9)
-    state = SimpleNamespace(learner=0, fixed=fixed, flags=flags_of(NEWEST))
+    state = SimpleNamespace(learner=0, fixed=fixed)
     machine = Mock(wake_at=0, handle=handle, start=lambda now: [], state=state)
     wire = Mock(poll=lambda ms: [(1, Mock(Pull, fragment=0))], opened=list, flows=list, closed=lambda: [1])
     publisher = Mock(fetch=lambda p: transferred.wait(GUARD_S))

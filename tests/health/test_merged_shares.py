@@ -7,9 +7,7 @@ from tests.health.worlds import MB, PATIENT, even_config, fault_at, merged_share
 from tests.virtual.worlds import SECOND, of_kind
 from workbench.config.presets import LARGE_MODEL_TIMEOUTS
 from workbench.protocol.records import Kind, process_of
-from workbench.protocol.rules import HEALTHY_WORK, NEWEST
 
-BEFORE = HEALTHY_WORK - 1
 PHASES = (0, 1, 2)
 LARGE = {"learners": 8, "period": 24, "fragments": 24, "rounds": 10**6}
 FOUR = {"learners": 4}
@@ -46,11 +44,13 @@ IMPAIRED = {
     "kill_syncer": (rounds_of(0.3) | EQUAL_FOUR, [fault_at("kill_syncer", 60, -1, 10)]),
 }
 """Regimes in which a link or a fault costs more than the bound allows for."""
+IMPAIRED_SHARES = {}
+"""Their mean merged shares if a grace window leaves out the learners that end no step in it."""
 
 
-def world_in(regime, seed, rules=NEWEST):
+def world_in(regime, seed):
     values, faults = regime
-    return phased_world(even_config(LARGE | values | {"seed": seed}), faults, rules)
+    return phased_world(even_config(LARGE | values | {"seed": seed}), faults)
 
 
 def points_below_bound(world):
@@ -87,32 +87,10 @@ def test_every_healthy_learner_is_within_ten_points_of_its_bound(name):
 
 
 @pytest.mark.slow
-def test_earlier_rules_leave_a_restarted_learner_out_for_good():
-    assert max(points_below_bound(world_in(HEALTHY["down for 5"], seed, BEFORE)).max() for seed in PHASES) > 90
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize("name", IMPAIRED)
-def test_no_other_regime_is_worse_than_under_earlier_rules(name):
-    before, now = (
-        np.mean([merged_shares(world_in(IMPAIRED[name], seed, rules), 56, 128) for seed in PHASES])
-        for rules in (BEFORE, NEWEST)
-    )
-    assert now >= before - 0.01
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "values", [{"method": "decoupled_paper"}, {"grace": "none"}, {"grace": "fixed", "grace_s": 0.3}]
-)
-def test_the_papers_method_and_other_grace_windows_keep_their_events(values):
-    settings, faults = HEALTHY["down for 5"]
-    # Not NEWEST: later revisions change the state that a peer sends, for every method.
-    before, after = (world_in((settings | values, faults), 0, rules) for rules in (BEFORE, HEALTHY_WORK))
-    for world in (before, after):
-        world.run(until_ns=60 * SECOND)
-        of_kind(world, Kind.SYNCER_STARTED)[0].detail.pop("rules")
-    assert after.records == before.records
+def test_an_impaired_regime_keeps_its_merged_share(name):
+    share = np.mean([merged_shares(world_in(IMPAIRED[name], seed), 56, 128) for seed in PHASES])
+    assert share >= IMPAIRED_SHARES[name] - 0.01
 
 
 @pytest.mark.slow
@@ -133,10 +111,9 @@ def test_a_peer_that_never_heard_the_request_costs_the_heartbeat_limit_and_two_s
 def test_a_far_peer_is_asked_for_its_state_before_a_faster_one_behind_a_narrow_link():
     values = {"learners": 3, "virtual.jitter": 0, "virtual.far_s": (0, 0, 1), "virtual.slow": (1, 1, 1.01)}
     regime = (PATIENT | values, [narrow(0, 1.4), fault_at("kill", 3 * KILL_AT_S, 1, 5)])
-    before, now = (world_in(regime, 0, rules) for rules in (BEFORE, NEWEST))
-    for world in (before, now):
-        world.run(until_ns=70 * SECOND)
-    assert [of_kind(world, Kind.STATE_ASKED)[0].peer for world in (before, now)] == [process_of(0), process_of(2)]
+    world = world_in(regime, 0)
+    world.run(until_ns=70 * SECOND)
+    assert of_kind(world, Kind.STATE_ASKED)[0].peer == process_of(2)
 
 
 @pytest.mark.slow

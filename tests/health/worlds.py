@@ -13,7 +13,6 @@ from workbench.analysis.tables import tables_of, tables_of_records
 from workbench.config import RunConfig
 from workbench.faults.kinds import Fault, FaultPlan
 from workbench.protocol.records import SYNCER
-from workbench.protocol.rules import NEWEST
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.durations import ConfiguredDurations
 from workbench.virtual.world import World
@@ -80,11 +79,9 @@ def even_config(values):
     return RunConfig().set(method=values.get("method", "decoupled")).set(EVEN_STEPS | values)
 
 
-def phased_world(config, faults=(), rules=NEWEST):
+def phased_world(config, faults=()):
     durations = PhasedDurations(config.virtual, config.seed)
-    world = World(config, CountingBackend(config), FaultPlan(tuple(faults)), durations=durations)
-    world.syncer.machine.state.rules = rules
-    return world
+    return World(config, CountingBackend(config), FaultPlan(tuple(faults)), durations=durations)
 
 
 def merged_shares(world, from_s, until_s):

@@ -8,7 +8,6 @@ from workbench.protocol import actions as act
 from workbench.protocol import events as ev
 from workbench.protocol import messages as msg
 from workbench.protocol.records import SUPERVISOR, Kind, Record, process_of
-from workbench.protocol.rules import NEWEST
 from workbench.protocol.settings import settings_book_of
 from workbench.protocol.syncer import restart
 from workbench.protocol.syncer.machine import SyncerMachine, new_state
@@ -33,12 +32,12 @@ __all__ = [
 class Talk:
     """A syncer machine and the puppets that talk to it; everything that it did is kept.
 
-    ``hand`` says whether the transport takes every UPDATE at once, ``rules`` is the revision of the protocol's rules.
+    ``hand`` says whether the transport takes every UPDATE at once.
     """
 
-    def __init__(self, machine: SyncerMachine | None = None, rules: int = NEWEST, **keys: Any) -> None:
+    def __init__(self, machine: SyncerMachine | None = None, **keys: Any) -> None:
         self.config = config_of(**keys)
-        self.machine = machine or SyncerMachine(new_state(fixed_of(self.config), settings_book_of(self.config), rules))
+        self.machine = machine or SyncerMachine(new_state(fixed_of(self.config), settings_book_of(self.config)))
         self.now = 0
         self.records: list[Record] = []
         self.sent: list[tuple[int, Any]] = []

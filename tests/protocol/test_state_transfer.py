@@ -3,12 +3,11 @@
 from typing import Any
 
 from tests.protocol.fake_learners import Puppet
-from tests.protocol.syncer_harness import SECOND, Talk, begun
+from tests.protocol.syncer_harness import Talk, begun
 from workbench.protocol import events as ev
 from workbench.protocol import messages as msg
-from workbench.protocol.actions import DropCheckpoint, KeepCheckpointPart, WriteCheckpoint
+from workbench.protocol.actions import KeepCheckpointPart
 from workbench.protocol.records import Kind
-from workbench.protocol.rules import DRAINED_LINKS
 
 
 def with_a_joiner(**keys: Any) -> Talk:
@@ -74,14 +73,12 @@ def test_a_state_that_does_not_come_whole_is_asked_of_the_next_peer() -> None:
     assert passed.handle == 77 and passed.number == again
 
 
-def test_a_part_that_does_not_come_whole_gives_the_checkpoint_up_under_older_rules() -> None:
-    talk = begun(rules=DRAINED_LINKS)
+def test_a_part_that_does_not_come_whole_is_left_out_of_the_checkpoint() -> None:
+    talk = begun()
     talk.give(ev.CheckpointRequested("test"))
     marks(talk, 0, 1)
     talk.says(0, state_of(talk.puppets[0], 1, is_checkpoint=True, handle=-1))
-    (record,) = talk.of(Kind.CHECKPOINT_ABANDONED)
-    assert (record.reason, record.detail) == ("damaged", {"damaged": "L0"})
-    assert [o for o in talk.orders if isinstance(o, DropCheckpoint)] and not talk.of(Kind.CHECKPOINT_COMPLETED)
+    assert (talk.state.checkpoint.late, list(talk.state.checkpoint.parts)) == ({0: "damaged"}, [1])
     assert not [o for o in talk.orders if isinstance(o, KeepCheckpointPart)]
 
 
@@ -95,23 +92,7 @@ def test_a_checkpoint_of_which_every_learner_is_gone_is_given_up() -> None:
     assert talk.state.checkpoint is None
 
 
-def test_a_joiner_waits_for_the_cut_of_a_checkpoint_and_not_for_the_disk_under_older_rules() -> None:
-    talk = begun(learners=3, recovery="peer", rules=DRAINED_LINKS)
-    talk.state.merges = 1
-    talk.give(ev.CheckpointRequested("test"), SECOND // 10)
-    talk.join(2, number=2)
-    assert not asked(talk), "a state that leaves now would be behind the cut"
-    for learner in range(2):
-        marks(talk, learner, 1)
-        talk.says(learner, state_of(talk.puppets[learner], 1, is_checkpoint=True, handle=learner + 50))
-    assert [o for o in talk.orders if isinstance(o, WriteCheckpoint)]
-    assert len(asked(talk)) == 1 and not talk.of(Kind.CHECKPOINT_COMPLETED)
-    talk.give(ev.CheckpointWritten(1, 9))
-    assert len(talk.of(Kind.CHECKPOINT_COMPLETED)) == 1 and len(asked(talk)) == 1
-
-
 def test_a_restarted_syncer_goes_on_numbering_its_requests_for_a_state() -> None:
     talk = with_a_joiner()
     ((_, number),) = asked(talk)
     assert talk.restarted().state.transfer_serial == number > 0
-    assert with_a_joiner(rules=DRAINED_LINKS).restarted().state.transfer_serial == 0

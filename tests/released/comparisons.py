@@ -90,3 +90,12 @@ def unlike(old: Any, new: Any, bits: bool, where: str = "", tolerance: float = A
         return
     elif old != new:
         yield f"{where}: {old!r} has become {new!r}"
+
+
+def without_decisions(replay_json: dict) -> dict:
+    """Return a release's answer to ``replay --json`` as it is for earlier rules, whose decisions are not checked."""
+    unchecked = dict.fromkeys(["machines_agree", "machine_records", "machines_first_difference"])
+    expected = replay_json | unchecked | {"has_earlier_rules": True}
+    if "not_checked" in expected and "protocol" not in expected["not_checked"]:
+        expected["not_checked"] = [*expected["not_checked"], "protocol"]
+    return expected

@@ -5,7 +5,6 @@ import shutil
 import tarfile
 from pathlib import Path
 
-import msgspec
 import pytest
 
 import workbench as wb
@@ -23,8 +22,9 @@ from workbench.config import from_toml
 from workbench.effects.findings import read_findings
 from workbench.effects.store import SHARED_DRAWS, read_pairs
 from workbench.protocol.records import adopts_autosave
-from workbench.replay.machines import rerun_machines
+from workbench.protocol.rules import NEWEST
 from workbench.tape.checkpoints.machine_states import states_after
+from workbench.tape.rule_revision import list_tape_rules
 from workbench.tape.run_folder import RunFolder
 from workbench.tape.validity import ARITHMETIC, CONFIG, DATA, DEVICES, changed_inputs
 from workbench.training.checkpoints.checkpoint_files import (
@@ -46,14 +46,13 @@ SAMPLES = Path(__file__).parent / "formats"
 
 @pytest.mark.usefixtures("among_its_runs")
 @pytest.mark.parametrize("commit", ["b495f1af"])
-def test_stored_machine_states_lead_to_those_that_the_journal_yields(commit, tmp_path):
+def test_stored_machine_states_of_earlier_rules_are_neither_used_nor_made(commit, tmp_path):
     folder = RunFolder(shutil.copytree("update_codec", tmp_path / "run"))
     config = from_toml(folder.config.read_text())
-    from_journal = states_after(folder, config, 9)
-    (folder.machines / "9").unlink()
+    folder.machines.mkdir(exist_ok=True)
     shutil.copy(SAMPLES / "machine-states-1", folder.machines / "6")
-    assert from_journal.place.merges == 9
-    assert msgspec.msgpack.encode(states_after(folder, config, 9)) == msgspec.msgpack.encode(from_journal)
+    assert states_after(folder, config, 6) is states_after(folder, config, 9) is None
+    assert [path.name for path in folder.machines.iterdir()] == ["6"]
 
 
 @pytest.mark.usefixtures("among_its_runs")
@@ -98,7 +97,7 @@ def test_a_run_without_its_last_weights_resumes_from_a_stored_autosave(tmp_path,
     tape = wb.open_tape("run")
     assert sorted(r.version for r in tape.wb.records() if adopts_autosave(r)) == [29, 30]
     assert tape.wb.summary()["merges"] == 20
-    assert rerun_machines(tape).equal
+    assert list_tape_rules(tape)[-1] == NEWEST
 
 
 def test_a_stored_pair_keeps_its_values(tmp_path):

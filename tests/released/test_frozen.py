@@ -18,6 +18,7 @@ from tests.released.comparisons import (
     flat,
     require_recorded_environment,
     unlike,
+    without_decisions,
 )
 from tests.released.freeze import RESUMED, public_surface
 from tests.released.make_runs import ask
@@ -25,10 +26,13 @@ from tests.released.releases import FROZEN, IN_ORDER, NEWEST, ORIGINALS, REPEATS
 from workbench.config import registry
 from workbench.config.script_trust import trust_command
 from workbench.engine.run_files import read_config
-from workbench.protocol.rules import flags_of, recorded_rules
+from workbench.protocol import rules
 from workbench.replay.machines import rerun_machines
 from workbench.replay.report import ReplayReport
 from workbench.reporting.finding import SavingCurve
+from workbench.tape.checkpoints.history_file import read_history
+from workbench.tape.rule_revision import list_tape_rules, read_tape_rules
+from workbench.tape.run_folder import RunFolder
 from workbench.virtual.resume import resume_virtual
 
 WITH_SAMPLES = ["b06c32c", "9d5ad028", "2ec32ecf", *(commit for commit in FROZEN if "samples" in FROZEN[commit])]
@@ -57,34 +61,26 @@ def test_json_keys_stay(commit, tmp_path):
     assert surface.missing(FROZEN[commit]["inspect"], surface.shape(ask("inspect", "faults"))) == []
 
 
-@pytest.mark.parametrize("commit", ["2ec32ecf"])
-def test_the_frozen_what_if_keeps_the_schedule_and_so_lists_no_durations(commit, tmp_path):
-    what_if = ask("what-if", "faults", "--set", "merge=mean", "--out", str(tmp_path / "answer"))
-    assert what_if["json"]["class"] == "arithmetic"
-    assert what_if["json"]["child"]["time_s"] == what_if["json"]["parent"]["time_s"]
-    expected = {**FROZEN[commit]["what-if"]["json"], "durations_used": {}, "durations_drawn": {}}
-    assert surface.missing(expected, surface.shape(what_if["json"])) == []
+@pytest.mark.parametrize("commit", [NEWEST])
+def test_a_what_if_that_keeps_the_schedule_lists_no_durations(commit, tmp_path):
+    answer = ask("what-if", "faults", "--set", "merge=mean", "--out", str(tmp_path / "answer"))["json"]
+    assert (answer["class"], answer["durations_used"], answer["durations_drawn"]) == ("arithmetic", {}, {})
+    assert answer["child"]["time_s"] == answer["parent"]["time_s"]
 
 
 @pytest.mark.parametrize(("commit", "run"), REPEATS)
-def test_a_repeated_run_opens_and_its_machines_decide_as_recorded(commit, run):
-    registry.trust(registry.stored(Path(run)))
-    report = rerun_machines(wb.open_tape(run))
-    assert report.equal, report.first_difference
-    assert report.records == FROZEN[commit]["replay"][run]["json"]["machine_records"]
+def test_a_repeated_run_opens_whole_and_machines_of_its_rules_decide_as_recorded(commit, run):
+    tape = wb.open_tape(run)
+    assert len(tape.wb.records()) == FROZEN[commit]["replay"][run]["json"]["machine_records"]
+    if not rules.is_earlier(read_tape_rules(tape)):
+        registry.trust(registry.stored(Path(run)))
+        report = rerun_machines(tape)
+        assert report.equal, report.first_difference
 
 
-@pytest.mark.parametrize("commit", ["8eb6303f"])
-def test_revision_18_would_decide_otherwise_in_the_run_with_long_rounds(commit, monkeypatch):
-    monkeypatch.setattr(flags_of(17), "pulls_all_clean", True)
-    assert not rerun_machines("long_rounds").equal
-
-
-@pytest.mark.parametrize("commit", ["d947dbfd"])
-def test_revision_25_would_not_end_the_run_with_a_negative_loss(commit, monkeypatch):
-    assert wb.open_tape("negative_loss").wb.summary()["ended_by"] == "loss"
-    monkeypatch.setattr(flags_of(24), "ignores_unset_target_loss", True)
-    assert not rerun_machines("negative_loss").equal
+@pytest.mark.parametrize("commit", ["86eb2162"])
+def test_a_stored_history_of_todays_rules_is_used(commit):
+    assert read_history(RunFolder(Path("faults"))).checkpoint > 0
 
 
 @pytest.fixture
@@ -112,13 +108,16 @@ def test_a_run_replays_as_recorded(commit, run, muon_as_recorded):
     with mock.patch.object(ReplayReport, "to_json", autospec=True, side_effect=ReplayReport.to_json) as to_json:
         answer = ask("replay", run, "--trust")["json"]
     (report,) = to_json.call_args.args  # it has the weights, of which the command prints only a digest
-    assert list(unlike(recorded["json"], answer, bits=False)) == []
+    expected = recorded["json"]
+    if rules.is_earlier(read_tape_rules(wb.open_tape(run))):
+        expected = without_decisions(expected)
+    assert list(unlike(expected, answer, bits=False)) == []
     if run.startswith("what_if"):
         assert report.largest <= QUANTIZED_REPLAY_TOLERANCE
     else:
         assert_weights_agree(run, flat(report.weights()))
     require_recorded_environment(run)
-    assert list(unlike(recorded["json"], answer, bits=True)) == []
+    assert list(unlike(expected, answer, bits=True)) == []
 
 
 @pytest.mark.parametrize(("commit", "run"), [(commit, run) for commit, run in ORIGINALS if run in RESUMED])
@@ -131,9 +130,14 @@ def test_a_run_that_was_cut_off_resumes(commit, run, tmp_path, muon_as_recorded)
     resume_virtual(copy, 1)
     tape = wb.open_tape(copy)
     assert tape.wb.summary()["merges"] > wb.open_tape(run).wb.summary()["merges"]
-    assert recorded_rules(tape.wb.records()) == recorded_rules(wb.open_tape(run).wb.records())
-    assert rerun_machines(tape).equal
-    report = wb.replay(tape, trust=True).report
+    first_rules, *_, last_rules = list_tape_rules(tape)
+    assert (first_rules, last_rules) == (read_tape_rules(wb.open_tape(run)), rules.NEWEST)
+    checks = wb.replay(tape, trust=True).check_all()
+    if rules.is_earlier(first_rules):
+        assert (checks.has_earlier_rules, checks.not_checked) == (True, ["protocol"])
+    else:
+        assert checks.protocol.equal, checks.protocol.first_difference
+    report = checks.report
     assert_weights_agree(copy, flat(report.weights()))
     require_recorded_environment(run)
     assert report.bit_exact, report.first_difference
@@ -150,7 +154,6 @@ def test_what_the_manual_and_the_apps_import_keeps_its_arguments(commit):
 def test_a_mirror_opens_with_all_its_merges(commit):
     tape = wb.open_tape(f"file://{os.getcwd()}/mirror")
     assert tape.wb.summary()["merges"] == 12
-    assert rerun_machines(tape).equal
 
 
 @pytest.mark.parametrize("commit", WITH_SAMPLES)

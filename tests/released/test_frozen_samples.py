@@ -64,6 +64,6 @@ def test_stored_extents_are_those_that_a_reader_computes(commit):
             np.testing.assert_array_equal(stored, Extent(table, spec).measured())
 
 
-def test_the_history_of_a_checkpoint_leads_to_the_end_of_the_journal(commit):
+def test_the_history_of_earlier_rules_is_read_from_the_journal(commit):
     reading = history_file.read_history(RunFolder(Path("update_codec")))
-    assert (reading.checkpoint, reading.history.syncer.state.merges) == (2, 12)
+    assert (reading.checkpoint, reading.history.syncer.state.merges) == (0, 12)

@@ -28,7 +28,7 @@ from workbench.engine.mirror.supervision import continued_mirror
 from workbench.engine.run_files import read_config
 from workbench.errors import NewerRelease
 from workbench.protocol.records import Kind, Record
-from workbench.protocol.rules import NEWEST, flags_of
+from workbench.protocol.rules import NEWEST
 from workbench.replay.machines import rerun_machines
 from workbench.tape import RunFolder, local_slots
 from workbench.tape.journal import frames
@@ -172,13 +172,9 @@ def test_the_metrics_of_newer_rules_are_read_with_one_warning(run, tmp_path, cap
     assert [NEWER_VERSION in record.args for record in caplog.records] == [True]
 
 
-def test_no_machine_takes_newer_rules_for_the_newest():
-    assert refusal_of(flags_of, NEWEST + 1) == ("rule revision", NEWEST + 1, NEWEST)
-
-
 def test_a_newer_release_alone_is_no_reason_to_refuse(run):
     edit_run(run, header=NEWER_HEADER)
-    assert rerun_machines(run).equal
+    assert wb.replay(run).merges == 24
 
 
 def test_the_tape_of_a_crashed_newer_run_is_completed_in_memory(run):

@@ -12,8 +12,7 @@ import workbench as wb
 from tests.released import removed, surface
 from tests.released.surface import missing
 from workbench.protocol import rules
-from workbench.protocol.syncer import machine as syncer
-from workbench.replay.machines import rerun_machines
+from workbench.tape.rule_revision import list_tape_rules
 from workbench.virtual import train as training_run
 
 OLD = removed.drop_removed(json.loads(surface.FILE.read_text(encoding="utf-8")))
@@ -28,7 +27,6 @@ def injected(runs: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str, 
         patch.chdir(runs)
         # A tape numbers its words in order of first use, so the run must go as in the release.
         patch.setattr(training_run, "read_plan_clock", lambda facts, clock: clock)
-        patch.setattr(syncer.new_state, "__defaults__", (rules.FAR_PACE,))
         return surface.run_with_faults(OLD["faults"], tmp_path_factory.mktemp("struck") / "run")
 
 
@@ -110,4 +108,4 @@ def test_a_stored_run_of_processes_goes_on_and_verbs_answer_with_their_keys(amon
     assert missing(OLD["running"], surface.answers_of_running(run)) == []
     tape = wb.open_tape(run)
     assert tape["merges"].sizes["merge"] >= before + 2
-    assert rerun_machines(tape).equal
+    assert list_tape_rules(tape) == [rules.FIRST, rules.NEWEST]

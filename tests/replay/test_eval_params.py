@@ -15,8 +15,8 @@ from workbench.analysis.leave_one_out import merge_losses
 from workbench.analysis.metrics.shared_evaluations import count_common_merges
 from workbench.datasets import open_text
 from workbench.engine.processes.evaluator import Evaluator
-from workbench.protocol import rules
 from workbench.protocol.records import Kind
+from workbench.protocol.syncer import merging
 from workbench.tape import TapeError
 from workbench.tape.checkpoints.resume_point import resumable, slots_are_whole
 from workbench.tape.checkpoints.warm_start import resolve_pretrained
@@ -136,7 +136,8 @@ def test_they_survive_a_return_to_a_checkpoint_and_follow_a_live_change(corpus_p
 
 @pytest.mark.slow
 def test_an_old_run_is_judged_at_its_training_params(config, monkeypatch):
-    monkeypatch.setattr(rules.flags_of(rules.NEWEST), "keeps_eval_params", False)
+    build = merging._build_merge_settings
+    monkeypatch.setattr(merging, "_build_merge_settings", lambda *given: build(*given) | {"keeps_eval_params": False})
     run = live(config.set(rounds=6, checkpoint_every=0))
     last = [record for record in run.records if record.kind == Kind.EVALUATED][-1]
     assert last.value == run.program.scores(run.params).loss

@@ -12,8 +12,8 @@ from tests.replay.what_if.test_from_checkpoint import both
 from workbench.algorithms.digest import digest
 from workbench.cli.main import main
 from workbench.faults.kinds import Fault
-from workbench.protocol import rules
 from workbench.protocol.records import Kind
+from workbench.protocol.syncer import updates as syncer_updates
 from workbench.replay.machines import rerun_machines
 from workbench.training.learner.decoder import UpdateDecoder
 from workbench.virtual.jax_backend import JaxBackend
@@ -97,15 +97,14 @@ def test_a_custom_merge_rule_and_outer_momentum_send_whole_fragments(corpus_path
 
 
 @pytest.mark.slow
-def test_a_run_of_older_rules_gets_whole_fragments_and_the_same_weights(corpus_path, monkeypatch):
+def test_whole_fragments_give_the_same_weights(corpus_path, monkeypatch):
     config = config_with("sparseloco", corpus_path, rounds=4)
     gathered = live(config)
-    monkeypatch.setattr(rules.flags_of(rules.NEWEST), "gathers_contributions", False)
+    monkeypatch.setattr(syncer_updates, "is_all_gather", lambda state: False)
     whole = live(config)
     assert whole.digest == gathered.digest
     assert all(r.detail for r in later_updates(gathered.records))
     assert not any(r.detail for r in later_updates(whole.records))
-    assert not rules.flags_of(rules.GATHERED_UPDATES - 1).gathers_contributions
 
 
 @pytest.fixture(scope="module")

@@ -170,12 +170,6 @@ def test_a_codec_that_changes_its_factory_is_named(caplog):
     assert [record.args for record in caplog.records] == [("tallying", "sizes")]
 
 
-@pytest.mark.slow
-def test_older_rules_keep_no_variables():
-    value = RunConfig(trigger=every_third).trigger
-    assert decision_of(value, [[1.0]], trial_context(4), keeps_variables=False) == (False, b"")
-
-
 def test_a_variable_that_no_state_can_hold_is_named():
     def by_set():
         seen = set()

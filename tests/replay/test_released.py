@@ -1,4 +1,4 @@
-"""A journal of the first release: its machine decides as it did then, and a resumed run goes on so.
+"""A journal of the first release: a resumed run goes on from it under today's rules.
 
 ``released/journal.xz`` holds 70 merges of three learners in virtual time (H = P = 12, K = 2, steps of 35 ms with 30 %
 jitter, seed 12).  Learner 2 is 200 ms away, and the syncer is killed at 1.2 s.  Commit e38ff8f wrote it.
@@ -11,11 +11,12 @@ from typing import Any
 import pytest
 
 from workbench.config import from_toml
-from workbench.protocol.records import SYNCER, Kind, Record
-from workbench.protocol.rules import FIRST, NEWEST
+from workbench.protocol.records import SYNCER, Kind
+from workbench.protocol.rules import FIRST, NEWEST, rules_of
+from workbench.protocol.settings import fixed_settings_of, settings_book_of
+from workbench.protocol.syncer import restart
 from workbench.replay import machines
-from workbench.replay.machines import Rerun
-from workbench.tape import Input, JournalContents, read_journal
+from workbench.tape import JournalContents, read_journal
 from workbench.tape.journal.rerun import decode_input, decode_syncer_input
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.lifecycle import resume_run
@@ -31,55 +32,26 @@ def released(tmp_path_factory: pytest.TempPathFactory) -> JournalContents:
     return read_journal(path)
 
 
-def rerun_of(records: list[Record], toml: str, closed: bool = True) -> Rerun:
-    return Rerun(from_toml(toml), records, closed)
-
-
-def test_the_machine_makes_the_released_journal_again(released: JournalContents) -> None:
-    report = rerun_of(released.records, released.header["config"]).run(released.inputs)
-    assert report.equal, report.first_difference
-    assert (report.compared, report.lives) == (len(released.records), 2)
-    kinds = {record.kind for record in released.records}
-    assert kinds >= {Kind.LEARNER_STARVED, Kind.FRAGMENT_DROPPED, Kind.ROUND_RESTARTED}
-
-
-def test_the_newest_rules_decide_otherwise(released: JournalContents) -> None:
-    """Else the journal would not tell whether a machine honours the revision."""
-    rerun = rerun_of(released.records, released.header["config"])
-    rerun.machine.state.rules = NEWEST
-    assert not rerun.run(released.inputs).equal
-
-
-def test_a_resumed_run_keeps_the_rules_that_it_began_with(released: JournalContents) -> None:
+def test_a_resumed_run_gets_todays_rules(released: JournalContents) -> None:
     config = from_toml(released.header["config"])
     half = next(i for i, r in enumerate(released.records) if r.kind == Kind.MERGE_COMMITTED and r.time_ns > 2 * SECOND)
-    records = released.records[: half + 1]
-    inputs = [item for item, at in zip(released.inputs, released.positions, strict=True) if at <= half]
-    log: list[Any] = []
-
-    def keep(given: list[tuple[int, int, int, bytes]], made: list[Record]) -> None:
-        log.extend(Input(*item) for item in given)
-
-    world = World(config, SymbolicBackend(config.fragments), journal=keep, history=records)
+    world = World(config, SymbolicBackend(config.fragments), history=released.records[: half + 1])
     resume_run(world)
     world.run(until_ns=60 * SECOND)
     assert world.finished == "rounds"
-    starts = [r for r in world.records if r.kind == Kind.SYNCER_STARTED]
-    assert [r.reason for r in starts] == ["new", "restart", "resume"]
-    assert all("rules" not in r.detail for r in starts) and world.syncer.machine.state.rules == FIRST
-    report = rerun_of(world.records, released.header["config"]).run([*inputs, *log])
-    assert report.equal, report.first_difference
+    starts = [(r.reason, rules_of(r.detail)) for r in world.records if r.kind == Kind.SYNCER_STARTED]
+    assert starts == [("new", FIRST), ("restart", FIRST), ("resume", NEWEST)]
     assert sum(r.kind == Kind.MERGED and r.process == SYNCER for r in world.records) == config.rounds
 
 
-def test_the_machine_reproduces_a_released_journal_with_a_corrupted_learner(tmp_path: Path) -> None:
+def test_a_restart_keeps_the_quarantine_of_a_released_journal(tmp_path: Path) -> None:
     """``released/spoilt.xz``: a NaN in L1's weights, never healed; L2 is killed, and takes the state of a peer."""
     path = tmp_path / "journal"
     path.write_bytes(lzma.decompress((Path(__file__).parent / "released" / "spoilt.xz").read_bytes()))
     contents = read_journal(path)
-    report = rerun_of(contents.records, contents.header["config"]).run(contents.inputs)
-    assert report.equal, report.first_difference
-    assert {record.kind for record in contents.records} >= {Kind.SETTING_CHANGED, Kind.STATE_SENT}, "both decided then"
+    config = from_toml(contents.header["config"])
+    state = restart.restore(fixed_settings_of(config), settings_book_of(config), contents.records).state
+    assert [learner for learner, member in state.members.items() if member.quarantined] == [1]
 
 
 @pytest.mark.parametrize(("name", "function"), [("decoded", decode_input), ("decoded_input", decode_syncer_input)])

@@ -12,7 +12,6 @@ from tests.tapes import DEMO
 from workbench.analysis import reports
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault
-from workbench.protocol.rules import NEWEST
 from workbench.views.run_heading import build_heading, imported_heading
 from workbench.views.timeline import merge_window, timeline_data, timeline_html, what_if_line
 
@@ -68,7 +67,7 @@ def test_steps_of_a_learner_that_is_cut_off_are_concurrent_with_a_merge(whole):
 def test_staleness_is_the_highest_of_a_merge(tmp_path):
     config = CONFIG.set(max_staleness=2)
     delay = Fault("delay", SECOND, learner=1, for_ns=6 * SECOND, delay_ns=SECOND // 2)
-    tape = taped(tmp_path / "run", simulated((delay,), config, NEWEST), config)
+    tape = taped(tmp_path / "run", simulated((delay,), config, drops_late_work=False), config)
     staleness = tape.wb.staleness()
     versions = staleness["versions"].values
     merge = staleness["merge"].values

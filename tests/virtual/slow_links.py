@@ -7,7 +7,6 @@ from tests.virtual.worlds import MS, SECOND, finished
 from workbench.config import RunConfig, preset
 from workbench.faults.kinds import Fault, FaultPlan
 from workbench.protocol.records import Kind, Record
-from workbench.protocol.rules import NEWEST
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.world import World
 
@@ -49,11 +48,10 @@ def config_of(step_s: float = 0.035, jitter: float = 0.3, **keys: Any) -> RunCon
     return base.set({"learners": 3, "quorum": 2, "rounds": 160, "eval_every": 0, **virtual, **keys})
 
 
-def run(config: RunConfig, link: str = "", rules: int = NEWEST, from_s: float = 0.0) -> Course:
+def run(config: RunConfig, link: str = "", from_s: float = 0.0) -> Course:
     """Run to the end with learner 2 behind a link of `LINKS`; without a name its link is like the others'."""
     faults = [Fault(at_ns=1 + int(from_s * SECOND), learner=FAR, for_ns=FOREVER, **LAGS[link])] if link else []
     world = World(config, SymbolicBackend(config.fragments, fragment_bytes=FRAGMENT_BYTES), FaultPlan(tuple(faults)))
-    world.syncer.machine.state.rules = rules
     return course_of(finished(world).records, config.learners)
 
 

@@ -8,7 +8,6 @@ from workbench.analysis.tables import tables_of_records
 from workbench.faults.kinds import Fault
 from workbench.protocol.events import CheckpointRequested, StopRequested
 from workbench.protocol.records import FOREVER, SYNCER, Kind, learner_of
-from workbench.protocol.rules import DRAINED_LINKS, HEALTHY_WORK, NEWEST
 from workbench.protocol.syncer.checkpoints import LIMITS_MAX
 from workbench.protocol.syncer.status import StatusTracker
 from workbench.virtual.backend import SymbolicBackend
@@ -17,12 +16,10 @@ from workbench.virtual.lifecycle import lose_everything, resume_run
 FRAGMENTS = 4
 
 
-def small_world(faults=(), rules=NEWEST, backend=None, **keys):
+def small_world(faults=(), backend=None, **keys):
     """Two learners with steps of 1 s, and a merge every other step."""
     settings = {"learners": 2, "quorum": 1, "rounds": 40, "period": 8, "fragments": FRAGMENTS, "overlap": 2} | keys
-    world = world_of(config_of({"step_s": 1.0, "step_model": "fixed"}, **settings), faults, backend)
-    world.syncer.machine.state.rules = rules
-    return world
+    return world_of(config_of({"step_s": 1.0, "step_model": "fixed"}, **settings), faults, backend)
 
 
 def narrow_link(bytes_per_s):
@@ -58,14 +55,13 @@ def adopted_checkpoints(records):
     return {learner_of(r.process): int(r.value) for r in adoptions}
 
 
-@pytest.mark.parametrize("rules", [NEWEST, HEALTHY_WORK])
-def test_a_learner_that_reads_a_large_checkpoint_gets_the_model_once(rules):
-    world = stopped(small_world(rules=rules), 20.5)
+def test_a_learner_that_reads_a_large_checkpoint_gets_the_model_once():
+    world = stopped(small_world(), 20.5)
     world.durations.adopt_ns = lambda learner, number, source: 20 * SECOND if source == "snapshot" else SECOND
     records = resumed(world)
     adopted_ns = min(r.time_ns for r in records if r.kind == Kind.STATE_ADOPTED and r.reason == "snapshot")
     updates = sum(r.kind == Kind.UPDATE_SENT and r.time_ns < adopted_ns for r in records)
-    assert (updates == 2 * FRAGMENTS) == (rules == NEWEST)
+    assert updates == 2 * FRAGMENTS
 
 
 def test_a_part_that_flows_is_awaited_and_costs_its_learner_no_merge():
@@ -76,16 +72,14 @@ def test_a_part_that_flows_is_awaited_and_costs_its_learner_no_merge():
     assert [list(r.detail["parts"]) for r in completed(world)[:4]] == [["0", "1"]] * 4
     assert completed(world)[0].time_ns - began[1] > 2 * keys["state_limit_s"] * SECOND
     assert contributors(world) == contributors(without) and sum(1 in merge for merge in contributors(world)) > 30
-    assert not completed(finished(small_world(narrow_link(4000), DRAINED_LINKS, **keys)))
 
 
-@pytest.mark.parametrize(("rules", "late"), [(NEWEST, {}), (HEALTHY_WORK - 1, {"L1": "slow"})])
-def test_a_part_that_trickles_expires_only_under_earlier_rules(rules, late):
-    world = small_world(narrow_link(400), rules, state_limit_s=1.5, period=400, rounds=1)  # no fragment is under way
+def test_a_part_that_trickles_never_expires():
+    world = small_world(narrow_link(400), state_limit_s=1.5, period=400, rounds=1)  # no fragment is under way
     world.at(50 * SECOND, world.ask, (CheckpointRequested("test"),))
     (record,) = completed(finished(world))
-    assert record.detail.get("late", {}) == late and len(record.detail["parts"]) == 2 - len(late)
-    assert (record.time_ns < (51 + LIMITS_MAX * 1.5) * SECOND) == bool(late)
+    assert "late" not in record.detail and len(record.detail["parts"]) == 2
+    assert record.time_ns >= (51 + LIMITS_MAX * 1.5) * SECOND
 
 
 def test_a_checkpoint_completes_without_a_learner_in_a_long_step_and_can_be_returned_to():
@@ -141,12 +135,12 @@ def test_a_clean_stop_saves_the_last_merge_and_every_learner_s_last_step():
 
 
 @pytest.mark.parametrize(
-    ("rules", "at_s", "save_within_ns"),
-    [(DRAINED_LINKS, 20.5, FOREVER), (NEWEST, 20.5, 0), (NEWEST, 0.9, FOREVER)],
-    ids=["older rules", "no time", "no merge yet"],
+    ("at_s", "save_within_ns"),
+    [(20.5, 0), (0.9, FOREVER)],
+    ids=["no time", "no merge yet"],
 )
-def test_stops_that_save_nothing(rules, at_s, save_within_ns):
-    assert not of_kind(stopped(small_world(rules=rules), at_s, save_within_ns), Kind.CHECKPOINT_RECORDED)
+def test_stops_that_save_nothing(at_s, save_within_ns):
+    assert not of_kind(stopped(small_world(), at_s, save_within_ns), Kind.CHECKPOINT_RECORDED)
 
 
 def test_a_stop_with_a_notice_does_not_wait_beyond_it():
@@ -166,12 +160,10 @@ def test_a_damaged_part_falls_back_to_an_older_one_and_says_so(damaged, used):
     assert {row["reason"] for row in unusable} <= set(status_of(world)["notices"].values())
 
 
-@pytest.mark.parametrize(
-    ("rules", "recovery", "waits"), [(NEWEST, "peer", True), (NEWEST, "fresh", False), (DRAINED_LINKS, "peer", False)]
-)
-def test_after_the_death_of_all_learners_the_first_step_has_the_run_s_weights_and_schedule(rules, recovery, waits):
+@pytest.mark.parametrize(("recovery", "waits"), [("peer", True), ("fresh", False)])
+def test_after_the_death_of_all_learners_the_first_step_has_the_run_s_weights_and_schedule(recovery, waits):
     kills = [Fault(kind="kill", at_ns=30 * SECOND, learner=m, for_ns=SECOND) for m in range(2)]
-    world = finished(small_world([*narrow_link(4000), *kills], rules, recovery=recovery))
+    world = finished(small_world([*narrow_link(4000), *kills], recovery=recovery))
     later = [r for r in world.records if learner_of(r.process) == 1 and r.time_ns > 31 * SECOND]
     first_step = next(r for r in later if r.kind == Kind.STEP_ENDED)
     folded = {r.fragment for r in later[: later.index(first_step)] if r.kind == Kind.UPDATE_FOLDED}

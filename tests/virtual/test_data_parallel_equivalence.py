@@ -14,8 +14,7 @@ from workbench.analysis.tables import tables_of_records
 from workbench.config import DataConfig, InnerConfig, ModelConfig, RunConfig
 from workbench.datasets import batch, open_text
 from workbench.models.building import Parameters
-from workbench.protocol.records import Kind, process_of
-from workbench.protocol.rules import FIRST
+from workbench.protocol.records import Kind
 from workbench.training.program import TrainingProgram
 from workbench.training.tensors.initial_weights import all_tensors, flatten, fragmentation_of, initial_weights
 from workbench.virtual.jax_backend import JaxBackend
@@ -112,13 +111,7 @@ def test_equal_speeds_put_everybody_into_every_merge(keys: dict[str, Any], fragm
 
 
 def test_grace_for_all_takes_everybody_even_at_a_quorum_of_one() -> None:
-    """By the first rules the first to report was alone: no other had reported when its fragment was pulled."""
+    """The first to report must not be merged alone, although no other has reported by then."""
     config = config_of({"step_model": "fixed"}, learners=4, rounds=40, grace="all", **LOCK_STEP)
     assert contributors(finished(world_of(config.set(quorum=1)))) == [EVERYBODY] * 40
     assert contributors(finished(world_of(config.set(quorum=4)))) == [EVERYBODY] * 40
-    before = world_of(config.set(quorum=1))
-    before.syncer.machine.state.rules = FIRST
-    assert contributors(finished(before)) == [[0]] * 40
-    assert {(r.peer, r.reason) for r in of_kind(before, Kind.LEARNER_STARVED)} == {
-        (process_of(m), "base_behind") for m in (1, 2, 3)
-    }

@@ -10,7 +10,6 @@ from workbench.config.length.conversions import horizon_of
 from workbench.faults.kinds import Fault, FaultPlan
 from workbench.protocol.events import SettingsRequested
 from workbench.protocol.records import Kind, process_of
-from workbench.protocol.rules import FAR_PACE
 from workbench.tape.ledger.incremental import Ledger
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.fuzz.invariants import InvariantChecker
@@ -113,14 +112,6 @@ def test_a_restart_drops_the_buffer_on_record() -> None:
     world = finished(watched(latency(8), Fault("kill_syncer", 10 * SECOND, for_ns=SECOND)))
     left = [r.reason for r in world.records if "buffered_ns" in r.detail]
     assert "restart" in left and len(left) == len(of_kind(world, Kind.FRAGMENT_BUFFERED))
-
-
-def test_older_rules_buffer_nothing_and_refuse_a_bound() -> None:
-    world = watched(latency(1))
-    world.syncer.machine.state.rules = FAR_PACE
-    world.at(2 * SECOND, world.ask, (SettingsRequested({"max_staleness": 4}, "test"),))
-    assert not of_kind(finished(world), Kind.FRAGMENT_BUFFERED)
-    assert len(of_kind(world, Kind.SETTING_REFUSED)) == 1
 
 
 CROSSING_LINKS = (

@@ -12,7 +12,6 @@ from tests.engine.real_runs import tiny, until
 from tests.protocol.syncer_harness import config_of, fixed_of, settings_book_of
 from workbench.cli.main import main
 from workbench.dashboard.live.settings_form import SettingsForm
-from workbench.protocol import rules
 from workbench.protocol.settings import check_live_rate, fixed_settings_of
 
 SETTINGS = {"learners": 1, "fragments": 1, "sync_interval": 4, "rounds": 6, "eval_every": 0, "method": "local_sgd"}
@@ -137,16 +136,6 @@ def test_the_factor_acts_once_where_the_syncer_makes_the_step(scale_at, tmp_path
 
     assert (falls[0], falls[-1]) == rates(0.05, 0.001)
     assert wb.replay(run, trust=True).report.bit_exact
-
-
-@pytest.mark.slow
-def test_older_rules_scale_by_the_value_over_the_unused_one(tmp_path, monkeypatch):
-    monkeypatch.setattr(rules.flags_of(rules.NEWEST), "refuses_unused_rate", False)
-    run = train(tmp_path, FINISHED | {"work": steer})
-
-    assert first_and_last_rate(run.tape) == rates(0.1, 0.1 * 0.001 / 0.003)
-    with pytest.raises(wb.ConfigError):  # a new question is refused under any rules
-        wb.what_if(run, {"inner.learning_rate": 0.002}, from_round=16, out=tmp_path / "if", trust=True)
 
 
 def test_the_value_and_the_factor_are_kept_apart():

@@ -6,14 +6,12 @@ from tests.virtual.worlds import SECOND, of_kind
 from workbench.config import RunConfig
 from workbench.faults.kinds import Fault, FaultPlan
 from workbench.protocol.records import Kind, process_of
-from workbench.protocol.rules import NEWEST, NO_WASTE
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.world import World
 
 
-def finish(config, faults=(), rules=NEWEST):
+def finish(config, faults=()):
     world = World(config, SymbolicBackend(config.fragments), FaultPlan(faults))
-    world.syncer.machine.state.rules = rules
     world.run(until_ns=1000 * SECOND)
     assert world.finished and not world.failed
     return world
@@ -32,9 +30,7 @@ def list_updates(world):
 def test_an_update_that_waits_for_its_fold_is_sent_once(sync_interval, fragments, overlap):
     config = streaming(sync_interval, fragments, overlap)
     updates = list_updates(finish(config))
-    repeated = list_updates(finish(config, rules=NO_WASTE - 1))
-    assert len(updates) == len(set(updates)) and set(updates) == set(repeated)
-    assert len(repeated) > 1.3 * len(updates)
+    assert len(updates) == len(set(updates)) > 0
 
 
 @pytest.mark.parametrize("kind", ["loss", "kill"])
@@ -59,7 +55,6 @@ def test_long_heartbeats_cost_waiting_learners_nothing(settings):
     for heartbeat_s in (5.0, 20.0):
         world = finish(unequal_diloco(heartbeat_s, **settings))
         assert list_merges(world) == expected and not of_kind(world, Kind.LEARNER_STALLED)
-    assert of_kind(finish(unequal_diloco(20.0, **settings), rules=NO_WASTE - 1), Kind.LEARNER_STALLED)
 
 
 def test_a_learner_that_hangs_under_a_lead_is_stalled_after_two_heartbeats():

@@ -14,7 +14,6 @@ from workbench.faults.kinds import Fault
 from workbench.protocol.actions import Merge, StartStep
 from workbench.protocol.events import MergeDone
 from workbench.protocol.records import Kind, Record, label_of, learner_of
-from workbench.protocol.rules import NEWEST, SCRIPTS_END
 from workbench.protocol.syncer.state import RoundState
 from workbench.protocol.syncer.status import StatusTracker
 from workbench.supervisor.events import FaultDue
@@ -226,15 +225,10 @@ def test_steps_of_5_ms_keep_their_period(eligibility: str) -> None:
     assert world.now < 10 * SECOND and MS == 10**6
 
 
-@pytest.mark.parametrize(("rules", "unanswered"), [(NEWEST, [0]), (SCRIPTS_END, [1, 2, 3, 4])])
-def test_a_link_that_is_slow_is_not_a_link_that_is_broken(rules: int, unanswered: list[int]) -> None:
-    """A fragment takes 5 s, longer than two heartbeat limits, and both learners are needed.
-
-    Earlier rules break the connection until their limit has doubled often enough.
-    """
+def test_a_link_that_is_slow_is_not_a_link_that_is_broken() -> None:
+    """A fragment takes 5 s, longer than two heartbeat limits, and both learners are needed."""
     virtual = {"step_s": 2.0, "bandwidth": 800.0, "jitter": 0.05}
     config = config_of(virtual, learners=2, quorum=2, period=4, fragments=2, overlap=1, rounds=6)
     world = world_of(config)
-    world.syncer.machine.state.rules = rules
     assert contributors(finished(world, limit_s=300.0)) == [[0, 1]] * 6
-    assert [reason for _, reason in losses(world)].count("unanswered") in unanswered
+    assert "unanswered" not in [reason for _, reason in losses(world)]

@@ -7,7 +7,6 @@ from tests.virtual.worlds import finished, world_of
 from workbench.analysis.metrics import participation
 from workbench.analysis.tables import tables_of_records
 from workbench.protocol.records import learner_of
-from workbench.protocol.rules import BUSY_MACHINES, DRAINED_LINKS, FIRST, NEAR_PACE, STATES_HEAL
 
 
 @pytest.fixture(scope="module")
@@ -33,7 +32,6 @@ def test_the_others_keep_their_pace_where_no_pull_ends_within_the_overlap() -> N
     assert min(near.shares) > 0.9, "equal learners take part equally there too"
     for link in ("50 ms", "200 ms"):
         assert run(crowded, link).merges_per_s > 0.9 * near.merges_per_s, link
-    assert run(crowded, "50 ms", STATES_HEAL).merges_per_s < 0.6 * near.merges_per_s, "by the rules before"
 
 
 @pytest.mark.slow
@@ -43,13 +41,6 @@ def test_a_slower_learner_replaces_the_far_one(link: str) -> None:
     uneven = {"rounds": 400, "virtual.slow": (1, 1.5, 1)}
     near = run(config_of(**uneven))
     assert run(config_of(**uneven), link).merges_per_s > 0.9 * near.merges_per_s
-    assert run(config_of(**uneven), link, BUSY_MACHINES).merges_per_s < 0.7 * near.merges_per_s, "by the rules before"
-
-
-@pytest.mark.slow
-def test_by_the_first_rules_a_slow_link_held_the_others_up(near: Course) -> None:
-    """Else these runs would not show the fault."""
-    assert run(config_of(), "200 ms", FIRST).merges_per_s < 0.9 * near.merges_per_s
 
 
 @pytest.mark.slow
@@ -106,7 +97,6 @@ def test_a_bound_with_room_to_spare_is_not_raised_further() -> None:
 @pytest.mark.parametrize("from_s", [2.0, 3.0])
 def test_the_queue_of_a_link_that_narrows_in_mid_run_drains(from_s: float) -> None:
     config = config_of(0.05, 0.1, rounds=300)
-    queued, drained = (run(config, "1 MB/s", rules, from_s) for rules in (NEAR_PACE, DRAINED_LINKS))
-    assert queued.shares[FAR] == 0
+    drained = run(config, "1 MB/s", from_s)
     assert drained.shares[FAR] > 0.1  # the link carries 0.3 at most
-    assert drained.merges_per_s == pytest.approx(queued.merges_per_s, rel=0.01)
+    assert drained.merges_per_s > 0.9 * run(config).merges_per_s

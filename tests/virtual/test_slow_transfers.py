@@ -7,7 +7,6 @@ from tests.engine.real_runs import tiny
 from tests.virtual.worlds import SECOND, config_of, of_kind
 from workbench.faults.kinds import Fault, FaultPlan
 from workbench.protocol.records import Kind, process_of
-from workbench.protocol.rules import FLOWING_BYTES, NEWEST, SCRIPTS_END
 from workbench.protocol.settings import LIMITS_MAX
 from workbench.protocol.syncer.fresh_opt_states import fresh_opt_state_line
 from workbench.protocol.syncer.status import StatusTracker
@@ -26,14 +25,12 @@ class LargeStates(SymbolicBackend):
         return super().copy_state(*arguments)._replace(nbytes=STATE_BYTES)
 
 
-def world_of(*faults, rules=NEWEST, fragment_bytes=25_000_000, step_s=4.0, **keys):
+def world_of(*faults, fragment_bytes=25_000_000, step_s=4.0, **keys):
     """Return a checked world in which a state takes 45 s to the syncer, and as long to the joiner."""
     keys = {"learners": 3, "period": 4, "fragments": 4, "rounds": 10**6, **keys}
     config = config_of({"step_s": step_s, "bandwidth": BYTES_PER_S}, **keys)
     backend = LargeStates(config.fragments, fragment_bytes=fragment_bytes)
-    world = World(config, backend, FaultPlan(faults), observer=InvariantChecker(config.learners, backend))
-    world.syncer.machine.state.rules = rules
-    return world
+    return World(config, backend, FaultPlan(faults), observer=InvariantChecker(config.learners, backend))
 
 
 def run_for(world, seconds):
@@ -74,12 +71,6 @@ def test_the_first_peers_state_arrives_and_that_peer_is_merged_meanwhile():
     assert fresh_opt_states(world) == []
 
 
-def test_under_earlier_rules_it_expires_and_the_status_says_so():
-    world = run_for(world_of(KILL, rules=SCRIPTS_END), 150)
-    assert len(of_kind(world, Kind.STATE_ASKED)) == 2 and not adoptions(world)
-    assert fresh_opt_states(world) == [1]
-
-
 @pytest.mark.parametrize(("recovery", "alerted"), [("peer", [0]), ("fresh", [])])
 def test_a_joiner_without_a_peer_is_reported_unless_a_fresh_start_was_chosen(recovery, alerted):
     world = run_for(world_of(Fault("kill", 20 * SECOND, 0, SECOND), learners=1, quorum=1, recovery=recovery), 40)
@@ -97,13 +88,12 @@ def test_two_joiners_get_the_state_of_the_only_peer_one_after_the_other():
     assert len(of_kind(world, Kind.STATE_ASKED)) == 2
 
 
-@pytest.mark.parametrize(("rules", "donors", "legs"), [(NEWEST, 2, 2), (FLOWING_BYTES, 1, 3)])
-def test_two_joiners_get_their_states_from_two_peers_at_once(rules, donors, legs):
+def test_two_joiners_get_their_states_from_two_peers_at_once():
     kills = KILL, Fault("kill", 20 * SECOND, 2, SECOND)
-    world = run_for(world_of(*kills, rules=rules, fragment_bytes=1000, learners=4, quorum=1), 180)
+    world = run_for(world_of(*kills, fragment_bytes=1000, learners=4, quorum=1), 180)
     first, last = adoptions(world)
-    assert len({first.peer, last.peer}) == donors
-    assert (last.time_ns - KILL.at_ns) / SECOND == pytest.approx(legs * LEG_S, abs=10)
+    assert len({first.peer, last.peer}) == 2
+    assert (last.time_ns - KILL.at_ns) / SECOND == pytest.approx(2 * LEG_S, abs=10)
 
 
 def test_a_peer_whose_step_is_longer_than_the_limit_gives_its_state():
@@ -134,12 +124,11 @@ def test_the_state_for_a_lost_joiner_leaves_the_link(fault, at_s):
     assert states_on_links(run_for(world, at_s + 3)) == []
 
 
-@pytest.mark.parametrize(("rules", "is_lost"), [(NEWEST, False), (SCRIPTS_END, True)])
-def test_a_fragment_that_the_quorum_needs_may_take_longer_than_any_limit(rules, is_lost):
-    world = world_of(rules=rules, fragment_bytes=int(40 * BYTES_PER_S), learners=2, quorum=2, fragments=1)
+def test_a_fragment_that_the_quorum_needs_may_take_longer_than_any_limit():
+    world = world_of(fragment_bytes=int(40 * BYTES_PER_S), learners=2, quorum=2, fragments=1)
     run_for(world, 100)
-    assert bool(of_kind(world, Kind.LEARNER_LOST)) == is_lost
-    assert bool(of_kind(world, Kind.MERGED)) != is_lost
+    assert not of_kind(world, Kind.LEARNER_LOST)
+    assert of_kind(world, Kind.MERGED)
 
 
 def test_a_run_warns_of_a_joiner_that_got_no_opt_state(tmp_path, caplog):

@@ -14,7 +14,6 @@ from workbench.config.idle_settings import idle_in
 from workbench.config.keys import SETTINGS
 from workbench.faults.kinds import Fault, FaultPlan
 from workbench.protocol.records import Kind, learner_of, process_of
-from workbench.protocol.rules import DIRECT_STATES, NEWEST
 from workbench.training.checkpoints.states import from_bytes
 from workbench.views.incident_text import describe_recovery
 from workbench.virtual.backend import SymbolicBackend
@@ -31,13 +30,11 @@ BANDWIDTH = FRAGMENTS * FRAGMENT_BYTES / COPY_S
 KILL = Fault("kill", 30 * SECOND, learner=1, for_ns=SECOND)
 
 
-def build_world(faults=(KILL,), durations=None, rules=NEWEST, **settings):
+def build_world(faults=(KILL,), durations=None, **settings):
     config = RunConfig(learners=3, rounds=40, period=96, fragments=FRAGMENTS, eval_every=0)
     config = config.set({"virtual.step_s": 0.25, "virtual.bandwidth": BANDWIDTH, "virtual.jitter": 0.0, **settings})
     backend = SymbolicBackend(FRAGMENTS, fragment_bytes=FRAGMENT_BYTES)
-    world = World(config, backend, FaultPlan(tuple(faults)), durations=durations and durations(config.virtual, 0))
-    world.syncer.machine.state.rules = rules
-    return world
+    return World(config, backend, FaultPlan(tuple(faults)), durations=durations and durations(config.virtual, 0))
 
 
 def simulate(*arguments, **settings):
@@ -120,10 +117,6 @@ def test_a_fetch_is_lost_with_all_processes(syncer_bandwidth):
 def test_a_slow_direct_transfer_outlasts_the_state_limit():
     world = simulate(peer_listen="auto", state_limit_s=0.5)
     assert list_routes(world) == [(0, "direct")] and list_sources(world) == ["peer"]
-
-
-def test_a_run_of_earlier_rules_keeps_the_relay():
-    assert list_routes(simulate(peer_listen="auto", rules=DIRECT_STATES - 1)) == [(0, None)]
 
 
 def test_the_overview_names_either_route_if_the_tape_does():

@@ -7,7 +7,6 @@ from tests.engine.real_runs import records_of, tiny
 from tests.virtual.worlds import SECOND, config_of, of_kind
 from workbench.faults.kinds import Fault, FaultPlan
 from workbench.protocol.records import Kind
-from workbench.protocol.rules import NEWEST, WAITING_DONORS
 from workbench.replay.machines import rerun_machines
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.fuzz.invariants import InvariantChecker
@@ -20,40 +19,24 @@ DUE_FOLDS = {"period": 4, "fragments": 4, "overlap": OVERLAP, "fold_at": "due"}
 LONG_ROUNDS = {"merge_s": 0.3, "slow": (1.0, 1.0, 1.3, 2.0)}
 
 
-def finished_world(fault, lead, rules, **timing):
+def finished_world(fault, lead, **timing):
     config = config_of({"step_s": 0.1, **timing}, learners=4, quorum=4, rounds=40, lead=lead, **DUE_FOLDS)
     backend = SymbolicBackend(config.fragments)
     world = World(config, backend, FaultPlan((fault,)), observer=InvariantChecker(config.learners, backend))
-    world.syncer.machine.state.rules = rules
     world.run(until_ns=300 * SECOND)
     assert world.finished
     return world
 
 
 @pytest.mark.parametrize("fault", [KILL, NAN])
-@pytest.mark.parametrize("lead", range(OVERLAP))
+@pytest.mark.parametrize("lead", [*range(OVERLAP + 1), None])
 @pytest.mark.parametrize("timing", [{}, LONG_ROUNDS])
 def test_the_first_peer_answers_although_its_folds_are_not_due(fault, lead, timing):
-    world = finished_world(fault, lead, NEWEST, **timing)
+    world = finished_world(fault, lead, **timing)
     (asked,) = of_kind(world, Kind.STATE_ASKED)
     adopted = of_kind(world, Kind.STATE_ADOPTED)[-1]
     assert (adopted.reason, adopted.peer) == ("peer", asked.peer)
     assert adopted.time_ns - asked.time_ns < SECOND / 2
-
-
-def test_under_earlier_rules_every_request_times_out():
-    world = finished_world(KILL, 0, WAITING_DONORS - 1)
-    assert len(of_kind(world, Kind.STATE_ASKED)) == 6
-    (given_up,) = of_kind(world, Kind.STATE_UNAVAILABLE)
-    assert given_up.time_ns > 3 * world.fixed.state_limit_ns
-
-
-@pytest.mark.parametrize("lead", [OVERLAP, None])
-def test_peers_that_reach_their_folds_act_as_under_earlier_rules(lead):
-    def records_under(rules):
-        return [record for record in finished_world(KILL, lead, rules).records if record.kind != Kind.SYNCER_STARTED]
-
-    assert records_under(WAITING_DONORS) == records_under(WAITING_DONORS - 1)
 
 
 def test_a_run_with_a_waiting_donor_replays_bit_for_bit(tmp_path):

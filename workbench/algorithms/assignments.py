@@ -168,12 +168,12 @@ class IllegalSetting(RuleFailed):
         return failure
 
 
-def call_policy(policy: str, ctx: WorkContext, memory: bytes = b"", may_steer: bool = True) -> PolicyResult:
+def call_policy(policy: str, ctx: WorkContext, memory: bytes = b"") -> PolicyResult:
     """Call a work policy; `RuleFailed` for an error, or for a setting or an assignment that no run can follow."""
     part = read_part(policy)
 
     def is_too_early(error: BaseException | None) -> bool:
-        return may_steer and ctx.last_merge is None and _needs_merge(error)
+        return ctx.last_merge is None and _needs_merge(error)
 
     try:
         with expect_errors(is_too_early):
@@ -184,8 +184,6 @@ def call_policy(policy: str, ctx: WorkContext, memory: bytes = b"", may_steer: b
         result = None
     wishes = dict(result) if isinstance(result, Mapping) else {ASSIGNMENTS: result}
     try:
-        if not may_steer and not (isinstance(result, list | tuple) and len(result) == len(ctx.learners)):
-            raise ValueError(f"expected a list with an assignment for each of {len(ctx.learners)} learners")
         assignments = _assignments(wishes.pop(ASSIGNMENTS, None), ctx)
         settings = _settings(wishes, ctx)
         if assignments != list(ctx.assignments) and (settings.get("global_batch") or ctx.settings.get("global_batch")):

@@ -419,7 +419,7 @@ def outer_step(
     shaped : bool
         Whether an optax optimiser gets a dict of the tensors that ``ctx`` describes, instead of one vector.
     keeps_eval_params : bool
-        False in old runs, where evaluation params are ignored with a warning.
+        False in the replay of an old run, where evaluation params are ignored with a warning.
 
     Raises
     ------
@@ -471,6 +471,8 @@ def _apply_optax_update(
         grads = ctx.unflatten(delta)
 
     fresh_leaves, structure = jax.tree.flatten(optimizer.init(params))
+    if ctx is not None and saved_leaves is not None:
+        saved_leaves = _shape_flat_leaves(saved_leaves, fresh_leaves, ctx, theta.size)
     # A change of an option can change the structure of the state, as adding momentum does for SGD.
     structure_changed = saved_leaves is not None and len(saved_leaves) != len(fresh_leaves)
     if saved_leaves is None or structure_changed:
@@ -488,6 +490,22 @@ def _apply_optax_update(
     flat_updates = np.asarray(updates) if ctx is None else ctx.flatten(updates)
     next_theta = theta + flat_updates
     return next_theta, opt_state, [np.asarray(leaf) for leaf in leaves]
+
+
+def _shape_flat_leaves(
+    saved_leaves: list[np.ndarray], fresh_leaves: list[Any], ctx: MergeContext, size: int
+) -> list[np.ndarray]:
+    """Return the leaves of an opt_state over one vector (size,) as those over its tensors; others as they are.
+
+    The earliest runs stored such an opt_state, and go on from it after a resume.
+    """
+    import jax
+
+    shaped = [ctx.unflatten(leaf) if np.shape(leaf) == (size,) else leaf for leaf in saved_leaves]
+    shaped_leaves = jax.tree.leaves(shaped)
+    if list(map(np.shape, shaped_leaves)) == list(map(np.shape, fresh_leaves)):
+        return shaped_leaves
+    return saved_leaves
 
 
 def _compute_flat_eval_params(

@@ -117,9 +117,9 @@ class MergeSettings(NamedTuple):
     progress: Sequence[Any] = ()  # (learner, share of its step) for those that missed a deadline
     step: int | None = None  # global step, if it is known apart from the round; for custom parts
     elapsed: float | None = None  # share of the run's rounds or budget that is used, 0 to 1; for custom parts
-    keeps_eval_params: bool = True  # whether an averaging outer optimiser's are kept; false in old runs
+    keeps_eval_params: bool = True  # whether an averaging outer optimiser's are kept; false only in a replay
     time_s: float | None = None  # since the start of training
-    tells_row_learner: bool = True  # whether an outer optimiser gets ``ctx.learner`` under gossip; false in old runs
+    tells_row_learner: bool = True  # whether an outer optimiser gets ``ctx.learner`` under gossip; likewise
     schedule_step: int | None = None  # at which an `InnerStep` reads its schedule, if not at the round's step
     decay_steps: float = 0.0  # length of that schedule, if a budget gives it
 

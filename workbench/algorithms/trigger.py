@@ -77,7 +77,7 @@ def summary_of(
 ) -> tuple[list[float], bytes]:
     """Return a learner's summary, rounded to float32, and the next packed state; `RuleFailed` for an error.
 
-    ``keeps_variables`` is the run's `workbench.protocol.rules.RuleFlags.keeps_trigger_variables`.
+    Without ``keeps_variables`` the state lacks the variables of the trigger's factory, as in some stored runs.
     """
     part = read_part(value)
     with np.errstate(all="ignore"):
@@ -92,17 +92,13 @@ def summary_of(
 
 
 def decision_of(
-    value: str,
-    summaries: Sequence[Sequence[float]],
-    ctx: PartContext,
-    memory: bytes = b"",
-    keeps_variables: bool = True,
+    value: str, summaries: Sequence[Sequence[float]], ctx: PartContext, memory: bytes = b""
 ) -> tuple[bool, bytes]:
     """Return whether a round merges, and the next packed state; `RuleFailed` for an error."""
     part = read_part(value)
     if reads_drift(value):
         arrays = [np.array(summary) for summary in summaries]
-        answer, memory = _call_half(part, _SHOULD_MERGE, arrays, ctx, memory, keeps_variables)
+        answer, memory = _call_half(part, _SHOULD_MERGE, arrays, ctx, memory, keeps_variables=True)
     else:
         answer, memory = call_part(FOLDER, part, (), ctx, memory)
     if not isinstance(answer, bool | np.bool_):

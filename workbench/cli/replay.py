@@ -16,6 +16,7 @@ from workbench.utils.files import typed
 from workbench.utils.progress import reporting
 
 if TYPE_CHECKING:
+    from workbench.replay.checks import ReplayChecks
     from workbench.replay.exact import ReplayReport
     from workbench.replay.machines import MachinesReport
     from workbench.tape.journal.hash_chain import ChainReport
@@ -110,11 +111,12 @@ def _replay_and_report(arguments: argparse.Namespace, weights_file: Path | None)
         "config_difference": config_warning,
         "journal_chain": chain._asdict() if chain else None,
         "not_checked": checks.not_checked,
+        "has_earlier_rules": checks.has_earlier_rules,
     }
     weights_name = "final weights" if arguments.upto is None else "weights after it"
     rows = [
         *_list_result_rows(result, arguments.upto, arguments.since, weights_name),
-        *_list_protocol_rows(checks.protocol, arguments),
+        *_list_protocol_rows(checks, arguments),
         *_list_journal_rows(chain),
     ]
     if weights_file is not None:
@@ -135,7 +137,9 @@ def _write_npz(path: Path, weights: Mapping[str, Any]) -> None:
         np.savez(file, allow_pickle=False, **{**weights, **widened})
 
 
-def _explain_unchecked_protocol(arguments: argparse.Namespace) -> str:
+def _explain_unchecked_protocol(checks: ReplayChecks, arguments: argparse.Namespace) -> str:
+    if checks.has_earlier_rules:
+        return "the run has earlier rules"
     if arguments.upto is not None:
         return "--upto"
     if arguments.weights_only:
@@ -181,9 +185,10 @@ def _list_result_rows(result: ReplayReport, upto: int | None, since: int | None,
         yield "first difference", result.first_difference
 
 
-def _list_protocol_rows(protocol: MachinesReport | None, arguments: argparse.Namespace) -> Iterator[Row]:
+def _list_protocol_rows(checks: ReplayChecks, arguments: argparse.Namespace) -> Iterator[Row]:
+    protocol = checks.protocol
     if protocol is None:
-        yield "protocol matches", f"not checked ({_explain_unchecked_protocol(arguments)})"
+        yield "protocol matches", f"not checked ({_explain_unchecked_protocol(checks, arguments)})"
     elif not protocol.records:
         yield "protocol matches", "nothing to compare: the tape holds no record"
     else:

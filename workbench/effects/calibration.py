@@ -19,7 +19,6 @@ from workbench.effects.design import CALIBRATION_PREFIX, Design
 from workbench.effects.equivalents import CALIBRATION_PAIRS, Calibration
 from workbench.effects.incidents import list_incidents
 from workbench.effects.planning import plan_comparison
-from workbench.protocol.rules import NEWEST
 from workbench.replay.what_if.incidents.live_changes import read_live_changes
 from workbench.replay.what_if.length import follows_budget
 from workbench.replay.what_if.parent import ParentRun
@@ -86,11 +85,10 @@ def is_affordable(designs: Sequence[Design], pairs: int) -> bool:
     return calibration_merges <= COST_SHARE_MAX * question_merges
 
 
-def shorten_settings(config: RunConfig, rules: int = NEWEST) -> dict[str, float]:
+def shorten_settings(config: RunConfig) -> dict[str, float]:
     """Return the settings that shorten a run and its learning rate schedule to `LENGTH_SHARE`, by key.
 
-    There are none if the user's code sets the learning rate, or a target loss ends the run. ``rules`` is the revision
-    under which the run was trained.
+    There are none if the user's code sets the learning rate, or a target loss ends the run.
     """
     inner = config.inner
     has_custom_schedule = not sets_lr_schedule(config) or bool(read_part(inner.lr_schedule).digest)
@@ -100,7 +98,7 @@ def shorten_settings(config: RunConfig, rules: int = NEWEST) -> dict[str, float]
     settings: dict[str, float] = {}
     length = RunLength.of(config)
     # A schedule that follows a budget shrinks with it.
-    has_fixed_schedule = bool(inner.decay_steps or length.rounds) and not follows_budget(config, rules)
+    has_fixed_schedule = bool(inner.decay_steps or length.rounds) and not follows_budget(config)
     if has_fixed_schedule and (schedule_steps := horizon_of(config)):
         settings[INNER_DECAY_STEPS] = round(LENGTH_SHARE * schedule_steps)
     if length.rounds:
@@ -121,7 +119,7 @@ def _build_calibration_question(parent: ParentRun) -> WhatIfQuestion | None:
 
     It is None if the run cannot be shortened, got another length while it trained, or returned to a checkpoint.
     """
-    settings = shorten_settings(parent.config, parent.rules)
+    settings = shorten_settings(parent.config)
     is_replanned = any(change.values.keys() & settings.keys() for change in read_live_changes(parent))
     has_rollback = any(resume.cut is not None for resume in parent.resumes)  # a cut is the checkpoint it returned to
     if not settings or is_replanned or has_rollback:

@@ -17,7 +17,7 @@ from workbench.health.failure_text import describe_skipped_merges
 from workbench.protocol.divergence import FAILED
 from workbench.protocol.records import Kind
 from workbench.protocol.syncer.budget import REACHED
-from workbench.replay.what_if.assumptions import find_policy_caveats, list_assumptions
+from workbench.replay.what_if.assumptions import find_policy_caveats, find_rules_caveats, list_assumptions
 from workbench.replay.what_if.incidents.live_changes import read_live_changes
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.plan import SIMULATE, WhatIfPlan
@@ -60,6 +60,8 @@ def find_caveats(
         yield from find_policy_caveats(plan)
         yield from side_effect_caveats(plan)
 
+    if all(arm.route == SIMULATE for arm in arms):  # an earlier release may have stored others, under the run's rules
+        yield from find_rules_caveats(plan.parent)
     yield from _check_start_params(pairs)
     yield from _check_way_to_fork(plan, arms)
     yield from _check_parts_and_guards(arms)

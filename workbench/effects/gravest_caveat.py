@@ -27,6 +27,7 @@ LABELS = {
     "kept_lr_schedule": "the learning rate schedule is the old one",
     # It holds only within limits.
     "short_horizon": "it may fade or reverse later",
+    "other_revision": "the run had earlier rules",
     "simulated_past": "the past was simulated",
     "other_device": "another device trained the arms",
     "assumed_lost_learners": "the simulation loses more learners",

@@ -71,7 +71,7 @@ class StartStep(msgspec.Struct, tag="start_step", gc=False):
     deadline_ns: int = 0  # time after which it counts as cut off; 0: none
     slowdown: float = 1.0  # factor on its time
     schedule_offset: int = 0  # added to ``global_step`` for the learning rate
-    keeps_variables: bool = True  # `workbench.protocol.rules.RuleFlags.keeps_trigger_variables`
+    keeps_variables: bool = True  # false in a replay of a step whose trigger kept no variables of its factory
     time_s: float | None = None  # the run's time, for custom parts
     decay_steps: float = 0.0  # length of the learning rate schedule, if a budget gives it; 0: the configuration does
     elapsed: float | None = None  # the spent share of a budget, for a custom trigger
@@ -87,8 +87,8 @@ class Adopt(msgspec.Struct, tag="adopt", gc=False):
     ``source`` is one of:
 
     - ``initial``: the run's first weights, a fresh opt_state;
-    - ``peer``: the opt_state and these ``fragments`` of the peer's state under ``handle``; refused if its digest is not
-      ``digest`` or a number is not finite;
+    - ``peer``: the peer's opt_state under ``handle``; refused if its digest is not ``digest`` or a number is not
+      finite;
     - ``renewed``: the versions that the learner last folded from the syncer, a fresh opt_state;
     - ``snapshot``: the learner's opt_state in ``checkpoint``;
     - ``own``: the learner's whole state in ``checkpoint``.
@@ -96,7 +96,6 @@ class Adopt(msgspec.Struct, tag="adopt", gc=False):
 
     source: str
     handle: int = -1  # -1 without a peer's state
-    fragments: list[int] = []
     checkpoint: int = msgspec.field(default=-1, name="snapshot")  # number of the checkpoint, -1 for none
     digest: int = 0
 
@@ -150,13 +149,12 @@ class CopyState(msgspec.Struct, tag="copy_state", gc=False):
     """Learner: keep the present parameters and opt_state, and answer with `StateCopied`.
 
     With ``is_checkpoint`` also keep the bases of folds and codecs, and these ``captured`` copies (fragment, step).
-    Without ``has_params`` they are only checked. With ``allows_direct`` the driver may serve the state to its joiner.
+    For a peer the parameters are only checked. With ``allows_direct`` the driver may serve the state to its joiner.
     """
 
     number: int
     is_checkpoint: bool = msgspec.field(name="snapshot")
     captured: list[tuple[int, int]] = []
-    has_params: bool = True
     allows_direct: bool = False
 
 

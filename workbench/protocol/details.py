@@ -255,7 +255,7 @@ class SettingDetail(TypedDict, total=False):
     assignments: list[list[Any]]  # of the work policy: learner, then the fields of its `Assignment`
     steers: list[str]  # keys that the work policy has returned for the first time, changed or not
     line: str  # error of the work policy
-    schedule_offset: int  # steps by which a schedule by tokens is ahead of the global step from now on
+    schedule_offset: int  # under earlier rules: steps by which a schedule by tokens is ahead of the global step
 
 
 class FaultDetail(TypedDict, total=False):

@@ -1,7 +1,7 @@
 """Detection of a run that has diverged (docs/faults/faults.md, "Runs that cannot go on").
 
 The detector reads the journal and owns no clock. Its driver ends the run with `StopRequested`, which is a recorded
-input, so the end replays under any revision of the rules.
+input, so a rerun of the machine repeats the end.
 """
 
 from collections import Counter

@@ -24,7 +24,7 @@ from workbench.config.keys import (
 from workbench.config.keys import live_value as live_value
 from workbench.config.keys import require_live as require_live
 from workbench.config.length import NO_LIMIT, RunLength
-from workbench.config.length.conversions import joint_sequences, step_tokens, steps_of_rounds
+from workbench.config.length.conversions import joint_sequences, steps_of_rounds
 from workbench.config.methods import merges_per_fragment
 from workbench.config.registry import read_part, without_options
 from workbench.config.script_limits import LR_SCALE, check_script_rate, refuse_ignored
@@ -38,7 +38,6 @@ from workbench.config.stored_keys import (
 )
 from workbench.config.validate import check_chunks, check_gradient_payload, check_merge, check_staleness
 from workbench.errors import ConfigError
-from workbench.protocol.rules import flags_of
 
 SECOND = 1_000_000_000
 JOIN_AGAIN_NS = SECOND
@@ -48,9 +47,7 @@ PROGRESS_REPORTS = 4
 FETCH_SHARE = 0.5
 """Share of ``state_limit_s`` for which a joiner waits for its donor's next bytes, so that it gives up first."""
 LIMITS_MAX = 20
-"""Longest wait for a state behind other payloads, and for a checkpoint's part whose bytes keep flowing, in multiples of
-``state_limit_s``: a trickle must not end all checkpoints.
-"""
+"""Longest wait for a state behind other payloads, or for a checkpoint's write, in multiples of ``state_limit_s``."""
 
 POLICY_KEYS = live_keys("policy")
 MERGE_KEYS = live_keys("merge")
@@ -87,13 +84,6 @@ class LearnerSettings(msgspec.Struct, gc=False):
     """Micro-batches of a global batch with a remainder, learners, and this one's place; overrides ``accumulation``."""
     deadline_ns: int = 0  # this and the next are those of an assignment (`workbench.protocol.syncer.work`)
     slowdown: float = 1.0
-    schedule_offset: int | msgspec.UnsetType = msgspec.UNSET  # unset is 0, and leaves stored histories as they were
-    """Steps by which the learning rate schedule is ahead of the global step, with ``inner.schedule_by = tokens``."""
-
-    @property
-    def steps_ahead(self) -> int:
-        """``schedule_offset`` as a number."""
-        return 0 if self.schedule_offset is msgspec.UNSET else self.schedule_offset
 
     def as_values(self) -> dict[str, Any]:
         """Return the settings for a message or a record."""
@@ -101,8 +91,6 @@ class LearnerSettings(msgspec.Struct, gc=False):
         turns = values.pop("turns")
         if not self.deadline_ns and self.slowdown == 1.0:
             del values["deadline_ns"], values["slowdown"]
-        if not self.steps_ahead:
-            del values["schedule_offset"]
         return values if turns is None else values | {"turns": list(turns)}
 
 
@@ -156,8 +144,6 @@ class FixedSettings(msgspec.Struct, gc=False, frozen=True):
     admits_at_step: bool = False  # whether the run begins with rounds that pull only learners that have reached them
     captures_when_due: bool = False  # see the function of that name
     awaits_all: bool | msgspec.UnsetType = msgspec.UNSET  # likewise; unset for false, as in stored states
-    # Under old rules, the tokens that advance the learning rate schedule by a step; unset if it follows the steps.
-    schedule_step_tokens: int | msgspec.UnsetType = msgspec.UNSET
     late_checkpoints: tuple[int, ...] | msgspec.UnsetType = msgspec.UNSET  # see the function of that name
     budget: BudgetSettings | msgspec.UnsetType = msgspec.UNSET  # unset without a budget of tokens or time
     has_own_rate: bool | msgspec.UnsetType = msgspec.UNSET  # whether a part has the learning rate; unset for false
@@ -298,7 +284,6 @@ def fixed_settings_of(config: RunConfig) -> FixedSettings:
         scripted=not steps_in_process(config),
         admits_at_step=(config.eligibility, config.pace) == ("step", "steps"),
         captures_when_due=captures_when_due(config),
-        schedule_step_tokens=step_tokens(config) if config.inner.schedule_by == "tokens" else msgspec.UNSET,
         late_checkpoints=late_checkpoints(config) or msgspec.UNSET,
         awaits_all=awaits_all(config) or msgspec.UNSET,
         budget=budget_settings_of(config) or msgspec.UNSET,
@@ -351,16 +336,11 @@ class VersionedSettings(msgspec.Struct):
             check_combinations(self.in_force() | checked | _combined(fixed), learners or fixed.learners)
         return checked
 
-    def apply(
-        self, values: dict[str, Any], fixed: FixedSettings, learners: int | None = None, renews_optax: bool = True
-    ) -> None:
-        """Apply changed settings as the next revision; if `check` refuses one, all stay as they were.
+    def apply(self, values: dict[str, Any], fixed: FixedSettings, learners: int | None = None) -> None:
+        """Apply changed settings as the next revision; if `check` refuses one, all stay as they were."""
+        self.apply_accepted(self.check(values, fixed, learners))
 
-        ``renews_optax`` is the run's `workbench.protocol.rules.RuleFlags.renews_optax_state`.
-        """
-        self.apply_accepted(self.check(values, fixed, learners), renews_optax)
-
-    def apply_accepted(self, values: dict[str, Any], renews_optax: bool = True) -> None:
+    def apply_accepted(self, values: dict[str, Any]) -> None:
         """Apply settings that have passed `check`, such as those of a recorded change, as the next revision."""
         typed = {key: live_value(key, value) for key, value in values.items()}
         merge = {}
@@ -380,7 +360,7 @@ class VersionedSettings(msgspec.Struct):
         self.revision += 1
         if merge:
             changed = MergeSettings(**{**_values(self.merge, MERGE_KEYS), **merge})
-            if is_another_part(self.merge.outer, changed.outer, renews_optax):
+            if is_another_part(self.merge.outer, changed.outer):
                 self.outer_since = self.revision
             self.merge = changed
 
@@ -401,9 +381,9 @@ class VersionedSettings(msgspec.Struct):
         return str(getattr(self.merge if slot in MERGE_KEYS else self.learner, slot))
 
 
-def is_another_part(before: str, after: str, renews_optax: bool = True) -> bool:
+def is_another_part(before: str, after: str) -> bool:
     """Return whether a part's new value starts without the state of the old one; other options alone keep it."""
-    return without_options(before) != without_options(after) or (renews_optax and is_optax_switch(before, after))
+    return without_options(before) != without_options(after) or is_optax_switch(before, after)
 
 
 def is_optax_switch(before: str, after: str) -> bool:
@@ -418,30 +398,13 @@ def is_optax_switch(before: str, after: str) -> bool:
     return are_optax and read_part(before).options["name"] != read_part(after).options["name"]
 
 
-def refuse_inherited_state(outer: str, values: Mapping[str, Any], rules: int) -> None:
-    """Raise `ConfigError` if under these ``rules`` changed ``values`` would give the state of ``outer`` to another.
-
-    The machine cannot refuse this itself, because it must repeat such changes on stored tapes.
-    """
-    if flags_of(rules).renews_optax_state or without_options(outer) != "optax":
-        return
-    changes = {key: live_value(key, values[key]) for key in values.keys() & {"outer", "outer.name"}}
-    if is_optax_switch(outer, with_options(changes, lambda _: outer).get("outer", outer)):
-        line = (
-            "outer.name cannot change: this run began under rules that give the new optimiser the state of the old "
-            "one; start a new run"
-        )
-        raise ConfigError(line, code="conflict", key="outer.name")
-
-
 def check_live_rate(
     fixed: FixedSettings, outer: str, values: Mapping[str, Any], header: Mapping[str, Any] | None = None
 ) -> None:
     """Raise `ConfigError` for a learning rate among changed ``values`` that would not be the rate it says.
 
-    ``outer`` is the outer optimiser in force. Older rules accept such a change, and the machine must repeat that on
-    stored tapes. So whoever asks for one checks too, with the run's ``header``: only a trace shows that an inner
-    optimiser ignores the learning rate that it takes.
+    ``outer`` is the outer optimiser in force. Whoever asks for a change checks it too, with the run's ``header``: only
+    a trace shows that an inner optimiser ignores the learning rate that it takes.
     """
     changes_rate_alone = OUTER_LEARNING_RATE in values and "outer" not in values
     if changes_rate_alone and not holds(SETTINGS[OUTER_LEARNING_RATE].acts_with, {"outer": outer}):

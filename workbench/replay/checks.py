@@ -4,10 +4,12 @@ from typing import NamedTuple
 
 import xarray as xr
 
+from workbench.protocol.rules import is_earlier
 from workbench.replay.extent import Upto
 from workbench.replay.machines import MachinesReport, rerun_machines
 from workbench.replay.report import ReplayReport
 from workbench.tape.journal.hash_chain import ChainReport
+from workbench.tape.rule_revision import read_tape_rules
 
 
 class ReplayChecks(NamedTuple):
@@ -23,12 +25,15 @@ class ReplayChecks(NamedTuple):
         Comparison of the journal's hash chain with its known heads; None if the tape has no journal beside it.
     not_checked : list of str
         Those of ``before_from``, ``after_upto`` and ``protocol`` that were left out.
+    has_earlier_rules : bool
+        Whether some of the run was made under earlier rules of the protocol, whose decisions cannot be checked.
     """
 
     report: ReplayReport
     protocol: MachinesReport | None
     journal: ChainReport | None
     not_checked: list[str]
+    has_earlier_rules: bool = False
 
     @property
     def has_failed(self) -> bool:
@@ -48,7 +53,7 @@ def complete_checks(
     upto: Upto | None,
     weights_only: bool,
 ) -> ReplayChecks:
-    """Check the protocol if a replay has run from the initial weights to the end, and return all results.
+    """Check the protocol if a replay has covered a whole run of today's rules, and return all results.
 
     Parameters
     ----------
@@ -68,8 +73,11 @@ def complete_checks(
         not_checked.append("after_upto")
 
     protocol = None
-    if upto is not None or weights_only or report.start.checkpoint:
+    has_earlier_rules = is_earlier(read_tape_rules(tape))
+    if upto is not None or weights_only or report.start.checkpoint or has_earlier_rules:
         not_checked.append("protocol")
     else:
         protocol = rerun_machines(tape)
-    return ReplayChecks(report=report, protocol=protocol, journal=journal, not_checked=not_checked)
+    return ReplayChecks(
+        report=report, protocol=protocol, journal=journal, not_checked=not_checked, has_earlier_rules=has_earlier_rules
+    )

@@ -119,6 +119,10 @@ def replay(
     and the replay tries the previous checkpoint, and finally the initial weights. The run of a script is always
     replayed from its initial weights, because a script may keep state that no checkpoint holds.
 
+    A run that was made under earlier rules of the protocol replays to the same weights, but its decisions are not
+    checked, nor are the values that its policy, trigger or weight rule logged.
+    ``check_all().has_earlier_rules`` says so.
+
     Examples
     --------
     >>> import workbench as wb

@@ -34,7 +34,7 @@ from workbench.protocol.records import (
     label_of,
     learner_of,
 )
-from workbench.protocol.rules import recorded_rules
+from workbench.protocol.rules import NEWEST, is_earlier, recorded_rules
 from workbench.protocol.settings import fixed_settings_of, settings_book_of
 from workbench.protocol.syncer import machine as syncer
 from workbench.protocol.syncer import restart
@@ -100,13 +100,19 @@ def rerun_machines(run: str | Path | xr.DataTree) -> MachinesReport:
     Raises
     ------
     TapeError
-        There is no tape, it is damaged, or it holds records but no inputs.
+        There is no tape, it is damaged, or it holds records but no inputs. Or some of it was made under earlier rules.
     """
     tape = decode_export(run) if isinstance(run, xr.DataTree) else open_tape(run)
     if not tape.attrs.get("config"):
         raise TapeError(f"{tape.name} holds no configuration; expected the tape of a training run")
     check_tape_is_known(tape, str(tape.name))
     records = tape.wb.records()
+    revision = recorded_rules(records)
+    if is_earlier(revision):
+        raise TapeError(
+            f"{tape.name} has rule revision {revision}, and these machines {NEWEST}; "
+            "check its decisions with the release that made it"
+        )
     inputs = tape.wb.inputs()
     if records and not inputs:
         raise TapeError(f"{tape.name} holds no inputs of machines; expected those of its syncer")
@@ -159,7 +165,7 @@ class SyncerRerun:
         ]
         self._layouts = layouts
 
-        state = syncer.new_state(self.fixed, settings_book_of(config), recorded_rules(recorded))
+        state = syncer.new_state(self.fixed, settings_book_of(config))
         self.incarnation = 0
         self.number = 0  # of the last message that this incarnation has sent
         if origin is not None:

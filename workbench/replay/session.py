@@ -16,6 +16,7 @@ from workbench.algorithms.companions import with_eval_offsets
 from workbench.algorithms.flat_tensors import add_frozen_tensors, tensors_by_name
 from workbench.algorithms.logged.entries import LOGGED, get_entries
 from workbench.errors import ReplayDiffers
+from workbench.protocol.rules import is_earlier
 from workbench.replay.approximation import ApproximationCheck
 from workbench.replay.checks import ReplayChecks, complete_checks
 from workbench.replay.differences import DifferenceLog
@@ -29,6 +30,7 @@ from workbench.replay.report import ReplayReport, build_report
 from workbench.replay.starting_point import StartingPoint
 from workbench.replay.version_cache import KEPT_BYTES, KeptVersion, VersionCache
 from workbench.tape.recorded_run import verify_journal
+from workbench.tape.rule_revision import read_tape_rules
 from workbench.tape.slices.tape import sliced
 from workbench.utils.call_scope import call_scope
 
@@ -437,6 +439,8 @@ def _compare_values_logged_in_state_machine(findings: DifferenceLog, tape: xr.Da
     """
     details = sliced(tape).details.search(LOGGED)
     if not any(entry.get("machine") for detail in details.values() for entry in get_entries(detail)):
+        return
+    if is_earlier(read_tape_rules(tape)):  # these machines would call the parts at other times
         return
     report = rerun_machines(tape)
     if report.first_difference is None:

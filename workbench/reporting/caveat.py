@@ -39,7 +39,8 @@ OF_COMPARISONS = {
     "incomparable": "The configurations were trained on different corpora.",
     "other_revision": "A run has an earlier [revision](rule-revisions.md) of the rules or of `model.numerics` than the "
     "others, or a what-if than a new run, and a later one concerns something that it has, such as a budget or faults. "
-    "The revision of the rules is read from the runs' folders.",
+    "The revision of the rules is read from the runs' folders. A what-if or an effect has it for any run of earlier "
+    "rules, since both of its sides are [simulated under today's](compatibility.md#runs-of-earlier-rules).",
     "confounded": "The runs of a `verdict` differ in further settings, apart from learning rates and what a sweep, "
     "method or budget sets.",
     "not_held_fixed": "Along the axis of a [trend](../analyse/sweeps.md#trends), the runs differ in a global batch "

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any
 import workbench
 from workbench.config import RunConfig, from_toml
 from workbench.errors import ConfigError, NewerRelease, TapeError
-from workbench.protocol.records import Kind
-from workbench.protocol.rules import check_rules, recorded_rules
-from workbench.tape.journal.file import iter_record_frames, read_header
+from workbench.protocol.rules import check_rules
+from workbench.tape.journal.file import read_header
+from workbench.tape.rule_revision import list_tape_rules, read_journal_rules
 from workbench.tape.run_folder import RunFolder
 
 if TYPE_CHECKING:
@@ -105,18 +105,12 @@ def _read_header_if_any(folder: RunFolder) -> Header:
 
 def check_tape_is_known(tape: xr.DataTree, where: str | Path) -> None:
     """Raise `NewerRelease` unless this release knows the rules and the settings of a training run's tape."""
-    from workbench.tape.slices.tape import sliced  # loads xarray, which the syncer does without
-
-    tables = sliced(tape)
-    for _event, start in tables.details.read(tables.events.of(Kind.SYNCER_STARTED)).items():
-        check_rules(start.get("rules"), str(where))
+    for revision in list_tape_rules(tape):
+        check_rules(revision, str(where))
     read_recorded_config(tape.attrs, where)
 
 
 def check_journal_is_known(folder: RunFolder, header: Header) -> None:
     """Raise `NewerRelease` unless this release knows the rules and the settings in a training run's journal."""
-    for _end, records in iter_record_frames(folder.journal):
-        if any(record.kind == Kind.SYNCER_STARTED for record in records):
-            check_rules(recorded_rules(records), str(folder.path))
-            break
+    check_rules(read_journal_rules(folder.journal), str(folder.path))
     read_recorded_config(header, folder.path)

@@ -217,7 +217,6 @@ class SymbolicContribution(NamedTuple):
     steps: tuple[int, ...]  # local steps of its learner since that version
     finite: bool
     fits: bool = True  # whether it decodes to the fragment's shape
-    foreign: bool = False  # whether the fragment came from a peer, and so holds that peer's work
     norm: float = 1.0
     cosine: float = 1.0  # to the other contributions
 
@@ -229,7 +228,6 @@ class SymbolicState(NamedTuple):
     work: tuple[tuple[int, ...], ...]  # by fragment, the local steps that it holds
     base: tuple[int, ...]  # by fragment, the version that was folded last
     kept: dict[tuple[int, int], tuple[int, ...]]  # the steps in each captured copy, by fragment and step
-    foreign: frozenset[int]  # fragments that came from a peer
     sound: bool  # whether its params and opt_state are finite
 
 
@@ -263,8 +261,6 @@ class SymbolicBackend(PayloadStore):
         By learner and fragment, the version that it folded last; -1 before the first.
     kept : dict
         The local steps in each captured copy, by (learner, fragment, step).
-    foreign : set
-        Each (learner, fragment) that came from a peer, and was not overwritten since.
     versions : list of int
         Current version of each fragment.
     slots : list of dict
@@ -289,7 +285,6 @@ class SymbolicBackend(PayloadStore):
         self.host: dict[int, list[tuple[int, ...]]] = {}
         self.base: dict[int, list[int]] = {}
         self.kept: dict[tuple[int, int, int], tuple[int, ...]] = {}
-        self.foreign: set[tuple[int, int]] = set()
 
         self._nonfinite_fragments: dict[int, set[int]] = defaultdict(set)  # by learner
         self._nonfinite_opt_states: set[int] = set()  # learners
@@ -310,7 +305,6 @@ class SymbolicBackend(PayloadStore):
         self.base[learner] = [-1] * self.fragments
         self.host[learner] = [()] * self.fragments
         for fragment in range(self.fragments):
-            self.foreign.discard((learner, fragment))
         return 1
 
     def _renew(self, learner: int) -> None:
@@ -337,16 +331,13 @@ class SymbolicBackend(PayloadStore):
         return _digest_state(part), True
 
     def _adopt_peer_state(self, learner: int, order: Adopt) -> tuple[int, bool]:
-        """Take fragments from a peer. They hold that peer's work, and none of the learner's own.
+        """Take a peer's opt_state, which changes no fragment.
 
         Return the state's digest, and whether the state is there, is finite and has the announced digest.
         """
         state = self.payloads.get(order.handle)
         if not isinstance(state, SymbolicState) or not state.sound:
             return 0, False
-        for fragment in order.fragments:
-            self.foreign.add((learner, fragment))
-            self.work[learner][fragment] = []
         digest = _digest_state(state)
         return digest, digest == order.digest
 
@@ -355,7 +346,6 @@ class SymbolicBackend(PayloadStore):
         self.work[learner] = [list(steps) for steps in state.work]
         self.base[learner] = list(state.base)
         self.kept |= {(learner, *key): steps for key, steps in state.kept.items()}
-        self.foreign.update((learner, fragment) for fragment in state.foreign)
         if not state.sound:
             self._nonfinite_opt_states.add(learner)
 
@@ -368,7 +358,6 @@ class SymbolicBackend(PayloadStore):
             work=tuple(map(tuple, self.work[learner])),
             base=tuple(self.base[learner]),
             kept=kept,
-            foreign=frozenset(fragment for owner, fragment in self.foreign if owner == learner),
             sound=learner not in self._nonfinite_opt_states and not self._nonfinite_fragments[learner],
         )
         return CaptureOutput(
@@ -430,7 +419,6 @@ class SymbolicBackend(PayloadStore):
             base_version=self.base[learner][fragment],
             steps=steps,
             finite=is_finite,
-            foreign=(learner, fragment) in self.foreign,
         )
         if poison is not None:
             contribution = _corrupt_contribution(contribution, poison)
@@ -460,7 +448,6 @@ class SymbolicBackend(PayloadStore):
         fragment = order.fragment
         if order.rule == "overwrite":  # other rules keep values that are not finite
             self._nonfinite_fragments[learner].discard(fragment)
-            self.foreign.discard((learner, fragment))
         self.base[learner][fragment] = order.version
 
         work = self.work[learner]

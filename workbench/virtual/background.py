@@ -30,14 +30,9 @@ Arrival = Callable[["World", int, Any], None]
 # States
 
 
-def goes_in_background(world: World, message: StateCopy | PeerState) -> bool:
-    """Return whether the run's rules let other messages pass a state."""
-    if message.is_direct:  # the joiner fetches the payload from the donor, so this is a header alone
-        return False
-    flags = world.syncer_state.flags
-    if _is_checkpoint_part(message):
-        return flags.checkpoint_in_background
-    return flags.states_in_background
+def goes_in_background(message: StateCopy | PeerState) -> bool:
+    """Return whether other messages may pass a state. One that the joiner fetches from its donor is a header alone."""
+    return not message.is_direct
 
 
 def _is_checkpoint_part(message: StateCopy | PeerState) -> bool:
@@ -45,7 +40,7 @@ def _is_checkpoint_part(message: StateCopy | PeerState) -> bool:
 
 
 def send_in_background(world: World, number: int, message: StateCopy | PeerState, arrive: Arrival) -> bool:
-    """Send a state in the background lane of its link, if the run's rules say so and the link has a limit.
+    """Send a state in the background lane of its link, if it has a payload and the link has a limit.
 
     Parameters
     ----------
@@ -65,7 +60,7 @@ def send_in_background(world: World, number: int, message: StateCopy | PeerState
     """
     network = world.network
     connection = network.connections.get(number)
-    if connection is None or not goes_in_background(world, message):
+    if connection is None or not goes_in_background(message):
         return False
     direction = TO_SYNCER if isinstance(message, StateCopy) else TO_LEARNER
     bytes_per_s = network.bytes_per_s(connection, BULK, direction)
@@ -175,7 +170,7 @@ def report_flow(world: World, number: int, direction: int) -> None:
     first_report_ns = world.now + world.fixed.flow_report_ns
     has_peer_state = any(not transfer.is_checkpoint for transfer in connection.lanes[direction].transfers)
     is_slow = has_peer_state or connection.free_at[direction][BULK] > first_report_ns
-    if is_slow and world.syncer_state.flags.waits_while_bytes_flow:
+    if is_slow:
         connection.is_reporting[direction] = True
         world.at(first_report_ns, _report_while_busy, (world, connection, direction))
 
@@ -208,7 +203,7 @@ def schedule_flow_reports(world: World, number: int, direction: int, arrives_at:
         Whether the payload is a peer's state.
     """
     connection = world.network.connections.get(number)
-    if connection is None or not world.syncer_state.flags.waits_while_bytes_flow:
+    if connection is None:
         return
     interval_ns = world.fixed.flow_report_ns
     for report_ns in range(world.now + interval_ns, arrives_at, interval_ns):

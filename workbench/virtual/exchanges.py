@@ -54,6 +54,6 @@ def time_all_reduce(world: World) -> int:
 def _follows_cost_model(world: World) -> bool:
     """Return whether an exchange takes the time that peers would need, and not that of the syncer's relay.
 
-    It does not if the delays were measured on a real relay, or under the rules of an older run.
+    It does not if the delays were measured on a real relay.
     """
-    return not world.durations.is_relayed and world.syncer_state.flags.pays_logical_exchange
+    return not world.durations.is_relayed

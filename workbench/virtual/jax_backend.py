@@ -392,7 +392,7 @@ class JaxBackend(PayloadStore):
         captured_copies = order.captured if order.is_checkpoint else None
         arrays = state.hold(captured_copies).arrays(self.fragmentation)
         is_sound = state.is_sound(arrays)
-        if not order.has_params:  # the params were only to be checked
+        if not order.is_checkpoint:  # the params were only to be checked
             arrays = arrays.without_params()
 
         if order.is_checkpoint and self.checkpoints is not None:
@@ -433,7 +433,7 @@ class JaxBackend(PayloadStore):
         return stored.digest, True
 
     def _adopt_peer_state(self, learner: int, order: Adopt) -> tuple[int, bool]:
-        """Give a learner a peer's opt_state and fragments, if they have arrived intact and are finite.
+        """Give a learner a peer's opt_state, if it has arrived intact and is finite.
 
         Return the state's digest, and whether it was adopted.
         """
@@ -444,7 +444,7 @@ class JaxBackend(PayloadStore):
         peer_state = from_bytes(data)
         if not state.is_sound(peer_state):
             return _NOT_ADOPTED
-        state.adopt_peer(peer_state, order.fragments)
+        state.adopt_peer(peer_state, fragments=[])
         return order.digest, True
 
     def _read_learner_state(self, checkpoint: int, learner: int) -> StateArrays | None:

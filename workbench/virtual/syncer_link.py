@@ -96,7 +96,7 @@ class SyncerLink:
             return
 
         connection = world.network.connections[number]
-        if isinstance(message, StateCopy | PeerState) and goes_in_background(world, message):
+        if isinstance(message, StateCopy | PeerState) and goes_in_background(message):
             self._send_state(connection, message, delay_ns)
         else:
             self.enqueue(connection, message, lane="messages", nbytes=nbytes, delay_ns=delay_ns)
@@ -133,7 +133,7 @@ class SyncerLink:
         self._link.add(transfer)
         self._schedule_departure()
         # `_follow_state` tells of the progress of a checkpoint's part, and a direct state's fetch of its own.
-        if lane in ("messages", "peer_state") and world.syncer_state.flags.waits_while_bytes_flow:
+        if lane in ("messages", "peer_state"):
             world.call_later(world.fixed.flow_report_ns, self._start_reports, connection, transfer)
         return transfer
 

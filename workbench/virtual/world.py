@@ -376,7 +376,7 @@ class World:
         if isinstance(process, VirtualLearner):
             do_action = do_for_learner
             state = process.machine.state
-            if state.adopting is not None and state.flags.adopts_after_sending:
+            if state.adopting is not None:
                 # Else a heartbeat's METADATA with the old counters would follow the one with those of the new state.
                 actions = sorted(actions, key=lambda action: type(action) is Adopt)
 

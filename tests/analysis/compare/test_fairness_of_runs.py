@@ -126,7 +126,7 @@ def runs(tmp_path_factory):
         }
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(machine.new_state, "__defaults__", (MEASURED_BUDGETS - 1,))
+        patch.setattr(machine, "NEWEST", MEASURED_BUDGETS - 1)
         earlier = train("earlier", **{"inner.horizon": STEPS})
     return {"earlier": earlier, "today": train("today")}
 

@@ -24,8 +24,8 @@ def side(revision, settings=None, exclusions=""):
 @pytest.mark.parametrize(
     ("revision", "settings", "matters"),
     [
-        (rules.HEALTHY_WORK - 1, {}, True),
-        (rules.HEALTHY_WORK, {}, False),
+        (rules.LARGE_CHECKPOINTS - 2, {}, True),
+        (rules.LARGE_CHECKPOINTS - 1, {}, False),
         (None, {"until.tokens": 1000}, False),
         (rules.EQUAL_PARTS, {"until.tokens": 1000}, True),
         (rules.MEASURED_BUDGETS, {"until.tokens": 1000}, False),
@@ -62,9 +62,9 @@ def runs(tmp_path_factory):
     shared = SMALL | {"model.custom": f"{parts}:linear", "data.custom": f"{parts}:batches"}
     lengths = {"rounds": {}, "budget": {"rounds": 1000, "until.seconds": 3.0, "virtual.step_s": 0.2}}
     paths = {}
-    for age, revision in (("old", rules.MEASURED_BUDGETS - 1), ("new", rules.NO_WASTE)):
+    for age, revision in (("old", rules.MEASURED_BUDGETS - 1), ("new", rules.NEWEST)):
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(machine.new_state, "__defaults__", (revision,))
+            patch.setattr(machine, "NEWEST", revision)  # only the number on the tape
             for length, settings in lengths.items():
                 paths[age, length] = folder / f"{age}-{length}"
                 config = load(sets=[f"{key}={value}" for key, value in (shared | settings).items()])
@@ -73,12 +73,10 @@ def runs(tmp_path_factory):
 
 
 @pytest.mark.parametrize(("length", "matters"), [("budget", True), ("rounds", False)])
-def test_a_comparison_names_the_rules_where_the_losses_do_differ(runs, length, matters):
+def test_a_comparison_names_the_rules_where_they_can_matter(runs, length, matters):
     comparison = wb.compare(runs["old", length], runs["new", length])
     assert not comparison.settings
     assert (CODE in dict(comparison.caveats)) == matters
-    old_losses, new_losses = (wb.open_runs(runs[age, length])["val_loss"].item() for age in ("old", "new"))
-    assert (old_losses != new_losses) == matters
 
 
 def test_the_revision_of_a_folder_is_that_of_its_tape(runs):
@@ -86,9 +84,8 @@ def test_the_revision_of_a_folder_is_that_of_its_tape(runs):
         assert SideRun(seed=0, value=1.0, source=source).rule_revision == rules.MEASURED_BUDGETS - 1
 
 
-@pytest.mark.slow_except("old-budget")
-@pytest.mark.parametrize("name", ["old-budget", "old-rounds", "new-budget"])
-def test_a_what_if_names_the_older_rules_that_it_keeps(runs, name, tmp_path, monkeypatch):
-    monkeypatch.setattr(rules, "NEWEST", rules.NO_WASTE)
-    answer = wb.what_if(runs[tuple(name.split("-"))], {"merge": "mean"}, out=tmp_path / "if", trust=True)
-    assert (CODE in dict(answer.finding.caveats)) == (name == "old-budget")
+@pytest.mark.slow_except("old")
+@pytest.mark.parametrize("age", ["old", "new"])
+def test_a_what_if_names_the_older_rules_of_its_run(runs, age, tmp_path):
+    answer = wb.what_if(runs[age, "budget"], {"merge": "mean"}, out=tmp_path / "if", trust=True)
+    assert (CODE in dict(answer.finding.caveats)) == (age == "old")

@@ -71,6 +71,13 @@ def test_learner_retries_until_a_syncer_answers_and_reports_the_wait(
     assert_mentions(line, "L1 waits", f"{ADDRESS}, 0 s", "nothing answers")
 
 
+def test_a_learner_does_not_join_a_syncer_with_earlier_rules(script: Script) -> None:
+    script.answers = [HandshakeReply(replace(FACTS, rules=NEWEST - 1), 5)]
+    with pytest.raises(ConfigError) as refusal:
+        SyncerHandshake(ADDRESS, None, 1, NamedTimeout("connect_limit_s", 60.0)).agree({})
+    assert refusal.value.code == "conflict"
+
+
 def test_a_learner_does_not_join_a_run_with_newer_rules(script: Script) -> None:
     script.answers = [HandshakeReply(replace(FACTS, rules=NEWEST + 1), 5)]
     with pytest.raises(NewerRelease) as refusal:

@@ -5,7 +5,6 @@ import pytest
 from tests.protocol.syncer_harness import TOKENS, Alone
 from workbench.protocol.actions import Fold, Publish, Release
 from workbench.protocol.records import Kind
-from workbench.protocol.rules import FAR_PACE, LATE_MERGES
 
 
 def test_a_fold_sets_the_base_the_counters_and_the_host_copy() -> None:
@@ -162,20 +161,18 @@ def test_included_means_merged_into_a_version_above_the_base() -> None:
     assert alone.did(Fold)[-1].reference == -1
 
 
-@pytest.mark.parametrize(("rules", "kept"), [(FAR_PACE, 2), (LATE_MERGES, 0)])
-def test_a_copy_older_than_the_last_reset_brings_nothing_back(rules: int, kept: int) -> None:
+def test_a_copy_older_than_the_last_reset_brings_nothing_back() -> None:
     """anchor = base: what was captured on an older base is merged after other updates were folded."""
     alone = Alone(fold="overwrite", anchor="base").healed(steps=3)
     n = alone.contribute(2).step
     alone.hears(alone.update(1, t=2))
     alone.step()
     alone.state.settings.fold = "delay_corrected"
-    alone.state.rules = rules
     alone.step()
     alone.hears(alone.update(2, t=4, last_merged=2, last_merged_step=n))
     alone.step()
     assert alone.did(Fold)[-1].reference == n
-    assert alone.state.c_steps == [kept] and alone.state.c_tokens == [kept * TOKENS]
+    assert alone.state.c_steps == [0] and alone.state.c_tokens == [0]
 
 
 def test_anew_is_folded_though_its_version_is_not_higher_and_overwrites() -> None:

@@ -9,7 +9,6 @@ from workbench.protocol import events as ev
 from workbench.protocol import messages as msg
 from workbench.protocol.actions import Append, Merge, Release, Send
 from workbench.protocol.records import EVALUATOR, Kind, learner_of, process_of
-from workbench.protocol.rules import FIRST
 from workbench.protocol.syncer.state import PullState
 
 T = 2
@@ -245,7 +244,8 @@ def test_answers_to_a_round_that_is_closed_are_samples_too() -> None:
 
 
 def test_answers_of_another_incarnation_are_none() -> None:
-    talk = pulled(rules=FIRST)  # later ones pull the next incarnation at once
+    talk = pulled()
+    talk.puppets[0].c_steps = [0]  # so that its next incarnation is not pulled at once
     talk.join(0)
     talk.says(0, talk.puppets[0].refusal(T))
     assert talk.member(0).pull_ema == -1.0

@@ -1,11 +1,8 @@
 """Start of a checkpoint (docs/design/protocol.md, "Checkpoints and resume")."""
 
-import pytest
-
 from tests.protocol.syncer_harness import Talk, begun
 from workbench.protocol.events import CheckpointRequested
 from workbench.protocol.records import Kind
-from workbench.protocol.rules import FIRST, NEWEST
 
 
 def left_alone(**keys: object) -> Talk:
@@ -16,14 +13,13 @@ def left_alone(**keys: object) -> Talk:
     return talk
 
 
-@pytest.mark.parametrize(("rules", "waits"), [(NEWEST, True), (FIRST, False)])
-def test_a_checkpoint_that_is_asked_for_waits_for_a_learner(rules: int, waits: bool) -> None:
-    talk = left_alone(rules=rules)
+def test_a_checkpoint_that_is_asked_for_waits_for_a_learner() -> None:
+    talk = left_alone()
     talk.give(CheckpointRequested("test"))
-    assert len(talk.of(Kind.CHECKPOINT_RECORDED)) == (not waits)
+    assert not talk.of(Kind.CHECKPOINT_RECORDED)
     talk.join(0, number=2)
     assert len(talk.of(Kind.CHECKPOINT_RECORDED)) == 1
-    assert list(talk.state.checkpoint.parts) == ([0] if waits else [])
+    assert list(talk.state.checkpoint.parts) == [0]
 
 
 def test_a_checkpoint_that_is_due_by_the_clock_waits_too() -> None:

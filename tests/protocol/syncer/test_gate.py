@@ -3,7 +3,6 @@
 import pytest
 
 from tests.protocol.syncer.test_guards import LEARNERS, arrive, guarded, orders, pulled, refusals, whole_round
-from workbench.protocol import rules
 from workbench.protocol.actions import Release
 from workbench.protocol.records import Kind
 
@@ -63,10 +62,3 @@ def test_a_flagged_learner_is_refused_where_its_cosine_cannot_be_judged():
     answer_with_nan_from(talk, {0, 1})
     assert orders(talk)[-1].learners == [2]
     assert talk.of(Kind.FRAGMENT_DROPPED)[-1].detail == {"guard": "cosine", "rounds": 4}
-
-
-def test_a_run_under_earlier_rules_merges_what_is_left():
-    talk = guarded(merge="median")
-    talk.state.rules = rules.ONE_GATE - 1
-    answer_with_nan_from(talk, {0, 1})
-    assert [order.learners for order in orders(talk)] == [[2, 3]]

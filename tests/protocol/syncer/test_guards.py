@@ -9,7 +9,6 @@ from tests.messages import assert_mentions
 from tests.protocol.syncer_harness import MS, Talk, begun
 from workbench.protocol import events as ev
 from workbench.protocol import messages as msg
-from workbench.protocol import rules
 from workbench.protocol.actions import Merge
 from workbench.protocol.records import Kind, learner_of, process_of
 from workbench.protocol.syncer.state import Member
@@ -129,14 +128,12 @@ def test_a_norm_may_be_larger_in_proportion_to_the_own_steps_it_stands_for() -> 
 
 
 @pytest.mark.parametrize("earlier", range(3))
-@pytest.mark.parametrize(("revision", "merged"), [(rules.NEWEST, [0, 1, 2]), (rules.LARGE_CHECKPOINTS, [0, 1, 2, 3])])
-def test_the_first_three_norms_are_judged_only_in_new_runs(earlier: int, revision: int, merged: list[int]) -> None:
+def test_the_first_three_norms_are_judged_too(earlier: int) -> None:
     talk = guarded()
-    talk.state.rules = revision
     for _ in range(earlier):
         whole_round(talk)
     arrive(talk, (1.0, 1.0, 1.0, 1e6))
-    assert through(talk) == merged
+    assert through(talk) == [0, 1, 2]
 
 
 @pytest.mark.parametrize(

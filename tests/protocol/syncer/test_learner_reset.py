@@ -13,7 +13,6 @@ from workbench.protocol import events as ev
 from workbench.protocol import messages as msg
 from workbench.protocol.messages import PeerState
 from workbench.protocol.records import RENEWED, Kind, process_of
-from workbench.protocol.rules import FIRST
 
 
 def spoilt(**keys: Any) -> Alone:
@@ -53,7 +52,7 @@ def test_with_recovery_from_peers_it_waits_for_the_opt_state_of_one() -> None:
             incarnation=alone.state.incarnation, number=1, donor=process_of(1), copied=4, digest=5, nbytes=400, **fields
         )
     )
-    assert alone.did(act.Adopt)[-1].fragments == [], "its own stay: they are the syncer's"
+    assert alone.did(act.Adopt)[-1].source == "peer"
     alone.give(ev.Adopted(5))
     assert len(alone.did(act.StartStep)) == steps + 1
 
@@ -92,16 +91,6 @@ def test_no_fold_counts_from_a_copy_of_the_time_before() -> None:
     alone.step()
     (fold,) = (o for o in alone.did(act.Fold) if o.version == 1)
     assert fold.reference == -1 and alone.state.c_steps == [2], "what it has trained since stays"
-
-
-def test_under_the_first_rules_it_goes_on_as_it_did() -> None:
-    alone = Alone()
-    alone._keep(alone.machine.start(0))
-    alone.give(ev.Connected(1))
-    alone.hears(alone.welcome(rules=FIRST))
-    alone.give(ev.Adopted(5))
-    alone.step(loss=math.nan)
-    assert [order.source for order in alone.did(act.Adopt)] == ["initial"]
 
 
 # whose state is taken

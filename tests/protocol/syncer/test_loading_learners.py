@@ -5,15 +5,14 @@ import pytest
 from tests.protocol.syncer_harness import SECOND, Talk
 from workbench.protocol import events as ev
 from workbench.protocol.records import Kind
-from workbench.protocol.rules import NEGATIVE_LOSSES, NEWEST
 from workbench.protocol.syncer.loading_learners import START_LIMITS_MAX
 from workbench.protocol.syncer.status import StatusTracker
 
 LIMIT_S = 3
 
 
-def start_with_one(learners: int = 2, rules: int = NEWEST) -> Talk:
-    talk = Talk(rules=rules, learners=learners, quorum=1, start_limit_s=LIMIT_S).start()
+def start_with_one(learners: int = 2) -> Talk:
+    talk = Talk(learners=learners, quorum=1, start_limit_s=LIMIT_S).start()
     talk.join(0)
     return talk
 
@@ -54,12 +53,12 @@ def test_a_learner_that_never_gave_a_sign_is_not_waited_for() -> None:
 
 
 @pytest.mark.parametrize(
-    ("loads_s", "rules", "began_s"),
-    [(8, NEWEST, 7 + LIMIT_S), (40, NEWEST, START_LIMITS_MAX * LIMIT_S), (8, NEGATIVE_LOSSES, LIMIT_S)],
-    ids=["it dies", "its loading hangs", "earlier rules"],
+    ("loads_s", "began_s"),
+    [(8, 7 + LIMIT_S), (40, START_LIMITS_MAX * LIMIT_S)],
+    ids=["it dies", "its loading hangs"],
 )
-def test_the_wait_for_a_loading_learner_has_an_end(loads_s: int, rules: int, began_s: int) -> None:
-    talk = start_with_one(rules=rules)
+def test_the_wait_for_a_loading_learner_has_an_end(loads_s: int, began_s: int) -> None:
+    talk = start_with_one()
     load_second_learner(talk, loads_s)
     talk.pass_time(LIMIT_S, alive=(0,))
     assert read_begin(talk) == (began_s, 1, "start_limit")

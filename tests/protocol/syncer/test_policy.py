@@ -12,7 +12,6 @@ from workbench.faults.kinds import FaultPlan
 from workbench.faults.tables import parse_fault
 from workbench.protocol.events import SettingsRequested
 from workbench.protocol.records import Kind, failure_of
-from workbench.protocol.rules import STATEFUL_PARTS
 from workbench.protocol.settings import SECOND, fixed_settings_of, settings_book_of
 from workbench.protocol.syncer.machine import new_state
 from workbench.protocol.syncer.revisions import refusal_of
@@ -102,11 +101,10 @@ def test_only_assignments_are_refused_where_others_size_the_batch(settings):
     assert refusal.value.key == "work"
 
 
-@pytest.mark.parametrize(("rules", "is_refused"), [(STATEFUL_PARTS - 1, True), (STATEFUL_PARTS, False)])
-def test_a_run_under_earlier_rules_still_refuses_a_global_batch_beside_any_policy(rules, is_refused):
+def test_a_global_batch_is_accepted_beside_a_policy_that_assigns_nothing():
     config = CONFIG.set(work=decay)
-    state = new_state(fixed_settings_of(config), settings_book_of(config), rules)
-    assert (refusal_of(state, {"global_batch": 96}) is not None) == is_refused
+    state = new_state(fixed_settings_of(config), settings_book_of(config))
+    assert refusal_of(state, {"global_batch": 96}) is None
 
 
 def test_a_schedule_from_a_file_has_options_and_counts_overlapping_merges(tmp_path):

@@ -7,7 +7,6 @@ from workbench.protocol import events as ev
 from workbench.protocol import messages as msg
 from workbench.protocol.actions import Merge
 from workbench.protocol.records import Kind, learner_of, process_of
-from workbench.protocol.rules import FIRST
 from workbench.protocol.syncer import rounds
 from workbench.protocol.syncer.state import PullState
 
@@ -97,40 +96,6 @@ def test_pulls_that_stay_out_still_count_when_they_come() -> None:
     talk.answer(1, T, after=MS)
     assert talk.state_of(T) == "MERGING", "the outstanding fragment came, and there are K"
     assert next(o for o in talk.orders if isinstance(o, Merge)).learners == [0, 1]
-
-
-def test_another_ready_learner_steps_in_after_the_pull_limit_by_the_first_rules() -> None:
-    talk = begun(learners=3, quorum=2, rules=FIRST)
-    talk.step(0, MS, g=2)
-    talk.step(1, MS, g=2)
-    talk.answer(0, T)
-    talk.pass_time(0.3, alive=(0, 1, 2))
-    talk.step(2, MS, g=2)
-    assert talk.state_of(T) == "PULLING" and sorted(talk.round(T).pulls) == [0, 1, 2]
-    talk.answer(2, T)
-    assert talk.state_of(T) == "PULLING", "learner 1 is still within the pull limit of this PULLING"
-    talk.pass_time(0.3, alive=(0, 1, 2))
-    assert talk.state_of(T) == "MERGING"
-    assert next(o for o in talk.orders if isinstance(o, Merge)).learners == [0, 2]
-    assert talk.round(T).left_out == {1: "pull_limit"}
-
-
-def test_the_rest_is_left_to_the_pull_limit_when_k_are_here_by_the_first_rules() -> None:
-    talk = begun(learners=2, quorum=1, rules=FIRST)
-    talk.step(0, MS, g=2)
-    talk.step(1, 0, g=2)
-    assert sorted(talk.round(T).pulls) == [0]
-    talk = begun(learners=2, quorum=2, rules=FIRST)
-    talk.step(0, MS, g=2)
-    talk.step(1, MS, g=2)
-    talk.give(ev.SettingsRequested({"quorum": 1}, "test"))
-    talk.answer(0, T)
-    assert talk.state_of(T) == "PULLING"
-    talk.pass_time(0.26, alive=(0, 1))
-    assert talk.state_of(T) == "MERGING"
-    assert talk.round(T).pulls[1].state == PullState.LIMIT
-    talk.answer(1, T)
-    assert talk.of(Kind.FRAGMENT_DROPPED)[-1].reason == "pull_limit"
 
 
 def test_a_pull_that_nobody_answers_while_the_quorum_lacks_it_ends_the_connection() -> None:

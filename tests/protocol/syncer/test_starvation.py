@@ -2,11 +2,9 @@
 
 import pytest
 
-from tests.messages import assert_mentions
 from tests.protocol.syncer_harness import MS, Talk, begun
 from workbench.protocol import events as ev
 from workbench.protocol.records import Kind, learner_of
-from workbench.protocol.rules import FIRST, LATE_REMEDIES
 from workbench.protocol.syncer import starvation
 
 PERIOD = 2
@@ -55,22 +53,6 @@ def test_each_cause_is_counted_and_has_a_remedy(cause: str) -> None:
     assert (learner_of(starved.peer), starved.reason, starved.steps) == (1, cause, LIMIT)
     assert starved.detail["causes"] == {cause: LIMIT}
     assert starved.detail["remedy"] == starvation.REMEDIES[cause] != ""
-
-
-def test_the_first_rules_name_their_own_remedy() -> None:
-    talk = begun(period=PERIOD, rules=FIRST)
-    for _ in range(LIMIT):
-        beside(talk, "pull_limit")
-    (starved,) = talk.of(Kind.LEARNER_STARVED)
-    assert_mentions(starved.detail["remedy"], "fragment", "codec", "larger pull_limit_min_s")
-
-
-def test_rules_before_late_remedies_still_name_the_anchor() -> None:
-    talk = begun(period=PERIOD, early_pull=False, rules=LATE_REMEDIES - 1)
-    for _ in range(LIMIT):
-        beside(talk, "base_behind")
-    (starved,) = talk.of(Kind.LEARNER_STARVED)
-    assert_mentions(starved.detail["remedy"], "anchor = base", "larger period")
 
 
 def test_the_cause_that_applied_most_often_is_named() -> None:

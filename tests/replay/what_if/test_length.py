@@ -14,10 +14,8 @@ from workbench.config.length import RunLength
 from workbench.effects import arms
 from workbench.errors import ConfigError
 from workbench.protocol.records import Kind
-from workbench.protocol.rules import EQUAL_PARTS, NEWEST
 from workbench.replay.machines import rerun_machines
 from workbench.replay.what_if.changes import resolve_changes
-from workbench.replay.what_if.length import choose_twin_rules
 
 
 def stored(**settings):
@@ -28,13 +26,12 @@ def count_tokens(tape):
     return sum(record.tokens for record in tape.wb.records() if record.kind == Kind.STEP_ENDED)
 
 
-@pytest.mark.parametrize("rules", [EQUAL_PARTS, NEWEST])
-def test_a_budget_joins_the_rounds_of_a_preset(rules):
+def test_a_budget_joins_the_rounds_of_a_preset():
     parent = stored()
-    config = resolve_changes(parent, {"until.tokens": 5000}, rules).config
+    config = resolve_changes(parent, {"until.tokens": 5000}).config
     assert RunLength.of(config) == RunLength(rounds=parent.rounds, tokens=5000)
     assert config.inner.horizon == 0
-    twin = resolve_changes(parent, {"method": "diloco", "until.tokens": 5000}, rules).config
+    twin = resolve_changes(parent, {"method": "diloco", "until.tokens": 5000}).config
     assert twin.rounds == parent.set(method="diloco").rounds
 
 
@@ -42,8 +39,6 @@ def test_other_rounds_refit_a_schedule_only_if_it_follows_a_budget():
     parent = stored(rounds=100, until_tokens=5000)
     refitted = resolve_changes(parent, {"rounds": 10})
     assert (refitted.config.inner.horizon, refitted.from_start) == (0, True)
-    released = resolve_changes(parent, {"rounds": 10}, EQUAL_PARTS)
-    assert (released.config.inner.horizon, released.from_start) == (300, False)
     assert resolve_changes(stored(until_tokens=5000), {"rounds": 10, "until.tokens": 0}).config.inner.horizon == 0
 
 
@@ -53,16 +48,9 @@ def test_an_answer_without_any_length_is_refused():
     assert (refusal.value.code, refusal.value.key) == ("conflict", "rounds")
 
 
-def test_a_released_run_keeps_its_rule_for_budgets():
+def test_a_schedule_by_tokens_keeps_the_recorded_schedule():
     parent = stored(until_tokens=5000, inner_schedule_by="tokens")
-    assert [resolve_changes(parent, {"merge": "mean"}, rules).from_start for rules in (EQUAL_PARTS, NEWEST)] == [
-        True,
-        False,
-    ]
-    assert [choose_twin_rules(config, EQUAL_PARTS) for config in (parent, stored())] == [EQUAL_PARTS, NEWEST]
-    with pytest.raises(ConfigError) as refusal:
-        resolve_changes(parent, {"method": "async_local_sgd"}, EQUAL_PARTS)
-    assert refusal.value.key == "inner.schedule_by"
+    assert not resolve_changes(parent, {"merge": "mean"}).from_start
 
 
 @pytest.mark.slow

@@ -51,7 +51,7 @@ def real(tmp_path_factory):
 
 
 def codes(parent, measured, settings=(), added=(), without=(), time_s=0.0):
-    changes = resolve_changes(parent.config, dict(settings), parent.rules)
+    changes = resolve_changes(parent.config, dict(settings))
     faults = plan_incidents(parent, without, {}, added)
     return [caveat.code for caveat in list_assumptions(measured, parent, changes, faults, time_s)]
 

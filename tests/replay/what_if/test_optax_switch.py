@@ -7,18 +7,13 @@ import pytest
 import workbench as wb
 from tests.protocol.syncer_harness import begun
 from tests.replay.what_if.conftest import train_parent
-from workbench.algorithms.custom_parts import RuleFailed, apply_outer
+from workbench.algorithms.context import MergeContext
+from workbench.algorithms.custom_parts import RuleFailed, apply_outer, outer_step
 from workbench.config import RunConfig
 from workbench.config.registry import read_part
-from workbench.errors import ConfigError
 from workbench.protocol import events as ev
 from workbench.protocol.records import Kind
-from workbench.protocol.rules import FRESH_OPTAX_STATE, NEWEST
-from workbench.protocol.settings import refuse_inherited_state
 from workbench.replay.machines import rerun_machines
-
-OLDER = FRESH_OPTAX_STATE - 1
-ADAM = "optax(name='adam', rate=0.01, more='')"
 
 
 @pytest.fixture(scope="module")
@@ -32,16 +27,15 @@ def merges_of(tape):
 
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize(
-    ("change", "rules", "is_fresh"),
+    ("change", "is_fresh"),
     [
-        ({"outer.name": "adabelief"}, NEWEST, True),
-        ({"outer": "optax(name='adabelief')"}, NEWEST, True),
-        ({"outer.name": "adam", "outer.rate": 0.02, "outer.more": "b1=0.8"}, NEWEST, False),
-        ({"outer.name": "adabelief"}, OLDER, False),
+        ({"outer.name": "adabelief"}, True),
+        ({"outer": "optax(name='adabelief')"}, True),
+        ({"outer.name": "adam", "outer.rate": 0.02, "outer.more": "b1=0.8"}, False),
     ],
 )
-def test_only_another_name_under_the_newer_rules_renews_the_state(change, rules, is_fresh, restarts):
-    talk = begun(period=1, fragments=1, outer="optax", rules=rules)
+def test_only_another_name_renews_the_state(change, is_fresh, restarts):
+    talk = begun(period=1, fragments=1, outer="optax")
     talk.give(ev.SettingsRequested(change, "page"))
     assert talk.state.book.revision == 1
     state = talk.restarted().state if restarts else talk.state
@@ -85,12 +79,13 @@ def test_a_state_that_grows_in_each_update_is_an_error():
         apply_outer(part, zeros, zeros, memory)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("change", [{"outer.name": "lion"}, {"outer": "optax(name='lion')"}])
-def test_a_run_with_older_rules_refuses_a_switch(change):
-    refuse_inherited_state(ADAM, change, NEWEST)
-    refuse_inherited_state(ADAM, {"outer.rate": 0.1, "outer.name": "adam"}, OLDER)
-    refuse_inherited_state("nesterov", change, OLDER)
-    with pytest.raises(ConfigError) as refusal:
-        refuse_inherited_state(ADAM, change, OLDER)
-    assert (refusal.value.code, refusal.value.key) == ("conflict", "outer.name")
+@pytest.mark.parametrize("shapes", [((2, 3),), ((2, 2), (2,))])
+def test_an_opt_state_over_one_vector_goes_on_over_tensors(shapes):
+    part = read_part("optax(name='adam', rate=0.1, more='')")
+    names = ("weight", "bias")[: len(shapes)]
+    ctx = MergeContext(names, shapes, ("matrix",) * len(shapes))
+    delta = np.arange(1, 7, dtype=np.float32)
+    first = outer_step(part, np.zeros(6, np.float32), delta, b"")
+    flat = outer_step(part, first.theta, -2 * delta[::-1], first.memory)
+    shaped = outer_step(part, first.theta, -2 * delta[::-1], first.memory, ctx, shaped=True)
+    np.testing.assert_allclose(shaped.theta, flat.theta, rtol=1e-6)

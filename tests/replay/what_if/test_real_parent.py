@@ -76,14 +76,14 @@ def test_the_timing_model_gives_the_merges_of_a_stored_real_run(stored: xr.DataT
 
 @pytest.mark.slow
 @pytest.mark.parametrize("change", ["without the kill", "quorum after the rejoin"])
-def test_a_branch_rebuilds_the_learners_records_of_a_stored_real_run(stored, change, tmp_path) -> None:
+def test_a_branch_rebuilds_the_learners_records_of_a_real_run(parent, change, tmp_path) -> None:
     arguments = {"without": ["kill"]}
     if change != "without the kill":
-        records = stored.wb.records()
+        records = parent.wb.records()
         taken = next(i for i, r in enumerate(records) if r.kind == Kind.STATE_ADOPTED and r.reason == "peer")
         behind = [r.round for r in records[taken:] if r.kind == Kind.ROUND_OPENED]
         arguments = {"from_round": behind[len(behind) // 2], "quorum": 3}
-    result = wb.what_if(stored, **arguments, out=tmp_path / "child")
+    result = wb.what_if(parent, **arguments, out=tmp_path / "child")
     assert result.rebuilt > 0
     assert result.differing <= 0.05 * result.rebuilt
 

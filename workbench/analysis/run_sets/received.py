@@ -15,7 +15,7 @@ from workbench.analysis.tables import Tables
 from workbench.config.combinations import FIXED
 from workbench.config.length.conversions import step_tokens
 from workbench.protocol.records import Kind
-from workbench.protocol.rules import FIRST, NEWEST, flags_of
+from workbench.protocol.rules import MEASURED_BUDGETS, rules_of
 from workbench.utils.array_type import Array
 
 SPARE_STEPS = 2
@@ -103,8 +103,7 @@ def _has_chosen_decay(tables: Tables) -> bool:
     if not config.inner.decay_steps:
         return False
     start: Any = next(iter(tables.details_of(Kind.SYNCER_STARTED).values()), {})
-    rules = min(int(start.get("rules", FIRST)), NEWEST)  # the tape of a newer release may still be compared
-    if flags_of(rules).measures_budgets:
+    if rules_of(start) >= MEASURED_BUDGETS:
         return True
     if config.until.tokens:
         return config.inner.decay_steps != math.ceil(config.until.tokens / step_tokens(config))

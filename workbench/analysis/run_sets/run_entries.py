@@ -20,12 +20,12 @@ from workbench.analysis.run_sets.figures import RUN_RECORD
 from workbench.analysis.run_sets.finding import RunSource
 from workbench.analysis.run_sets.records import CURVE, MISSING, UNREADABLE, RunRecord
 from workbench.analysis.run_sets.released_figures import correct_bytes
-from workbench.analysis.tables import opened, tables_of
+from workbench.analysis.tables import opened
 from workbench.errors import ConfigError
-from workbench.protocol.records import KEPT_ALPHA, UNKNOWN_ALPHA, Kind
-from workbench.protocol.rules import FIRST, recorded_rules
+from workbench.protocol.records import KEPT_ALPHA, UNKNOWN_ALPHA
 from workbench.tape import TapeError
-from workbench.tape.journal.file import iter_record_frames, read_header
+from workbench.tape.journal.file import read_header
+from workbench.tape.rule_revision import read_journal_rules, read_tape_rules
 from workbench.tape.run_folder import RunFolder
 from workbench.utils.stored_versions import check_json_format
 
@@ -165,14 +165,11 @@ def read_rule_revision(source: RunSource) -> int | None:
     """Return the revision of the protocol's rules with which a run began; None without a tape."""
     if isinstance(source, Path) and RunFolder(source).journal.exists():
         with suppress(TapeError):  # much faster than opening the tape
-            for _end, records in iter_record_frames(RunFolder(source).journal):
-                if any(record.kind == Kind.SYNCER_STARTED for record in records):
-                    return recorded_rules(records)
+            return read_journal_rules(RunFolder(source).journal)
     tape = open_if_readable(source)
     if tape is None:
         return None
-    starts = tables_of(tape).details_of(Kind.SYNCER_STARTED)
-    return next((int(start.get("rules", FIRST)) for start in starts.values()), None)
+    return read_tape_rules(tape)
 
 
 def open_if_readable(source: RunSource | None) -> xr.DataTree | None:

@@ -371,9 +371,8 @@ class LearnerDriver:
 
         state = self.machine.state
         self._next_flow_report_ns = now_ns + state.fixed.flow_report_ns
-        if state.flags.waits_while_bytes_flow:
-            for bytes_arrived in (*self.links.flows(now_ns), *self._direct_states.flows()):
-                self.give(bytes_arrived)
+        for bytes_arrived in (*self.links.flows(now_ns), *self._direct_states.flows()):
+            self.give(bytes_arrived)
 
     def _flush_network_work(self) -> None:
         """Do the queued work on the sockets: connect, send, and free received payloads. Only on the network thread."""

@@ -86,7 +86,7 @@ class StateCopier:
         arrays = held.arrays(self._fragmentation)
         copied_bytes = arrays.nbytes
         is_sound = self._is_sound(arrays)
-        if not order.has_params:
+        if not order.is_checkpoint:
             arrays = arrays.without_params()
 
         payload: PayloadPlace | np.ndarray | None = None
@@ -139,7 +139,7 @@ class StateProvider:
         state = from_bytes(data)
         if not self._arithmetic.state.is_sound(state):
             return NOT_WHOLE
-        self._arithmetic.state.adopt_peer(state, order.fragments)
+        self._arithmetic.state.adopt_peer(state, fragments=[])
         return Adopted(order.digest)
 
     def _from_checkpoint(self, order: Adopt) -> Adopted:

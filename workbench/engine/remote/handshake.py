@@ -52,7 +52,7 @@ from workbench.engine.transport.sockets import (
 from workbench.errors import ConfigError
 from workbench.protocol.messages import CONTROL
 from workbench.protocol.records import label_of, process_of
-from workbench.protocol.rules import check_rules
+from workbench.protocol.rules import NEWEST, check_rules, is_earlier
 from workbench.training.devices.environment import DEVICE_ENTRIES, differing_entries
 from workbench.utils.logs import NO_PREFIX
 
@@ -227,7 +227,7 @@ class SyncerHandshake:
             if answer.refusal:
                 raise ConfigError(f"refused by the syncer at {self.address}: {answer.refusal}")
             if answer.facts is not None:
-                check_rules(answer.facts.rules, f"the run at {self.address}")
+                _check_same_rules(answer.facts.rules, self.address)
                 self.facts = answer.facts
                 self.origin_ns = answer.origin_ns
                 return
@@ -272,6 +272,17 @@ FREE -= frozenset(PLACEHOLDERS)  # a script's paths may differ, but not its batc
 Claims = Mapping[str, str]
 UNSAID: Claims = {key: setting.unclaimed for key, setting in SETTINGS.items() if setting.unclaimed}
 """Values that need no claim, so that a syncer of a release without their keys accepts the learner."""
+
+
+def _check_same_rules(revision: int, address: str) -> None:
+    """Refuse a syncer whose machine follows other rules than this learner's."""
+    check_rules(revision, f"the run at {address}")
+    if is_earlier(revision):
+        raise ConfigError(
+            f"the syncer at {address} has rule revision {revision}, and this learner {NEWEST}; use the same release on "
+            "both sides, or stop the run and resume it with this release",
+            code="conflict",
+        )
 
 
 def claims_of(config: RunConfig, learner: int = 0) -> dict[str, str]:

@@ -289,15 +289,14 @@ class SyncerDriver:
 
         state = self.machine.state
         self._next_flow_report_ns = now_ns + state.fixed.flow_report_ns
-        if state.flags.waits_while_bytes_flow:
-            for flow in self.links.flows(now_ns):
-                self.give(flow)
+        for flow in self.links.flows(now_ns):
+            self.give(flow)
 
     def _report_arriving_parts(self) -> None:
         """While a checkpoint is collected, tell the machine at intervals which learners' parts have made progress."""
         state = self.machine.state
         now_ns = self.now()
-        if state.checkpoint is None or not state.flags.checkpoint_outlasts_late:
+        if state.checkpoint is None:
             return
         report_interval_ns = state.fixed.state_limit_ns // PROGRESS_REPORTS
         if now_ns - self._parts_checked_ns < report_interval_ns:

@@ -46,17 +46,14 @@ from workbench.health.monitor import HealthMonitor
 from workbench.protocol import events as ev
 from workbench.protocol.details import CheckpointCut
 from workbench.protocol.records import Record
+from workbench.protocol.rules import NEWEST
 from workbench.protocol.settings import (
     SECOND,
     check_live_rate,
-    fixed_settings_of,
     live_value,
-    refuse_inherited_state,
-    settings_book_of,
     values_in_force,
 )
 from workbench.protocol.syncer import machine as syncer
-from workbench.protocol.syncer import restart
 from workbench.protocol.syncer.budget import is_evaluation_due
 from workbench.protocol.syncer.guards import expected_learners
 from workbench.protocol.syncer.loading_learners import is_awaitable
@@ -134,7 +131,7 @@ class HandshakeResponder:
             serves_parts=True,
             restore=own_checkpoint(state, ask.learner),
             script=self._script,
-            rules=state.rules,
+            rules=NEWEST,
         )
 
     def take_answered(self) -> list[int]:
@@ -206,7 +203,7 @@ class SyncerProcess:
         history = self._open_journal()
         fragmentation = fragmentation_of_header(header, self.config.fragments)
         self.sizes = fragmentation.sizes
-        recovered = self._recovered(history)
+        recovered = history.recovered(self.cut)
         state = recovered.state
         self.uncommitted = recovered.uncommitted
         self.aborted = recovered.aborted
@@ -288,12 +285,6 @@ class SyncerProcess:
         self.journal = JournalWriter(self.folder.journal, sound_bytes=history.offset)
         catch_up(history, self.folder.journal)  # another syncer may have appended before the lock was ours
         return history
-
-    def _recovered(self, history: RunHistory) -> restart.RecoveredSyncer:
-        recovered = history.recovered(self.cut)
-        if not history.events:  # a new run takes the newest rules
-            recovered.state = syncer.new_state(fixed_settings_of(self.config), settings_book_of(self.config))
-        return recovered
 
     def _arithmetic(self, fragmentation: Fragmentation, state: SyncerState) -> SyncerArithmetic:
         shared = self.runtime / "gathered" if self.config.machine.syncers > 1 else None
@@ -437,7 +428,7 @@ class SyncerProcess:
             self.close_asked = True
 
     def _obstacle_to(self, values: dict[str, Any]) -> ConfigError | None:
-        """Return why settings cannot be applied (a custom part or a script, too little memory, old rules)."""
+        """Return why settings cannot be applied (a custom part or a script, too little memory)."""
         state = self.driver.machine.state
         try:
             header = read_header(self.folder.journal)
@@ -445,7 +436,6 @@ class SyncerProcess:
             check_batch_change(self.config, values)
             registry.trust(registry.stored(self.folder.path))
             load_parts(values)
-            refuse_inherited_state(state.book.merge.outer, values, state.rules)
             check_live_rate(state.fixed, state.book.merge.outer, values, header)
             if "max_staleness" in values:
                 bound = live_value("max_staleness", values["max_staleness"])

@@ -47,9 +47,7 @@ def _needs_syncer_weights(state: LearnerState, message: Welcome) -> bool:
         return True
     if not any(message.versions):  # before the first merge, the initial weights are the run's weights
         return False
-    if state.fixed.recovery == "fresh":  # this setting asks for a start from the initial weights
-        return False
-    return state.flags.steps_on_received_weights
+    return state.fixed.recovery != "fresh"  # that setting asks for a start from the initial weights
 
 
 def _reset_counters(state: LearnerState) -> None:
@@ -106,7 +104,7 @@ def on_begin(core: LearnerCore, message: Begin) -> None:
 
 
 def on_peer_state(core: LearnerCore, message: PeerState) -> None:
-    """Have a peer's opt_state loaded; under older rules also its params of fragments that the syncer has not sent."""
+    """Have a peer's opt_state loaded. All params come from the syncer."""
     state = core.state
     if not state.awaiting:  # it needs no opt_state any more
         core.out.append(Release(message.handle))
@@ -115,14 +113,9 @@ def on_peer_state(core: LearnerCore, message: PeerState) -> None:
         _queue_offer(core, message)
         return
 
-    missing_fragments = []
-    if not state.flags.omits_peer_params:
-        # A fragment from the syncer stays: it is a merged version, while the peer's holds that peer's unmerged work.
-        missing_fragments = [fragment for fragment, base in enumerate(state.base) if base < 0]
     order = Adopt(
         source="peer",
         handle=message.handle,
-        fragments=missing_fragments,
         checkpoint=message.number,  # for a peer, this field holds the number of the request
         digest=message.digest,
     )
@@ -184,10 +177,7 @@ def _handle_unusable_state(core: LearnerCore, order: Adopt, event: Adopted) -> N
     if order.source == "peer":
         core.send(StateUnusable, number=order.checkpoint)  # the number of the request
     elif order.source == "snapshot":  # a checkpoint
-        if core.state.flags.tries_older_checkpoints:
-            core.send(StateUnusable, number=order.checkpoint, is_checkpoint=True, absent=event.absent)
-        else:  # under older rules this was the last resort, so the learner starts with its fresh opt_state
-            core.state.awaiting = False
+        core.send(StateUnusable, number=order.checkpoint, is_checkpoint=True, absent=event.absent)
 
 
 def _complete_adoption(core: LearnerCore, order: Adopt, cause: tuple[int, int] | None, event: Adopted) -> None:
@@ -213,28 +203,22 @@ def _complete_adoption(core: LearnerCore, order: Adopt, cause: tuple[int, int] |
             digest=event.digest,
         )
     else:
-        _complete_peer_adoption(core, order, cause, event)
+        _complete_peer_adoption(core, cause, event)
 
 
-def _complete_peer_adoption(core: LearnerCore, order: Adopt, cause: tuple[int, int] | None, event: Adopted) -> None:
-    """Record a peer's state, and reset the counters of the fragments in which it has replaced the learner's work."""
+def _complete_peer_adoption(core: LearnerCore, cause: tuple[int, int] | None, event: Adopted) -> None:
+    """Record a peer's opt_state."""
     state = core.state
     donor_process, donor_seq = state.adopting_from
-    discarded_tokens = sum(state.c_tokens[fragment] for fragment in order.fragments)
     core.record(
         Kind.STATE_ADOPTED,
         cause,
         reason="peer",
         peer=donor_process,
         version=donor_seq,
-        tokens=discarded_tokens,
-        detail={"fragments": list(order.fragments)},
+        tokens=0,
+        detail={"fragments": []},
         step=state.n,
         digest=event.digest,
     )
-
-    for fragment in order.fragments:
-        state.c_steps[fragment] = 0
-        state.c_tokens[fragment] = 0
-        state.due.pop(fragment, None)
     publish_counters(state)

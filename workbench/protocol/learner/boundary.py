@@ -64,7 +64,7 @@ def _count_step(core: LearnerCore, event: StepEnded) -> None:
 
     if not state.healed and min(state.base) >= 0:  # this step had every fragment from the syncer
         state.healed = True
-    if state.fixed.scripted and state.flags.ends_with_loop and LOOP_END in event.measures:
+    if state.fixed.scripted and LOOP_END in event.measures:
         state.has_ended_loop = True
 
     # A script's loop may end before its update. Such a step has no loss by which to judge the state.
@@ -87,7 +87,7 @@ def _record_step(core: LearnerCore, event: StepEnded) -> None:
         "waited_ns": state.waited_ns,  # before the step
     }
 
-    # These keys are left out at their defaults. Older tapes lack them, and a replay must reproduce those records.
+    # These keys are left out at their defaults, which keeps most records small.
     if event.measures:
         detail["measures"] = event.measures
     if event.progress < 1.0:  # share of the step that was done by its deadline
@@ -116,7 +116,7 @@ def _read_schedule_place(state: LearnerState, global_step: int) -> tuple[int, fl
     place = state.schedule_place
     if isinstance(place, SchedulePlace):
         return place.step - global_step, place.decay_steps
-    return state.settings.steps_ahead, 0.0
+    return 0, 0.0
 
 
 def finish_boundary(core: LearnerCore) -> None:
@@ -272,7 +272,6 @@ def _start_step(core: LearnerCore) -> None:
         deadline_ns=settings.deadline_ns,
         slowdown=settings.slowdown,
         schedule_offset=schedule_offset,
-        keeps_variables=state.flags.keeps_trigger_variables,
         time_s=core.time_s(),
         decay_steps=decay_steps,
         elapsed=budget.spent_share(core),

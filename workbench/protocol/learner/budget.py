@@ -70,7 +70,7 @@ def _time_share(core: LearnerCore) -> float:
     until_ns = core.state.fixed.until_ns
     if not until_ns:
         return 0.0
-    return (core.time_s() or 0.0) * SECOND / until_ns
+    return core.time_s() * SECOND / until_ns
 
 
 def spent_share(core: LearnerCore) -> float | None:

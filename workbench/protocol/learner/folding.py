@@ -235,7 +235,7 @@ def _order_fold(core: LearnerCore, fragment: int, update: PendingUpdate, referen
     if reference is not None:
         detail |= _describe_reference(state, fragment, update, reference)
 
-    rule, alpha = choose_fold_rule(state.settings, base_version, update.anew, detail, state.flags.counts_kept_steps)
+    rule, alpha = choose_fold_rule(state.settings, base_version, update.anew, detail)
     time_s = core.time_for(rule)  # only a custom fold is told the run's time
     if time_s is not None:
         detail["time_s"] = time_s
@@ -275,8 +275,6 @@ def _order_fold(core: LearnerCore, fragment: int, update: PendingUpdate, referen
 
 def _describe_reference(state: LearnerState, fragment: int, update: PendingUpdate, reference: CapturedCopy) -> Detail:
     """Return the facts about a merged contribution that can change the fold's rule, as keys of the fold's record."""
-    if not state.flags.adapts_fold_to_reference:
-        return {}
     if reference.base_version != state.base[fragment]:  # the learner has folded another version since the capture
         return {"rebased": 1}
     if update.carry:  # the syncer had buffered the contribution, and the learner is to keep its later steps
@@ -284,9 +282,7 @@ def _describe_reference(state: LearnerState, fragment: int, update: PendingUpdat
     return {}
 
 
-def choose_fold_rule(
-    settings: LearnerSettings, base: int, anew: int, marks: Detail | None = None, counts_kept_steps: bool = True
-) -> tuple[str, float]:
+def choose_fold_rule(settings: LearnerSettings, base: int, anew: int, marks: Detail | None = None) -> tuple[str, float]:
     """Return the rule and the alpha of one fold: those of the settings, unless one of our own exceptions applies.
 
     Parameters
@@ -300,8 +296,6 @@ def choose_fold_rule(
     marks
         Detail of the fold's record. ``reference`` is the local step of the learner's merged contribution. ``carry``
         says that the syncer had buffered it, and ``rebased`` that the learner has folded another version since.
-    counts_kept_steps
-        False in runs under older rules, where unmerged steps count as lost after any custom fold.
 
     Returns
     -------
@@ -326,8 +320,6 @@ def choose_fold_rule(
 
     if not read_part(rule).digest:  # a built-in rule
         return rule, 0.0
-    if not counts_kept_steps:
-        return rule, UNKNOWN_ALPHA
     return rule, _choose_custom_alpha(rule, marks)
 
 

@@ -23,7 +23,7 @@ def _next_pulled(state: LearnerState) -> list[int]:
     """Return the fragments of the ``overlap`` + 1 oldest rounds that are open, as far as this learner knows."""
     fixed = state.fixed
     # With long rounds, as in DiLoCo, nearly all copies would be in vain.
-    admits_at_step = fixed.admits_at_step or (fixed.awaits_all is True and state.flags.copies_reached_only)
+    admits_at_step = fixed.admits_at_step or fixed.awaits_all is True
     only_reached = admits_at_step and not state.is_pulled_early
     rounds: list[tuple[int, int]] = []
     t = state.closed_below - 1
@@ -31,8 +31,7 @@ def _next_pulled(state: LearnerState) -> list[int]:
         t, p = fixed.round_after(t)
         if t not in state.closed:
             rounds.append((t, p))
-    if state.flags.copies_unanswered_only:
-        rounds = [(t, p) for t, p in rounds if all(copy.round != t for copy in state.captures.get(p, ()))]
+    rounds = [(t, p) for t, p in rounds if all(copy.round != t for copy in state.captures.get(p, ()))]
     return sorted({p for t, p in rounds if t <= state.g or not only_reached})
 
 

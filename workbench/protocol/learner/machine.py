@@ -218,7 +218,6 @@ def _welcomed(core: LearnerCore, message: msg.Welcome) -> None:
     state.last_heard = core.now
     state.incarnation = message.incarnation
     state.epoch = message.epoch
-    state.rules = message.rules
     state.welcomed = True
     state.join_again_at = UNSET
     state.closed_below = message.closed_below

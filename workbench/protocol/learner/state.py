@@ -27,7 +27,6 @@ from workbench.protocol.messages import (
     Update,
 )
 from workbench.protocol.records import NEVER, UNSET, Kind, Record, RecordColumns, merge_clocks, process_of, tick_clock
-from workbench.protocol.rules import RuleFlags, flags_of
 from workbench.protocol.settings import FixedSettings, LearnerSettings, seconds_since
 from workbench.utils.unvalidated import Unvalidated
 
@@ -206,7 +205,6 @@ class LearnerState(msgspec.Struct):
     # Membership and records
     identity: Unvalidated[Detail] = {}  # host, pid and fingerprint of a process without a supervisor
     revision: int = 0  # of ``settings``
-    rules: int = 0  # revision of the protocol's rules, from the syncer
     incarnation: int = 0  # from the last WELCOME; 0 before the first
     epoch: int = 0  # rises when a resume returns to a checkpoint
     seq: int = 0  # of the learner's last record
@@ -291,11 +289,6 @@ class LearnerState(msgspec.Struct):
         """Whether no further step will follow, at the end of a budget or of a script's loop."""
         return self.has_stopped or self.has_ended_loop is True
 
-    @property
-    def flags(self) -> RuleFlags:
-        """Behaviour under the run's revision of the rules."""
-        return flags_of(self.rules)
-
 
 def new_state(learner: int, process_number: int, fixed: FixedSettings, settings: LearnerSettings) -> LearnerState:
     """Return the state of a new process, which has no bases and so nothing to merge."""
@@ -377,11 +370,9 @@ class LearnerCore:
         """Return the run's time [s] for the part in a setting; None for a built-in one, whose records lack it."""
         return self.time_s() if read_part(part).digest else None
 
-    def time_s(self) -> float | None:
-        """Return the time since the start of training [s], 0 until the syncer has told that; None under old rules."""
+    def time_s(self) -> float:
+        """Return the time since the start of training [s], 0 until the syncer has told that."""
         state = self.state
-        if not state.flags.tells_time:
-            return None
         return 0.0 if state.began_ns is msgspec.UNSET else seconds_since(state.began_ns, self.now)
 
     def merge_clock(self, clock: tuple[int, ...]) -> None:
@@ -406,7 +397,7 @@ class LearnerCore:
     def _list_held(self) -> list[int]:
         """Return `Metadata.held`."""
         s = self.state
-        if not s.inbox or s.fixed.fold_at != "due" or not s.flags.reports_held_updates:
+        if not s.inbox or s.fixed.fold_at != "due":
             return []
         held = [UNSET] * len(s.base)
         for fragment, update in s.inbox.items():

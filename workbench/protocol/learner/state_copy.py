@@ -8,7 +8,6 @@ from typing import Any
 import msgspec
 
 from workbench.protocol.actions import CancelState, CopyState, Release
-from workbench.protocol.details import Detail
 from workbench.protocol.events import StateCopied
 from workbench.protocol.learner.state import (
     CapturedCopy,
@@ -90,7 +89,7 @@ def serve_while_waiting(core: LearnerCore) -> None:
     The older params do no harm, because the joiner makes no step before it has the syncer's fragments.
     """
     state = core.state
-    if not (state.welcomed and state.inbox and state.flags.donates_before_due_fold):
+    if not (state.welcomed and state.inbox):
         return
     received_versions = list(state.base)
     for fragment, update in state.inbox.items():
@@ -112,10 +111,6 @@ def _serve_peers(core: LearnerCore, versions: list[int]) -> None:
 def _copy_for_peer(core: LearnerCore, joiner: int, request: CopyRequest) -> None:
     """Record the boundary and have the state copied; the record leaves at once, while the copy is made."""
     state = core.state
-    has_params = not state.flags.omits_peer_params
-    detail: Detail = {"base": list(state.base)}
-    if not has_params:
-        detail["has_params"] = False
     seq = core.record(
         Kind.STATE_COPIED,
         cause=request.cause,
@@ -123,11 +118,11 @@ def _copy_for_peer(core: LearnerCore, joiner: int, request: CopyRequest) -> None
         value=float(request.number),
         step=state.n,
         global_step=state.g,
-        detail=detail,
+        detail={"base": list(state.base), "has_params": False},
     )
     state.copies[request.number] = PendingStateCopy(joiner, seq, state.n, list(state.base))
     allows_direct = request.allows_direct is True
-    core.out.append(CopyState(request.number, is_checkpoint=False, has_params=has_params, allows_direct=allows_direct))
+    core.out.append(CopyState(request.number, is_checkpoint=False, allows_direct=allows_direct))
     core.send_heartbeat()
 
 
@@ -206,7 +201,7 @@ def state_copied(core: LearnerCore, event: StateCopied) -> None:
         state.copies.pop(event.number, None)
         return
     is_for_peer = event.number >= 0
-    if not event.sound and is_for_peer and state.flags.withholds_corrupt_state:
+    if not event.sound and is_for_peer:
         del state.copies[event.number]
         core.out.append(Release(event.handle))
         core.send(StateUnusable, number=event.number)
@@ -260,7 +255,7 @@ def forget_all(core: LearnerCore) -> None:
             core.out.append(Release(copy.handle))
     state.copies = {}
     state.wanted = {}
-    if state.has_state and state.flags.cancels_abandoned_states:  # the syncer would refuse them at their end
+    if state.has_state:  # the syncer would refuse them at their end
         core.out.append(CancelState(state.connection))
     _give_up(core)
 
@@ -280,7 +275,7 @@ def _give_up(core: LearnerCore) -> None:
 def note_unsound(core: LearnerCore, sound: bool) -> None:
     """Mark an unsound state (NaN or infinity), which the learner replaces at its next boundary."""
     state = core.state
-    if not sound and state.flags.renews_corrupt_state and state.has_state:
+    if not sound and state.has_state:
         state.is_corrupt = True
 
 

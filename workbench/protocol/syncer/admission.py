@@ -59,7 +59,7 @@ def stall_limit_ns(state: SyncerState, member: Member) -> int:
     A learner that waits for its ``lead`` repeats its METADATA only with each heartbeat, so it gets at least two.
     """
     age_ns = max_metadata_age_ns(member)
-    if state.book.learner.lead is None or not state.flags.awaits_heartbeats:
+    if state.book.learner.lead is None:
         return age_ns
     return max(age_ns, 2 * state.fixed.heartbeat_ns)
 
@@ -92,7 +92,7 @@ def is_awaited(state: SyncerState, member: Member) -> bool:
     be merged alone. No round waits for a joiner before its first step, except at the start of the run.
     """
     is_lock_step = state.book.policy.grace == "all" and state.book.learner.lead == 0
-    if not is_lock_step or not state.flags.awaits_lock_step_learners:
+    if not is_lock_step:
         return False
     if not member.connected or member.quarantined:
         return False
@@ -136,12 +136,7 @@ def pulls_all_clean(state: SyncerState) -> bool:
     the next fold would erase its work.
     """
     policy = state.book.policy
-    return (
-        state.flags.pulls_all_clean
-        and policy.early_pull
-        and policy.grace == "adaptive"
-        and policy.eligibility == "fresh"
-    )
+    return policy.early_pull and policy.grace == "adaptive" and policy.eligibility == "fresh"
 
 
 def explain_exclusion(state: SyncerState, member: Member, round_: Round, now_ns: int) -> str:
@@ -192,7 +187,7 @@ def pace_step(state: SyncerState, roster: Roster | None = None) -> int:
 
     near_ranking: list[tuple[int, int]] = roster.ranking(_near_learner_step)
     num_near_needed = policy.quorum if policy.eligibility == "step" else 1
-    if len(near_ranking) < num_near_needed or not state.flags.near_learners_bound_pace:
+    if len(near_ranking) < num_near_needed:
         return quorum_step
     near_step, _learner = near_ranking[-num_near_needed]
     return min(quorum_step, near_step)

@@ -513,7 +513,7 @@ def _record_fragment(
 
     detail = _build_arrival_detail(message)
     if kind == Kind.FRAGMENT_DROPPED:
-        if reason in ("late", "stale") and state.flags.records_age_of_drops:
+        if reason in ("late", "stale"):
             detail["age"] = state.versions[message.fragment] - message.base_version  # staleness in versions
         if reason == CODEC and codec_error:
             detail["line"] = codec_error

@@ -25,10 +25,6 @@ def reached(state: SyncerState, now: int) -> str:
         return "rounds"
     if loop_end.is_over(state):
         return "script"
-    if state.budget is None:  # old rules end the run at once
-        reason = _find_spent_budget(state, now)
-        if reason:
-            return reason
     return "loss" if state.loss_reached else ""
 
 
@@ -72,7 +68,7 @@ def wake_at(state: SyncerState) -> int | None:
 def count_progress(state: SyncerState, records: Iterable[Record]) -> None:
     """Count the tokens of new steps, and note when the target loss is reached, if the run has such a budget."""
     counts_tokens = bool(state.fixed.until_tokens)
-    target_loss = _find_target_loss(state)
+    target_loss = state.fixed.until_loss or None
     if not counts_tokens and target_loss is None:
         return
     for record in records:
@@ -81,16 +77,6 @@ def count_progress(state: SyncerState, records: Iterable[Record]) -> None:
         is_evaluation = record.kind == Kind.EVALUATED and record.process == EVALUATOR
         if is_evaluation and target_loss is not None and record.value <= target_loss:
             state.loss_reached = True
-
-
-def _find_target_loss(state: SyncerState) -> float | None:
-    """Return the validation loss at or below which the run ends; None if no loss ends it."""
-    fixed = state.fixed
-    if fixed.until_loss:
-        return fixed.until_loss
-    if fixed.until_tokens and not state.flags.ignores_unset_target_loss:
-        return 0.0  # old rules took the stored "no limit" for a target
-    return None
 
 
 FIRST_PARTS = 5

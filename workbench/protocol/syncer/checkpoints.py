@@ -15,8 +15,7 @@ from workbench.protocol.details import AbandonedDetail, Detail
 from workbench.protocol.events import CheckpointPartProgressed, CheckpointRequested, CheckpointWritten
 from workbench.protocol.messages import BULK, CONTROL, Fragment, Mark, Marker, Metadata, StateCopy
 from workbench.protocol.records import FOREVER, UNSET, Kind, label_of, process_of
-from workbench.protocol.settings import LIMITS_MAX, SECOND
-from workbench.protocol.syncer import state_transfers
+from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer.state import (
     CheckpointInProgress,
     CheckpointParticipant,
@@ -57,28 +56,19 @@ def is_due(core: SyncerCore) -> bool:
 def start_when_due(core: SyncerCore) -> None:
     """Start a due checkpoint, unless one is in progress or a merge is being committed."""
     state = core.state
-    if not _has_participants(state):
+    if not any(participants(state)):
         return
     # During a commit the journal has a version that `state.versions` lacks, so the manifest would contradict it.
     committing = any(r.state == RoundState.COMMITTING for r in state.rounds.values())
     # That of a stop holds the last merge.
     is_too_late = bool(state.ending) and (state.save_until == UNSET or bool(state.rounds))
-    if state.checkpoint is None and not (_waits_for_joiner(state) or is_too_late or committing) and is_due(core):
+    if state.checkpoint is None and not (is_too_late or committing) and is_due(core):
         _start(core)
-
-
-def _waits_for_joiner(state: SyncerState) -> bool:
-    return bool(state.transfers) and not state.flags.checkpoint_in_background
 
 
 def participants(state: SyncerState) -> Iterable[Member]:
     """Return the learners that have a state to give: a joiner that waits for a peer's has none."""
-    joiners = state.transfers if state.flags.checkpoint_in_background else {}
-    return (member for member in state.members.values() if member.connected and member.learner not in joiners)
-
-
-def _has_participants(state: SyncerState) -> bool:
-    return any(participants(state)) or not state.flags.checkpoint_needs_learner
+    return (member for member in state.members.values() if member.connected and member.learner not in state.transfers)
 
 
 def last_sound(state: SyncerState) -> int:
@@ -149,10 +139,7 @@ def on_part_arrived(core: SyncerCore, member: Member, message: StateCopy) -> Non
         core.out.append(Release(message.handle))
         return
     if message.handle < 0:
-        if core.state.flags.checkpoint_outlasts_late:
-            _leave_out(core, checkpoint, {member.learner: "damaged"})
-        else:
-            abandon(core, "damaged", {"damaged": label_of(process_of(member.learner))})
+        _leave_out(core, checkpoint, {member.learner: "damaged"})
         return
     part.kept = True
     part.seq = message.copied
@@ -215,7 +202,6 @@ def _write_when_whole(core: SyncerCore) -> None:
         return
     checkpoint.writing = True
     core.out.append(WriteCheckpoint(checkpoint.number, whole_manifest(core, checkpoint)))
-    state_transfers.checkpoint_over(core)
 
 
 def inconsistency(checkpoint: CheckpointInProgress) -> str:
@@ -297,31 +283,25 @@ def _over(core: SyncerCore, checkpoint: CheckpointInProgress) -> None:
     for handle in checkpoint.handles:
         core.out.append(Release(handle))
     core.state.checkpoint = None
-    state_transfers.checkpoint_over(core)
 
 
 def expire(core: SyncerCore) -> None:
-    """Go on without the learners whose time is over; older rules abandon the checkpoint."""
+    """Go on without the learners whose time is over."""
     state = core.state
     checkpoint = core.state.checkpoint
     if checkpoint is None or checkpoint.writing:
         return
     late = {m: cause for m, (until, cause) in _deadlines(state, checkpoint).items() if core.now >= until}
-    if not state.flags.checkpoint_outlasts_late:
-        if core.now - checkpoint.started_at >= state.fixed.state_limit_ns:
-            abandon(core, "unanswered", {"missing": [label_of(process_of(m)) for m in late]})
-    elif late:
+    if late:
         _leave_out(core, checkpoint, late)
 
 
 def _deadlines(state: SyncerState, checkpoint: CheckpointInProgress) -> dict[int, tuple[int, str]]:
     """Return for each missing part until when it is waited for [ns], and what its learner counts as from then on."""
     limit = state.fixed.state_limit_ns
-    latest = (FOREVER if state.flags.awaits_flowing_part else checkpoint.started_at + LIMITS_MAX * limit, "slow")
-    if state.save_until != UNSET:
-        latest = min(latest, (state.save_until, "stop"))
+    stop = (FOREVER if state.save_until == UNSET else state.save_until, "stop")
     return {
-        learner: min(latest, (max(checkpoint.started_at, part.progress_at) + limit, "silent"))
+        learner: min(stop, (max(checkpoint.started_at, part.progress_at) + limit, "silent"))
         for learner, part in checkpoint.parts.items()
         if not _is_whole(part)
     }
@@ -358,8 +338,8 @@ def wake_at(core: SyncerCore) -> int:
             if state.checkpoint.writing
             else min(_deadlines(state, state.checkpoint).values(), default=unanswered)[0]
         )
-    if not _has_participants(state):
+    if not any(participants(state)):
         return FOREVER
-    if state.began and state.fixed.checkpoint_every_ns and not state.ending and not _waits_for_joiner(state):
+    if state.began and state.fixed.checkpoint_every_ns and not state.ending:
         return state.checkpoint_at + state.fixed.checkpoint_every_ns
     return FOREVER

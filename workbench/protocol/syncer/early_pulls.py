@@ -102,7 +102,7 @@ def send_due(core: SyncerCore) -> None:
     room_steps = admission.ROOM[state.book.policy.grace](state, roster) / step_ns
     overrun_steps = min(OVERRUN_STEPS, room_steps - MARGIN_STEPS)
     for member in lagging:
-        if state.flags.drains_link_backlog and _has_backlog(core, member):
+        if _has_backlog(core, member):
             continue
         round_trip_steps = max(member.recent_pulls, default=math.inf) / step_ns
         ahead_steps = _steps_ahead(state, round_trip_steps - overrun_steps)

@@ -4,7 +4,7 @@ from workbench.protocol.actions import Finish
 from workbench.protocol.events import StopRequested
 from workbench.protocol.messages import End
 from workbench.protocol.records import FOREVER, UNSET, Kind
-from workbench.protocol.settings import SECOND
+from workbench.protocol.settings import LIMITS_MAX, SECOND
 from workbench.protocol.syncer import budget, checkpoints, late_contributions, merging
 from workbench.protocol.syncer.state import Closing, RoundState, SyncerCore, SyncerState
 
@@ -22,7 +22,7 @@ def on_stop(core: SyncerCore, event: StopRequested) -> None:
         state.closing.reason = event.reason
         state.closing.deadline = min(state.closing.deadline, core.now + event.save_within_ns)
         return
-    saves = bool(event.save_within_ns) and state.flags.checkpoint_at_stop and state.rounds_done > 0
+    saves = bool(event.save_within_ns) and state.rounds_done > 0
     if saves:
         state.checkpoint_wanted = "stop"
         state.save_until = min(core.now + event.save_within_ns, FOREVER)
@@ -53,10 +53,10 @@ def advance(core: SyncerCore) -> None:
             state.checkpoint_wanted = "stop"
             state.save_until = FOREVER
         _begin(core, reason)
-        checkpoints.cut_short(core, keeps_parts=state.flags.checkpoint_outlasts_late and not saves)
+        checkpoints.cut_short(core, keeps_parts=not saves)
         if saves:
             checkpoints.start_when_due(core)
-        elif state.flags.checkpoint_at_stop:
+        else:
             _await_write(core)
     if not state.ending or state.finished:
         return
@@ -95,7 +95,7 @@ def _dismiss_learners(core: SyncerCore) -> None:
 
 
 def _await_write(core: SyncerCore) -> None:
-    limit_ns = max(checkpoints.LIMITS_MAX * core.state.fixed.state_limit_ns, WRITE_LIMIT_MIN_NS)
+    limit_ns = max(LIMITS_MAX * core.state.fixed.state_limit_ns, WRITE_LIMIT_MIN_NS)
     core.state.write_until = core.now + limit_ns
 
 

@@ -10,20 +10,13 @@ from workbench.config.registry import min_contributions
 from workbench.protocol.syncer.state import Round, SyncerState
 
 
-def required_contributions(state: SyncerState, merge: str) -> int:
-    """Return the fewest contributions with a weight above 0 that the rule ``merge`` may be given."""
-    if not state.flags.gates_merges:
-        return 1
-    return min_contributions(merge)
-
-
 def required_arrivals(state: SyncerState, merge: str) -> int:
     """Return the fewest contributions, refused ones included, with which one of a run's last rounds may merge.
 
     A rule that needs several lets them outvote each other, and the quorum decides how many bad ones it withstands. So
     it keeps its quorum to the end. Any other rule merges whatever work is left.
     """
-    num_needed = required_contributions(state, merge)
+    num_needed = min_contributions(merge)
     if num_needed == 1:
         return 1
     return max(num_needed, state.book.policy.quorum)
@@ -36,7 +29,7 @@ def has_enough_contributions(state: SyncerState, round_: Round, weights: Sequenc
     if is_in_last_rounds(state) and num_arrived < required_arrivals(state, merge):
         return False
     num_weighted = sum(weight > 0.0 for weight in weights)
-    return num_weighted >= required_contributions(state, merge)
+    return num_weighted >= min_contributions(merge)
 
 
 def is_in_last_rounds(state: SyncerState) -> bool:
@@ -50,6 +43,4 @@ def guards_by_history(state: SyncerState, round_: Round) -> bool:
     That holds if refusals or the end of the run have thinned the round out. It does not in a run that merges single
     contributions by design: after a jump of all norms, such a run would refuse each of them.
     """
-    if not state.flags.gates_merges:
-        return False
     return is_in_last_rounds(state) or bool(round_.guarded)

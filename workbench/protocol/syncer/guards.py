@@ -29,8 +29,6 @@ from workbench.protocol.syncer.state import (
 
 NORMS_KEPT = 8
 """Number of norms kept for each learner and fragment, from its last merged contributions."""
-NORMS_NEEDED = 3
-"""Norms that runs without ``guards_first_norms`` need to judge the next one."""
 OPPOSED_COSINE = -0.3
 """Cosine below which a contribution opposes the others."""
 OPPOSED_ROUNDS_TO_FLAG = 3
@@ -150,8 +148,6 @@ def _detect_norm_outlier(
     member = state.members[learner]
 
     earlier_norms = member.norms.get(fragment, [])
-    if len(earlier_norms) < NORMS_NEEDED and not state.flags.guards_first_norms:
-        return None
     if earlier_norms:
         earlier_steps = median(member.norm_steps[fragment])
         if not _exceeds_norm_limit(contribution, factor * median(earlier_norms), earlier_steps):
@@ -377,9 +373,8 @@ def quarantine_if_due(core: SyncerCore, member: Member, fragment: int, reason: s
         return
 
     record_seq = _change_quarantine(core, member, quarantined=True, who=GUARD, reason=explanation, fragment=fragment)
-    if core.state.flags.quarantine_renews_state:
-        require_state_renewal(core.state, member, fragment, local_step=member.n, request_number=record_seq)
-        updates.enqueue_update(core, member, fragment)
+    require_state_renewal(core.state, member, fragment, local_step=member.n, request_number=record_seq)
+    updates.enqueue_update(core, member, fragment)
 
 
 def require_state_renewal(
@@ -472,7 +467,7 @@ def _change_quarantine(
 
     recorded_fragment = UNSET
     recorded_step = UNSET
-    if who == GUARD and core.state.flags.quarantine_renews_state:
+    if who == GUARD:
         # With these, a restarted syncer can repeat `require_state_renewal`.
         recorded_fragment = fragment
         recorded_step = member.n

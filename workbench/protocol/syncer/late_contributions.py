@@ -15,7 +15,7 @@ from workbench.protocol.syncer.state import Member, Reservation, Round, SyncerCo
 
 def is_enabled(state: SyncerState) -> bool:
     """Return whether reservations are made; with a lead, learners wait for rounds instead."""
-    return state.flags.merges_late_contributions and state.book.learner.lead is None
+    return state.book.learner.lead is None
 
 
 def max_age(state: SyncerState) -> int:

@@ -10,7 +10,7 @@ from workbench.protocol.syncer.state import Member, SyncerCore, SyncerState
 
 def takes_turns(state: SyncerState) -> bool:
     """Return whether the present shares have a remainder that goes round the learners."""
-    return state.flags.rotates_batch_remainder and len(set(state.shares.values())) > 1
+    return len(set(state.shares.values())) > 1
 
 
 def current_assignment(state: SyncerState, learner: int) -> Assignment:

@@ -21,8 +21,7 @@ def on_upload(core: SyncerCore, event: BytesArrived) -> None:
 
 def on_busy(core: SyncerCore, member: Member) -> None:
     """Count the time in which a learner encodes a fragment as part of its upload."""
-    if core.state.flags.waits_for_encoding:
-        member.flow = LinkFlow(core.now, member.downloaded_at)
+    member.flow = LinkFlow(core.now, member.downloaded_at)
 
 
 def on_download(core: SyncerCore, member: Member, message: Receiving) -> None:

@@ -11,7 +11,7 @@ START_LIMITS_MAX = 10
 
 def is_awaitable(state: SyncerState, learner: int) -> bool:
     """Return whether the news that a learner is loading can still delay the first round."""
-    if state.began or state.ending or not state.flags.awaits_loading_learners:
+    if state.began or state.ending:
         return False
     return learner not in state.members and learner not in state.removed
 

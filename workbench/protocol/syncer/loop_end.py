@@ -11,7 +11,7 @@ from workbench.protocol.syncer.state import Member, Round, RoundState, SyncerSta
 
 def note_step(state: SyncerState, record: Record) -> None:
     """Keep the earliest global step at which a loop has ended."""
-    if state.fixed.scripted and state.flags.ends_with_loop and LOOP_END in record.detail.get("measures", {}):
+    if state.fixed.scripted and LOOP_END in record.detail.get("measures", {}):
         state.loop_end = min(last_step(state), record.global_step + bool(record.tokens))
 
 

@@ -15,10 +15,10 @@ from workbench.algorithms.fragments import FragmentLayout
 from workbench.config.combinations import FIXED
 from workbench.protocol import events as ev
 from workbench.protocol.actions import Action, Commit
-from workbench.protocol.details import CheckpointCut
+from workbench.protocol.details import CheckpointCut, Detail
 from workbench.protocol.messages import Beat, FromMember
 from workbench.protocol.records import NEVER, UNSET, Kind, process_of
-from workbench.protocol.rules import NEWEST, detail_of
+from workbench.protocol.rules import NEWEST
 from workbench.protocol.settings import SECOND, FixedSettings, VersionedSettings
 from workbench.protocol.syncer import (
     admission,
@@ -38,7 +38,6 @@ from workbench.protocol.syncer import (
     merging,
     rounds,
     state_transfers,
-    token_schedule,
     updates,
     work,
 )
@@ -54,7 +53,7 @@ from workbench.protocol.syncer.state import (
 )
 
 
-def new_state(fixed: FixedSettings, book: VersionedSettings, rules: int = NEWEST) -> SyncerState:
+def new_state(fixed: FixedSettings, book: VersionedSettings) -> SyncerState:
     """Return the state of a new syncer, in which version 0 of every fragment is the initial weights.
 
     Parameters
@@ -63,8 +62,6 @@ def new_state(fixed: FixedSettings, book: VersionedSettings, rules: int = NEWEST
         The settings that cannot change during the run.
     book : VersionedSettings
         The settings that can.
-    rules : int
-        Revision of the protocol's rules; an older one reproduces older runs.
     """
     num_fragments = fixed.fragments
     state = SyncerState(
@@ -76,7 +73,7 @@ def new_state(fixed: FixedSettings, book: VersionedSettings, rules: int = NEWEST
         merged_at=[NEVER] * num_fragments,
         sync_since=[UNSET] * num_fragments,
         outer_revision=[0] * num_fragments,
-        rules=rules,
+        rules=NEWEST,
     )
     state.next_t, state.next_p = fixed.round_after(0)  # the first round and its fragment
     state.closed_below = state.next_t
@@ -228,10 +225,11 @@ class SyncerMachine:
 def _record_start(core: SyncerCore, reason: str, cut: CheckpointCut | None, staleness_ceiling: int | None) -> None:
     """Record the start of this process, and adopt the ceiling on ``max_staleness`` if a policy steers the run."""
     state = core.state
-    detail = detail_of(state.rules)  # names the revision of the protocol's rules
+    state.rules = NEWEST  # the run may have begun under earlier ones
+    detail: Detail = {"rules": NEWEST}
     if cut is not None:
         detail["cut"] = cut
-    if staleness_ceiling is not None and state.fixed.work != FIXED and state.flags.policies_steer:
+    if staleness_ceiling is not None and state.fixed.work != FIXED:
         # It depends on the host's memory. With the record, a replay elsewhere refuses the same values of a policy.
         detail["staleness_ceiling"] = staleness_ceiling
         state.staleness_ceiling = staleness_ceiling
@@ -432,7 +430,6 @@ def _on_merge_done(core: SyncerCore, result: ev.MergeDone) -> None:
         return
 
     work.on_merge(core, round_, result)
-    token_schedule.follow_tokens(core, round_)
     core.out.append(Commit(round_.t, round_.p, core.state.versions[round_.p] + 1))
 
 

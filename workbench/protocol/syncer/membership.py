@@ -59,7 +59,7 @@ def _take_in(core: SyncerCore, connection: int, member: Member, message: Join) -
     if not known:
         _fresh_process(core, member)
         missing = unrecorded_steps.take_report(member, message.process_number, message.identity)
-    if message.identity.get("carries") and core.state.flags.saves_carried_state:
+    if message.identity.get("carries"):
         core.state.saves_at_end = True
     member.process_number = message.process_number
     member.connection = connection
@@ -171,8 +171,7 @@ def start_rounds(core: SyncerCore) -> None:
 def begin(core: SyncerCore, reason: str) -> None:
     """Allow rounds to open from now on."""
     core.state.began = True
-    if core.state.fixed.until_ns or core.state.flags.tells_time:
-        core.state.began_at = core.now
+    core.state.began_at = core.now
     core.state.short_since = UNSET
     core.state.loading = msgspec.UNSET
     core.record(Kind.ROUNDS_BEGAN, value=float(len(core.state.members)), reason=reason)

@@ -141,7 +141,7 @@ def _build_merge_settings(core: SyncerCore, round_: Round) -> dict[str, Any]:
     were computed for this merge. The options come from the syncer, not the user, and can override ``anchor``.
     """
     state = core.state
-    settings: dict[str, Any] = {
+    return {
         "merge": round_.settings.merge,
         "outer": round_.settings.outer,
         "outer_rate": outer_rate.learning_rate(round_),
@@ -150,16 +150,8 @@ def _build_merge_settings(core: SyncerCore, round_: Round) -> dict[str, Any]:
         "weights": round_.weights,  # a number for each contributor, not normalised
         "seed": state.fixed.seed,
         **round_.options,
+        "time_s": part_contexts.time_s(core),
     }
-
-    # These flags are false only in a run that began under older rules, whose arithmetic must stay as it was.
-    if not state.flags.keeps_eval_params:
-        settings["keeps_eval_params"] = False
-    if not state.flags.tells_row_learner:
-        settings["tells_row_learner"] = False
-    if state.flags.tells_time:
-        settings["time_s"] = part_contexts.time_s(core)
-    return settings
 
 
 def _collect_merge_options(core: SyncerCore, round_: Round, contributions: list[Contribution]) -> Detail:
@@ -169,8 +161,6 @@ def _collect_merge_options(core: SyncerCore, round_: Round, contributions: list[
     options: Detail = {}
     if settings.correct != "none":  # a correction of each contribution before the merge
         options["correct"] = settings.correct
-    if not state.flags.passes_merge_options:  # a run under older rules
-        return options
 
     version = state.versions[round_.p]
     if any(contribution.base_version < version for contribution in contributions):
@@ -234,15 +224,11 @@ def _list_unfinished_steps(state: SyncerState, round_: Round) -> list[list[float
 
 def _collect_custom_part_options(core: SyncerCore, round_: Round) -> Detail:
     """Return how far the run has come. Custom parts may read that, so a replay needs it in the merge's record."""
-    options: Detail = {}
-    if core.state.flags.records_progress:
-        options["step"] = part_contexts.global_step(core, round_.t)
-        options["elapsed"] = part_contexts.elapsed_share(core, core.state.rounds_done)  # share of the run, 0 to 1
-
-    time_s = part_contexts.time_s(core)
-    if time_s is not None:
-        options["time_s"] = time_s
-    return options
+    return {
+        "step": part_contexts.global_step(core, round_.t),
+        "elapsed": part_contexts.elapsed_share(core, core.state.rounds_done),  # share of the run, 0 to 1
+        "time_s": part_contexts.time_s(core),
+    }
 
 
 def _call_topology(core: SyncerCore, round_: Round) -> tuple[Detail, dict[str, bytes]]:
@@ -269,9 +255,7 @@ def _call_topology(core: SyncerCore, round_: Round) -> tuple[Detail, dict[str, b
     mixing, traffic, topology_state = plan_exchange(state.fixed.topology, ctx, topology_state)
 
     link_bytes = [list(sent) for sent in zip(traffic.blocking, traffic.background, strict=True)]
-    options: Detail = {"link_bytes": link_bytes}
-    if state.flags.pays_logical_exchange:
-        options["link_hops"] = list(traffic.hops)
+    options: Detail = {"link_bytes": link_bytes, "link_hops": list(traffic.hops)}
     if mixing is not None:
         options["mixing"] = [
             mixing.params.tolist(),
@@ -433,7 +417,7 @@ def on_commit_done(core: SyncerCore, commit: CommitDone) -> None:
     _close_round(core, round_)  # before the UPDATEs: they are withheld from learners whose work is still buffered
 
     is_last_merge_of_script = state.fixed.scripted and state.rounds_done >= state.fixed.rounds
-    if is_last_merge_of_script and state.flags.withholds_last_update:
+    if is_last_merge_of_script:
         return  # on this UPDATE the script would begin a step beyond its loop
 
     # The sync time xi_sync counts from the end of grace, but without the wait for more than K contributions.

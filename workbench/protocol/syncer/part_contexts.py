@@ -24,11 +24,9 @@ def elapsed_share(core: SyncerCore, rounds_done: int) -> float:
     return min(max(spent), 1.0)
 
 
-def time_s(core: SyncerCore) -> float | None:
-    """Return the time since the start of training [s], 0 before it; None under rules that do not tell it."""
+def time_s(core: SyncerCore) -> float:
+    """Return the time since the start of training [s], 0 before it."""
     state = core.state
-    if not state.flags.tells_time:
-        return None
     return 0.0 if state.began_at == UNSET else seconds_since(state.began_at, core.now)
 
 

@@ -100,7 +100,7 @@ def _decide(core: SyncerCore, ctx: WorkContext) -> PolicyDecision:
     try:
         with logged_values.recording(core):
             policy_state = part_states.read_packed_state(state, FOLDER)
-            result = call_policy(state.fixed.work, ctx, policy_state, state.flags.policies_steer)
+            result = call_policy(state.fixed.work, ctx, policy_state)
     except RuleFailed as error:
         return PolicyDecision(failure=error)
     wanted = {key: value for key, value in result.settings.items() if not overlaps(key, view.taken)}
@@ -139,7 +139,7 @@ def _changed(state: SyncerState, values: dict[str, Any]) -> dict[str, Any]:
     rate_ratio, _ = book.get_rate_factors()
     if INNER_LEARNING_RATE in changed and book.base_rate and values[INNER_LEARNING_RATE] / book.base_rate == rate_ratio:
         changed.remove(INNER_LEARNING_RATE)
-    if state.fixed.has_own_rate and state.flags.refuses_unused_rate:
+    if state.fixed.has_own_rate:
         changed.add(INNER_LEARNING_RATE)  # no value is in force, not even the configured one
     return {key: value for key, value in values.items() if key in changed}
 

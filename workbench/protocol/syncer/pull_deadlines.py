@@ -20,10 +20,9 @@ def compute_deadline_ns(core: SyncerCore, round_: Round) -> int:
     outstanding = rank_outstanding_pulls(core, round_)
     awaited_members = [state.members[learner] for _round_trip_ns, learner in outstanding]
 
-    start_ns = round_.grace_ended_at
-    if state.flags.times_from_last_pull:  # a learner that was pulled after the grace window needs its time too
-        pull_times_ns = [round_.pulls[member.learner].sent_at for member in awaited_members]
-        start_ns = max([start_ns, *pull_times_ns])
+    # A learner that was pulled after the grace window needs its time too.
+    pull_times_ns = [round_.pulls[member.learner].sent_at for member in awaited_members]
+    start_ns = max([round_.grace_ended_at, *pull_times_ns])
     deadline_ns = start_ns + admission.pull_limit_ns(state, awaited_members)
 
     if round_.enough_at == UNSET:  # fewer than K contributions have arrived
@@ -98,7 +97,7 @@ def slow_link_threshold_ns(core: SyncerCore) -> float:
     It is relative to the median of the connected learners, so that a busy host does not make every link slow.
     """
     ranking: list[tuple[float, int]] = core.roster.ranking(_measured_round_trip_ns)
-    if not ranking or not core.state.flags.detects_slow_links:
+    if not ranking:
         return math.inf
 
     lower_middle = (len(ranking) - 1) // 2

@@ -17,7 +17,7 @@ from workbench.protocol.records import (
     learner_of,
     merge_clocks,
 )
-from workbench.protocol.rules import FIRST, rules_of
+from workbench.protocol.rules import check_rules, rules_of
 from workbench.protocol.settings import FixedSettings, VersionedSettings
 from workbench.protocol.syncer import (
     budget,
@@ -26,7 +26,6 @@ from workbench.protocol.syncer import (
     logged_values,
     part_states,
     spending,
-    token_schedule,
     unrecorded_steps,
     work,
 )
@@ -75,7 +74,16 @@ RESTORED = (
     "policy_view",
     "part_states",
 )
-RESTORED_OF_MEMBERS = ("last_merged", "last_merged_step", "anew", "quarantined", "kept_since", "counted_step")
+RESTORED_OF_MEMBERS = (
+    "last_merged",
+    "last_merged_step",
+    "anew",
+    "quarantined",
+    "kept_since",
+    "counted_step",
+    "summaries",
+    "summary_error",
+)
 """Parts of the state that a return to a checkpoint restores; process numbers and the journal remain as they are."""
 
 
@@ -128,8 +136,7 @@ def restore(
 
 def begin(fixed: FixedSettings, book: VersionedSettings) -> RecoveryState:
     """Return the reconstruction before the first record."""
-    state = new_state(fixed, book, FIRST)  # SYNCER_STARTED has the run's revision
-    return RecoveryState(state, [MergedFragment()] * fixed.fragments)
+    return RecoveryState(new_state(fixed, book), [MergedFragment()] * fixed.fragments)
 
 
 def advance(restoring: RecoveryState, records: Iterable[Record]) -> None:
@@ -221,9 +228,6 @@ def _go_back(restoring: RecoveryState, cut: CheckpointCut, epoch: int) -> None:
         then = back.members.get(learner) or new_member(learner, state.fixed.fragments)
         for name in RESTORED_OF_MEMBERS:
             setattr(member, name, getattr(then, name))
-        if state.flags.restores_summaries:
-            member.summaries = then.summaries
-            member.summary_error = then.summary_error
         member.last_step = steps.get(learner, 0)
     state.resumed_from = cut["snapshot"]
     checkpoints.make_newest(state, cut["snapshot"], cut["parts"])
@@ -253,8 +257,7 @@ def _apply(restoring: RecoveryState, record: Record) -> None:
         _apply_learner_part(restoring, record)
     elif kind == Kind.ROUNDS_BEGAN:
         state.began = True
-        if state.fixed.until_ns or state.flags.tells_time:
-            state.began_at = record.time_ns
+        state.began_at = record.time_ns
     elif kind == Kind.LEARNER_JOINED:
         _joined(state, record)
     elif kind == Kind.PROCESS_ENDED and learner_of(record.peer) in state.members:
@@ -294,7 +297,7 @@ def _apply(restoring: RecoveryState, record: Record) -> None:
         _refused(state, record)
     elif kind in (Kind.QUORUM_LOST, Kind.QUORUM_REGAINED):
         state.quorum_lost = kind == Kind.QUORUM_LOST
-    elif kind == Kind.STATE_ASKED and state.flags.keeps_request_numbers:
+    elif kind == Kind.STATE_ASKED:
         # A donor may still be copying for an earlier request, and would take that copy for the new one of its number.
         state.transfer_serial = int(record.value)
     elif kind == Kind.RUN_ENDED:
@@ -340,9 +343,10 @@ def _apply_learner_part(restoring: RecoveryState, record: Record) -> None:
 
 
 def _started(restoring: RecoveryState, record: Record) -> None:
-    """Take the rules of a syncer's start, and return to its checkpoint if it did."""
+    """Note the rules of a syncer's start, and return to its checkpoint if it did."""
     state = restoring.state
-    state.rules = rules_of(record)
+    state.rules = rules_of(record.detail)
+    check_rules(state.rules, "the run")
     if record.detail.get("cut"):
         _go_back(restoring, record.detail["cut"], record.epoch)
         restoring.aborted = []  # that start has recorded their end itself
@@ -380,12 +384,11 @@ def _apply_setting(state: SyncerState, record: Record) -> None:
         if values["quarantined"] and record.step >= 0:
             guards.require_state_renewal(state, member, record.fragment, record.step, record.seq)
     else:
-        state.book.apply(values, state.fixed, len(guards.expected_learners(state)), state.flags.renews_optax_state)
+        state.book.apply(values, state.fixed, len(guards.expected_learners(state)))
         state.changed_seq = record.seq
         if "shares" in record.detail:
             state.shares = {pair[0]: pair[1] for pair in record.detail["shares"]}
         work.restore(state, record)
-        token_schedule.restore(state, record)
 
 
 def _refused(state: SyncerState, record: Record) -> None:

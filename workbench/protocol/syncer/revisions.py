@@ -2,8 +2,6 @@
 
 from typing import Any
 
-from workbench.config.combinations import ASSIGNED, FIXED
-from workbench.config.requirements import require
 from workbench.errors import ConfigError
 from workbench.protocol.details import Detail
 from workbench.protocol.records import Kind
@@ -20,7 +18,7 @@ def revise(core: SyncerCore, detail: Detail, reason: str = "") -> None:
     """
     state = core.state
     was_in_lock_step = state.is_in_lock_step
-    state.book.apply_accepted(detail["values"], state.flags.renews_optax_state)
+    state.book.apply_accepted(detail["values"])
     if state.is_in_lock_step and not was_in_lock_step:  # the header of the CHANGE already counts from the global step
         spending.update(state)
     state.changed_seq = core.record(
@@ -38,23 +36,11 @@ def tell_learners(core: SyncerCore, but: Member | None = None) -> None:
 def refusal_of(state: SyncerState, values: dict[str, Any]) -> ConfigError | None:
     """Return the error with which a change of settings is refused, of which the tape has only the message."""
     try:
-        _check_rules(state, values)
-        if state.flags.refuses_unused_rate:
-            check_live_rate(state.fixed, state.book.merge.outer, values)
+        check_live_rate(state.fixed, state.book.merge.outer, values)
         checked = state.book.check(values, state.fixed, len(guards.expected_learners(state)))
-        if state.fixed.work != FIXED and not state.flags.policies_steer:  # every policy assigned batches then
-            require({**state.book.in_force(), **checked, "work": state.fixed.work}, "work", ASSIGNED)
         if checked.get("global_batch") and state.assignments:
             line = "global_batch cannot be set, since the work policy has given the learners batches of their own"
             raise ConfigError(line, code="conflict", key="global_batch")
     except ConfigError as error:
         return error
     return None
-
-
-def _check_rules(state: SyncerState, values: dict[str, Any]) -> None:
-    """Refuse settings that would have no effect under the rules with which the run began."""
-    for key in ("max_staleness", "early_pull"):
-        if values.get(key) and not state.flags.merges_late_contributions:
-            line = f"{key} cannot change: this run began under rules without late merges; start a new run"
-            raise ConfigError(line, key=key)

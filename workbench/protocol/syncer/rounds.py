@@ -227,11 +227,11 @@ def _advance_from_pulling(core: SyncerCore, round_: Round) -> bool:
     num_arrived = len(round_.contributions) + len(round_.guarded)  # those that a guard has refused count too
     has_enough = num_arrived >= loop_end.required_quorum(state, round_)
     had_enough = round_.enough_at != UNSET
-    if has_enough != had_enough and state.flags.limits_wait_for_stragglers:
+    if has_enough != had_enough:
         # With K contributions the others get less time. If the quorum is raised live, they get more again.
         round_.enough_at = core.now if has_enough else UNSET
         update_time_limit(core, round_)
-    if not has_enough and state.flags.pulls_after_grace:
+    if not has_enough:
         _pull_further_learners(core, round_)
 
     if core.now < round_.pull_until and pull_deadlines.is_worth_waiting(core, round_):
@@ -319,7 +319,7 @@ def _has_quorum(core: SyncerCore, round_: Round) -> bool:
         return True
 
     # A learner that keeps the pace but cannot be merged, such as one on a slow link, is replaced by a slower one.
-    if len(standings[BEHIND]) < num_missing or not state.flags.quorum_counts_admitted:
+    if len(standings[BEHIND]) < num_missing:
         return False
     return admission.pace_step(state, core.roster) >= loop_end.due_step(state, round_)
 

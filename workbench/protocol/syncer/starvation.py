@@ -1,7 +1,7 @@
 """Reports of learners that miss round after round, with a remedy (docs/design/protocol.md, "Starved learners").
 
-A remedy is part of a record, and old runs must replay with equal records. So its words cannot change, and it calls the
-sync interval by its stored name, ``period``.
+A remedy is part of a record, which a rerun of the machine must repeat. So other words need another revision of the
+rules, and it calls the sync interval by its stored name, ``period``.
 """
 
 import math
@@ -31,10 +31,6 @@ REMEDIES = {
 }
 """Remedy for each cause."""
 
-EARLIER_REMEDIES = {**REMEDIES, "base_behind": "anchor = base, or a larger period"}
-"""Remedies in runs without the rule flag ``remedies_name_late_merges``."""
-FIRST_REMEDIES = {**EARLIER_REMEDIES, "pull_limit": "a smaller fragment or codec, or a larger pull_limit_min_s"}
-"""Remedies in runs without the rule flag ``remedies_measure_link``."""
 NO_REMEDY = ""
 """Stands in a record for the remedy of a cause that has none."""
 
@@ -140,14 +136,7 @@ def propose_remedy(cause: str, policy: Policy, lead: int | None) -> tuple[str, d
 def _describe_remedy(core: SyncerCore, member: Member, cause: str) -> str:
     """Return the remedy for a starved learner's record. If its link is slow, the remedy has values that suit it."""
     state = core.state
-    if not state.flags.remedies_measure_link:  # a run under older rules
-        return FIRST_REMEDIES.get(cause, NO_REMEDY)
-
-    if state.flags.remedies_name_late_merges:
-        remedy, _values = propose_remedy(cause, state.book.policy, state.book.learner.lead)
-    else:
-        remedy = EARLIER_REMEDIES.get(cause, NO_REMEDY)
-
+    remedy, _values = propose_remedy(cause, state.book.policy, state.book.learner.lead)
     if cause not in ("pull_limit", "base_behind"):  # the link is not to blame
         return remedy
     round_trip = _estimate_round_trip(core, member)
@@ -170,7 +159,7 @@ def _propose_staleness_bound(state: SyncerState, round_trip_steps: float) -> str
     """Return the remedy for a learner that is pulled early already: a larger ``max_staleness``, if that would help."""
     max_staleness = state.book.policy.max_staleness
     expected_staleness = math.ceil(round_trip_steps / state.fixed.sync_interval)
-    if state.flags.remedies_name_late_merges and max_staleness > expected_staleness:
+    if max_staleness > expected_staleness:
         return "a larger period, or a smaller codec"
 
     proposed_staleness = max(expected_staleness, max_staleness + 1)

@@ -37,7 +37,6 @@ from workbench.protocol.records import (
     merge_clocks,
     tick_clock,
 )
-from workbench.protocol.rules import RuleFlags, flags_of
 from workbench.protocol.settings import BudgetSettings, FixedSettings, MergeSettings, VersionedSettings
 from workbench.protocol.syncer import logged_values
 from workbench.protocol.syncer.policy_view import PolicyView
@@ -374,7 +373,7 @@ class SyncerState(msgspec.Struct, rename=_STORED_NAMES):
     merged_at: list[int]  # time of its commit; NEVER before the first merge
     sync_since: list[int]  # start of its sync time xi_sync; UNSET once the transport has taken an UPDATE of it
     outer_revision: list[int]  # settings revision of the outer state
-    rules: int = 0  # revision of the protocol's rules (`workbench.protocol.rules`)
+    rules: int = 0  # revision of the protocol's rules at the syncer's last start
     incarnation: int = 0  # rises with each start of the syncer
     epoch: int = 0  # rises when a resume returns to a checkpoint
     seq: int = 0  # number of the syncer's last record
@@ -414,7 +413,7 @@ class SyncerState(msgspec.Struct, rename=_STORED_NAMES):
     ending_until: int = UNSET  # time limit for the learners to leave
     finished: bool = False
     wake_at: int = UNSET  # time at which the machine wants the input `Woken`
-    began_at: int = UNSET  # start of training; under old rules only in runs with a budget of seconds
+    began_at: int = UNSET  # start of training
     tokens_made: int = 0  # of all steps; like the next only in runs with such a budget
     loss_reached: bool = False  # an evaluation has reached the target loss
     declined: int = 0  # rounds closed without a merge by the trigger, or at the end of a script's loop
@@ -441,15 +440,9 @@ class SyncerState(msgspec.Struct, rename=_STORED_NAMES):
     loading: dict[int, LoadingLearner] | msgspec.UnsetType = msgspec.UNSET  # by learner, until rounds begin
 
     @property
-    def flags(self) -> RuleFlags:
-        """Behaviour under the run's revision of the rules."""
-        return flags_of(self.rules)
-
-    @property
     def budget(self) -> BudgetSettings | None:
-        """The settings of the run's budget; None without one, and under old rules, which only end the run at it."""
-        budget = self.fixed.budget
-        return budget if budget is not msgspec.UNSET and self.flags.measures_budgets else None
+        """The settings of the run's budget; None without one."""
+        return self.fixed.budget or None
 
     @property
     def is_in_lock_step(self) -> bool:
@@ -492,8 +485,7 @@ class SyncerState(msgspec.Struct, rename=_STORED_NAMES):
     def show_policy(self, records: Sequence[Record]) -> None:
         """Let a custom work policy or trigger know of the journal's next records."""
         if self.policy_view is msgspec.UNSET:
-            has_trigger = read_part(self.fixed.trigger).digest and self.flags.triggers_see_losses
-            if not (has_trigger or read_part(self.fixed.work).digest):
+            if not (read_part(self.fixed.trigger).digest or read_part(self.fixed.work).digest):
                 return
             self.policy_view = PolicyView()
         for record in records:
@@ -528,7 +520,7 @@ class SyncerState(msgspec.Struct, rename=_STORED_NAMES):
         A heartbeat overtakes an UPDATE on a slow link. The learner would step on, and the fold overwrite those steps.
         """
         lead = self.book.learner.lead
-        if lead is None or not self.flags.lead_awaits_update:
+        if lead is None:
             return self.closed_below
         if self.fixed.fold_at == "due" and lead < self.fixed.overlap:  # the fold needs steps beyond the lead
             return self.closed_below
@@ -601,7 +593,7 @@ class StateTransfer(msgspec.Struct):
     joiner: int
     incarnation: int
     number: int = UNSET  # of the current request
-    donor: int = UNSET  # learner that was asked, UNSET while waiting for a checkpoint
+    donor: int = UNSET  # learner that was asked, UNSET before the first request
     tried: list[int] = []  # learners that were asked before
     stamp: list[int] = []  # versions at the time of the request
     asked_at: int = UNSET  # start of its time limit: the request, the sending to the joiner, or its last bytes [ns]
@@ -641,7 +633,7 @@ class CheckpointInProgress(msgspec.Struct):
     in_flight: list[dict[str, Any]] = []
     handles: list[int] = []  # payloads of the parts
     writing: bool = False
-    late: dict[int, str] = {}  # learners that were not waited for any longer: silent, slow or stop
+    late: dict[int, str] = {}  # learners that were not waited for any longer: silent, damaged or stop
 
 
 LATE_WAKE_NS = 500_000_000
@@ -701,7 +693,7 @@ class SyncerCore:
         state = self.state
         acked = member.known_seq
         common = {"acked": acked, "closed_below": state.closed_for(member), "clock": state.clock}
-        if state.flags.tells_time and state.began_at != UNSET:
+        if state.began_at != UNSET:
             common["began_ns"] = state.began_at
         if state.budget is not None and not bulk:
             common["budget"] = state.budget_news_for(member)

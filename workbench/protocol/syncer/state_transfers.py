@@ -61,9 +61,7 @@ def own_checkpoint(state: SyncerState, learner: int) -> int:
 
 def _without_peer(core: SyncerCore, learner: int) -> str:
     state = core.state
-    if state.flags.tries_older_checkpoints:
-        return "snapshot" if checkpoint_for(state, state.members[learner]) >= 0 else "initial"
-    return "snapshot" if learner in state.checkpoint_steps else "initial"
+    return "snapshot" if checkpoint_for(state, state.members[learner]) >= 0 else "initial"
 
 
 def on_autosave_offered(core: SyncerCore, event: AutosaveOffered) -> None:
@@ -78,8 +76,6 @@ def on_autosave_offered(core: SyncerCore, event: AutosaveOffered) -> None:
 
 def checkpoint_for(state: SyncerState, member: Member) -> int:
     """Return the checkpoint from which a learner without a peer takes its opt_state, -1 for none."""
-    if not state.flags.tries_older_checkpoints:
-        return state.checkpoint_done
     # Only until its next step: from then on, the content of the autosave depends on wall time.
     if (state.autosaved or {}).get(member.learner) == member.last_step and AUTOSAVE not in member.unusable_parts:
         return AUTOSAVE
@@ -116,16 +112,15 @@ def begin(core: SyncerCore, member: Member) -> None:
         _ask_next(core, transfer)
 
 
-def _has_usable_state(state: SyncerState, member: Member) -> bool:
+def _has_usable_state(member: Member) -> bool:
     # After a refused contribution a learner's whole state may be bad, until it is merged again.
-    is_suspect = member.suspect and state.flags.skips_suspect_donors
-    return member.connected and member.healed and not member.quarantined and not is_suspect
+    return member.connected and member.healed and not member.quarantined and not member.suspect
 
 
 def _silent_donors(state: SyncerState, transfer: StateTransfer) -> list[Member]:
     """Return the peers that get a second request: the first may have been lost, or have met a long step."""
     asked_once = (state.members[learner] for learner in transfer.silent or () if transfer.tried.count(learner) == 1)
-    return [member for member in asked_once if _has_usable_state(state, member)]
+    return [member for member in asked_once if _has_usable_state(member)]
 
 
 def _donors(core: SyncerCore, joiner: int, tried: list[int]) -> list[Member]:
@@ -133,14 +128,12 @@ def _donors(core: SyncerCore, joiner: int, tried: list[int]) -> list[Member]:
     state = core.state
     excluded = {joiner, *tried}
     untried = (member for member in state.members.values() if member.learner not in excluded)
-    candidates = [member for member in untried if _has_usable_state(state, member) and not member.stalled]
+    candidates = [member for member in untried if _has_usable_state(member) and not member.stalled]
 
     # The state of a learner that is still sending its part of a checkpoint would queue behind that.
     parts = state.checkpoint.parts if state.checkpoint is not None else {}
     sending = {learner for learner, part in parts.items() if part.progress_at != UNSET and not part.kept}
-    requests = Counter[int]()
-    if state.flags.spreads_state_requests:
-        requests.update(transfer.donor for transfer in state.transfers.values() if _needs_donor(transfer))
+    requests = Counter(transfer.donor for transfer in state.transfers.values() if _needs_donor(transfer))
     shortest_hand_off_ns = min((member.hand_off_ema or 0.0 for member in candidates), default=0.0)
 
     def rank(member: Member) -> tuple[bool, bool, bool, int, float, int]:
@@ -155,9 +148,9 @@ def _donors(core: SyncerCore, joiner: int, tried: list[int]) -> list[Member]:
 
 
 def _ask_next(core: SyncerCore, transfer: StateTransfer, timed_out: bool = False) -> None:
-    """Ask the next peer; under older rules only once a checkpoint in progress is taken."""
+    """Ask the next peer, or let the joiner start without one."""
     state = core.state
-    why: Detail = {"timed_out": transfer.number} if timed_out and state.flags.waits_while_bytes_flow else {}
+    why: Detail = {"timed_out": transfer.number} if timed_out else {}
     _let_go(core, transfer)
     relaying_donors = _fall_back_to_relay(state, transfer)
     transfer.donor = UNSET
@@ -165,8 +158,6 @@ def _ask_next(core: SyncerCore, transfer: StateTransfer, timed_out: bool = False
     if transfer.is_copying:
         transfer.is_copying = False
     _restart_limit(core, transfer)
-    if state.checkpoint is not None and not (state.checkpoint.writing or state.flags.checkpoint_in_background):
-        return
     donors = relaying_donors or _donors(core, transfer.joiner, transfer.tried) or _silent_donors(state, transfer)
     if not donors:
         _give_up(core, transfer, why)
@@ -195,7 +186,7 @@ def _ask_next(core: SyncerCore, transfer: StateTransfer, timed_out: bool = False
         joiner=transfer.joiner,
         stamp=list(transfer.stamp),
         origin=origin,
-        allows_direct=state.flags.sends_states_directly and not is_unreachable,
+        allows_direct=not is_unreachable,
     )
 
 
@@ -206,7 +197,7 @@ def _fall_back_to_relay(state: SyncerState, transfer: StateTransfer) -> list[Mem
     transfer.is_direct = False
     transfer.unreachable = [*(transfer.unreachable or ()), transfer.donor]
     donor = state.members[transfer.donor]
-    return [donor] if _has_usable_state(state, donor) else []
+    return [donor] if _has_usable_state(donor) else []
 
 
 def _give_up(core: SyncerCore, transfer: StateTransfer, why: Detail) -> None:
@@ -239,7 +230,7 @@ def send_begin(core: SyncerCore, member: Member) -> None:
 def on_state_copied(core: SyncerCore, member: Member, number: int) -> None:
     """Note that a donor has begun to copy for a request; acknowledge that at once, because it may be idle."""
     for transfer in core.state.transfers.values():
-        if transfer.number == number and core.state.flags.replaces_silent_donor:
+        if transfer.number == number:
             transfer.is_copying = True
     if member.connected:
         core.send(member, Beat)
@@ -271,9 +262,8 @@ def on_copy_arrived(core: SyncerCore, member: Member, message: StateCopy) -> Non
     if message.is_direct:
         transfer.is_direct = True
     _restart_limit(core, transfer)  # now for the joiner
-    detail: Detail = {"donor": process_of(member.learner), "bytes": message.nbytes}
-    if state.flags.sends_states_directly:
-        detail["route"] = DIRECT if message.is_direct else RELAY
+    route = DIRECT if message.is_direct else RELAY
+    detail: Detail = {"donor": process_of(member.learner), "bytes": message.nbytes, "route": route}
     origin = core.record(
         Kind.STATE_SENT,
         cause=(process_of(member.learner), message.origin),
@@ -333,13 +323,6 @@ def _needs_donor(transfer: StateTransfer) -> bool:
     return not transfer.relayed or transfer.is_direct is True
 
 
-def checkpoint_over(core: SyncerCore) -> None:
-    """Start the transfers that waited for a checkpoint."""
-    for transfer in list(core.state.transfers.values()):
-        if transfer.donor == UNSET:
-            _ask_next(core, transfer)
-
-
 def on_flow(core: SyncerCore, member: Member, is_state: bool, is_upload: bool) -> None:
     """Handle bytes on a learner's link: those of a state restart the time limit, and others pause it.
 
@@ -364,22 +347,20 @@ def _restart_limit(core: SyncerCore, transfer: StateTransfer) -> None:
         transfer.paused_ns = 0
 
 
-def _expects_prompt_answer(state: SyncerState, transfer: StateTransfer) -> bool:
+def _expects_prompt_answer(transfer: StateTransfer) -> bool:
     """Return whether a donor has no reason for silence: only copying a state takes long without a sign of it."""
     is_first_request = transfer.donor not in (transfer.silent or ())
-    return state.flags.replaces_silent_donor and is_first_request and not (transfer.is_copying or transfer.relayed)
+    return is_first_request and not (transfer.is_copying or transfer.relayed)
 
 
 def _deadline(state: SyncerState, transfer: StateTransfer) -> int:
     """Return when a transfer counts as standing still [ns]."""
-    if transfer.donor == UNSET:
-        return FOREVER
     limit_ns = state.fixed.state_limit_ns
-    if _expects_prompt_answer(state, transfer):
+    if _expects_prompt_answer(transfer):
         round_trip_ns = max(state.members[transfer.donor].recent_pulls, default=0)
         limit_ns = min(limit_ns, max(state.fixed.heartbeat_limit_ns, 2 * round_trip_ns))
     deadline = transfer.asked_at + limit_ns + (transfer.paused_ns or 0)
-    if state.flags.waits_while_bytes_flow and not transfer.relayed:
+    if not transfer.relayed:
         return deadline + DONOR_STEPS * state.members[transfer.donor].median_ns
     return deadline
 
@@ -388,7 +369,7 @@ def expire(core: SyncerCore) -> None:
     """Ask the next peer after a timeout of donor or joiner."""
     for transfer in list(core.state.transfers.values()):
         if core.now >= _deadline(core.state, transfer):
-            if _expects_prompt_answer(core.state, transfer):
+            if _expects_prompt_answer(transfer):
                 transfer.silent = [*(transfer.silent or ()), transfer.donor]
             _ask_next(core, transfer, timed_out=True)
 
@@ -401,7 +382,7 @@ def wake_at(core: SyncerCore) -> int:
 def _let_go(core: SyncerCore, transfer: StateTransfer) -> None:
     """Stop the sending of a transfer's state, and free the syncer's copy."""
     state = core.state
-    if state.flags.cancels_abandoned_states and transfer.donor != UNSET:
+    if transfer.donor != UNSET:
         if transfer.relayed:
             core.out.append(CancelState(state.members[transfer.joiner].connection, transfer.number))
         if _needs_donor(transfer) and state.members[transfer.donor].connected:

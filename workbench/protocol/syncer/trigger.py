@@ -47,7 +47,7 @@ def declines_round(core: SyncerCore, round_: Round, admitted: list[Member]) -> b
     round_context = part_contexts.build_round_context(core, round_, slot="trigger")
     ctx = part_contexts.for_steering(core, replace(round_context, seed=seed))
     before = part_states.read_packed_state(state, _key(round_))
-    merges, memory = decision_of(value, summaries, ctx, before, state.flags.keeps_trigger_variables)
+    merges, memory = decision_of(value, summaries, ctx, before)
     round_.trigger_memory = msgspec.UNSET if memory == before else memory
     return not merges
 

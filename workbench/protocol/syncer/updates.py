@@ -83,8 +83,7 @@ def send_next_update(core: SyncerCore, member: Member) -> None:
     fragment = next(iter(member.pending))
     version = member.pending.pop(fragment)
     member.in_hand = fragment
-    if core.state.flags.avoids_narrow_donors:  # the time at the transport shows whether the link is narrow
-        member.in_hand_since = core.now
+    member.in_hand_since = core.now  # the time at the transport shows whether the link is narrow
     member.offered[fragment] = version
     _send_update(core, member, fragment, version)
 
@@ -223,7 +222,7 @@ def _is_update_under_way(core: SyncerCore, member: Member, fragment: int, versio
     if usual_confirmation_ns < 0:  # not measured yet
         usual_confirmation_ns = SECOND
     timeout_ns = 2 * usual_confirmation_ns
-    if member.source == "snapshot" and state.flags.awaits_checkpoint_reader:
+    if member.source == "snapshot":
         # It starts from a checkpoint, folds nothing while reading it, and would get the whole model every few seconds.
         timeout_ns = max(timeout_ns, state.fixed.state_limit_ns)
 
@@ -243,7 +242,7 @@ def notify_round_closed(core: SyncerCore, round_number: int) -> None:
 
 def is_all_gather(state: SyncerState) -> bool:
     """Return whether UPDATEs may carry the contributions to a merge, which each learner then merges itself."""
-    return state.fixed.topology == ALL_GATHER and state.flags.gathers_contributions
+    return state.fixed.topology == ALL_GATHER
 
 
 def note_difference(state: SyncerState, fragment: int, version: int, metrics: Detail) -> None:

@@ -18,7 +18,8 @@ as the change allows. There are three ways to answer it, which are called routes
 
 ``simulate``
     *Taken* if nothing of the schedule can be kept: for another method (a *twin*), for a setting whose first effect no
-    record shows, and for a parent with gossip, a trigger or a work policy. Virtual time runs from the start.
+    record shows, and for a parent with gossip, a trigger, a work policy or earlier rules. Virtual time runs from the
+    start.
     *Assumes* the same as ``branch``, for the whole run.
 
 `plan.choose_route` picks a route before anything is computed, but the attempt has the last word. ``recompute`` turns

@@ -13,7 +13,7 @@ from workbench.protocol.settings import SECOND
 from workbench.replay.environment import device_differences
 from workbench.replay.starting_point import FROM_THE_START
 from workbench.replay.what_if.answer_folder import RunWriter, build_header
-from workbench.replay.what_if.assumptions import find_policy_caveats, list_assumptions
+from workbench.replay.what_if.assumptions import find_policy_caveats, find_rules_caveats, list_assumptions
 from workbench.replay.what_if.changes import ARITHMETIC, SCHEDULE
 from workbench.replay.what_if.comparison import (
     count_differing_records,
@@ -36,7 +36,7 @@ from workbench.tape.run_folder import RunFolder
 from workbench.training.trainer import Program
 
 RECOMPUTED_PARENT = "recomputed-parent"
-"""Folder, within the answer, of the parent as this device computes it."""
+"""Folder, within the answer, of the parent as this device and today's rules compute it."""
 
 
 def answer(plan: WhatIfPlan, out: Path, seeds: int, complete_runs: list[Path], progress: MergeCallback) -> WhatIf:
@@ -57,10 +57,11 @@ def answer(plan: WhatIfPlan, out: Path, seeds: int, complete_runs: list[Path], p
     with closing(open_changed_program(plan)) as program:
         children = _Children(plan, program, complete_runs, progress)
         children.write(out, seeds)
-    if not plan.is_changed or not device_differences(plan.parent.tape):
+    is_reproducible = not plan.parent.has_earlier_rules and not device_differences(plan.parent.tape)
+    if is_reproducible or not plan.is_changed:
         return children.compare(seeds, recomputed_parent=None)
 
-    # Another device's rounding may move the loss by more than the change does, so the parent is computed here too.
+    # Other rules, or another device's rounding, may move the loss by more than the change does.
     control = choose_route(plan.without_changes())
     with closing(open_changed_program(control)) as program:
         _Children(control, program, complete_runs=[], progress=progress).write(out / RECOMPUTED_PARENT, seeds=1)
@@ -184,7 +185,7 @@ class _Children:
         baseline = parent.tape if recomputed_parent is None else open_tape(recomputed_parent)
         children = [read_figures(tape) for tape in tapes]
 
-        caveats = _list_device_caveats(fork, recomputed_parent)
+        caveats = [*find_rules_caveats(parent), *_list_device_caveats(fork, recomputed_parent)]
         if plan.is_changed:
             longest_s = max(child["time_s"] or 0.0 for child in children)
             caveats += list_assumptions(fork.measured, parent, plan.changes, plan.incidents, longest_s)
@@ -235,7 +236,7 @@ class _Children:
         )
         if plan.is_changed:
             return replace(result, finding=baseline.wb.what_if_finding(tapes, result))
-        if plan.question.resimulate:
+        if plan.question.resimulate or parent.has_earlier_rules:
             return replace(result, calibration=measure_calibration(parent.records, tapes))
         return replace(result, unlike=count_differing_records(parent.records, tapes[0]))
 
@@ -277,10 +278,10 @@ def _describe_event(record: Record, event: int, began_ns: int) -> str:
 def _list_device_caveats(fork: Fork, recomputed_parent: Path | None) -> list[Caveat]:
     """Return a caveat if this machine does not compute the bits that the run did, or else nothing.
 
-    ``recomputed_parent`` is the folder of the parent as computed here, if the kind of device made that necessary.
+    ``recomputed_parent`` is the folder of the parent as computed here, if its device or its rules made that necessary.
     """
-    if recomputed_parent is not None:
-        differences = "; ".join(device_differences(fork.plan.parent.tape))
+    differences = "; ".join(device_differences(fork.plan.parent.tape))
+    if differences and recomputed_parent is not None:
         text = (
             f"this machine does not reproduce the run's values ({differences}), so the answer is not exact; "
             f"it is compared with the parent as recomputed here, in {recomputed_parent}"

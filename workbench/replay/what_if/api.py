@@ -139,6 +139,9 @@ def what_if(
     ``other_device``. The parent's later live changes are applied again, even those of the setting that you ask about.
     ``changed_again`` of the answer lists those. If the parent is still running, the answer covers its merges so far.
 
+    A run of earlier rules of the protocol is simulated from the start under today's, whatever is changed. So is its
+    ``recomputed-parent``, with which the answer is compared. The caveat ``other_revision`` says so.
+
     A checkpoint is used for ``from_round``, for changed faults, and for changes of ``rounds``, ``quorum``,
     ``eligibility`` and ``grace``. Other changes act from the first merge on, and the route ``simulate`` never uses a
     checkpoint. Each answer about a script starts from the initial weights. An answer remains usable if you delete its

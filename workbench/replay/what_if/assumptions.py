@@ -13,6 +13,7 @@ from workbench.config.length import BUDGET_KEYS, RunLength, is_limit
 from workbench.config.length.conversions import horizon_of, steps_of_rounds
 from workbench.config.validate import SYNCER_BANDWIDTH
 from workbench.faults.kinds import ENDING_KINDS, Fault
+from workbench.protocol.rules import NEWEST
 from workbench.protocol.settings import SECOND
 from workbench.replay.what_if.changes import Changes
 from workbench.replay.what_if.incidents.live_changes import select_steered_keys
@@ -69,6 +70,16 @@ def list_assumptions(
     return caveats
 
 
+def find_rules_caveats(parent: ParentRun) -> Iterator[Caveat]:
+    """Yield a caveat if a run has earlier rules than those under which its questions are answered."""
+    if parent.has_earlier_rules:
+        yield Caveat(
+            "other_revision",
+            f"the run has rule revision {parent.rules}, but is simulated from the start under revision {NEWEST}, with "
+            "and without any change; so the answer holds for a new run with its settings, speeds and faults",
+        )
+
+
 def find_policy_caveats(plan: WhatIfPlan) -> Iterator[Caveat]:
     """Yield a caveat if the run's work policy sets a key that the question changes.
 
@@ -86,7 +97,7 @@ def find_policy_caveats(plan: WhatIfPlan) -> Iterator[Caveat]:
 def _find_lr_schedule_caveats(parent: ParentRun, changes: Changes) -> Iterator[Caveat]:
     """Yield a caveat if the answer has another length, but a learning rate schedule that does not follow it."""
     config = changes.config
-    if not sets_lr_schedule(config) or config.inner.lr_schedule == "constant" or follows_budget(config, parent.rules):
+    if not sets_lr_schedule(config) or config.inner.lr_schedule == "constant" or follows_budget(config):
         return
     has_rounds = is_limit(config.rounds)
     if not has_rounds and not config.inner.decay_steps:  # the schedule has no end, as in the parent

@@ -18,11 +18,9 @@ from workbench.config.registry import sources_in
 from workbench.config.script_limits import refuse_ignored
 from workbench.config.stored_keys import INNER_BATCH_SIZE, INNER_DECAY_STEPS, SYNC_INTERVAL
 from workbench.errors import ConfigError
-from workbench.protocol.rules import NEWEST
 from workbench.replay.what_if.length import (
     apply_changes,
     check_answer_length,
-    has_released_token_schedule,
     keeps_parent_schedule,
     refits_schedule,
 )
@@ -105,7 +103,7 @@ class Changes(NamedTuple):
         return any(key in ARITHMETIC_KEYS for key in self.values)
 
 
-def resolve_changes(parent: RunConfig, requested: Mapping[str, Any], rules: int = NEWEST) -> Changes:
+def resolve_changes(parent: RunConfig, requested: Mapping[str, Any]) -> Changes:
     """Apply a question's settings to the parent's, and classify the change.
 
     Parameters
@@ -114,8 +112,6 @@ def resolve_changes(parent: RunConfig, requested: Mapping[str, Any], rules: int 
         The configuration that held where the change begins.
     requested : mapping
         New values by stored key. Those that equal the parent's are no change.
-    rules : int
-        The parent's revision of the protocol's rules.
 
     Raises
     ------
@@ -140,10 +136,10 @@ def resolve_changes(parent: RunConfig, requested: Mapping[str, Any], rules: int 
             key=METHOD,
         )
     _check_learners(parent, config)
-    check_answer_length(parent, config, rules)
+    check_answer_length(parent, config)
 
     # The learning rate schedule would follow the new rounds, so it is pinned to the parent's length.
-    if "rounds" in requested and "rounds" in values and keeps_parent_schedule(parent, config, rules):
+    if "rounds" in requested and "rounds" in values and keeps_parent_schedule(parent, config):
         config = config.set({INNER_DECAY_STEPS: horizon_of(parent)})
     if is_twin:
         values = {METHOD: method_name(requested[METHOD]), **values}
@@ -152,8 +148,7 @@ def resolve_changes(parent: RunConfig, requested: Mapping[str, Any], rules: int 
         is_twin
         or any(key in START_KEYS for key in values)
         or needs_simulation(parent)
-        or has_released_token_schedule(parent, rules)
-        or refits_schedule(parent, config, rules)
+        or refits_schedule(parent, config)
         or _may_change_elapsed(config, values)
     )
     old_share = _measure_share(parent.codec)

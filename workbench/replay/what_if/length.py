@@ -1,7 +1,6 @@
 """The length of a what-if's answer, and that of its learning rate schedule.
 
-In all functions, ``parent`` is the parent's configuration and ``config`` the answer's. ``rules`` is the parent's
-revision of `workbench.protocol.rules`, because an answer spends a budget by its parent's rule.
+In all functions, ``parent`` is the parent's configuration and ``config`` the answer's.
 """
 
 from collections.abc import Mapping
@@ -12,7 +11,6 @@ from workbench.config.capabilities import sets_lr_schedule
 from workbench.config.length import BUDGET_KEYS, RunLength, is_limit
 from workbench.config.length.budgets import check_length
 from workbench.errors import ConfigError
-from workbench.protocol.rules import MEASURED_BUDGETS, NEWEST, flags_of
 from workbench.protocol.settings import budget_settings_of
 
 
@@ -29,58 +27,33 @@ def apply_changes(parent: RunConfig, requested: Mapping[str, Any]) -> RunConfig:
     return config.set(rounds=without_budgets.rounds)
 
 
-def follows_budget(config: RunConfig, rules: int) -> bool:
+def follows_budget(config: RunConfig) -> bool:
     """Return whether the protocol fits the learning rate schedule to a budget, in place of a length in the settings."""
     budget = budget_settings_of(config)
-    return budget is not None and budget.fits_schedule and flags_of(rules).measures_budgets
+    return budget is not None and budget.fits_schedule
 
 
-def refits_schedule(parent: RunConfig, config: RunConfig, rules: int) -> bool:
+def refits_schedule(parent: RunConfig, config: RunConfig) -> bool:
     """Return whether the answer's budget gives its steps other learning rates than the tape records."""
-    if not follows_budget(config, rules):
+    if not follows_budget(config):
         return False
     return RunLength.of(config) != RunLength.of(parent) or budget_settings_of(config) != budget_settings_of(parent)
 
 
-def keeps_parent_schedule(parent: RunConfig, config: RunConfig, rules: int) -> bool:
+def keeps_parent_schedule(parent: RunConfig, config: RunConfig) -> bool:
     """Return whether an answer with other ``rounds`` takes the length of its schedule from the parent's ``rounds``."""
     if config.inner.decay_steps or not sets_lr_schedule(config):
         return False
-    if follows_budget(parent, rules) or follows_budget(config, rules):
+    if follows_budget(parent) or follows_budget(config):
         return False
     return is_limit(parent.rounds)
 
 
-def has_released_token_schedule(config: RunConfig, rules: int) -> bool:
-    """Return whether the learning rate follows the tokens, in the way of an older release.
-
-    There the syncer moves the learning rate schedule by live changes of settings, which no recomputation can keep.
-    """
-    return config.inner.schedule_by == "tokens" and not flags_of(rules).measures_budgets
-
-
-def choose_twin_rules(config: RunConfig, rules: int) -> int:
-    """Return the newest revision of the rules under which a twin spends its budget as the parent did.
-
-    A twin is a run of another method on the parent's durations. Budgets changed with the revision `MEASURED_BUDGETS`.
-    """
-    if RunLength.of(config).has_budget and not flags_of(rules).measures_budgets:
-        return MEASURED_BUDGETS - 1
-    return NEWEST
-
-
-def check_answer_length(parent: RunConfig, config: RunConfig, rules: int) -> None:
+def check_answer_length(parent: RunConfig, config: RunConfig) -> None:
     """Raise `ConfigError` if the answer would not end, or its learning rate schedule would not fit it."""
     length = RunLength.of(config)
     if RunLength.of(parent).has_budget and not (length.has_budget or length.rounds):
         raise ConfigError(
             "without its budget the run has no length; set rounds or another budget too", code="conflict", key="rounds"
-        )
-    if has_released_token_schedule(config, rules) and (config.pace != "steps" or config.inner.payload != "params"):
-        raise ConfigError(
-            "this run is from a release in which inner.schedule_by = tokens needs pace = steps and inner.payload = "
-            "params; train it again to ask about this method",
-            code="conflict",
-            key="inner.schedule_by",
         )
     check_length(config)

@@ -17,7 +17,7 @@ from workbench.config.validate import SYNCER_BANDWIDTH
 from workbench.protocol import events as ev
 from workbench.protocol.learner.input_log import Begun, stored
 from workbench.protocol.records import SYNCER, Kind, Record
-from workbench.protocol.rules import recorded_rules
+from workbench.protocol.rules import is_earlier, recorded_rules
 from workbench.protocol.settings import SECOND
 from workbench.replay.environment import check_training
 from workbench.replay.stored_checkpoints import StoredCheckpoints
@@ -206,9 +206,14 @@ class ParentRun:
         return by_process
 
     @cached_property
-    def rules(self) -> int:
-        """Revision of the protocol's rules with which the run began."""
+    def rules(self) -> int | None:
+        """Oldest revision of the protocol's rules on the tape."""
         return recorded_rules(self.records)
+
+    @property
+    def has_earlier_rules(self) -> bool:
+        """Whether today's state machines need not repeat the tape's decisions, so that they never get its inputs."""
+        return is_earlier(self.rules)
 
     @cached_property
     def began_ns(self) -> int:

@@ -18,7 +18,6 @@ from workbench.replay.what_if.change_point import ChangePoint, find_change_point
 from workbench.replay.what_if.changes import SCHEDULE, START_KEYS, Changes, resolve_changes
 from workbench.replay.what_if.incidents.faults import can_remove_faults
 from workbench.replay.what_if.incidents.selection import IncidentPlan, plan_incidents
-from workbench.replay.what_if.length import has_released_token_schedule
 from workbench.replay.what_if.parent import ParentRun
 
 RECOMPUTE = "recompute"
@@ -29,15 +28,15 @@ BRANCH = "branch"
 acts differently. From there virtual time takes over, with the tape's durations."""
 SIMULATE = "simulate"
 """For other settings, a twin, a changed ``late`` fault, another length of a run with a budget, any change to a
-parent with gossip, a trigger or a work policy, and any change of schedule under ``virtual.syncer_bandwidth``. Virtual
-time runs from the start."""
+parent with gossip, a trigger, a work policy or earlier rules, and any change of schedule under
+``virtual.syncer_bandwidth``. Virtual time runs from the start."""
 
 WHO = "what-if"
 """The author under which an answer's tape records the question's change of settings."""
 
 NO_INPUTS = "the tape does not say which messages the learners had received at the fork"
-"""Reason for `SIMULATE` if the parent lacks its learners' inputs: its tape is old, or it is itself the answer to a
-change of arithmetic from a round on. It is also the reason after a resume that learners outlived."""
+"""Reason for `SIMULATE` if the parent lacks its learners' inputs: it is itself the answer to a change of arithmetic
+from a round on. It is also the reason after a resume that learners outlived."""
 SHARED_LINK = "the tape does not say how far the payloads on the syncer's link had got at the fork"
 """Reason for `SIMULATE` under ``virtual.syncer_bandwidth``."""
 
@@ -119,7 +118,7 @@ class WhatIfPlan:
     @property
     def kind(self) -> str:
         """Class of the whole question, with its incidents: `ARITHMETIC` or `SCHEDULE`."""
-        if self.question.resimulate:
+        if self.question.resimulate or self.parent.has_earlier_rules:
             return SCHEDULE
         if self.incidents.first_change_ns is not None and not self.incidents.changes_only_values:
             return SCHEDULE
@@ -145,7 +144,7 @@ class WhatIfPlan:
         return replace(
             self,
             question=WhatIfQuestion(paired=self.question.paired),
-            changes=resolve_changes(self.parent.config, requested={}, rules=self.parent.rules),
+            changes=resolve_changes(self.parent.config, requested={}),
             incidents=self.incidents if self.question.calibrates else plan_incidents(self.parent),
         )
 
@@ -180,8 +179,8 @@ def _explain_simulation(plan: WhatIfPlan) -> str | None:
         return "that was asked for"
     if changes.is_twin:
         return "another method shares no decision with the recording"
-    if has_released_token_schedule(parent.config, parent.rules):
-        return "the learning rates of the run follow the tokens of all its learners"
+    if parent.has_earlier_rules:
+        return "the run's decisions followed earlier rules of the protocol"
     if needs_simulation(parent.config):
         return "a run with gossip, a trigger or a work policy cannot keep its recorded schedule"
     if plan.change_point is None and changes.from_start:

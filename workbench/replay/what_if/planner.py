@@ -19,7 +19,7 @@ from workbench.config.script_limits import check_abilities
 from workbench.errors import ConfigError
 from workbench.faults.tables import check_injectable
 from workbench.protocol.records import SYNCER, Kind, Record
-from workbench.protocol.settings import check_live_rate, fixed_settings_of, refuse_inherited_state
+from workbench.protocol.settings import check_live_rate, fixed_settings_of
 from workbench.replay.machines import Rerun
 from workbench.replay.starting_point import PassedOver
 from workbench.replay.stored_checkpoints import RecordedCheckpoint, StoredCheckpoints
@@ -174,13 +174,15 @@ def _make_plan(question: WhatIfQuestion, parent: ParentRun) -> WhatIfPlan:
     if question.calibrates:  # `resolve_changes` would keep the tape's learning rate schedule
         changes = Changes(config.set(question.values), dict(question.values), SCHEDULE, from_start=True)
     else:
-        changes = resolve_changes(config, question.values, parent.rules)
+        changes = resolve_changes(config, question.values)
 
     script = parent.header.get("script")
     if script:
         check_abilities(changes.config, evaluates=script["evaluates"], reads_rate_scale=script["reads_rate_scale"])
     check_injectable(question.added, changes.config)
     incidents = plan_incidents(parent, question.without, question.moved, question.added)
+    if parent.has_earlier_rules and not question.calibrates:
+        _check_removed_changes(parent, incidents)
 
     if question.from_round is not None:
         # To take a key from a policy is a change, even at the value that the policy has just given it.
@@ -189,7 +191,6 @@ def _make_plan(question: WhatIfQuestion, parent: ParentRun) -> WhatIfPlan:
             changes.values[key] = value_of(changes.config, key)
         last_round = max(list_openings(parent.records).values(), default=-1)
         check_live_change(changes.values, question.from_round, last_round)
-        refuse_inherited_state(config.outer, changes.values, parent.rules)
         check_live_rate(fixed_settings_of(config), config.outer, question.values, parent.header)
         if changes.values or incidents.is_changed or not question.paired:  # an effect may compare equal arms
             check_only_settings_change(changes.values, faults=incidents.is_changed, resimulate=question.resimulate)
@@ -203,6 +204,21 @@ def _make_plan(question: WhatIfQuestion, parent: ParentRun) -> WhatIfPlan:
     if plan.route == SIMULATE:
         return plan
     return replace(plan, unchanged_events=_count_unchanged_events(plan))
+
+
+def _check_removed_changes(parent: ParentRun, incidents: IncidentPlan) -> None:
+    """Refuse to leave out a live change that only earlier rules accepted: neither arm would have it."""
+    for change in incidents.removed_changes:
+        config = find_config_in_force(parent, parent.records[change.event].round)
+        try:
+            check_live_rate(fixed_settings_of(config), config.outer, change.values)
+        except ConfigError as error:
+            raise ConfigError(
+                f"the {change.name.stored} cannot be repeated under today's rules, so its effect is unknown; "
+                f"train the run again with a change that they accept ({error})",
+                code="conflict",
+                key="without",
+            ) from error
 
 
 def _find_checkpoints_before_change(outline: ParentRun, question: WhatIfQuestion) -> set[float]:

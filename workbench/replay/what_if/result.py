@@ -98,11 +98,12 @@ class WhatIf:
     learners_per_core : float or None
         On the parent's machine, if it ran in real processes.
     recomputed_parent : Path or None
-        On another kind of device: the parent as it was computed there, whose figures ``parent`` then has.
+        On another kind of device, or for a run of earlier rules: the parent as it was computed again, whose figures
+        ``parent`` then has.
     unlike : int or None
         If nothing was changed: the number of records that differ from the parent's.
     calibration : Calibration or None
-        If nothing was changed but ``resimulate`` was set: the accuracy of the simulation.
+        If nothing was changed but ``resimulate`` was set, or the run has earlier rules: the accuracy of the simulation.
     """
 
     kind: str

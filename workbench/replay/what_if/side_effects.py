@@ -26,7 +26,6 @@ from workbench.config.keys import slot_of, with_options
 from workbench.config.outer_step import step_length_change
 from workbench.config.registry import has_sources
 from workbench.protocol.records import Kind
-from workbench.protocol.rules import flags_of
 from workbench.protocol.settings import MERGE_KEYS, is_another_part, live_value
 from workbench.replay.what_if.change_point import find_config_in_force, list_setting_changes
 from workbench.replay.what_if.parent import ParentRun
@@ -68,15 +67,15 @@ def side_effect_caveats(plan: WhatIfPlan) -> Iterator[Caveat]:
     yield from find_side_effects(plan).caveats()
     for switch in _find_switches(plan):
         for fold, other_fold in permutations([switch.before["fold"], switch.after["fold"]]):
-            yield from fold_caveats(fold, other_fold, partial(_counts_kept_steps, plan.parent, fold))
+            yield from fold_caveats(fold, other_fold, partial(_counts_kept_steps, fold))
 
 
-def _counts_kept_steps(parent: ParentRun, fold: str) -> bool:
-    """Return whether a custom fold keeps the steps made since a contribution, and the parent's rules count them.
+def _counts_kept_steps(fold: str) -> bool:
+    """Return whether a custom fold keeps the steps made since a contribution.
 
     It is False if this process lacks the fold's source, and so cannot try it.
     """
-    return flags_of(parent.rules).counts_kept_steps and has_sources(fold) and find_kept_steps(fold).since_sent
+    return has_sources(fold) and find_kept_steps(fold).since_sent
 
 
 def _find_switches(plan: WhatIfPlan) -> Iterator[_Switch]:

@@ -46,7 +46,7 @@ class RunHistory(msgspec.Struct):
     spent_budget: str = ""  # that ended the run
     unfinished: list[int] = []  # checkpoints that began, and were neither completed, abandoned nor rolled back
     changed_values: list[str] = []  # distinct values of live changes, except numbers: they may name custom parts
-    # By fragment, even if rolled back. While unset it is not encoded, so histories from before 0.12 stay valid.
+    # By fragment, even if rolled back; unset before the first merge.
     last_merges: dict[int, VersionDigests] | msgspec.UnsetType = msgspec.UNSET
 
     def advance(self, records: Sequence[Record]) -> None:
@@ -99,11 +99,6 @@ class RunHistory(msgspec.Struct):
     @property
     def _known_merges(self) -> dict[int, VersionDigests]:
         return self.last_merges if isinstance(self.last_merges, dict) else {}
-
-    @property
-    def has_all_last_merges(self) -> bool:
-        """False if a fragment's last merge lies within a history from before 0.12, from which this one went on."""
-        return all(p in self._known_merges for p, version in enumerate(self.syncer.state.versions) if version)
 
     def digests_at(self, checkpoint: int) -> list[VersionDigests]:
         """Return the digests of each fragment in a checkpoint: only Theta's, unless that version is its last merge."""

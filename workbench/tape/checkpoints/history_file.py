@@ -14,6 +14,7 @@ import msgspec
 
 from workbench.config import from_toml
 from workbench.errors import ConfigError
+from workbench.protocol.rules import NEWEST
 from workbench.protocol.syncer.restart import CheckpointForgotten
 from workbench.tape.checkpoints.history import RunHistory, VersionDigests, empty_history
 from workbench.tape.errors import JournalDamaged, TapeError
@@ -112,14 +113,9 @@ def digests_in(content: bytes) -> list[VersionDigests]:
 
 def recorded_digests(folder: RunFolder, checkpoint: int) -> list[VersionDigests]:
     """Return the digests of each fragment in a checkpoint; none if the journal does not yield its cut."""
-    digests: list[VersionDigests] = []
     with suppress(ConfigError, TapeError, OSError, CheckpointForgotten):
-        for newest in (checkpoint, checkpoint - 1, 0):
-            history = _read(folder, newest, checkpoint).history
-            digests = history.digests_at(checkpoint)
-            if history.has_all_last_merges:
-                break
-    return digests
+        return _read(folder, checkpoint, checkpoint).history.digests_at(checkpoint)
+    return []
 
 
 def _read(folder: RunFolder, newest: int | None, until: int | None) -> HistoryReading:
@@ -168,7 +164,7 @@ def _starting_point(folder: RunFolder, newest: int | None) -> HistoryReading:
 
 
 def stored_history(folder: RunFolder, checkpoint: int) -> RunHistory | None:
-    """Return the history at the cut of a checkpoint; None if another release wrote it, with other fields or none.
+    """Return the history at the cut of a checkpoint; None without one that has today's fields and rules.
 
     Raises `CheckpointMismatch`, or `CheckpointDamaged` if the file cannot be read.
     """
@@ -248,9 +244,11 @@ def _matching(folder: RunFolder, checkpoint: int) -> _StoredHistory | None:
 
 
 def _decoded(encoded: bytes) -> RunHistory | None:
-    """Return a history, or None if its fields are not today's: a default is not what the records would have made."""
+    """Return a history, or None unless it has today's fields and rules: the records would now make another."""
     try:
         history = msgspec.msgpack.decode(encoded, type=RunHistory)
     except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
+        return None
+    if history.syncer.state.rules != NEWEST:
         return None
     return history if msgspec.msgpack.encode(history) == encoded else None

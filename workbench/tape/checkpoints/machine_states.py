@@ -22,7 +22,7 @@ from workbench.protocol.events import Received, SettingsRequested
 from workbench.protocol.learner.input_log import first_number
 from workbench.protocol.messages import Join, StateCopy
 from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, Record, learner_of
-from workbench.protocol.rules import rules_of
+from workbench.protocol.rules import is_earlier
 from workbench.protocol.settings import LearnerSettings, fixed_settings_of, settings_book_of
 from workbench.protocol.syncer import restart
 from workbench.protocol.syncer.machine import SyncerMachine, new_state
@@ -32,6 +32,7 @@ from workbench.tape.journal.file import Input, iter_item_frames, read_header
 from workbench.tape.journal.frames import HEADER, pack_frame, parse_frame
 from workbench.tape.journal.rerun import MAIL_KEPT, LearnerRerun, StoredLearner, decode_syncer_input
 from workbench.tape.journal.tail import digest_journal_at
+from workbench.tape.rule_revision import read_journal_rules
 from workbench.tape.run_files import layouts_of_header, with_place_of
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoints.checkpoint_files import MANIFEST_BYTES_MAX, list_checkpoints, read_manifest
@@ -124,6 +125,8 @@ def merges_at_states(config: RunConfig, checkpoint_merges: int) -> int:
 def states_after(folder: RunFolder, config: RunConfig, merges: int) -> MachineStates | None:
     """Return the states after so many merges, and store them if need be; None if the journal does not yield them."""
     if not merges or not folder.journal.exists():
+        return None
+    if is_earlier(read_journal_rules(folder.journal)):  # these machines would not repeat its decisions
         return None
     if (stored := read_states(folder, merges)) is not None:
         return stored
@@ -271,7 +274,7 @@ class _MachineFollower:
         states = self._states
         cut = started.detail.get("cut")
         if started.reason == "new":
-            state = new_state(states.syncer.fixed, settings_book_of(self._config), rules_of(started))
+            state = new_state(states.syncer.fixed, settings_book_of(self._config))
             recovered = restart.RecoveredSyncer(state, [], [])
         else:
             recovered = restart.finish(deepcopy(states.recovery), cut)

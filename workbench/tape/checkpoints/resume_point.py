@@ -39,7 +39,7 @@ from workbench.faults.plan import (
     read_plan_clock,
 )
 from workbench.protocol.details import CheckpointCut, PassedOverCheckpoint
-from workbench.protocol.settings import check_live_rate, live_value, refuse_inherited_state
+from workbench.protocol.settings import check_live_rate, live_value
 from workbench.protocol.syncer.guards import expected_learners
 from workbench.tape.checkpoints.history import RunHistory, VersionDigests
 from workbench.tape.checkpoints.history_file import foreign_checkpoints, named_parts, read_history
@@ -239,7 +239,6 @@ def replacements(run: ResumableRun, cut: CheckpointCut | None, settings: Mapping
     values = {key: live_value(key, value) for key, value in in_force.resolve_options(changes, changes).items()}
     check_changes(run.header, values)
     check_batch_change(run.config, values)
-    refuse_inherited_state(state.book.merge.outer, values, state.rules)
     check_live_rate(state.fixed, state.book.merge.outer, values, run.header)
     state.book.apply(values, state.fixed, learners)
     if _could_start(in_force):

@@ -125,7 +125,7 @@ class InvariantChecker:
             The input.
         """
         self._touched.add(process)
-        if process == SYNCER and world.syncer.machine.state.flags.waits_while_bytes_flow:
+        if process == SYNCER:
             self._transfers.check_before_input(world)
         if type(event) is StepEnded:
             self._hangs.check_step_end(world, learner_of(process))
@@ -160,13 +160,11 @@ class InvariantChecker:
         if SYNCER in touched:
             if syncer.alive and syncer.started:
                 self._check_syncer_state(state)
-            if state.flags.waits_while_bytes_flow:
-                self._transfers.check_stalled_states(world)
+            self._transfers.check_stalled_states(world)
         # A syncer that is suspended or down gets no inputs, but these checks must see that this time does not count.
         if SYNCER in touched or syncer.stops or not syncer.alive:
             self.liveness.check_gap(world)
-            if state.flags.checkpoint_outlasts_late:
-                self._checkpoint_age.check(world)
+            self._checkpoint_age.check(world)
 
     # States of the machines
 
@@ -254,8 +252,7 @@ class InvariantChecker:
             self._check_syncer_message(action.message)
             return
         self._check_learner_message(world, process, action.message)
-        if world.syncer.machine.state.flags.waits_while_bytes_flow:
-            self._transfers.note_send(world, action)
+        self._transfers.note_send(world, action)
 
     def _check_syncer_message(self, message: Any) -> None:
         """Check that a message leaves after the records that it depends on (6), and an UPDATE after its commit (5)."""
@@ -325,7 +322,7 @@ class InvariantChecker:
         work = self.backend.payloads[handle]
         assert isinstance(work, SymbolicContribution)
         counted = world.syncer.machine.state.rounds[order.round].contributions[learner]
-        if work.learner != learner or work.fragment != fragment or work.foreign:
+        if work.learner != learner or work.fragment != fragment:
             raise_broken("2: another learner's work", work)
         was_buffered = learner in journal.from_buffer[order.round]
         if not was_buffered and learner not in journal.pulled[order.round]:
@@ -406,7 +403,7 @@ class InvariantChecker:
     def _note_state_copy(self, world: World, process: int, action: act.CopyState) -> None:
         """Note the versions that a donor has received, but cannot fold while it waits for a round."""
         state = world.learners[learner_of(process)].machine.state
-        if state.flags.donates_before_due_fold and not (action.is_checkpoint or state.stepping):
+        if not (action.is_checkpoint or state.stepping):
             self._unfolded[action.number] = {fragment: update.version for fragment, update in state.inbox.items()}
 
     def _check_sent_state(self, process: int, message: StateCopy) -> None:
@@ -455,7 +452,7 @@ class InvariantChecker:
     def _check_fold(self, world: World, process: int, fold: act.Fold) -> None:
         """Check that no other fold lies between a contribution and the delay-corrected fold that refers to it (16)."""
         learner = learner_of(process)
-        if fold.rule != "delay_corrected" or not world.learners[learner].machine.state.flags.adapts_fold_to_reference:
+        if fold.rule != "delay_corrected":
             return
         base = self.backend.base[learner][fold.fragment]
         if self._capture_bases.get((learner, fold.fragment, fold.reference), base) != base:
@@ -471,8 +468,7 @@ class InvariantChecker:
         self._last_started_steps[key] = action.step
         self._hangs.note_step_start(world, learner)
 
-        flags = world.learners[learner].machine.state.flags
-        if self._has_joined_late.get(key) and flags.steps_on_received_weights and world.fixed.recovery != "fresh":
+        if self._has_joined_late.get(key) and world.fixed.recovery != "fresh":
             self._check_received_weights(world, learner, action)
 
     def _check_received_weights(self, world: World, learner: int, order: act.StartStep) -> None:

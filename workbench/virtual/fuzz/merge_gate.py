@@ -35,7 +35,7 @@ class GateChecker:
             self._last_round_quorums.pop(record.round, None)
             if "guard" in record.detail:  # a guard has refused it
                 self._thinned_rounds.add(record.round)
-        elif record.kind == Kind.MERGED and world.syncer.machine.state.flags.gates_merges:
+        elif record.kind == Kind.MERGED:
             self._check_merge(world, record)
             self._note_merge(record)
 

@@ -27,7 +27,6 @@ from workbench.protocol.records import (
     first_unlike,
     learner_of,
 )
-from workbench.protocol.rules import flags_of
 from workbench.protocol.settings import LearnerSettings, seconds_since
 from workbench.replay.learners import (
     ReplayedCapture,
@@ -105,7 +104,6 @@ class RecomputedLearner:
     ) -> None:
         self._learner = learner_of(process)
         self._parent = parent
-        self._flags = flags_of(parent.rules)
         self._backend = backend
         self._versions = versions
         self._transfers = transfers
@@ -358,14 +356,9 @@ class RecomputedLearner:
         """Fold a version by the rule of the new settings, and count the work that this rule keeps."""
         p = record.fragment
         detail = record.detail.copy()
-        rule, alpha = choose_fold_rule(
-            self._settings,
-            base=record.base_version,
-            anew=int(detail.get("anew", 0)),
-            marks=detail,
-            counts_kept_steps=self._flags.counts_kept_steps,
-        )
-        if self._flags.tells_time and read_part(rule).digest:  # only a custom fold is told the time
+        anew = int(detail.get("anew", 0))
+        rule, alpha = choose_fold_rule(self._settings, base=record.base_version, anew=anew, marks=detail)
+        if read_part(rule).digest:  # only a custom fold is told the time
             detail["time_s"] = seconds_since(self._parent.began_ns, record.time_ns)
         else:
             detail.pop("time_s", None)

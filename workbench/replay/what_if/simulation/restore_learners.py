@@ -241,7 +241,7 @@ def _restore_mail(context: BranchContext, process: VirtualLearner, offset_ns: in
         message = _attach_payload(context, message)
         latest_ns = link.last_arrival_ns[TO_LEARNER]  # by channel, each of which keeps its messages in order
         arrival_ns = max(arrival_ns, context.now_ns, latest_ns[sent.channel])
-        if is_state and context.syncer_state.flags.states_in_background:
+        if is_state:
             schedule_flow_reports(world, connection, TO_LEARNER, arrival_ns, is_state=True)
         else:
             latest_ns[sent.channel] = arrival_ns

@@ -235,7 +235,7 @@ def _schedule_state(context: BranchContext, connection: int, message: StateCopy,
     backend = context.backend
     link = context.durations.get_link(message.learner, TO_SYNCER)
     left_ns = arrival_ns - link.latency_ns
-    is_still_leaving = link.bytes_per_s and left_ns > context.now_ns and goes_in_background(world, message)
+    is_still_leaving = link.bytes_per_s and left_ns > context.now_ns and goes_in_background(message)
     if not is_still_leaving:
         context.schedule(arrival_ns, deliver_to_syncer, world, connection, message)
         return

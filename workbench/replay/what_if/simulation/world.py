@@ -12,13 +12,11 @@ from workbench.faults.kinds import NO_FAULTS, SCENARIO, FaultPlan
 from workbench.protocol.divergence import FAILED
 from workbench.protocol.events import SettingsRequested, StopRequested
 from workbench.protocol.records import Kind, adopts_autosave, learner_of
-from workbench.protocol.rules import with_late_merges
 from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer import restart
 from workbench.protocol.syncer.budget import REACHED
 from workbench.replay.autosaves import ReplayedAutosaves
 from workbench.replay.what_if.incidents.faults import plan_faults_after, untie_faults
-from workbench.replay.what_if.length import choose_twin_rules
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.plan import WhatIfPlan
 from workbench.replay.what_if.processes import RecordedResume
@@ -92,7 +90,6 @@ def build_world_from_start(
     parent = plan.parent
     environment = fingerprint(model=plan.config.model)
     world = create_world(backend, durations, journal, environment, parent.meshes, _plan_all_faults(plan))
-    world.syncer.machine.state.rules = _choose_rules(plan)
     repeat_outside_events(world, plan, durations)
     repeat_autosaves(world, parent)
     plan_outages(world, plan.incidents.repeated_outages, NO_PAST)
@@ -110,17 +107,6 @@ def _plan_all_faults(plan: WhatIfPlan) -> FaultPlan:
             fault = replace(fault, for_ns=max(1, fault.at_ns + fault.for_ns))
         faults.append(fault)
     return FaultPlan(tuple(faults))
-
-
-def _choose_rules(plan: WhatIfPlan) -> int:
-    """Return the revision of the protocol's rules for a world from the start: the parent's, as far as possible."""
-    parent = plan.parent
-    config = plan.config
-    if plan.changes.is_twin:
-        return choose_twin_rules(config, parent.rules)
-    if config.max_staleness != parent.config.max_staleness or config.early_pull != parent.config.early_pull:
-        return with_late_merges(parent.rules)  # under older rules the change would have no effect
-    return parent.rules
 
 
 def repeat_outside_events(

@@ -94,10 +94,11 @@ class RecordedDurations(Durations):
 
         self.is_relayed = run.is_real and parent_config.topology != STAR
         self._merge_ratio = 1.0
-        self._ring_model = None  # times data parallel from the settings, if its number of learners is not the tape's
+        self._ring_model = None  # times data parallel from the settings, if the tape does not show its times
+        ring_learners = count_ring_learners(flatten(config))
         if run.is_real:  # a real merge takes longer for a larger fragment, but a virtual one does not
             self._merge_ratio = parent_config.fragments / config.fragments
-        elif count_ring_learners(flatten(config)) != count_ring_learners(flatten(parent_config)):
+        elif ring_learners != count_ring_learners(flatten(parent_config)) or (ring_learners and run.lacks_all_reduce):
             self._ring_model = build_configured_durations(config)
 
         self._step_model: ConfiguredDurations | None = None  # see `reseed`

@@ -178,6 +178,7 @@ class MeasuredRun(NamedTuple):
     model_bytes: int  # of all fragments in float32
     time_s: float  # from the start of training to the end of the tape
     has_pending_faults: bool  # the parent's plan had more faults than it came to inject
+    lacks_all_reduce: bool  # earlier rules of virtual time charged data parallel nothing for it
 
 
 def find_median_step_ns(by_epoch: list[MeasuredDurations]) -> float | None:

@@ -14,7 +14,7 @@ from workbench.config.exchanges import count_ring_learners
 from workbench.errors import ConfigError
 from workbench.faults.plan import decode_plan
 from workbench.protocol.records import Kind
-from workbench.protocol.rules import flags_of
+from workbench.protocol.rules import TRUE_COSTS, rules_of
 from workbench.protocol.settings import SECOND
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.timing.fault_spans import FaultSpans
@@ -31,19 +31,19 @@ def measure_run(parent: ParentRun, mail: Sequence[PostedMessage] | None = None) 
     """Measure the durations of a parent. ``mail`` has the messages that its syncer sent, if they are at hand."""
     if mail is None:
         mail = collect_mail(parent)
-    by_epoch = _measure_epochs(parent, mail, has_peer_links=False)
+    by_epoch = _measure_epochs(parent, mail, peer_links_ns=None)
 
     # The parent may itself be a what-if (``generation`` above 0) about a real run. It then has a virtual clock, but
     # shows its origin by merges that do not all take the same time.
     merges_ns = {duration for epoch in by_epoch for duration in epoch.tables["merge"].values()}
     is_real = parent.has_real_clock or (parent.generation > 0 and len(merges_ns) > 1)
+    modelled_ns = _find_start_of_cost_model(parent)
     if is_real:
         for epoch in by_epoch:
             _separate_compilation(epoch)
-    elif flags_of(parent.rules).pays_logical_exchange:
-        # Under these rules, virtual time charged what peers or an all-reduce would take, and not the syncer's relay.
+    elif modelled_ns is not None:
         if parent.config.topology != STAR:
-            by_epoch = _measure_epochs(parent, mail, has_peer_links=True)
+            by_epoch = _measure_epochs(parent, mail, peer_links_ns=modelled_ns)
         if count_ring_learners(flatten(parent.config)):
             _separate_all_reduce(by_epoch)
 
@@ -54,16 +54,31 @@ def measure_run(parent: ParentRun, mail: Sequence[PostedMessage] | None = None) 
         model_bytes=count_fragment_bytes(parent).total(),
         time_s=parent.training_s,
         has_pending_faults=_has_pending_faults(parent),
+        lacks_all_reduce=modelled_ns != 0,
     )
 
 
-def _measure_epochs(parent: ParentRun, mail: Sequence[PostedMessage], has_peer_links: bool) -> list[MeasuredDurations]:
+def _find_start_of_cost_model(parent: ParentRun) -> int | None:
+    """Return from when on virtual time charged what peers or an all-reduce would take, and not the syncer's relay [ns].
+
+    It is None if the whole tape has rules before `TRUE_COSTS`.
+    """
+    for index, start in enumerate(parent.select(Kind.SYNCER_STARTED)):
+        if rules_of(start.detail) >= TRUE_COSTS:
+            return start.time_ns if index else 0
+    return None
+
+
+def _measure_epochs(
+    parent: ParentRun, mail: Sequence[PostedMessage], peer_links_ns: int | None
+) -> list[MeasuredDurations]:
     """Measure each epoch by itself, since it repeats the local steps and rounds that are the keys of durations."""
     faults = FaultSpans.from_parent(parent)
+    arrival_times_ns = {} if parent.has_earlier_rules else parent.arrival_times_ns  # by serials that no mail has
     by_epoch = []
     for epoch, part in enumerate(parent.by_epoch):
-        transfers = TransferMeter(part, faults, flags_of(parent.rules), has_peer_links)
-        transfers.measure([sent for sent in mail if sent.epoch == epoch], parent.arrival_times_ns)
+        transfers = TransferMeter(part, faults, peer_links_ns)
+        transfers.measure([sent for sent in mail if sent.epoch == epoch], arrival_times_ns)
         OperationMeter(transfers).measure()
         by_epoch.append(transfers.measured)
     return by_epoch

@@ -2,6 +2,8 @@
 
 Records tell of METADATA, PULLs and the answers to them. Of the syncer's other messages, learners log only the serial
 numbers, which no record has. So the syncer's state machine runs again to make those messages, which are its *mail*.
+It would number those of a run under earlier rules differently. Their payloads are then read from the records, and their
+arrivals are estimated.
 """
 
 import math
@@ -16,7 +18,7 @@ from workbench.protocol import messages as msg
 from workbench.protocol.actions import Action, Send
 from workbench.protocol.events import Received, UpdateHandedOff
 from workbench.protocol.messages import BULK, CONTROL
-from workbench.protocol.records import Kind, Record, learner_of
+from workbench.protocol.records import DIRECT, UNSET, Kind, Record, learner_of
 from workbench.protocol.settings import SECOND
 from workbench.replay.machines import SyncerRerun
 from workbench.replay.what_if.parent import ParentRun
@@ -60,12 +62,77 @@ class _MailRerun(SyncerRerun):
 
 def collect_mail(parent: ParentRun) -> list[PostedMessage]:
     """Return the syncer's messages to its members from the parent's origin on, in order, each with its ``serial``."""
+    if parent.has_earlier_rules:
+        return list(_read_recorded_mail(parent))
     rerun = _MailRerun(parent)
     for number in range(parent.first_input, len(parent.inputs)):
         item = parent.inputs[number]
         rerun.start_up_to(item.incarnation)
         rerun.collect(item.time_ns, rerun.machine.handle(item.time_ns, parent.decode_input(number)))
     return rerun.mail
+
+
+def _read_recorded_mail(parent: ParentRun) -> Iterator[PostedMessage]:
+    """Yield the UPDATEs and the states that records show, with the fields that decide their times.
+
+    The ``serial`` of each is the seq of its record, which is not the number that a learner has logged.
+    """
+    incarnations: dict[int, int] = {}  # by process
+    merges: dict[int, Record] = {}  # the last one of each fragment
+    for record in parent.select(Kind.LEARNER_JOINED, Kind.MERGED, Kind.UPDATE_SENT, Kind.STATE_SENT):
+        if record.kind == Kind.LEARNER_JOINED:
+            incarnations[record.peer] = record.version
+            continue
+        if record.kind == Kind.MERGED:
+            merges[record.fragment] = record
+            continue
+
+        incarnation = incarnations[record.peer]
+        header = {"incarnation": incarnation, "acked": 0, "closed_below": 0, "clock": (), "serial": record.seq}
+        message: msg.Update | msg.PeerState
+        if record.kind == Kind.UPDATE_SENT:
+            message = _read_update(record, header, merges.get(record.fragment))
+        else:
+            message = _read_peer_state(record, header)
+        yield PostedMessage(record.time_ns, record.epoch, learner_of(record.peer), message)
+
+
+def _read_update(sent: Record, header: Mapping[str, Any], merge: Record | None) -> msg.Update:
+    """Return the UPDATE of a record. Under an emulated topology, the fragment's last ``merge`` has its traffic."""
+    update = msg.Update(
+        **header,
+        fragment=sent.fragment,
+        version=sent.version,
+        round=sent.round,
+        last_merged=UNSET,
+        last_merged_step=UNSET,
+        anew=0,
+        origin=sent.seq,
+        nbytes=sent.detail.get("bytes", 0),
+    )
+    if merge is None or merge.version != sent.version or "link_bytes" not in merge.detail:
+        return update
+    learners = merge.detail["learners"]
+    if learner_of(sent.peer) in learners:
+        place = learners.index(learner_of(sent.peer))
+        blocking_bytes, background_bytes = merge.detail["link_bytes"][place]
+        update.link_bytes = blocking_bytes, background_bytes
+        if "link_hops" in merge.detail:
+            update.link_hops = merge.detail["link_hops"][place]
+    return update
+
+
+def _read_peer_state(sent: Record, header: Mapping[str, Any]) -> msg.PeerState:
+    return msg.PeerState(
+        **header,
+        number=int(sent.value),
+        donor=sent.detail["donor"],
+        copied=sent.version,
+        digest=sent.digest,
+        nbytes=sent.detail["bytes"],
+        origin=sent.seq,
+        is_direct=sent.detail.get("route") == DIRECT,
+    )
 
 
 class MessageTimes:

@@ -8,7 +8,6 @@ from typing import Any
 from workbench.faults.active import TO_LEARNER, TO_SYNCER
 from workbench.protocol.messages import BULK, Update
 from workbench.protocol.records import DIRECT, Kind, learner_of
-from workbench.protocol.rules import RuleFlags
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.timing.fault_spans import BLOCKING, DISTURBING, FaultSpans
 from workbench.replay.what_if.timing.links import LinkEstimate, TimedMessage, estimate_link, time_departures
@@ -35,10 +34,9 @@ class TransferMeter:
         That epoch.
     faults : FaultSpans
         Those of the whole run.
-    flags : RuleFlags
-        The rules with which the run began.
-    has_peer_links : bool
-        Whether virtual time treated its messages as an exchange between peers (`workbench.virtual.exchanges`).
+    peer_links_ns : int or None
+        From when on virtual time treated messages as an exchange between peers (`workbench.virtual.exchanges`); None if
+        it never did.
 
     Attributes
     ----------
@@ -49,20 +47,19 @@ class TransferMeter:
         The arrival of each message on the syncer's clock, by the kind, learner and key of its duration.
     """
 
-    def __init__(self, parent: ParentRun, faults: FaultSpans, flags: RuleFlags, has_peer_links: bool) -> None:
+    def __init__(self, parent: ParentRun, faults: FaultSpans, peer_links_ns: int | None) -> None:
         self.parent = parent
         self.faults = faults
-        self._flags = flags
-        self._has_peer_links = has_peer_links
+        self._peer_links_ns = peer_links_ns
         self._control_hops = 1
-        if has_peer_links:
+        if peer_links_ns is not None:
             self._control_hops = count_control_hops(parent.config.trigger)
         self.measured = MeasuredDurations()
         self.times = MessageTimes(parent)
         self.arrivals_ns: dict[tuple[str, int, Hashable], int] = {}
 
     def measure(self, mail: Sequence[PostedMessage], arrival_times_ns: Mapping[int, int]) -> None:
-        """Measure clocks, links and messages. The ``mail`` arrived at ``arrival_times_ns``, which old tapes lack."""
+        """Measure clocks, links and messages. The ``mail`` arrived at ``arrival_times_ns``, if those are known."""
         timed_mail = time_mail(self.parent, mail, arrival_times_ns)
         messages = [*time_recorded_messages(self.parent, self.times), *timed_mail.values()]
         resume = self.parent.outlived_resume
@@ -73,7 +70,7 @@ class TransferMeter:
         offsets_ns = self.measured.offsets_ns = estimate_clock_offsets(messages)
         messages = [shift_to_syncer_clock(message, offsets_ns[message.learner]) for message in messages]
         messages = [self._mark_lane(message)._replace(hops=self._count_hops(message)) for message in messages]
-        if self._has_peer_links:
+        if self._peer_links_ns is not None:
             self._take_configured_links({message.learner for message in messages})
         else:
             self._estimate_links(messages)
@@ -99,17 +96,13 @@ class TransferMeter:
 
     def _mark_lane(self, message: TimedMessage) -> TimedMessage:
         """Return the message, with ``is_in_lane`` set if it is a peer's state that travelled in the background."""
-        if (
-            self._flags.states_in_background
-            and message.kind in ("state", "passed", "fetched")
-            and not message.is_header
-        ):
+        if message.kind in ("state", "passed", "fetched") and not message.is_header:
             return message._replace(is_in_lane=True)
         return message
 
     def _count_hops(self, message: TimedMessage) -> int:
         """Return how many one-way delays a message took."""
-        if not self._has_peer_links:
+        if self._peer_links_ns is None or message.sent_ns < self._peer_links_ns:
             return 1
         if message.kind in ("update", "passed", "fetched"):
             return message.hops
@@ -235,7 +228,7 @@ class TransferMeter:
         """Keep what a message took for each hop after its last byte left, at ``left_ns``.
 
         A simulation adds its time in queue and link. This also keeps its arrival, the span in which it occupied the
-        link, and the hand-off of an UPDATE. ``knows_arrivals`` is False for an old tape, which lacks the arrivals at
+        link, and the hand-off of an UPDATE. ``knows_arrivals`` is False if the tape does not tell the arrivals at
         learners. They are then estimated.
         """
         if left_ns > message.sent_ns and not message.is_in_lane:
