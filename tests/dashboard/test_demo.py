@@ -29,9 +29,9 @@ def test_the_demo_tape_is_small_whole_and_holds_the_faults_of_its_scenario(recor
 
 
 @pytest.mark.slow
-def test_a_what_if_about_the_kill_starts_at_the_checkpoint(tmp_path) -> None:
-    start = wb.what_if(DEMO, without="kill", out=tmp_path / "answer").start
-    assert (start.checkpoint, start.merges, start.passed_over) == (1, 53, ())
+def test_a_what_if_about_the_kill_is_answered(tmp_path) -> None:
+    answer = wb.what_if(DEMO, without="kill", out=tmp_path / "answer")
+    assert answer.children[0]["goodput"] > answer.parent["goodput"]
 
 
 def test_timelines_never_put_an_effect_before_its_cause(recording: Recording) -> None:

@@ -27,6 +27,7 @@ def shipped():
     comparison = plan_comparison(open_planner(DEMO, False), WhatIfQuestion(without=("kill",), paired=True), None)
     for arm in (arm for pair in comparison.pairs.values() for arm in pair.values()):
         arm.points[-1].outer_steps = 1.0  # the demo's arms lack what today's training measures
+        arm.route = comparison.plan.route
     return comparison
 
 

@@ -7,14 +7,18 @@ from pathlib import Path
 import pytest
 
 import workbench as wb
+from tests.engine.real_runs import tiny
 from tests.released.make_runs import ask
 from workbench.config import from_toml
 from workbench.faults.plan import decode_plan
+from workbench.protocol.events import SettingsRequested
 from workbench.protocol.records import Kind
 from workbench.protocol.rules import NEWEST
+from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer import machine, revisions
 from workbench.tape.rule_revision import list_tape_rules, read_tape_rules
 from workbench.virtual.resume import resume_virtual
+from workbench.virtual.world import World
 
 REVISIONS = {"1d7b9eb": 5, "8eb6303f": 17, "e533810d": 28}
 
@@ -85,11 +89,18 @@ def test_a_resume_counts_the_budget_of_the_older_part(commit, run, among_its_run
 
 
 def test_a_live_change_that_todays_rules_refuse_has_no_effect_to_report(tmp_path, monkeypatch):
-    change = {"kind": "set", "at_s": 0.5, "values": {"outer_learning_rate": 0.1}}
+    build_world = World.__init__
+
+    def build_with_change(world, *arguments, **keywords):
+        build_world(world, *arguments, **keywords)
+        world.at(SECOND, world.ask, (SettingsRequested({"outer_rate": 0.1}, "test"),))
+
     with monkeypatch.context() as patch:
         patch.setattr(machine, "NEWEST", 26)
         patch.setattr(revisions, "check_live_rate", lambda *arguments: None)
-        run = train_with_change(tmp_path, change)
+        patch.setattr(World, "__init__", build_with_change)
+        run = wb.train_virtual(tiny(2, rounds=24).set(outer="optax"), tmp_path / "run")
+    assert run.tape["settings"]["key"].values.tolist() == ["outer_rate"]
     with pytest.raises(wb.ConfigError) as refusal:
         wb.what_if(run, without="change", out=tmp_path / "answer")
     assert (refusal.value.code, refusal.value.key) == ("conflict", "without")

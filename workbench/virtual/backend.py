@@ -304,7 +304,6 @@ class SymbolicBackend(PayloadStore):
         self._renew(learner)
         self.base[learner] = [-1] * self.fragments
         self.host[learner] = [()] * self.fragments
-        for fragment in range(self.fragments):
         return 1
 
     def _renew(self, learner: int) -> None:

@@ -1,4 +1,4 @@
-"""The page of the revisions that a stored run keeps, from the flags that the machines and the trainer read."""
+"""The page of the revisions of the inner step, from the flags that the trainer reads."""
 
 from collections.abc import Iterator
 from itertools import count
@@ -6,7 +6,7 @@ from itertools import count
 from docs.make.reference.declarations import flags
 from docs.make.reference.markdown import MADE, inline, table
 from workbench.models.numerics import NumericsFlags
-from workbench.protocol.rules import NEWEST, RuleFlags
+from workbench.protocol.rules import NEWEST
 
 
 def rule_revisions() -> Iterator[str]:
@@ -14,13 +14,12 @@ def rule_revisions() -> Iterator[str]:
 
 {MADE}
 
-## The protocol
+[The protocol](../design/protocol.md) has one set of rules, which is revision {NEWEST}. A tape records the revision that
+made it. [Compatibility](compatibility.md#runs-of-earlier-rules) says what holds for a run of an earlier one.
 
-A run records the revision of [the protocol](../design/protocol.md) with which it began, and keeps it in replay and
-resume. Under newer rules its state machines would make decisions that differ from those on its tape. A new run has
-revision {NEWEST}."""
-    yield _table(RuleFlags)
-    yield "\n## The inner step\n\nThe setting `model.numerics` keeps the arithmetic of a stored run in the same way."
+## The inner step
+
+The setting `model.numerics` keeps the arithmetic of a stored run, in replay and resume."""
     yield _table(NumericsFlags)
 
 

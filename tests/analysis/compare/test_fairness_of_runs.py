@@ -22,7 +22,7 @@ from workbench.cli.main import main
 from workbench.config import load
 from workbench.dashboard.study.results import answers_html
 from workbench.protocol.rules import MEASURED_BUDGETS
-from workbench.protocol.syncer import machine
+from workbench.protocol.syncer import budget, machine
 from workbench.reporting.finding import without_repeats
 
 FITTED = ReceivedTraining(
@@ -127,6 +127,9 @@ def runs(tmp_path_factory):
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(machine, "NEWEST", MEASURED_BUDGETS - 1)
+        # Those runs told the learners nothing of a budget, and ended as soon as it was spent.
+        patch.setattr(machine.SyncerState, "budget", None)
+        patch.setattr(budget, "reached", budget._find_spent_budget)
         earlier = train("earlier", **{"inner.horizon": STEPS})
     return {"earlier": earlier, "today": train("today")}
 

@@ -35,7 +35,7 @@ from workbench.protocol.rules import NEWEST
 from workbench.training.program import TrainingProgram, run_header
 
 ADDRESS = "tcp://127.0.0.1:9"
-FACTS = RunInfo("run", 3, 0, {"numpy": "1", "jaxlib": "2"}, "far, pid 7")
+FACTS = RunInfo("run", 3, 0, {"numpy": "1", "jaxlib": "2"}, "far, pid 7", rules=NEWEST)
 
 
 class Script:
