@@ -78,6 +78,7 @@ def outcome(stand_in: Callable[..., None], monkeypatch: pytest.MonkeyPatch) -> C
         stand_in("workbench.replay.exact", replay=replay)
         monkeypatch.setattr(environment, "check_tape_is_known", lambda tape, where: None)
         monkeypatch.setattr(checks, "rerun_machines", rerun_machines)
+        monkeypatch.setattr(checks, "read_tape_rules", lambda tape: None)
         monkeypatch.setattr(
             "workbench.tape.open_tape", lambda run: xr.DataTree(xr.Dataset(attrs={"config": "a run's"}))
         )
@@ -132,6 +133,7 @@ def test_json_is_the_report(outcome: Choose, capsys: pytest.CaptureFixture[str])
         "journal_chain": None,
         "config_difference": None,
         "not_checked": [],
+        "has_earlier_rules": False,
     }
 
 

@@ -44,7 +44,22 @@ IMPAIRED = {
     "kill_syncer": (rounds_of(0.3) | EQUAL_FOUR, [fault_at("kill_syncer", 60, -1, 10)]),
 }
 """Regimes in which a link or a fault costs more than the bound allows for."""
-IMPAIRED_SHARES = {}
+IMPAIRED_SHARES = {
+    "1 steps away": 0.932,
+    "4 steps away": 0.87,
+    "8 steps away": 0.789,
+    "16 steps away": 0.737,
+    "one link of 1.1": 0.873,
+    "one link of 0.9": 0.79,
+    "one link of 0.7": 0.745,
+    "one link of 0.5": 0.733,
+    "all links of 2": 0.86,
+    "all links of 0.9": 0.64,
+    "8 times slower": 0.969,
+    "stall": 0.916,
+    "cut": 0.914,
+    "kill_syncer": 0.939,
+}
 """Their mean merged shares if a grace window leaves out the learners that end no step in it."""
 
 

@@ -65,9 +65,9 @@ def test_the_effect_of_a_kill_is_that_on_a_fresh_run(commit, old, fresh, one_wor
     effects = [wb.effect(run, without="kill", pairs=4) for run in (old, fresh)]
     assert ["other_revision" in dict(effect.caveats) for effect in effects] == [True, False]
     for effect, other in (effects, effects[::-1]):
-        low, high = (other[f"final_loss_difference_{end}"].item() for end in ("low", "high"))
-        print(commit, effect["final_loss_difference"].mean().item(), "other:", low, high)
-        assert low <= effect["final_loss_difference"].mean().item() <= high
+        _, low, high = other.interval
+        print(commit, effect.interval, file=open('/tmp/rules_scratch/figures', 'a'))
+        assert low <= effect.interval[0] <= high
 
 
 @pytest.mark.parametrize(("commit", "run"), [("cc42f4fa", "token_budget")])

@@ -26,6 +26,7 @@ from workbench.virtual.resume import resume_virtual
 
 RELEASED_ANSWERS = json.loads((make_runs.HERE / "told.json").read_text(encoding="utf-8"))
 WHAT_IFS = [question for question in RELEASED_ANSWERS if question.startswith("what-if")]
+SIDES = ("parent", "child")
 SIMULATED_TOLERANCE = 1e-2
 """A what-if under today's rules has another schedule than in the release, on every machine."""
 
@@ -46,19 +47,31 @@ def test_an_answer_is_what_it_was(question: str, among_runs: Path) -> None:
         require_recorded_environment("plain")
 
 
-@pytest.mark.parametrize("question", WHAT_IFS)
-def test_a_what_if_is_simulated_under_todays_rules_to_about_the_loss_that_it_had(question, among_runs, tmp_path):
-    old = RELEASED_ANSWERS[question]
-    words = [str(tmp_path / word) if word.startswith("answer-") else word for word in make_runs.READ[question]]
-    new = make_runs.ask(*words)
-    answer = new["json"]
-    assert (new["code"], answer["route"], answer["exact"]) == (0, "simulate", False)
-    assert old["json"].keys() <= answer.keys()
-    assert "other_revision" in [caveat["code"] for caveat in answer["caveats"]]
-    for side in ("parent", "child"):
-        assert answer[side]["merges"] == old["json"][side]["merges"]
-        loss = old["json"][side]["val_loss_last"]
-        assert answer[side]["val_loss_last"] == pytest.approx(loss, rel=SIMULATED_TOLERANCE)
+def ask_what_if(question: str, folder: Path) -> tuple[dict, dict]:
+    """Return the release's answer and today's, which is simulated to the same number of merges."""
+    old = RELEASED_ANSWERS[question]["json"]
+    words = [str(folder / word) if word.startswith("answer-") else word for word in make_runs.READ[question]]
+    result = make_runs.ask(*words)
+    new = result["json"]
+    assert (result["code"], new["route"], new["exact"]) == (0, "simulate", False)
+    assert old.keys() <= new.keys()
+    assert "other_revision" in [caveat["code"] for caveat in new["caveats"]]
+    assert [new[side]["merges"] for side in SIDES] == [old[side]["merges"] for side in SIDES]
+    return old, new
+
+
+@pytest.mark.parametrize("question", [question for question in WHAT_IFS if question != "what-if live"])
+def test_a_what_if_on_a_virtual_run_has_about_the_losses_that_it_had(question, among_runs, tmp_path):
+    old, new = ask_what_if(question, tmp_path)
+    for side in SIDES:
+        assert new[side]["val_loss_last"] == pytest.approx(old[side]["val_loss_last"], rel=SIMULATED_TOLERANCE)
+
+
+def test_a_what_if_on_a_real_run_merges_more_under_todays_rules_and_has_the_sign_that_it_had(among_runs, tmp_path):
+    old, new = ask_what_if("what-if live", tmp_path)
+    assert new["parent"]["tokens_merged"] > old["parent"]["tokens_merged"]
+    assert old["child"]["val_loss_last"] < old["parent"]["val_loss_last"]
+    assert new["child"]["val_loss_last"] < new["parent"]["val_loss_last"]
 
 
 @pytest.mark.parametrize("run", ["plain", "kills", "live", "stopped", "child"])

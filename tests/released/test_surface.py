@@ -3,6 +3,7 @@
 import json
 import shutil
 from collections.abc import Mapping
+from copy import deepcopy
 from pathlib import Path
 from typing import Any
 
@@ -93,7 +94,13 @@ def test_each_kind_of_fault_takes_its_keys_and_does_the_same_without_them(inject
 
 
 def test_a_tape_holds_its_tables(injected: dict[str, Any]) -> None:
-    assert missing(OLD["run"]["tape"], injected["tape"]) == []
+    old = deepcopy(OLD["run"]["tape"])
+    # These share the tape's own list of words. Under today's rules nothing in this run has the reason `base_behind`.
+    for variable in (old["/contributions"]["codec"], old["/contributions"]["reason"], old["/events"]["reason"]):
+        words = [variable["codes"][code] for code in sorted(variable["codes"], key=int)]
+        words.remove("base_behind")
+        variable["codes"] = {str(code): word for code, word in enumerate(words)}
+    assert missing(old, injected["tape"]) == []
 
 
 def test_released_json_keys_stay(injected: dict[str, Any], among_runs: Path, tmp_path: Path) -> None:

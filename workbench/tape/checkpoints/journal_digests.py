@@ -55,8 +55,7 @@ def read_syncer_arrays(run: RunFolder, number: int) -> dict[str, np.ndarray]:
 def is_unverified(run: RunFolder, number: int) -> bool:
     """Return whether a checkpoint may be of a release that took its digests from the written files."""
     with suppress(CheckpointDamaged):  # its readers report that
-        history = stored_history(run, number)
-        is_older = history is None or not history.has_all_last_merges
+        is_older = stored_history(run, number) is None
         return is_older and read_manifest(run.checkpoints, number).get("format") == FORMAT
     return False
 

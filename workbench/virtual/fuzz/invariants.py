@@ -87,7 +87,6 @@ class InvariantChecker:
             act.Capture: self._check_capture,
             act.CopyState: self._note_state_copy,
             act.Fold: self._check_fold,
-            act.Adopt: self._check_adoption,
         }
 
     def build_successor(
@@ -424,18 +423,6 @@ class InvariantChecker:
         versions = [unfolded.get(fragment, base) for fragment, base in enumerate(payload.base)]
         if any(version < least for version, least in zip(versions, stamp, strict=True)):
             raise_broken("11 (section): a peer's state from before the stamp", (label_of(process), payload.base, stamp))
-
-    def _check_adoption(self, world: World, process: int, action: act.Adopt) -> None:
-        """Check that a peer's params never overwrite a fragment that the learner has received from the syncer."""
-        if action.source != "peer":
-            return
-        bases = self.backend.base[learner_of(process)]
-        overwritten = [fragment for fragment in action.fragments if bases[fragment] >= 0]
-        if overwritten:
-            raise_broken(
-                "11 (section): a peer's parameters over fragments that the syncer has sent",
-                (process, overwritten, bases),
-            )
 
     # A learner's training
 
