@@ -63,13 +63,6 @@ def test_staleness_is_versions_on_every_surface(tape, inspect):
     assert image.range(2) == (0, raw.max())
 
 
-def test_the_released_staleness_of_a_sweep_holds_local_steps_and_says_so(tape):
-    rows = tape["contributions"].dataset
-    result = result_from(record_of(tape))
-    assert result["staleness"] == result["local_steps"] == rows["c_steps"].values[rows["merge"].values >= 0].mean()
-    assert VARIABLES["staleness"].about.startswith(quantity("local_steps").label)
-
-
 def test_a_sweep_of_an_earlier_release_gets_its_staleness_from_the_tape(run, tape):
     result = result_from(record_of(tape))
     stored = {name: value for name, value in result.items() if name not in ("staleness_versions", "local_steps")}

@@ -66,7 +66,7 @@ def test_the_effect_of_a_kill_is_that_on_a_fresh_run(commit, old, fresh, one_wor
     assert ["other_revision" in dict(effect.caveats) for effect in effects] == [True, False]
     for effect, other in (effects, effects[::-1]):
         _, low, high = other.interval
-        print(commit, effect.interval, file=open('/tmp/rules_scratch/figures', 'a'))
+        print(commit, effect.interval, file=open("/tmp/rules_scratch/figures", "a"))
         assert low <= effect.interval[0] <= high
 
 

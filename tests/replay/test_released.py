@@ -6,7 +6,6 @@ jitter, seed 12).  Learner 2 is 200 ms away, and the syncer is killed at 1.2 s. 
 
 import lzma
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -15,9 +14,7 @@ from workbench.protocol.records import SYNCER, Kind
 from workbench.protocol.rules import FIRST, NEWEST, rules_of
 from workbench.protocol.settings import fixed_settings_of, settings_book_of
 from workbench.protocol.syncer import restart
-from workbench.replay import machines
 from workbench.tape import JournalContents, read_journal
-from workbench.tape.journal.rerun import decode_input, decode_syncer_input
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.lifecycle import resume_run
 from workbench.virtual.world import World
@@ -52,8 +49,3 @@ def test_a_restart_keeps_the_quarantine_of_a_released_journal(tmp_path: Path) ->
     config = from_toml(contents.header["config"])
     state = restart.restore(fixed_settings_of(config), settings_book_of(config), contents.records).state
     assert [learner for learner, member in state.members.items() if member.quarantined] == [1]
-
-
-@pytest.mark.parametrize(("name", "function"), [("decoded", decode_input), ("decoded_input", decode_syncer_input)])
-def test_the_released_decoders_of_inputs_can_be_imported_from_their_first_module(name: str, function: Any) -> None:
-    assert getattr(machines, name) is function

@@ -8,7 +8,7 @@ from workbench.analysis.tables import tables_of_records
 from workbench.faults.kinds import Fault
 from workbench.protocol.events import CheckpointRequested, StopRequested
 from workbench.protocol.records import FOREVER, SYNCER, Kind, learner_of
-from workbench.protocol.syncer.checkpoints import LIMITS_MAX
+from workbench.protocol.settings import LIMITS_MAX
 from workbench.protocol.syncer.status import StatusTracker
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.lifecycle import lose_everything, resume_run

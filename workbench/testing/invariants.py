@@ -34,7 +34,7 @@ class TrainingInvariantChecker(InvariantChecker):
     def __init__(self, config: RunConfig) -> None:
         super().__init__(config.learners, SymbolicBackend(config.fragments))
         self.journal = _TrainingJournalChecks(config.learners, config.fragments)
-        for action in (act.TakeCheckpoint, act.KeepCheckpointPart, act.Capture, act.CopyState, act.Fold, act.Adopt):
+        for action in (act.TakeCheckpoint, act.KeepCheckpointPart, act.Capture, act.CopyState, act.Fold):
             del self._checks[action]
 
     def _check_contribution(self, world: World, order: act.Merge, learner: int, handle: int, weight: float) -> None:

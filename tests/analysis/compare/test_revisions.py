@@ -62,7 +62,7 @@ def runs(tmp_path_factory):
     shared = SMALL | {"model.custom": f"{parts}:linear", "data.custom": f"{parts}:batches"}
     lengths = {"rounds": {}, "budget": {"rounds": 1000, "until.seconds": 3.0, "virtual.step_s": 0.2}}
     paths = {}
-    for age, revision in (("old", rules.MEASURED_BUDGETS - 1), ("new", rules.NEWEST)):
+    for age, revision in (("old", rules.MEASURED_BUDGETS - 1), ("newer", rules.NO_WASTE), ("new", rules.NEWEST)):
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(machine, "NEWEST", revision)  # only the number on the tape
             for length, settings in lengths.items():
@@ -74,7 +74,7 @@ def runs(tmp_path_factory):
 
 @pytest.mark.parametrize(("length", "matters"), [("budget", True), ("rounds", False)])
 def test_a_comparison_names_the_rules_where_they_can_matter(runs, length, matters):
-    comparison = wb.compare(runs["old", length], runs["new", length])
+    comparison = wb.compare(runs["old", length], runs["newer", length])
     assert not comparison.settings
     assert (CODE in dict(comparison.caveats)) == matters
 
