@@ -60,6 +60,13 @@ class AmbiguousNumber(float):
     text: str
 
 
+class PrintedDuration(float):
+    """A duration in a console's line [s]. Its column reads the ``text``, with that column's decimal mark and unit."""
+
+    __slots__ = ("text",)
+    text: str
+
+
 def keep_if_ambiguous(number: float, text: str) -> float:
     """Return a parsed number; as an `AmbiguousNumber` if its text has two readings or may be rounded."""
     if not (_AMBIGUOUS.fullmatch(text) or ("E" in text and _ROUNDED.fullmatch(text))):
@@ -88,7 +95,9 @@ def parse_name(text: str) -> Any:
     >>> [parse_name(text) for text in ("1", "1.0", "01", "1.1", "1.10")]
     [1, 1.0, '01', '1.1', '1.10']
     """
-    return parse_cell(text) if _PLAIN_NUMBER.fullmatch(text) else text.strip()
+    if _PLAIN_NUMBER.fullmatch(text):
+        return parse_cell(text)
+    return text.strip()
 
 
 def find_rounded_time(cells: Sequence[Any], lines: Sequence[int], times_s: Array) -> CellNote | None:
@@ -133,7 +142,9 @@ def is_clock_reading(text: str) -> bool:
 
 
 def parse_duration(text: str) -> Readings:
-    """Return the readings of a duration that shows its unit [s].
+    """Return the readings of a duration that shows its unit [s]; none unless the whole text is one.
+
+    `pandas.Timedelta` will not do: it reads ``1,5 h`` as 15 hours, ``PT1.5H`` as 5 hours and ``P1M`` as a minute.
 
     >>> [parse_duration(text)[","] for text in ("1,5 h", "1h 30m", "1:30:00", "0-01:30:00", "PT1H30M")]
     [5400.0, 5400.0, 5400.0, 5400.0, 5400.0]
@@ -144,6 +155,9 @@ def parse_duration(text: str) -> Readings:
         return dict.fromkeys(_SPELLINGS, ((days * 24 + hours) * 60 + minutes) * 60 + seconds)
     if iso := _ISO_DURATION.fullmatch(text):
         text = "".join(iso.groups(""))
+    if not text:
+        return {}
+
     totals_s = dict.fromkeys(_SPELLINGS, 0.0)
     at = 0
     while at < len(text):
@@ -154,7 +168,7 @@ def parse_duration(text: str) -> Readings:
         readings = parse_number(term[1])
         totals_s = {mark: totals_s[mark] + readings[mark] * unit_s for mark in totals_s if mark in readings}
         at = term.end()
-    return totals_s if text else {}
+    return totals_s
 
 
 def has_decimal_comma(text: str) -> bool:
@@ -254,7 +268,7 @@ class NumberColumn:
         return POINT in self._proven[POINT] and POINT in self._first_ambiguous
 
     def _parse(self, cell: Any, line: int) -> tuple[str, Readings]:
-        text = cell.text if isinstance(cell, AmbiguousNumber) else cell
+        text = getattr(cell, "text", cell)
         if isinstance(text, str):
             if readings := parse_number(text):
                 return text, readings
@@ -291,7 +305,9 @@ class NumberColumn:
         proven = self._proven[separator]
         if len(proven) == 1:
             return _Choice(next(iter(proven)))
-        return self._choose_for_point() if separator == POINT else self._choose_for_comma()
+        if separator == POINT:
+            return self._choose_for_point()
+        return self._choose_for_comma()
 
     def _choose_for_point(self) -> _Choice:
         """Choose for ``1.500``, which is a fraction unless something hints at another country's spelling."""
