@@ -120,7 +120,8 @@ def test_a_donor_gets_its_next_step_while_its_state_is_being_copied():
     def arrays(fragmentation):
         copying.set()
         released.wait(GUARD_S)
-        return Mock(pieces=[np.zeros(8, np.uint8)], nbytes=8)
+        opt_state = Mock(pieces=[np.zeros(8, np.uint8)], nbytes=8)
+        return Mock(nbytes=16, without_params=lambda: opt_state)
 
     step = StartStep(1, 0, 2, 1, 1.0, 0, 1.0)
     handle = Mock(side_effect=[[CopyState(1, False)], [step], []])

@@ -6,7 +6,7 @@ from types import ModuleType
 import pytest
 
 from tests.virtual.fuzz.bug_injection import planted
-from workbench.protocol.learner import adoption, boundary, folding, state_copy
+from workbench.protocol.learner import boundary, folding, state_copy
 from workbench.protocol.learner import machine as learner
 from workbench.protocol.syncer import (
     admission,
@@ -131,11 +131,6 @@ BUGS: dict[str, tuple[ModuleType, str, str]] = {
         state_copy,
         "        if state.healed and meets_stamp:\n",
         "        if state.healed:\n",
-    ),
-    "peer's parameters over what the syncer has sent": (
-        adoption,
-        "    missing_fragments = []\n",
-        "    missing_fragments = list(range(len(state.base)))\n",
     ),
     "state sent before its records are acknowledged": (
         state_copy,
