@@ -83,7 +83,8 @@ def test_a_state_that_grows_in_each_update_is_an_error():
 def test_an_opt_state_over_one_vector_goes_on_over_tensors(shapes):
     part = read_part("optax(name='adam', rate=0.1, more='')")
     names = ("weight", "bias")[: len(shapes)]
-    ctx = MergeContext(names, shapes, ("matrix",) * len(shapes), fragment=0, seed=0)
+    unused = dict.fromkeys(["learners", "weights", "ages", "steps", "bases", "params", "momentum", "momentum_decay"])
+    ctx = MergeContext(names, shapes, ("matrix",) * len(shapes), fragment=0, seed=0, round=0, **unused)
     delta = np.arange(1, 7, dtype=np.float32)
     first = outer_step(part, np.zeros(6, np.float32), delta, b"")
     flat = outer_step(part, first.theta, -2 * delta[::-1], first.memory)
