@@ -95,7 +95,7 @@ def test_a_scenario_may_reach_a_limit_and_only_a_stored_one_may_pass_it(make_tab
 
 
 @pytest.mark.parametrize(
-    ("mentions", "unreached"), [(334, "parse_fault"), (limits.SCENARIO_VALUES_MAX + 1, "parse_toml")]
+    ("mentions", "unreached"), [(334, "parse_fault"), (limits.SCENARIO_VALUES_MAX + 1, "load_toml")]
 )
 def test_the_faults_of_links_are_counted_before_they_are_built(mentions, unreached, tmp_path, monkeypatch):
     path = tmp_path / "faults.toml"

@@ -31,7 +31,6 @@ WITHOUT_CLUSTER = (
     "tests/analysis/test_new_metric.py",
     "tests/cli/test_doctor.py",
     "tests/cli/test_interrupted_runs.py",
-    "tests/compat/test_import_paths.py",
     "tests/docs/test_recipes.py",
     "tests/scripts/test_files.py::test_native_libraries_read_back_what_they_save_in_a_question",
     "tests/config/test_declarations.py",
