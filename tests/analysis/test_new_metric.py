@@ -37,7 +37,7 @@ def test_one_declaration_makes_a_metric_a_method_of_every_tape(tmp_path):
     (package / "analysis/metrics/spread.py").write_text(METRIC)
     accessor = package / "analysis/accessor.py"
     source = accessor.read_text()
-    source = source.replace("\nP = ", "from workbench.analysis.metrics.spread import spread\n\nP = ")
+    source = source.replace("\nfrom ", "\nfrom workbench.analysis.metrics.spread import spread\nfrom ", 1)
     accessor.write_text(source.replace("    uptime = ", "    spread = _metric(spread)\n    uptime = "))
 
     environment = os.environ | {"PYTHONPATH": str(tmp_path)}

@@ -10,13 +10,14 @@ import workbench as wb
 from tests.engine.real_runs import tiny
 from tests.released.make_runs import ask
 from workbench.config import from_toml
-from workbench.faults.plan import decode_plan
+from workbench.faults.plan import decode_plan, read_plan_clock
 from workbench.protocol.events import SettingsRequested
 from workbench.protocol.records import Kind
 from workbench.protocol.rules import NEWEST
 from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer import machine, revisions
 from workbench.tape.rule_revision import list_tape_rules, read_tape_rules
+from workbench.virtual import train
 from workbench.virtual.resume import resume_virtual
 from workbench.virtual.world import World
 
@@ -32,7 +33,16 @@ def old(among_its_runs, tmp_path):
 def fresh(old, tmp_path):
     header = wb.open_tape(old).attrs
     config = from_toml(header["config"])
-    return wb.train_virtual(config, tmp_path / "fresh", decode_plan(header["faults"], config, "virtual")).path
+    with pytest.MonkeyPatch.context() as patch:
+        # The scenarios of the first releases count from launch, so their faults would otherwise come later.
+        patch.setattr(train, "read_plan_clock", lambda facts, clock: read_plan_clock(header["faults"], clock))
+        run = wb.train_virtual(config, tmp_path / "fresh", decode_plan(header["faults"], config, "virtual")).path
+    assert list_fault_times(run) == list_fault_times(old)
+    return run
+
+
+def list_fault_times(run):
+    return [record.time_ns for record in wb.open_tape(run).wb.records() if record.kind == Kind.FAULT_INJECTED]
 
 
 def list_contributors(run):
@@ -66,7 +76,6 @@ def test_the_effect_of_a_kill_is_that_on_a_fresh_run(commit, old, fresh, one_wor
     assert ["other_revision" in dict(effect.caveats) for effect in effects] == [True, False]
     for effect, other in (effects, effects[::-1]):
         _, low, high = other.interval
-        print(commit, effect.interval, file=open("/tmp/rules_scratch/figures", "a"))
         assert low <= effect.interval[0] <= high
 
 
