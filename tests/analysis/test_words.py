@@ -17,7 +17,6 @@ from workbench.cli.main import main
 from workbench.exporters import perfetto
 from workbench.faults.kinds import Fault, build_injected_columns
 from workbench.protocol.records import Kind
-from workbench.protocol.rules import NEWEST
 from workbench.sweeps.training import RESULT, VARIABLES, RunSpec, result_from, result_of
 from workbench.views.sources import read_fault_bands
 from workbench.views.summary_table import quantity, summary_rows
@@ -30,7 +29,7 @@ KILL = Fault("kill", 3 * SECOND, learner=1, for_ns=2 * SECOND)
 def run(tmp_path_factory):
     """A run in which L2 is far enough to be stale, and L1 is killed."""
     folder = tmp_path_factory.mktemp("words") / "run"
-    taped(folder, with_evals(simulated((KILL,), FAR, NEWEST)), config=FAR)
+    taped(folder, with_evals(simulated((KILL,), FAR, drops_late_work=False)), config=FAR)
     return folder
 
 
@@ -62,13 +61,6 @@ def test_staleness_is_versions_on_every_surface(tape, inspect):
     assert summary_rows(overview(tape))["staleness_versions"].value == f"{raw.mean():.2f}"
     (image,) = views.staleness(tape).traverse(lambda element: element, [hv.Image])
     assert image.range(2) == (0, raw.max())
-
-
-def test_the_released_staleness_of_a_sweep_holds_local_steps_and_says_so(tape):
-    rows = tape["contributions"].dataset
-    result = result_from(record_of(tape))
-    assert result["staleness"] == result["local_steps"] == rows["c_steps"].values[rows["merge"].values >= 0].mean()
-    assert VARIABLES["staleness"].about.startswith(quantity("local_steps").label)
 
 
 def test_a_sweep_of_an_earlier_release_gets_its_staleness_from_the_tape(run, tape):

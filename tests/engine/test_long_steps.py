@@ -19,7 +19,6 @@ from workbench.protocol import events
 from workbench.protocol.actions import CopyState, Leave, StartStep
 from workbench.protocol.messages import Pull
 from workbench.protocol.records import Kind
-from workbench.protocol.rules import NEWEST, flags_of
 from workbench.training.learner.fragment_copies import copy_incoming
 
 
@@ -98,7 +97,7 @@ def test_the_machine_is_woken_for_heartbeats_while_a_pull_waits_for_an_accelerat
         return []
 
     fixed = SimpleNamespace(flow_report_ns=1, heartbeat_ns=10**9, state_limit_ns=10**9)
-    state = SimpleNamespace(learner=0, fixed=fixed, flags=flags_of(NEWEST))
+    state = SimpleNamespace(learner=0, fixed=fixed)
     machine = Mock(wake_at=0, handle=handle, start=lambda now: [], state=state)
     wire = Mock(poll=lambda ms: [(1, Mock(Pull, fragment=0))], opened=list, flows=list, closed=lambda: [1])
     publisher = Mock(fetch=lambda p: transferred.wait(GUARD_S))
@@ -121,7 +120,8 @@ def test_a_donor_gets_its_next_step_while_its_state_is_being_copied():
     def arrays(fragmentation):
         copying.set()
         released.wait(GUARD_S)
-        return Mock(pieces=[np.zeros(8, np.uint8)], nbytes=8)
+        opt_state = Mock(pieces=[np.zeros(8, np.uint8)], nbytes=8)
+        return Mock(nbytes=16, without_params=lambda: opt_state)
 
     step = StartStep(1, 0, 2, 1, 1.0, 0, 1.0)
     handle = Mock(side_effect=[[CopyState(1, False)], [step], []])

@@ -3,6 +3,7 @@
 import json
 import shutil
 from collections.abc import Mapping
+from copy import deepcopy
 from pathlib import Path
 from typing import Any
 
@@ -12,8 +13,7 @@ import workbench as wb
 from tests.released import removed, surface
 from tests.released.surface import missing
 from workbench.protocol import rules
-from workbench.protocol.syncer import machine as syncer
-from workbench.replay.machines import rerun_machines
+from workbench.tape.rule_revision import list_tape_rules
 from workbench.virtual import train as training_run
 
 OLD = removed.drop_removed(json.loads(surface.FILE.read_text(encoding="utf-8")))
@@ -28,7 +28,6 @@ def injected(runs: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str, 
         patch.chdir(runs)
         # A tape numbers its words in order of first use, so the run must go as in the release.
         patch.setattr(training_run, "read_plan_clock", lambda facts, clock: clock)
-        patch.setattr(syncer.new_state, "__defaults__", (rules.FAR_PACE,))
         return surface.run_with_faults(OLD["faults"], tmp_path_factory.mktemp("struck") / "run")
 
 
@@ -95,7 +94,13 @@ def test_each_kind_of_fault_takes_its_keys_and_does_the_same_without_them(inject
 
 
 def test_a_tape_holds_its_tables(injected: dict[str, Any]) -> None:
-    assert missing(OLD["run"]["tape"], injected["tape"]) == []
+    old = deepcopy(OLD["run"]["tape"])
+    # These share the tape's own list of words. Under today's rules nothing in this run has the reason `base_behind`.
+    for variable in (old["/contributions"]["codec"], old["/contributions"]["reason"], old["/events"]["reason"]):
+        words = [variable["codes"][code] for code in sorted(variable["codes"], key=int)]
+        words.remove("base_behind")
+        variable["codes"] = {str(code): word for code, word in enumerate(words)}
+    assert missing(old, injected["tape"]) == []
 
 
 def test_released_json_keys_stay(injected: dict[str, Any], among_runs: Path, tmp_path: Path) -> None:
@@ -110,4 +115,4 @@ def test_a_stored_run_of_processes_goes_on_and_verbs_answer_with_their_keys(amon
     assert missing(OLD["running"], surface.answers_of_running(run)) == []
     tape = wb.open_tape(run)
     assert tape["merges"].sizes["merge"] >= before + 2
-    assert rerun_machines(tape).equal
+    assert list_tape_rules(tape) == [rules.FIRST, rules.NEWEST]

@@ -35,7 +35,7 @@ from workbench.protocol.rules import NEWEST
 from workbench.training.program import TrainingProgram, run_header
 
 ADDRESS = "tcp://127.0.0.1:9"
-FACTS = RunInfo("run", 3, 0, {"numpy": "1", "jaxlib": "2"}, "far, pid 7")
+FACTS = RunInfo("run", 3, 0, {"numpy": "1", "jaxlib": "2"}, "far, pid 7", rules=NEWEST)
 
 
 class Script:
@@ -69,6 +69,13 @@ def test_learner_retries_until_a_syncer_answers_and_reports_the_wait(
     assert script.questions[0] == RunInfoRequest(1, {"seed": "0"})
     (line,) = capsys.readouterr().err.splitlines()
     assert_mentions(line, "L1 waits", f"{ADDRESS}, 0 s", "nothing answers")
+
+
+def test_a_learner_does_not_join_a_syncer_with_earlier_rules(script: Script) -> None:
+    script.answers = [HandshakeReply(replace(FACTS, rules=NEWEST - 1), 5)]
+    with pytest.raises(ConfigError) as refusal:
+        SyncerHandshake(ADDRESS, None, 1, NamedTimeout("connect_limit_s", 60.0)).agree({})
+    assert refusal.value.code == "conflict"
 
 
 def test_a_learner_does_not_join_a_run_with_newer_rules(script: Script) -> None:
