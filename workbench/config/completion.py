@@ -13,7 +13,7 @@ import inspect
 from collections.abc import Callable
 from typing import Any, cast, dataclass_transform
 
-from workbench.utils.signatures import read_signature
+from workbench.utils.signatures import read_written_signature
 
 
 def collect_keywords[FunctionT: Callable[..., Any]](declaration: FunctionT) -> FunctionT:
@@ -30,7 +30,7 @@ def offer_keywords_of[FunctionT: Callable[..., Any]](collector: Callable[..., An
     """Return a decorator that adds the keywords of ``collector`` to a signature which ends in ``**settings``."""
 
     def extend_signature(function: FunctionT) -> FunctionT:
-        written = read_signature(function)
+        written = read_written_signature(function)
         *arguments, settings = written.parameters.values()
         offered = [
             inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=...)

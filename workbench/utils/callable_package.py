@@ -10,7 +10,7 @@ from types import ModuleType
 from typing import Any
 
 import workbench
-from workbench.utils.signatures import read_signature
+from workbench.utils.signatures import read_written_signature
 
 
 class CallablePackage(ModuleType):  # noqa: D101  # __doc__ is a property
@@ -22,7 +22,7 @@ class CallablePackage(ModuleType):  # noqa: D101  # __doc__ is a property
 
     @property
     def __signature__(self) -> inspect.Signature:
-        return read_signature(self._function())
+        return read_written_signature(self._function())
 
     @property
     def __doc__(self) -> str:  # type: ignore[override]
