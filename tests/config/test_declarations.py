@@ -24,7 +24,7 @@ from workbench.cli.main import main
 from workbench.config import ConfigError, RunConfig, from_toml, to_toml
 from workbench.config.idle_settings import idle_in
 from workbench.protocol.settings import LIVE_KEYS, fixed_settings_of, settings_book_of
-from workbench.replay.what_if.changes import changes_of
+from workbench.replay.what_if.changes import resolve_changes
 
 config = RunConfig(patience=2.5)
 assert from_toml(to_toml(config)) == config
@@ -37,7 +37,7 @@ book = settings_book_of(config)
 assert "patience" in LIVE_KEYS and book.policy.patience == 2.5
 book.apply({"patience": 3}, fixed_settings_of(config))
 assert book.in_force()["patience"] == 3.0
-assert changes_of(config, {"patience": 1.0}).kind == "schedule"
+assert resolve_changes(config, {"patience": 1.0}).kind == "schedule"
 sys.exit(main(["train", "--set", "patience=4", "--keys"]))
 """
 

@@ -9,7 +9,15 @@ from pathlib import Path
 import pytest
 
 from workbench.config import ConfigError
-from workbench.utils.files import load_toml, name_draft, parse_toml, read_text, read_toml, replacing, write_private
+from workbench.utils.files import (
+    load_toml,
+    name_draft,
+    parse_stored_scenario,
+    read_text,
+    read_toml,
+    replacing,
+    write_private,
+)
 from workbench.utils.ownership import is_own, layout_at
 from workbench.utils.run_layout import RUN_LAYOUT
 
@@ -64,7 +72,7 @@ def test_bytes_that_are_no_text_are_named(raw: bytes, cause: str, tmp_path: Path
 def test_pasted_toml_is_refused_in_a_file_and_read_on_a_tape(text: str, cause: str) -> None:
     with pytest.raises(ConfigError, match=cause):
         load_toml(text, "the text")
-    assert parse_toml(text, "scenario") == WANTED
+    assert parse_stored_scenario(text) == WANTED
 
 
 def test_typographic_characters_in_a_string_are_never_changed() -> None:

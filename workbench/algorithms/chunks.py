@@ -9,12 +9,12 @@ import numpy as np
 from workbench.algorithms.context import TensorContext
 from workbench.algorithms.custom_codecs import bytes_max
 
-Shape = tuple[int, ...]
+type Shape = tuple[int, ...]
 BINS = 4
 """Levels of a 2-bit value."""
 BIN_WIDTH = 1.5
 """Width of a level [standard deviations]."""
-BinEdges = Callable[[np.ndarray], np.ndarray]
+type BinEdges = Callable[[np.ndarray], np.ndarray]
 """Function from the values (n,) that a tensor sends, float64 and at least one, to the edges (3,) between their bins."""
 
 

@@ -206,7 +206,7 @@ def strided(tensors: tuple[TensorSpec, ...], fragments: int) -> tuple[int, ...]:
     return tuple(assignment)
 
 
-FragmentationRule = Callable[[tuple[TensorSpec, ...], int], tuple[int, ...]]
+type FragmentationRule = Callable[[tuple[TensorSpec, ...], int], tuple[int, ...]]
 """Function from the tensors, sorted by name, and P to the fragment of each tensor."""
 
 FRAGMENTATIONS: dict[str, FragmentationRule] = {

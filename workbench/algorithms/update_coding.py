@@ -42,7 +42,7 @@ _MEMORY_HEAD = struct.Struct("<cQ")
 _FLOAT32_BYTES = 4
 _REMAINDER_ALIGNMENT = 16
 
-NextVersion = Callable[[np.ndarray, int, np.ndarray], np.ndarray]
+type NextVersion = Callable[[np.ndarray, int, np.ndarray], np.ndarray]
 """Function ``(theta, version, body)`` that computes a version (size,) from the previous one and a difference's body."""
 
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-WeightRule = Callable[[int, int, int], float]
+type WeightRule = Callable[[int, int, int], float]
 """Function from (c_steps [steps], c_tokens [tokens], age [versions]) to a weight of at least 0."""
 
 

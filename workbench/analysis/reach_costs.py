@@ -32,7 +32,7 @@ class TokenCurve(NamedTuple):
         return cls(loss[order], tokens[order])
 
 
-SideCurves = Sequence[Sequence[Sequence[TokenCurve]]]
+type SideCurves = Sequence[Sequence[Sequence[TokenCurve]]]
 """Curves by side, seed and run."""
 
 

@@ -257,9 +257,9 @@ def total_before(positions: Array, events: Array, values: Array) -> Array:
     return np.r_[0, np.cumsum(values[order])][np.searchsorted(events[order], positions)]
 
 
-TableSource = Tables | xr.DataTree
+type TableSource = Tables | xr.DataTree
 """Source of an analysis: a tape, or the tables of one."""
-RunLike = str | PathLike[str] | xr.DataTree
+type RunLike = str | PathLike[str] | xr.DataTree
 """A run folder, a tape's folder, or an open tape."""
 
 

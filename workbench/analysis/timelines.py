@@ -8,7 +8,7 @@ import xarray as xr
 from workbench.protocol.records import Kind
 from workbench.tape.causality.queries import index_of
 
-Floats = np.ndarray[Any, np.dtype[np.float64]]
+type Floats = np.ndarray[Any, np.dtype[np.float64]]
 
 NAMES = {"wall": "wall time", "tokens": "tokens processed", "rounds": "rounds opened", "rank": "causal rank"}
 UNITS = {"wall": "s", "tokens": "tokens", "rounds": "global step", "rank": "events before it"}

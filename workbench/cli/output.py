@@ -181,7 +181,7 @@ def draw_pairs(title: str, rows: Iterable[Row]) -> RenderableType:
     return draw_table(title, ("", ""), [(dim(label), formatting.number(value)) for label, value in rows])
 
 
-ColumnSpecs = Sequence[tuple[str, str, Callable[[Any], str]]]
+type ColumnSpecs = Sequence[tuple[str, str, Callable[[Any], str]]]
 """For each column: its head, its key in a record (``a.b`` for a nested one), and the function that formats a value."""
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from workbench.utils.paths import local_path, scheme_of
 
-PathOrPaths = str | os.PathLike[str] | Iterable[str | os.PathLike[str]]
+type PathOrPaths = str | os.PathLike[str] | Iterable[str | os.PathLike[str]]
 
 
 def split_paths(value: str) -> list[str]:

@@ -21,7 +21,7 @@ RING = "ring"
 ONE_MODEL = (STAR, RING, ALL_GATHER)
 """Topologies under which all learners get the same version."""
 
-Requirements = Mapping[str, tuple[tuple[Any, ...], str]]
+type Requirements = Mapping[str, tuple[tuple[Any, ...], str]]
 """Allowed values by key, and the reason."""
 
 

@@ -21,7 +21,7 @@ from workbench.dashboard.urls import address_of, token_of
 from workbench.errors import ConfigError
 from workbench.views.markup import html, join
 
-Role = Literal["view", "control"]
+type Role = Literal["view", "control"]
 TOKEN_LETTERS_MIN = 16
 TOKEN_LETTERS_MAX = 200
 LOOPBACK = ("localhost", "127.0.0.1")

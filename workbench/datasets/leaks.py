@@ -205,7 +205,7 @@ def _surroundings(
     return batch, batch.begins + offsets - begins
 
 
-Ranges = tuple[np.ndarray, np.ndarray, np.ndarray]
+type Ranges = tuple[np.ndarray, np.ndarray, np.ndarray]
 """Begins and ends of ranges in a batch, and the piece that each is in; each (range,)."""
 
 

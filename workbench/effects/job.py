@@ -51,7 +51,7 @@ class PairTask(NamedTuple):
     pair_number: int
 
 
-PairCallback = Callable[[EffectJob, int, Pair], object]
+type PairCallback = Callable[[EffectJob, int, Pair], object]
 """Receiver of a job, the number of a pair, and the arms that were trained for it."""
 
 

@@ -25,7 +25,7 @@ CLIENTS_MAX = 32
 ANSWER_LIMIT_S = 10.0
 CONNECT_EVERY_S = 0.01
 
-ClientLink = ProcessLink[ControlAnswer, ControlRequest]
+type ClientLink = ProcessLink[ControlAnswer, ControlRequest]
 """The supervisor's end of a client's connection."""
 
 

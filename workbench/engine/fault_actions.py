@@ -20,7 +20,7 @@ DOWN_S = 0.5
 STALL_S = 3.0
 """Default durations of the actions that do not last until healed [s]."""
 
-ProcessTarget = int | str
+type ProcessTarget = int | str
 """A learner, 2 or ``"L2"``; for some actions also ``"syncer"``."""
 
 

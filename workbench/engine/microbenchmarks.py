@@ -166,7 +166,7 @@ class MeasuredMessage(TypedDict):
     pid: int
 
 
-FromReference = ReadyMessage | MeasuredMessage | FailedMessage
+type FromReference = ReadyMessage | MeasuredMessage | FailedMessage
 
 
 class ReferenceFailed(RuntimeError):

@@ -37,7 +37,7 @@ from workbench.utils.run_layout import run_that_wrote
 
 FORMULA = ("=", "+", "-", "@", "\t", "\r")
 """First letters of a text that a spreadsheet may execute."""
-CellConverter = Callable[[Any], Any]
+type CellConverter = Callable[[Any], Any]
 
 
 def write_csv(tape: xr.DataTree, folder: Path) -> None:

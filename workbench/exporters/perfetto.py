@@ -58,7 +58,7 @@ def events(tape: xr.DataTree) -> Iterator[TraceEvent]:
     yield from incidents(tape)
 
 
-TraceEvent = dict[str, Any]
+type TraceEvent = dict[str, Any]
 
 # Tracks of a learner.
 STEPS = 1

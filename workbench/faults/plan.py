@@ -26,7 +26,7 @@ from workbench.faults.counts import check_fault_counts
 from workbench.faults.kinds import LASTING_KINDS, Fault, FaultPlan, name_kind_and_target, read_injected_fault
 from workbench.faults.tables import parse_faults
 from workbench.protocol.records import Kind, Record
-from workbench.utils.files import parse_toml
+from workbench.utils.files import parse_stored_scenario
 
 REAL = "real"
 """The clock of a run with real processes. The times of its plan count from the start of training."""
@@ -193,7 +193,7 @@ def _parse_texts(stored: Mapping[str, Any], config: RunConfig, clock: str) -> Fa
     chaos = str(stored.get("chaos", ""))
     plan = FaultPlan()
     if scenario:
-        tables = parse_toml(scenario, "scenario").get("fault", [])
+        tables = parse_stored_scenario(scenario).get("fault", [])
         if not isinstance(tables, list):
             raise ConfigError("scenario: fault is not a list of tables")
         plan += FaultPlan(parse_faults(tables, "scenario", config), scenario=scenario)

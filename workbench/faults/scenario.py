@@ -28,7 +28,7 @@ from workbench.utils.logs import log_notes
 
 logger = logging.getLogger(__name__)
 
-FaultPlanLike = FaultPlan | str | Path | Sequence[Mapping[str, Any]] | Mapping[str, Any] | None
+type FaultPlanLike = FaultPlan | str | Path | Sequence[Mapping[str, Any]] | Mapping[str, Any] | None
 """Faults as a caller gives them: a plan, a scenario's file or built-in name, its tables, a single table, or None."""
 SCENARIOS = Path(__file__).parents[1] / "scenarios"
 """Folder of the built-in scenarios."""

@@ -35,7 +35,7 @@ CELLS = 1 << 22
 READING = 0.4
 """Share of the work that is done when all is read."""
 LEFT_OUT_NAMED_MAX = 8
-ImportProgress = Callable[[float, str], None]
+type ImportProgress = Callable[[float, str], None]
 DERIVED = "derived"
 """Value of the attribute ``clocks`` on tapes whose clocks were derived from a log."""
 NOTES = (

@@ -17,7 +17,7 @@ from workbench.config.typed_numbers import SECONDS
 from workbench.importers.cells import CellError, CellNote, is_missing
 from workbench.utils.array_type import Array
 
-Readings = dict[str, float]
+type Readings = dict[str, float]
 """Value of a text by decimal mark; empty if it is no number."""
 
 POINT = "."

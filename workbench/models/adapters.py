@@ -13,10 +13,10 @@ from workbench.config.custom_code.inspection import signature_of
 from workbench.errors import ConfigError
 from workbench.models.losses import mean_loss
 
-Tensors = dict[str, Any]
-LossFn = Callable[[Any, Any, jax.Array, bool], Any]
+type Tensors = dict[str, Any]
+type LossFn = Callable[[Any, Any, jax.Array, bool], Any]
 """A user's loss as a function of (params or module, batch, key, train)."""
-LossWrapper = Callable[[LossFn], LossFn]
+type LossWrapper = Callable[[LossFn], LossFn]
 """Function that gives a loss its final form, in which it returns (loss, metrics)."""
 
 KEY_NAMES = ("key", "rng", "dropout_key", "dropout_rng")

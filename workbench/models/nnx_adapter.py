@@ -26,7 +26,7 @@ from workbench.models.nnx_state import (
 from workbench.models.refusals import model_refusal
 from workbench.models.variables import from_tensor, to_tensor
 
-Builder = Callable[[jax.Array], tuple[nnx.Module, LossFn]]
+type Builder = Callable[[jax.Array], tuple[nnx.Module, LossFn]]
 """Function from a key to a module and its loss."""
 
 

@@ -11,7 +11,7 @@ from workbench.models.nnx_state import name_of, paths_of
 MODE_FLAGS = ("deterministic", "use_running_average")
 """The attributes that `flax.nnx.Module.eval` sets, and that `flax.nnx.Module.train` clears."""
 
-_Flag = tuple[tuple[Any, ...], str]
+type _Flag = tuple[tuple[Any, ...], str]
 """The path of a layer, and one of `MODE_FLAGS`."""
 
 

@@ -40,7 +40,7 @@ from workbench.models.nnx_modes import FixedModes, set_mode
 from workbench.models.nnx_state import paths_of, seed_streams, variables_of
 from workbench.models.variables import to_tensor
 
-_Init = Callable[[jax.Array], Any]
+type _Init = Callable[[jax.Array], Any]
 
 
 # Revisions 1 to 3 know only params and batch statistics.

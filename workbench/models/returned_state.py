@@ -16,9 +16,9 @@ from workbench.models.name_trees import children_of, keys_of
 from workbench.models.refusals import model_refusal
 from workbench.models.state_evidence import StateEvidence
 
-MeasureEvidence = Callable[[tuple[str, ...]], StateEvidence]
+type MeasureEvidence = Callable[[tuple[str, ...]], StateEvidence]
 """Function from the names of some tensors to the way in which a training step uses them."""
-_Path = tuple[str, ...]
+type _Path = tuple[str, ...]
 _STATE_FORM = 'let init return {"params": …, "state": …}, and the loss return loss, {"state": new_state}'
 
 

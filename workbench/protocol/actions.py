@@ -212,7 +212,7 @@ class Fail(msgspec.Struct, tag="fail", gc=False):
     reason: str
 
 
-Action = (
+type Action = (
     Append
     | Send
     | Merge

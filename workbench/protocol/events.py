@@ -255,7 +255,7 @@ SyncerInput = (
     | CheckpointWritten
     | StopRequested
 )
-LearnerInput = (
+type LearnerInput = (
     Connected
     | Disconnected
     | Received

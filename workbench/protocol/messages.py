@@ -357,4 +357,4 @@ class End(FromSyncer, tag="end", gc=False):
 SyncerMessage = (
     Welcome | Pull | Update | Notice | Beat | Change | End | CopyAsked | CopyCancelled | PeerState | Begin | Marker
 )
-Message = LearnerMessage | SyncerMessage
+type Message = LearnerMessage | SyncerMessage

@@ -16,7 +16,7 @@ from workbench.replay.program import ProgramStep
 from workbench.tape.slices.tape import sliced
 from workbench.training.trainer import ValidationScores
 
-EvaluationsByVersions = dict[tuple[int, ...], list[ProgramStep]]
+type EvaluationsByVersions = dict[tuple[int, ...], list[ProgramStep]]
 """Recorded evaluations, by the version of each fragment in the weights that they evaluated."""
 
 

@@ -26,10 +26,10 @@ from workbench.training.tensors.initial_weights import fragmentation_of, frozen_
 from workbench.training.trainer import Program
 from workbench.utils.call_scope import call_scope
 
-Limits = Mapping[int, int]
+type Limits = Mapping[int, int]
 """The number of steps that each process executes, counted from the start of its program, by process number."""
 
-Progress = Callable[[int, int], None]
+type Progress = Callable[[int, int], None]
 """A function that is called with (merges done, merges on the tape)."""
 
 BURSTS = (1, 1, 3, 20, 100)

@@ -24,7 +24,7 @@ from workbench.tape.recorded_meshes import RecordedMeshes
 from workbench.tape.store import to_records
 from workbench.tape.store.ranges import count_rows_below
 
-Upto = int | Cut
+type Upto = int | Cut
 """An end of a range: a cut, or a merge as a row of /merges (from 0; negative counts from the end)."""
 
 

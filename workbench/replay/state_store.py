@@ -46,7 +46,7 @@ class CopiedState(NamedTuple):
         return from_bytes(self.data)
 
 
-StateName = tuple[int, str, float]
+type StateName = tuple[int, str, float]
 """The key of a copied state: ``(process, "peer", seq of its record)`` or ``(process, "snapshot", checkpoint)``.
 
 "snapshot" is the stored word for a checkpoint. Records have the checkpoint's number in their ``value``.

@@ -40,13 +40,13 @@ from workbench.training.inner_step.gradients import inner_step_of
 if TYPE_CHECKING:
     from workbench.replay.checkpoint_start import CheckpointStart
 
-ContributionKey = tuple[int, int, int, int, int]
+type ContributionKey = tuple[int, int, int, int, int]
 """The key of a contribution: (epoch, learner, fragment, round for which it was captured, local step)."""
 
-_VersionKey = tuple[int, int, int]
+type _VersionKey = tuple[int, int, int]
 """The key of a merged fragment: (epoch, fragment, version)."""
 
-_MergeHistory = dict[tuple[int, int], dict[int, int]]
+type _MergeHistory = dict[tuple[int, int], dict[int, int]]
 """By learner and fragment: the local step of the learner's contribution to each version, oldest version first."""
 
 

@@ -36,7 +36,7 @@ from workbench.training.program import TrainingProgram
 from workbench.training.programs import open_program
 from workbench.training.tensors.initial_weights import initial_weights
 
-WorkerBatch = list[tuple[int, Any]]
+type WorkerBatch = list[tuple[int, Any]]
 """The steps to execute next, in order. Each is a learner's process number and the input of its next step, if any."""
 
 

@@ -12,7 +12,7 @@ WORD_COLUMNS = 2
 
 TextColumn = tuple[str, ...]
 """A head, and then a text for each row."""
-TextTable = tuple[tuple[str, ...], ...]
+type TextTable = tuple[tuple[str, ...], ...]
 """The heads of the columns, and then the rows."""
 
 

@@ -6,7 +6,9 @@ All times are those in which the process could have worked, and in which its wat
 import math
 from typing import Literal, NamedTuple
 
-HungPart = Literal["step", "data", "syncer", "merger", "checkpoint_writer", "recorder", "evaluator", "mirror", "frozen"]
+type HungPart = Literal[
+    "step", "data", "syncer", "merger", "checkpoint_writer", "recorder", "evaluator", "mirror", "frozen"
+]
 """Part of a run that can hang; ``frozen`` is a learner that gives no sign at all."""
 
 LIMIT_FACTOR = 20

@@ -27,7 +27,7 @@ PARTS = "parts"
 FINAL = "final"
 CHECKPOINT = "checkpoint-"
 
-LeaseState = Literal["held", "released", "ended"]
+type LeaseState = Literal["held", "released", "ended"]
 """``released``: the holder has gone, and a standby may take over at once. ``ended``: the run was shut down cleanly."""
 
 

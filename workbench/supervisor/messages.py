@@ -444,8 +444,8 @@ class MirrorDoneMessage(TypedDict):
     code: int  # the run's exit code then
 
 
-TicketedMessage = SettingsMessage | ReleaseMessage | CheckpointMessage | AddMessage | RemoveMessage
-ToSyncer = (  # spelt out: mypy's first ``in`` does not narrow a union within a union
+type TicketedMessage = SettingsMessage | ReleaseMessage | CheckpointMessage | AddMessage | RemoveMessage
+type ToSyncer = (  # spelt out: mypy's first ``in`` does not narrow a union within a union
     SettingsMessage
     | ReleaseMessage
     | CheckpointMessage
@@ -489,13 +489,13 @@ FromLearner = (
     | FinishFailedMessage
     | FailedMessage
 )
-ToPreparer = GoMessage | CloseMessage
-FromPreparer = PreparedMessage | RefusedMessage | FailedMessage
-ToEvaluator = EvaluateMessage | CloseMessage
-FromEvaluator = UpMessage | EvaluatedMessage | MissedMessage | FailedMessage
-ToWriter = WriteMessage | CloseMessage
-FromRecorder = UpMessage | StorageFullMessage | RecordedMessage | FailedMessage
-FromMirror = MirrorReportMessage | TakenOverMessage | MirrorDoneMessage
+type ToPreparer = GoMessage | CloseMessage
+type FromPreparer = PreparedMessage | RefusedMessage | FailedMessage
+type ToEvaluator = EvaluateMessage | CloseMessage
+type FromEvaluator = UpMessage | EvaluatedMessage | MissedMessage | FailedMessage
+type ToWriter = WriteMessage | CloseMessage
+type FromRecorder = UpMessage | StorageFullMessage | RecordedMessage | FailedMessage
+type FromMirror = MirrorReportMessage | TakenOverMessage | MirrorDoneMessage
 
-ToProcess = ToSyncer | ToLearner | ToPreparer | ToEvaluator | ToWriter | MirrorBeatMessage
-FromProcess = FromSyncer | FromLearner | FromPreparer | FromEvaluator | WrittenMessage | FromRecorder | FromMirror
+type ToProcess = ToSyncer | ToLearner | ToPreparer | ToEvaluator | ToWriter | MirrorBeatMessage
+type FromProcess = FromSyncer | FromLearner | FromPreparer | FromEvaluator | WrittenMessage | FromRecorder | FromMirror

@@ -25,7 +25,7 @@ MODEL_SIZE = "model_size"
 _OF_CURVES = (TARGET, *CURVES, *CURVES.values(), *COSTS.values())
 _TAKEN_NAMES = (*VARIABLES, *TEXTS, *CONDITIONS, *_OF_CURVES, ARM, CHAOS, PAPER, PARAMETER_COUNT, RUN_RECORD, TRIAL)
 
-AlongSpec = Mapping[str, Sequence[Any] | np.ndarray | Mapping[Any, Mapping[str, Any]]] | None
+type AlongSpec = Mapping[str, Sequence[Any] | np.ndarray | Mapping[Any, Mapping[str, Any]]] | None
 
 
 class SweepPoints(NamedTuple):

@@ -15,7 +15,7 @@ from workbench.sweeps.plan import SweepPlan
 from workbench.sweeps.verdict_result import Verdict
 from workbench.sweeps.verdicts import findings, verdict, verdicts, verdicts_along
 
-ValuePair = tuple[str, tuple[Any, Any]]
+type ValuePair = tuple[str, tuple[Any, Any]]
 """Stored key of a setting, and the labels of two of its values."""
 
 

@@ -21,7 +21,7 @@ ALL_LEARNERS = "learners"
 """Value of an arm's ``quorum`` that stands for its number of learners."""
 BATCH_KEYS = (INNER_BATCH_SIZE, "inner.batch_sizes", INNER_GRADIENT_ACCUMULATION_STEPS, "global_batch", BATCH_SCALE)
 
-ArmsSpec = Mapping[str, Mapping[str, Any]] | Sequence[str] | None
+type ArmsSpec = Mapping[str, Mapping[str, Any]] | Sequence[str] | None
 
 
 class SweepArm(NamedTuple):

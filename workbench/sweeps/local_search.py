@@ -26,7 +26,7 @@ OUTER_FACTOR = math.sqrt(2.0)
 GAIN_MIN = 0.001
 """Share of the loss that a move must gain. Without it a search would never end where a key no longer matters."""
 
-Point = Mapping[str, int]
+type Point = Mapping[str, int]
 """Moves from the start of the search, by key."""
 
 

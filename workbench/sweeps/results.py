@@ -29,7 +29,7 @@ from workbench.sweeps.tuning import Side, typed_keys
 from workbench.tape.selection import stored_name
 from workbench.utils.keys.redactor import KeyRedactor
 
-TrainedCells = dict[SweepCell, tuple[RunSpec, SweepRunResult | None]]
+type TrainedCells = dict[SweepCell, tuple[RunSpec, SweepRunResult | None]]
 """The spec of each run, which has its folder, and its result. That is None if the run has not ended."""
 
 

@@ -9,7 +9,7 @@ from workbench.utils.array_type import Array
 
 POINTS_MIN = 3
 
-TrendOutcome = Literal["grows", "shrinks", "changes sign", "inconclusive"]
+type TrendOutcome = Literal["grows", "shrinks", "changes sign", "inconclusive"]
 
 
 class TrendFit(NamedTuple):

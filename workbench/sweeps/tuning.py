@@ -46,10 +46,10 @@ WIDENINGS_MAX = 8
 GRID = "grid"
 LOCAL = "local"
 
-TuneSpec = bool | str | Sequence[str] | Mapping[str, Any] | None
+type TuneSpec = bool | str | Sequence[str] | Mapping[str, Any] | None
 Side = tuple[int, ...]
 """Index on each axis of a sweep, without the seed."""
-LossLookup = Callable[[list[SweepCell]], Mapping[SweepCell, float] | None]
+type LossLookup = Callable[[list[SweepCell]], Mapping[SweepCell, float] | None]
 """Function that returns the validation loss of runs, NaN for failed ones; None if some are not trained."""
 
 
@@ -102,7 +102,7 @@ class GridSearch:
         return beyond
 
 
-HyperparameterSearch = GridSearch | LocalSearch
+type HyperparameterSearch = GridSearch | LocalSearch
 
 
 def _extrapolate(key: str, edge: float, neighbour: float, is_momentum: bool = False) -> float:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 else:
     Tape = xr.DataTree
 
-KindLike = Kind | int | str
+type KindLike = Kind | int | str
 
 
 class TapeAccessor:

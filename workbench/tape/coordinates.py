@@ -19,7 +19,7 @@ from workbench.tape.schema import GROUPS, MERGED
 from workbench.tape.store.to_records import find_origin_ns
 from workbench.utils.array_type import Array
 
-TableVariables = Mapping[str, Mapping[str, xr.Variable]]
+type TableVariables = Mapping[str, Mapping[str, xr.Variable]]
 """Stored variables by table and name."""
 
 ATTRIBUTES: dict[str, dict[str, str]] = {

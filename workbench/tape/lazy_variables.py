@@ -10,7 +10,7 @@ from xarray.core import indexing
 
 from workbench.utils.array_type import Array
 
-ComputeBlock = Callable[..., Array]
+type ComputeBlock = Callable[..., Array]
 """Function of the positions along each dimension that returns the values at all their combinations."""
 
 

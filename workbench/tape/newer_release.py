@@ -26,7 +26,7 @@ logger = logging.getLogger(__name__)
 
 _RELEASE = re.compile(r"\d{1,9}(\.\d{1,9})+")
 
-Header = Mapping[Any, Any]
+type Header = Mapping[Any, Any]
 """The header of a journal, or the root attributes of a tape."""
 
 

@@ -18,7 +18,7 @@ from workbench.tape.step_index import aligned_by_step
 from workbench.utils.array_type import Array
 from workbench.utils.scalars import plain_scalar
 
-Indexers = Mapping[Any, Any]
+type Indexers = Mapping[Any, Any]
 
 _IDS = ("learner", "fragment")
 _OPTIONAL = (*_IDS, "step", "round", "merge")

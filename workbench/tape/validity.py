@@ -18,7 +18,7 @@ from workbench.errors import ConfigError
 from workbench.host.libraries import library_versions
 from workbench.utils.environ import caller_environment
 
-Inputs = Mapping[str, str]
+type Inputs = Mapping[str, str]
 """The inputs of a result: texts by the names below, and digests of files and folders by absolute path."""
 VARIABLE_PREFIX = "$"
 """Start of the input for an environment variable, before its name. Its value is a `variable_digest`."""

@@ -43,11 +43,11 @@ if TYPE_CHECKING:
     from workbench.training.program import TrainingProgram
 
 
-_BatchKey = tuple[int, int, int]
+type _BatchKey = tuple[int, int, int]
 """The local step, the sequences in a micro-batch and the number of micro-batches, which determine a batch."""
-_LoadedBatch = tuple[Any, int, list[LogEntry]]
+type _LoadedBatch = tuple[Any, int, list[LogEntry]]
 """A batch on its way to the device, its number of tokens, and the values that its source logged."""
-_StepArguments = tuple[int, int, float, int, int, float | None, float]
+type _StepArguments = tuple[int, int, float, int, int, float | None, float]
 """The arguments of `JaxTrainer.begin_step`."""
 
 

@@ -224,21 +224,21 @@ def load_toml(text: str, where: str) -> dict[str, Any]:
     return tables
 
 
-def parse_toml(text: str, where: str) -> dict[str, Any]:
+def parse_stored_scenario(text: str) -> dict[str, Any]:
     r"""Return the tables of the scenario on a tape. All other TOML is read by `load_toml`.
 
     A tape holds the text of the user's file. Earlier releases took that with a code fence and typographic spaces or
     quotes, and the run's faults are what they read.
 
-    >>> parse_toml("```toml\n[[fault]]\nlearner =\u00a01\n```", "scenario")
+    >>> parse_stored_scenario("```toml\n[[fault]]\nlearner =\u00a01\n```")
     {'fault': [{'learner': 1}]}
     """
     if fenced := _FENCE.match(text):
         text = fenced[1]
     try:
-        return load_toml(text, where)
+        return load_toml(text, "scenario")
     except ConfigError:
-        return load_toml(text.translate(_TYPOGRAPHIC), where)
+        return load_toml(text.translate(_TYPOGRAPHIC), "scenario")
 
 
 def _nests_deeper(container: dict[str, Any] | list[Any], levels: int) -> bool:

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import Any
 
-Handler = Callable[[int, FrameType | None], Any]
+type Handler = Callable[[int, FrameType | None], Any]
 
 PARENT_FIRST_S = 2.0
 """Time that a worker leaves its parent to act on a SIGTERM to both [s]."""

@@ -14,7 +14,7 @@ from rich.progress import Progress as Bar
 
 from workbench.errors import ConfigError
 
-ProgressCallback = Callable[..., None]
+type ProgressCallback = Callable[..., None]
 """Function that takes what is done, the total, and perhaps a remark. Ours take None for an unknown total."""
 QUIET_S = 2.0
 """Time after which functions of the package begin to show progress [s]; commands do so at once."""

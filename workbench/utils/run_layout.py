@@ -11,7 +11,7 @@ from workbench.utils import run_signatures as signatures
 from workbench.utils.files import HEAD_BYTES, read_head, read_small
 from workbench.utils.ownership import FILE, TREE, TREE_OR_LINK, FileLayout, OnlyIf, is_own, layout_at
 
-FolderLayout = dict[str, FileLayout]
+type FolderLayout = dict[str, FileLayout]
 
 NOTE_MAX = 500
 """Greatest length of a run's note [characters]."""

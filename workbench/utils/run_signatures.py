@@ -11,7 +11,7 @@ from pathlib import Path
 from workbench.utils.files import read_head, read_small
 from workbench.utils.ownership import is_own
 
-FileTest = Callable[[Path], bool]
+type FileTest = Callable[[Path], bool]
 
 _JSON_SCALAR = r'(?:"(?:[^"\\]|\\.)*"|[\w.+-]+)'
 _SWEEP_RUN_NAME = re.compile(r".*seed-\d+_[0-9a-f]{16}")

@@ -55,7 +55,7 @@ if TYPE_CHECKING:  # these load JAX
     from workbench.replay.what_if.result import WhatIf
     from workbench.sweeps.verdicts import Verdict
 
-VariedSettings = Mapping[str, Sequence[Any]]
+type VariedSettings = Mapping[str, Sequence[Any]]
 """Each run's value of the settings that differ, by key."""
 
 FAULTS_NAMED = 6

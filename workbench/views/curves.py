@@ -82,7 +82,7 @@ class _Spread(NamedTuple):
     high: Array
 
 
-CurveArrays = dict[str, _Spread]
+type CurveArrays = dict[str, _Spread]
 """Lines by their labels."""
 
 

@@ -8,7 +8,7 @@ from workbench.analysis.compare.injected_faults import ADDED, WITHOUT
 from workbench.errors import ConfigError
 from workbench.faults.chaos import parse_chaos_spec
 from workbench.faults.incident_name import IncidentName
-from workbench.utils.files import parse_toml
+from workbench.utils.files import parse_stored_scenario
 from workbench.utils.formatting import listed
 
 NAMED_MAX = 2
@@ -65,7 +65,7 @@ def _list_single_faults(settings: Mapping[str, Any]) -> list[str]:
 
     More than `NAMED_MAX` become a single phrase that counts them by kind.
     """
-    scenario = parse_toml(settings.get("faults.scenario") or "", "scenario")
+    scenario = parse_stored_scenario(settings.get("faults.scenario") or "")
     kinds = []
     phrases = []
     for table in scenario.get("fault", []):
@@ -142,7 +142,7 @@ def _list_in_full(key: str, value: Any) -> list[str]:
         unchanged = [name for name in numbers if numbers[name] == defaults[name]]
         return [_add_other_keys(_describe_chaos(value), numbers, unchanged)]
     if key == "faults.scenario":
-        return _list_scenario(parse_toml(value, "scenario"))
+        return _list_scenario(parse_stored_scenario(value))
     if isinstance(value, str):
         return [value]
     return list(value)

@@ -149,9 +149,9 @@ class AxisSpec(NamedTuple):
         return {option: BasicTickFormatter(power_limit_low=-6)}
 
 
-AxisPair = tuple[AxisSpec, AxisSpec]
+type AxisPair = tuple[AxisSpec, AxisSpec]
 """The x axis and the y axis."""
-Layers = list[hv.Element]
+type Layers = list[hv.Element]
 """The layers of a figure, from back to front."""
 
 

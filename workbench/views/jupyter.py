@@ -16,7 +16,7 @@ from functools import cache
 from importlib.util import find_spec
 from typing import Any
 
-MimeBundle = tuple[dict[str, Any], dict[str, Any]]
+type MimeBundle = tuple[dict[str, Any], dict[str, Any]]
 """The data and the metadata of a cell's output, each by MIME type."""
 
 RESOURCES_VARIABLE = "PANEL_NOTEBOOK_RESOURCES"

@@ -400,7 +400,7 @@ def late_layers(run_tables: Tables, window: LaneWindow) -> Layers:
     return [boxes]
 
 
-Ends = tuple[Array, Array, Array]
+type Ends = tuple[Array, Array, Array]
 """The departure [s], the arrival [s] and the learner of each message, (message,)."""
 
 

@@ -26,7 +26,7 @@ class TableCell(NamedTuple):
     colour: str = ""
 
 
-TableRow = Sequence[TableCell | str]
+type TableRow = Sequence[TableCell | str]
 
 
 def html(template: Template, /) -> Markup:

@@ -39,13 +39,13 @@ COLOURS = {
 PARTS_CSS = Path(__file__).with_suffix(".css").read_text(encoding="utf-8")
 """Style sheet of the parts, and of plain selects and inputs."""
 
-ButtonRank = Literal["primary", "secondary", "quiet", "danger"]
+type ButtonRank = Literal["primary", "secondary", "quiet", "danger"]
 """Emphasis of a button.
 
 ``primary`` is for the one next step of a screen, and ``secondary`` for any other action. ``quiet`` is for a tool that
 is seldom needed, and ``danger`` for an action that destroys something.
 """
-StateTone = Literal["", "live", "bad"]
+type StateTone = Literal["", "live", "bad"]
 """CSS class of the badge with a run's state: neutral, running, or failed."""
 
 

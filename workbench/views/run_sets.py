@@ -45,7 +45,7 @@ from workbench.views.sources import plain_name
 DASHES = ("solid", "dashed", "dotted", "dashdot")
 SIDE_BY_SIDE = 0.3
 """Share of the room between two named values over which the series are spread."""
-ValueNames = Mapping[str, Sequence[str]]
+type ValueNames = Mapping[str, Sequence[str]]
 """By dimension, a name for each of its values, in the order of its coordinate."""
 
 

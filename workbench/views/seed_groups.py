@@ -32,7 +32,7 @@ from workbench.views.sources import (
 KEYS_MAX = 2
 LABEL_MAX = 60
 
-RunGroups = dict[str, list[LoadedSource]]
+type RunGroups = dict[str, list[LoadedSource]]
 """The runs of each group, by its label."""
 
 

@@ -49,8 +49,8 @@ SHARED_OPTIONS = (
 FILLED = (hv.Area, hv.Rectangles, hv.VSpans, hv.HSpans, hv.Spread, hv.Histogram)
 """Elements that are drawn as areas."""
 
-Options = dict[str, Any]
-LegendHandles = dict[str, Any]
+type Options = dict[str, Any]
+type LegendHandles = dict[str, Any]
 """The samples of a legend, by their labels."""
 
 _lock = threading.Lock()  # rcParams are global, and the pages export from several threads

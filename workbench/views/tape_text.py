@@ -11,7 +11,7 @@ from workbench.config.script_trust import value_as_text
 from workbench.config.settings_text import describe_settings
 from workbench.utils.formatting import figure_text
 
-LabelledLine = tuple[str, str]
+type LabelledLine = tuple[str, str]
 """A short label and a text. A line with an empty label continues the one before it."""
 
 METRICS_MAX = 8

@@ -23,7 +23,7 @@ from workbench.virtual.network import VirtualConnection
 if TYPE_CHECKING:
     from workbench.virtual.world import World
 
-Arrival = Callable[["World", int, Any], None]
+type Arrival = Callable[["World", int, Any], None]
 """Function that delivers a message, given the world, the number of its connection and the message."""
 
 

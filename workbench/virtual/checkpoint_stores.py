@@ -32,8 +32,8 @@ from workbench.utils.ownership import remove_own
 from workbench.utils.paths import stored_bytes
 from workbench.utils.run_layout import AUTOSAVE_LAYOUT
 
-Arrays = Mapping[str, np.ndarray]
-Part = Arrays | np.ndarray
+type Arrays = Mapping[str, np.ndarray]
+type Part = Arrays | np.ndarray
 """A part of a checkpoint: arrays by name, or the bytes (nbytes,) of a learner's state."""
 
 _staged_file_numbers = itertools.count()

@@ -10,7 +10,7 @@ from typing import Any, Literal
 
 from workbench.protocol.settings import SECOND
 
-SendLane = Literal["messages", "peer_state", "checkpoint", "direct"]
+type SendLane = Literal["messages", "peer_state", "checkpoint", "direct"]
 """The queue of a transfer within its connection.
 
 ``messages`` are the ordinary payloads. A ``peer_state`` or a part of a ``checkpoint`` goes in the background. A

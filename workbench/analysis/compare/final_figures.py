@@ -6,7 +6,7 @@ import xarray as xr
 
 from workbench.analysis.run_summary import summary_numbers
 
-RunStatistics = dict[str, float | None]
+type RunStatistics = dict[str, float | None]
 """The numbers of ``tape.wb.summary()`` by name; None where a run has no value."""
 
 

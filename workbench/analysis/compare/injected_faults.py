@@ -17,7 +17,7 @@ from workbench.faults.incident_name import CHANGE, IncidentName
 from workbench.faults.kinds import ENDING_KINDS, FAULTS, Fault, read_injected_fault
 from workbench.protocol.records import SYNCER, Kind, Record
 from workbench.tape.outage_table.injections import acted
-from workbench.utils.files import parse_toml
+from workbench.utils.files import parse_stored_scenario
 
 WITHOUT = "what-if without"
 """Key of the faults that a what-if, or one of its ancestors, left out."""
@@ -84,7 +84,7 @@ def read_injected_faults(tables: Tables, scenario: str = "") -> list[InjectedFau
     ``scenario`` is the TOML text of the run's planned faults. Without it no fault has a trigger.
     """
     events = tables.events
-    planned_faults = parse_toml(scenario, "scenario").get("fault", [])
+    planned_faults = parse_stored_scenario(scenario).get("fault", [])
     faults: list[InjectedFault] = []
     for event, detail in tables.details_of(Kind.FAULT_INJECTED).items():
         kind = str(events["reason"][event])

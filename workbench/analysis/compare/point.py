@@ -32,7 +32,7 @@ TOKENS = "tokens_processed"
 LENGTHS = {"rounds", "until.loss", *BUDGET_KEYS}
 """Settings that end a run."""
 
-RunsBySide = Sequence[Sequence[SideRun]]
+type RunsBySide = Sequence[Sequence[SideRun]]
 """The runs of each side; every side has at least one."""
 
 

@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from typing import Any, Self
 
-Settings = dict[str, Any]
+type Settings = dict[str, Any]
 """The settings of a run by stored key. One that changed during the run has a `SettingHistory`."""
-SettingChanges = Sequence[tuple[Any, int | None]]
+type SettingChanges = Sequence[tuple[Any, int | None]]
 """Each later value of a setting with the round from which it acted; None if no round followed."""
 
 

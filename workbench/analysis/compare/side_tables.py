@@ -12,7 +12,7 @@ from workbench.analysis.run_sets.records import FAILURES
 from workbench.analysis.run_sets.task_scores import is_task_score
 from workbench.utils.array_type import Array
 
-SideTables = Mapping[Any, xr.Dataset]
+type SideTables = Mapping[Any, xr.Dataset]
 """The table of each side, by the side's name."""
 AT_EQUAL_PLACES = (*CURVES.values(), *COSTS.values())
 """Variables that compare runs at the same tokens, time or loss, whatever their lengths."""

@@ -17,7 +17,7 @@ from workbench.protocol.syncer.guards import REFUSED
 from workbench.tape.outage_table import Outage
 from workbench.tape.outage_table.injections import Injection, acted, find_fault_ends_ns
 from workbench.utils.array_type import Array
-from workbench.utils.files import parse_toml
+from workbench.utils.files import parse_stored_scenario
 
 PHASES = ("noticed", "restarted", "state", "step", "merge")
 """Phases of a recovery, each named by its end (docs/analyse/metrics.md, "Faults")."""
@@ -346,7 +346,7 @@ def _measure_outcome(tables: Tables, fault: _Fault) -> FaultOutcome:
     return outcome
 
 
-_PhaseTimes = dict[str, int | None]
+type _PhaseTimes = dict[str, int | None]
 """Times of `PHASES` on the run's clock [ns]. One that was not reached is None or absent."""
 
 
@@ -527,7 +527,7 @@ def uninjected_faults(tables: Tables, scenario: str, clock: str) -> list[Uninjec
     }
 
     pending = []
-    for table in parse_toml(scenario, "scenario").get("fault", []):
+    for table in parse_stored_scenario(scenario).get("fault", []):
         for trigger, reached in reached_by_trigger.items():
             if trigger in table and table[trigger] > reached:
                 learner = None if table["kind"].endswith("_syncer") else table.get("learner")

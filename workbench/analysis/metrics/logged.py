@@ -57,7 +57,7 @@ class _LoggedRow(NamedTuple):
     learner: int  # -1: that of the event
 
 
-_Column = list[tuple[_LoggedRow, LogEntry]]
+type _Column = list[tuple[_LoggedRow, LogEntry]]
 
 
 def logged(source: TableSource, *names: str, per: str | None = None) -> xr.Dataset:

@@ -119,7 +119,7 @@ ABSENCES = ("down", "fault", "disconnected", "outage", "healing")
 silence; not healed yet."""
 UNANSWERED = "unanswered"
 UNKNOWN = "unknown"
-Key = tuple[int, int, int]
+type Key = tuple[int, int, int]
 """(epoch, round, learner)."""
 ABSENCES_AT_ONCE = 2048
 

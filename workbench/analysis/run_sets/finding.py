@@ -16,7 +16,7 @@ from workbench.tape.run_files import folder_of
 from workbench.tape.run_folder import RunFolder
 from workbench.tape.store.repository import is_repository
 
-RunSource = Path | xr.DataTree
+type RunSource = Path | xr.DataTree
 EXPECTED = "give run folders, a glob such as 'runs/*', a folder of runs, or the result of wb.sweep"
 
 

@@ -38,7 +38,7 @@ class LoggedMetric(TypedDict):
     curve: NotRequired[dict[str, list[float]]]  # ``values``, and each axis
 
 
-RunMetrics = Mapping[str, LoggedMetric]
+type RunMetrics = Mapping[str, LoggedMetric]
 """The logged values of one run, by name."""
 
 

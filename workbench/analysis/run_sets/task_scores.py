@@ -40,7 +40,7 @@ class NamedScore(NamedTuple):
     score: MetricScore
 
 
-RunScores = Mapping[str, NamedScore]
+type RunScores = Mapping[str, NamedScore]
 """The scores of one run, by the names of their variables."""
 
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 TUNING_ERROR = "tuning_error"
 ABOUT = "by how much better hyperparameters might lower the validation loss; NaN if none were tuned"
 
-ScoredTrial = tuple[Mapping[str, float], float]
+type ScoredTrial = tuple[Mapping[str, float], float]
 """Hyperparameters by key, and their mean validation loss; NaN if a run failed."""
 
 

@@ -26,7 +26,7 @@ from workbench.config.custom_code.inspection import (
 from workbench.config.custom_code.packing import pack
 from workbench.config.custom_code.values import ARRAY_MAX, home_of, is_longer
 
-ClassAttribute = tuple[type, str]
+type ClassAttribute = tuple[type, str]
 SCALARS = (type(None), bool, int, float, complex, str, bytes, range, slice)
 MISSING = object()
 

@@ -19,7 +19,7 @@ from workbench_loop.file_reads import is_tracked
 
 DEPTH_MAX = 4
 """Levels of classes, objects and dicts below a module in which constants are looked for."""
-ConstantPath = tuple[str, ...]
+type ConstantPath = tuple[str, ...]
 """Names of the attributes and keys that lead from a module to a number or a text."""
 
 

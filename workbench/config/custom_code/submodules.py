@@ -11,7 +11,7 @@ import sys
 from collections.abc import Iterator
 from types import ModuleType
 
-AttributePath = tuple[str, ...]
+type AttributePath = tuple[str, ...]
 """A variable, and the attributes that are read from it in turn."""
 
 

@@ -62,7 +62,7 @@ class Method(NamedTuple):
     all_reduces: bool = False
 
 
-Settings = Mapping[str, Any]
+type Settings = Mapping[str, Any]
 
 COORDINATION: Settings = {"topology": "star", "trigger": "always", "work": "fixed", "inner.gradient_delay": 0}
 """Settings of every method that names no others."""

@@ -12,7 +12,7 @@ from workbench.config.script_trust import value_as_text
 from workbench.dashboard.components.widgets import Component
 from workbench.errors import ConfigError
 
-FieldTexts = Mapping[str, str]
+type FieldTexts = Mapping[str, str]
 
 
 LABELS = {key: documented_key(key) for key in ALIASES if documented_key(key) != key}

@@ -10,7 +10,7 @@ import msgspec
 from workbench.dashboard.components.style import do
 from workbench.views.markup import html, join
 
-LearnerIds = tuple[int, ...]
+type LearnerIds = tuple[int, ...]
 
 
 class LaneChoice(msgspec.Struct, frozen=True):

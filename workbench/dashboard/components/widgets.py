@@ -106,7 +106,7 @@ class Dial(Component):
     problem = param.String(default="")
 
 
-PaletteCommand = list[Any]
+type PaletteCommand = list[Any]
 """Name of a command, its key (``M``, ``Shift ←``; "" for none), and the message that both send: ``{"do": …}``."""
 COMMON: tuple[PaletteCommand, ...] = (
     ["dark or light", "T", {"do": "theme"}],

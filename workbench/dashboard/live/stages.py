@@ -10,7 +10,7 @@ from workbench.protocol.merged_work import merged_learners
 from workbench.protocol.records import SYNCER, Kind, Record, label_of, process_of
 from workbench.views.tape_text import explain_reason, word
 
-EffectMatcher = Callable[[Record, ControlAnswer], str | None]
+type EffectMatcher = Callable[[Record, ControlAnswer], str | None]
 """Function of a record and the run's answer to a click. Returns a stage's text if the record shows it, else None."""
 
 STAGE_KINDS = NOTABLE | {Kind.FAULT_APPLIED, Kind.SETTING_APPLIED}

@@ -149,7 +149,7 @@ def last_click_html(command: ControlCommand) -> str:
     return html(t'<p class="{css_class}" role="status"><b>{command.what}</b>: {outcome}</p>')
 
 
-SettingValues = dict[str, Any]
+type SettingValues = dict[str, Any]
 """Values of live settings, by key."""
 GRACE_WINDOWS_S = (0.05, 0.1, 0.2, 0.3, 0.5, 1.0, 2.0, 5.0, 30.0)
 

@@ -25,9 +25,9 @@ BYTES_MAX = 32 << 20
 EVENTS_MAX = 300_000
 """Most events of a download. Larger tapes would block the page for minutes; the command line exports them."""
 
-LaneOptions = dict[str, Any]
+type LaneOptions = dict[str, Any]
 """The lanes that are shown, as options of `workbench.views.svg`."""
-DownloadFile = tuple[str, str, bytes]
+type DownloadFile = tuple[str, str, bytes]
 """End of a file's name, its type and content."""
 
 

@@ -13,7 +13,7 @@ from workbench.views.timeline import TimelineData, timeline_data
 from workbench.views.timeline.explanation import build_cone, explain_merge
 from workbench.views.timeline.tracks import merge_facts, run_span
 
-View = tuple[float, float]
+type View = tuple[float, float]
 """Start and end of the part that is shown [s from the start of training]."""
 
 WHOLE_UP_TO = 130

@@ -14,9 +14,9 @@ from workbench.dashboard.replay.recording import Recording
 from workbench.views import figure_style
 from workbench.views.palette import YELLOW, get_theme
 
-RangeCallback = Callable[[float, float], None]
+type RangeCallback = Callable[[float, float], None]
 """Callback for the part of the run that was dragged over [s]."""
-PickCallback = Callable[[str, float], None]
+type PickCallback = Callable[[str, float], None]
 """Callback for a click: the figure's name and the place on its x axis."""
 
 

@@ -39,7 +39,7 @@ KEY_WORDS = {
 POLL_EVERY_MS = 2000
 STRONGEST = 35
 """Strength of the colour of the best cell [percent]."""
-LinkBuilder = Callable[[list[str]], str]
+type LinkBuilder = Callable[[list[str]], str]
 """Returns the address that shows some run folders, "" if there is none."""
 
 

@@ -21,7 +21,7 @@ from workbench.utils.logs import NO_PREFIX
 
 logger = logging.getLogger(__name__)
 
-Arrival = tuple[int, SyncerMessage]
+type Arrival = tuple[int, SyncerMessage]
 """A message with the number of its connection."""
 
 

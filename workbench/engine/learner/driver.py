@@ -76,8 +76,8 @@ POLL_MAX_MS = 250
 SOURCE_LIMIT_S = 2.0
 """Longest wait for the source file of a custom part, which may arrive after the message that names it [s]."""
 
-TrainingJob = act.Adopt | act.StartStep | Callable[[], None]
-_OutgoingMessage = tuple[int, int, Any, np.ndarray | PayloadPlace | None]
+type TrainingJob = act.Adopt | act.StartStep | Callable[[], None]
+type _OutgoingMessage = tuple[int, int, Any, np.ndarray | PayloadPlace | None]
 """Connection, channel, header and payload of a message."""
 
 

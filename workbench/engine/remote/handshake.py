@@ -269,7 +269,7 @@ FREE -= frozenset(PLACEHOLDERS)  # a script's paths may differ, but not its batc
 """Keys that may differ at a learner: the syncer decides by them, or they concern only one machine."""
 
 
-Claims = Mapping[str, str]
+type Claims = Mapping[str, str]
 UNSAID: Claims = {key: setting.unclaimed for key, setting in SETTINGS.items() if setting.unclaimed}
 """Values that need no claim, so that a syncer of a release without their keys accepts the learner."""
 

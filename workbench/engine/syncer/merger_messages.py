@@ -52,5 +52,5 @@ class ReleasePayloadMessage(TypedDict):
     release: int  # handle of the payload
 
 
-ToMerger = LookMessage | MergeMessage | CommitMessage | ReleasePayloadMessage
-FromMerger = LookedMessage | MergedMessage
+type ToMerger = LookMessage | MergeMessage | CommitMessage | ReleasePayloadMessage
+type FromMerger = LookedMessage | MergedMessage

@@ -42,7 +42,7 @@ from workbench.protocol.messages import BULK, CONTROL, LearnerMessage, StateCopy
 PENDING_MAX = 64
 LEARNERS_MAX = 1 << 16
 CHANNELS = frozenset((0, 1))
-PartServer = Callable[[PartRequest], tuple[PartChunk, Buffer] | str]
+type PartServer = Callable[[PartRequest], tuple[PartChunk, Buffer] | str]
 """Function that returns a chunk of a checkpoint, or the reason for a refusal."""
 
 

@@ -158,7 +158,7 @@ class ConnectionAttempt:
             socket.close()
 
 
-Payload = np.ndarray | PayloadPlace
+type Payload = np.ndarray | PayloadPlace
 FRAMES_A_POLL = 512
 PATIENCE_S = 5.0
 """Age below which `LearnerWire.connect` does not restart a connection attempt in progress [s]."""

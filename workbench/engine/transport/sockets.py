@@ -34,7 +34,7 @@ GONE_EVENTS = (
 
 READABLE = int(zmq.POLLIN)
 
-Socket = zmq.Socket[Any]
+type Socket = zmq.Socket[Any]
 
 
 class ReceivedFrame(NamedTuple):

@@ -139,7 +139,7 @@ class PeerUnreachable(Exception):
     """The peer is gone."""
 
 
-Sender = Callable[[tuple[Any, ...], bool], Any]
+type Sender = Callable[[tuple[Any, ...], bool], Any]
 """Function that sends the parts of a frame, as `COPY` or `ZERO_COPY`; in the latter case it returns a tracker.
 
 It raises `ChannelFull` or `PeerUnreachable`.

@@ -25,7 +25,7 @@ from workbench.tape.task_score_file import TaskResult, add_task_results, identif
 
 logger = logging.getLogger(__name__)
 
-SuiteProgress = Callable[[int, int, int], None]
+type SuiteProgress = Callable[[int, int, int], None]
 """Function of the number of a suite, and of the work that is done and to do in it."""
 
 

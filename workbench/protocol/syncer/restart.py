@@ -87,7 +87,7 @@ RESTORED_OF_MEMBERS = (
 """Parts of the state that a return to a checkpoint restores; process numbers and the journal remain as they are."""
 
 
-Cuts = dict[int, Unvalidated[CheckpointCut] | None]
+type Cuts = dict[int, Unvalidated[CheckpointCut] | None]
 """Cuts of the complete checkpoints that were not rolled back, by number; None for one that was forgotten."""
 
 

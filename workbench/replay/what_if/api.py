@@ -40,7 +40,7 @@ from workbench.utils.scalars import takes_table_values
 
 __all__ = ["WhatIf", "what_if"]
 
-Progress = Callable[[int, int], None]
+type Progress = Callable[[int, int], None]
 """Function that takes the merges that are done, and the run's stored ``rounds``."""
 
 logger = logging.getLogger(__name__)

@@ -43,7 +43,7 @@ class RecordedIncarnation:
             self.ended_ns = noticed_ns
 
 
-IncarnationsByLearner = defaultdict[int, list[RecordedIncarnation]]
+type IncarnationsByLearner = defaultdict[int, list[RecordedIncarnation]]
 
 
 def read_incarnations(records: Sequence[Record], resumes: Sequence[RecordedResume]) -> IncarnationsByLearner:

@@ -7,7 +7,7 @@ from typing import Any
 from workbench.algorithms.logged.entries import without_entries
 from workbench.protocol.records import Kind, Record, same
 
-RecordId = tuple[int, int]
+type RecordId = tuple[int, int]
 """The process that made a record, and its ``seq``."""
 
 get_record_id = attrgetter("process", "seq")

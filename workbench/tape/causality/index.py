@@ -21,7 +21,7 @@ from workbench.tape.slices.events import SlicedEvents
 from workbench.utils.scalars import plain_scalar
 
 Ints = np.ndarray[Any, np.dtype[np.int64]]
-SliceCondition = Callable[[int], Callable[[int], Any]]
+type SliceCondition = Callable[[int], Callable[[int], Any]]
 """Function of a slice's number that returns a condition on the events of that slice."""
 
 

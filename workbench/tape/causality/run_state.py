@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 from workbench.tape.causality.index import EventSet
 
-IntTuple = tuple[int, ...]
+type IntTuple = tuple[int, ...]
 
 
 class LearnerAtMoment(NamedTuple):

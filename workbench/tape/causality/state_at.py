@@ -230,7 +230,7 @@ def _reference_of_folds(tree: xr.DataTree) -> dict[int, int]:
     return dict(zip(folds["event"].values.tolist(), folds["reference"].values.tolist(), strict=True))
 
 
-Merged = dict[tuple[int, int], Ints]
+type Merged = dict[tuple[int, int], Ints]
 """Versions of a fragment with work of a learner in ascending order, by (learner, fragment)."""
 
 

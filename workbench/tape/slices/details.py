@@ -18,7 +18,7 @@ RARE_EVENTS = 256
 RARE_KINDS = 32
 """Most such answers for each slice."""
 
-DetailsOf = Callable[[Ints], Mapping[int, Detail]]
+type DetailsOf = Callable[[Ints], Mapping[int, Detail]]
 """Function that returns the details of some events, ascending, by event."""
 
 

@@ -16,7 +16,7 @@ RARE_SHARE = 256
 """A kind is rare in a slice if at most one in so many rows has it. Values of such events stay in memory: analyses look
 up faults and joins again and again, all over the run."""
 
-StoredExtents = Callable[[str, SlicedTable], Ints | None]
+type StoredExtents = Callable[[str, SlicedTable], Ints | None]
 """Function that returns a stored extent of a table by name; None if there is none."""
 
 

@@ -19,9 +19,9 @@ KINDS = max(Kind) + 1
 _FILLS = 0, HIGHEST, LOWEST
 """Count, lowest and highest key of a group without rows."""
 
-SliceColumns = Callable[[str], Array]
+type SliceColumns = Callable[[str], Array]
 """Function that returns a column of one slice by name."""
-Scale = Callable[[Any], Any]
+type Scale = Callable[[Any], Any]
 """Rising function that converts keys to the unit of a window."""
 
 

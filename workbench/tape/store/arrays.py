@@ -16,7 +16,7 @@ import numpy as np
 
 from workbench.tape.schema import GroupSpec, VariableSpec, attributes
 
-StoreItem = tuple[str, bytes]
+type StoreItem = tuple[str, bytes]
 """A key of the store and its bytes."""
 
 BUFFER_ROWS_MIN = 64

@@ -27,7 +27,7 @@ UNCHECKED_BYTES = 16 << 20
 """Columns up to this size [bytes] are not checked for missing chunks."""
 AXIS_MAX = {"process": PROCESSES_MAX, "learner": PROCESSES_MAX, "fragment": FRAGMENTS_MAX}
 
-RowSelector = int | slice | np.ndarray[Any, Any]
+type RowSelector = int | slice | np.ndarray[Any, Any]
 """Rows to read, or columns of a table's second axis."""
 
 _REQUIRED_ATTRIBUTES = ("run_id", "words", "rows", "journal_offset", "closed")

@@ -37,11 +37,11 @@ TAKEN = 0
 COMPLETE = 1
 ABANDONED = 2
 
-Leftover = dict[int, dict[str, Any]]
+type Leftover = dict[int, dict[str, Any]]
 """The part of each detail that no column holds, by the index of its record."""
-ExtraDetails = tuple[Mapping[str, Any], list[str]]
+type ExtraDetails = tuple[Mapping[str, Any], list[str]]
 """The part of a detail that no column holds, and its absent keys, which a reader would wrongly add from columns."""
-RecordHandler = Callable[[Record, int, int], ExtraDetails | None]
+type RecordHandler = Callable[[Record, int, int], ExtraDetails | None]
 """Function that enters a record into a table, given also its row in /events and the code of its reason.
 
 It returns what /details must hold of the record's detail; None stands for all of it.

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 Ints = np.ndarray[Any, np.dtype[np.int64]]
-StoredSeqs = Callable[[int, int], Sequence[Any]]
+type StoredSeqs = Callable[[int, int], Sequence[Any]]
 """Function of a range of events that returns their stored columns ``process`` and ``seq``, (event,) each."""
 
 WINDOW_EVENTS = 1 << 16

@@ -27,7 +27,7 @@ from workbench.tape.store.row_builders import (
 )
 from workbench.tape.store.seq_index import SeqIndex, StoredSeqs
 
-ExtraDetailsByEvent = dict[int, ExtraDetails]
+type ExtraDetailsByEvent = dict[int, ExtraDetails]
 """Remaining detail and absent keys, by index in the batch."""
 
 

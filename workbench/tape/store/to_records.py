@@ -19,8 +19,8 @@ from workbench.tape.store.row_builders import EVAL_COLUMNS, FOLD_COLUMNS, STEP_C
 from workbench.utils.array_type import Array
 from workbench.utils.unvalidated import Unvalidated
 
-DetailsByEvent = dict[int, dict[str, Any]]
-DetailRow = tuple[Detail, list[str], tuple[int, int] | None, str | None]
+type DetailsByEvent = dict[int, dict[str, Any]]
+type DetailRow = tuple[Detail, list[str], tuple[int, int] | None, str | None]
 """A row of /details: the rest of a record's detail, its absent keys, and its cause and reason if /events lacks them."""
 
 _DETAIL_ROWS_DECODER = msgspec.msgpack.Decoder(

@@ -50,7 +50,7 @@ class StagedArrays(NamedTuple):
     digest: int
 
 
-PartSource = Mapping[str, np.ndarray] | StagedArrays | np.ndarray | Path
+type PartSource = Mapping[str, np.ndarray] | StagedArrays | np.ndarray | Path
 """Arrays by name, or their file; the bytes (nbytes,) of a learner's state, or their file in `STATES`."""
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-ToHost = Callable[[Any], np.ndarray]
+type ToHost = Callable[[Any], np.ndarray]
 
 
 class LentArray:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from workbench.utils.files import sync_to_disk
 
-MakeRoom = Callable[[], bool]
+type MakeRoom = Callable[[], bool]
 """Function that frees space on a full disk, and returns False when it has nothing more to give up."""
 
 

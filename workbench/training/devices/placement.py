@@ -44,7 +44,7 @@ LARGE_MODEL_PARAMS = 100_000_000
 """Parameters from which a model does not fall back to the CPU."""
 CPU_FALLBACK = "cpu_fallback"
 
-AcceleratorGroup = tuple[Accelerator, ...]
+type AcceleratorGroup = tuple[Accelerator, ...]
 """Accelerators of one process; empty for the CPU."""
 
 _learner_claims: list[Claim] = []

@@ -87,7 +87,7 @@ PLAIN_FLAG = re.compile(r"--xla_(?!dump)\w+(=(true|false|\d+))?")
 """XLA flags that are taken over from a tape: none that names a file."""
 PRECISIONS = ("default", "high", "highest", "bfloat16", "tensorfloat32", "float32")
 
-Fingerprints = Sequence[Mapping[str, str]]
+type Fingerprints = Sequence[Mapping[str, str]]
 
 _placement = Placement()
 """Of this process, if it computes for all learners."""

@@ -13,7 +13,7 @@ from workbench.models.building import CustomBatch, Parameters
 from workbench.models.custom import STATISTICS
 from workbench.models.loss_metrics import TOKENS
 
-GradientFn = Callable[[Parameters, CustomBatch], Any]
+type GradientFn = Callable[[Parameters, CustomBatch], Any]
 """Function from params and a micro-batch to ((loss, metrics), grads)."""
 
 

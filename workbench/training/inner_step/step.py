@@ -39,7 +39,7 @@ from workbench.utils.call_scope import jit_for_call, program_key, work_platform
 
 StepOutput = tuple[Parameters, Any, jax.Array, Metrics]
 """The params, opt_state, loss and metrics that a step returns."""
-StepFn = Callable[[Parameters, Any, Any, OptimizerInputs], StepOutput]
+type StepFn = Callable[[Parameters, Any, Any, OptimizerInputs], StepOutput]
 """Function from (params, opt_state, batch, inputs) to a `StepOutput`."""
 
 GRAD_NORM = "grad_norm"

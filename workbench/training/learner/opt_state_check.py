@@ -14,7 +14,7 @@ import optax
 from workbench.algorithms.syncer_arithmetic import is_sound, list_unsound_values
 from workbench.training.optim.run_schedules import is_of_optax
 
-KeyPath = tuple[Any, ...]
+type KeyPath = tuple[Any, ...]
 
 SECOND_MOMENTS = {
     "DAdaptAdamWState": ("exp_avg_sq",),

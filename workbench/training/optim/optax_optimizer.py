@@ -21,7 +21,7 @@ from workbench.training.optim.optimizer_context import NO_POSITION, OptimizerCon
 from workbench.training.optim.run_schedules import ScheduledState, has_schedule, update_at_step
 from workbench.training.optim.unsupported_optimizers import MISREADING_STATES, refuse_states
 
-TreeForm = Callable[[Collection[str]], Any]
+type TreeForm = Callable[[Collection[str]], Any]
 """Function from the names of some params to the tree in which an optimiser gets them, with the names as leaves."""
 
 

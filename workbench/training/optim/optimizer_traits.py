@@ -36,7 +36,7 @@ FLAT = "flat"
 NAMELESS_DEPTHS = (1, 4)
 """Depths of `nameless_form` to try in turn, since a mask may index a path."""
 
-ParamShapes = tuple[tuple[str, tuple[int, ...]], ...]
+type ParamShapes = tuple[tuple[str, tuple[int, ...]], ...]
 """Name and shape of each param that is trained."""
 
 _KEEPING_VALUES = frozenset({"convert_element_type", "reshape"})

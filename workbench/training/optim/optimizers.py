@@ -22,7 +22,7 @@ from workbench.training.optim.optimizer_traits import DEFAULT_TRAITS, OptimizerT
 
 TABLES = ("embedding", "head", "positions", "wte", "wpe")
 """Embeddings and heads of the built-in models, by the first part of their names."""
-TensorKinds = Mapping[str, str] | None
+type TensorKinds = Mapping[str, str] | None
 """Kind of each tensor by name; with None they follow from `TABLES` and the shapes."""
 
 _ATTENTION_IN = re.compile(r"(query|key|value|[qkv]_proj)\.kernel$")

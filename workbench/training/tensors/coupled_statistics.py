@@ -17,7 +17,7 @@ from workbench.models.custom import STATISTICS, custom_model
 from workbench.models.dataflow import ancestors, trace
 from workbench.training.tensors.written_tensors import step_arguments
 
-TensorGroups = tuple[tuple[str, ...], ...]
+type TensorGroups = tuple[tuple[str, ...], ...]
 """Disjoint groups of at least two tensor names, all sorted."""
 
 

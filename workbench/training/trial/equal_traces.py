@@ -19,7 +19,7 @@ from workbench.models.dataflow import (
 )
 from workbench.training.trial.subject import compile_if_fits
 
-Pairs = dict[Any, tuple[Node, Node]]
+type Pairs = dict[Any, tuple[Node, Node]]
 """The two computations of each of some float32 arrays."""
 
 _CONVERT = "convert_element_type"

@@ -20,7 +20,7 @@ from workbench.models.adapters import LossFn, Tensors, with_mode
 from workbench.models.custom import CustomModel
 from workbench.models.variables import from_tensor
 
-_Path = tuple[Any, ...]
+type _Path = tuple[Any, ...]
 _MODE_FLAGS = ("deterministic", "use_running_average")
 _HELPER_DEPTH_MAX = 3
 """Most objects within one another that are searched for scalars; one may also contain itself."""

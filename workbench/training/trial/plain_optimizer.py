@@ -36,7 +36,7 @@ LOSSES = (2.0, 3.0)
 LEARNING_RATE = 0.1
 """It is large, so that updates stand out from the rounding of the params."""
 
-_Side = Callable[[Tensors, list[OptimizerInputs]], Tensors]
+type _Side = Callable[[Tensors, list[OptimizerInputs]], Tensors]
 """Function from the params, and the inputs of each step, to the params after those steps."""
 
 

@@ -21,7 +21,7 @@ NAME_SHARE_MIN = 0.6
 CONTEXT_MAX = 16
 """Characters before a match that may tell what it is."""
 
-KeySpan = tuple[int, int]
+type KeySpan = tuple[int, int]
 
 
 class TextKind(Enum):

@@ -37,7 +37,7 @@ from workbench.views.staleness_text import staleness_html
 from workbench.views.summary_table import summary_rows
 from workbench.views.timeline import TimelineData, merge_window, timeline_data, timeline_html
 
-MergeRange = tuple[int | None, int | None]
+type MergeRange = tuple[int | None, int | None]
 """First and last merge; None stands for an end of the run."""
 
 EXPLAINED_MAX = 1000

@@ -12,7 +12,7 @@ from workbench.views.status.lines import describe_restarts, describe_silence
 if TYPE_CHECKING:
     from workbench.tape.causality.run_state import LearnerAtMoment, Moment
 
-LearnerCell = dict[str, Any]
+type LearnerCell = dict[str, Any]
 """Texts of one learner: ``label``, the ``word``, ``sign`` and ``colour`` of its state, ``numbers`` and ``note``."""
 LINK_FAULTS = {"delay", "bandwidth", "loss"}
 """Kinds of fault during which a cell shows the learner's link."""

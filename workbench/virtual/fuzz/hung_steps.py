@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 SLACK_NS = SECOND // 1000
 """Time by which a hang may outlast its limit."""
-ProcessKey = tuple[int, int]
+type ProcessKey = tuple[int, int]
 """A learner, and the number of its process."""
 
 

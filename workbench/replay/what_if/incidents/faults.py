@@ -26,7 +26,7 @@ from workbench.protocol.settings import SECOND
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.records import select_records
 from workbench.tape.outage_table import Outage
-from workbench.utils.files import parse_toml
+from workbench.utils.files import parse_stored_scenario
 
 SEED_MASK = 0x7FFFFFFFFFFFFFFF
 """A record has the lower 63 bits of a seed."""
@@ -146,7 +146,7 @@ def _read_scenario(parent: ParentRun) -> list[Fault]:
     if not text:
         return []
     try:
-        tables = parse_toml(text, "scenario").get("fault", [])
+        tables = parse_stored_scenario(text).get("fault", [])
         return [parse_fault(table, "scenario", parent.config.learners) for table in tables]
     except ConfigError:
         return []  # it is of another version, so its faults keep their recorded times

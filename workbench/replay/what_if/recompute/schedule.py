@@ -40,7 +40,7 @@ from workbench.virtual.jax_backend import JaxBackend
 HANDLES_PER_GENERATION = 1 << 52
 """Recorded inputs keep the handles of their payloads, so each generation of answers needs a range of its own."""
 
-MergeCallback = Callable[[int], None]
+type MergeCallback = Callable[[int], None]
 """Function that takes the number of merges that are done."""
 
 _encode = msgspec.msgpack.Encoder().encode

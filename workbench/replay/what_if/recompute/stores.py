@@ -21,7 +21,7 @@ from workbench.virtual.jax_backend import JaxBackend
 VERSIONS_KEPT = 3
 """Newest versions of a fragment that stay although the tape never uses them: at a branch they may be in flight."""
 
-FragmentVersion = tuple[int, int]
+type FragmentVersion = tuple[int, int]
 """(fragment, version)."""
 
 

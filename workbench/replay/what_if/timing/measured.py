@@ -10,7 +10,7 @@ from workbench.protocol.messages import BULK
 from workbench.replay.what_if.timing.fault_spans import Span, measure_overlap
 from workbench.replay.what_if.timing.links import LinkEstimate
 
-DurationName = tuple[int, Hashable]
+type DurationName = tuple[int, Hashable]
 """The learner, or `AT_SYNCER`, and the key that tells one duration from the others of its kind."""
 
 
