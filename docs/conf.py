@@ -17,7 +17,6 @@ from sphinx.application import Sphinx
 import workbench as wb
 import workbench_loop as wl
 from workbench.analysis.accessor import TapeAnalyses
-from workbench.cluster_sim.sweeps import simulate
 from workbench.config.completion import drop_offered_keywords
 from workbench.replay.exact import replay
 from workbench.utils.signatures import read_signature
@@ -87,8 +86,8 @@ def add_api(app: Sphinx, name: str, source: list[str]) -> None:
     """Add an autodoc directive for each public function and class to the API reference."""
     if name != API_PAGE:
         return
-    # As attributes of workbench these two are callable packages, which autodoc would take for modules.
-    functions = {"replay": replay, "simulate": simulate}
+    # As an attribute of workbench it is a callable package, which autodoc would take for a module.
+    functions = {"replay": replay}
     sections = {
         "`wb`": [functions.get(public) or getattr(wb, public) for public in wb.__all__],
         "`tape.wb`": [TapeAnalyses],

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from hypothesis import settings
+from hypothesis import given, settings, strategies
 
 from tests import cpu_seconds, process_cleanup, skips, tiers
 from tests.one_worker import use_one_worker
@@ -64,9 +64,16 @@ def pytest_unconfigure() -> None:
     _watcher.wait()
 
 
+@settings(database=None)
+@given(strategies.none())
+def _start_hypothesis(_: None) -> None:
+    """Let Hypothesis register its generator: it looks for the generator's owner, which `gc.freeze` would hide."""
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, Any, Any]:
     """Collect no garbage while all tests are imported, and never look through them again."""
+    _start_hypothesis()
     gc.disable()
     try:
         return (yield)

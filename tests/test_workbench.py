@@ -60,13 +60,12 @@ def test_replay_can_be_called_before_and_after_its_modules_are_imported() -> Non
     assert done.stdout.count("refused") == 2
 
 
-@pytest.mark.parametrize(("name", "argument"), [("replay", "upto"), ("simulate", "days")])
-def test_help_of_a_package_is_that_of_its_function(name: str, argument: str) -> None:
-    function = workbench._load(name)
-    package = importlib.import_module(f"workbench.{name}")
+def test_help_of_a_package_is_that_of_its_function() -> None:
+    function = workbench._load("replay")
+    package = importlib.import_module("workbench.replay")
     assert inspect.signature(package) == inspect.signature(function)
     text = pydoc.plain(pydoc.render_doc(package))
-    assert function.__doc__.splitlines()[0] in text and f"{argument}: " in text
+    assert function.__doc__.splitlines()[0] in text and "upto: " in text
 
 
 def test_every_analysis_is_a_method_with_its_docstring() -> None:

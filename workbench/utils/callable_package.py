@@ -10,7 +10,7 @@ from types import ModuleType
 from typing import Any
 
 import workbench
-from workbench.utils.signatures import read_written_signature
+from workbench.utils.signatures import read_signature, read_written_signature
 
 
 class CallablePackage(ModuleType):  # noqa: D101  # __doc__ is a property
@@ -22,10 +22,11 @@ class CallablePackage(ModuleType):  # noqa: D101  # __doc__ is a property
 
     @property
     def __signature__(self) -> inspect.Signature:
-        return read_written_signature(self._function())
+        return read_signature(self._function())
 
     @property
     def __doc__(self) -> str:  # type: ignore[override]
         function = self._function()
         # help() prints no signature for a module, so the text starts with it.
-        return f"{function.__name__}{self.__signature__}\n\n{inspect.getdoc(function)}"
+        signature = read_written_signature(function).format(quote_annotation_strings=False)
+        return f"{function.__name__}{signature}\n\n{inspect.getdoc(function)}"
