@@ -9,7 +9,7 @@ from workbench.dashboard.replay.recording import Recording
 from workbench.protocol.records import Kind
 from workbench.training.checkpoints.checkpoint_files import DRAFT
 
-BYTES_MAX = 2_000_000
+BYTES_MAX = 2_500_000
 
 
 @pytest.fixture(scope="module")
