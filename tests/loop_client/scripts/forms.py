@@ -259,15 +259,18 @@ def train(rank=0, store=None):
     log.close()
 
 
-if "overlap" in WORDS:  # as on an accelerator
-    wl.background_transfer.can_overlap = lambda state: True
-torch.manual_seed(0)
-model = Model().to(torch.bfloat16 if "bfloat16" in WORDS else torch.float32)
-if FORM != "by_hand":
-    optimizer = (AnchoredSGD if "anchored" in WORDS else torch.optim.SGD)(model.parameters(), 0.1, momentum=0.5)
-with open(wl.folder() / "steps.jsonl", "a") as log:
-    if "ranks" in WORDS:
-        with tempfile.TemporaryDirectory(dir=wl.folder()) as folder:
-            torch.multiprocessing.start_processes(train, (os.path.abspath(f"{folder}/store"),), 2, start_method="fork")
-    else:
-        train()
+if __name__ == "__main__":  # a loader's workers import this file again
+    if "overlap" in WORDS:  # as on an accelerator
+        wl.background_transfer.can_overlap = lambda state: True
+    torch.manual_seed(0)
+    model = Model().to(torch.bfloat16 if "bfloat16" in WORDS else torch.float32)
+    if FORM != "by_hand":
+        optimizer = (AnchoredSGD if "anchored" in WORDS else torch.optim.SGD)(model.parameters(), 0.1, momentum=0.5)
+    with open(wl.folder() / "steps.jsonl", "a") as log:
+        if "ranks" in WORDS:
+            with tempfile.TemporaryDirectory(dir=wl.folder()) as folder:
+                torch.multiprocessing.start_processes(
+                    train, (os.path.abspath(f"{folder}/store"),), 2, start_method="fork"
+                )
+        else:
+            train()
