@@ -4,8 +4,8 @@ Such a notice is a SIGTERM or a SIGUSR1. The script's parent gets it too, and cr
 signal waits a second for that file. If none appears, the signal was for the script alone, and acts as it always does.
 So ``kill`` and launchers can still end the script, which counts as a failure.
 
-A script is protected from its call of ``join`` on, and so are the workers that a PyTorch ``DataLoader`` forks after it.
-Its other child processes are not, and ``torchrun`` kills its ranks 30 seconds after a SIGTERM. A handler of the
+A script is protected from its call of ``join`` on, and so are the workers that a PyTorch ``DataLoader`` starts after
+it. Its other child processes are not, and ``torchrun`` kills its ranks 30 seconds after a SIGTERM. A handler of the
 script's own stays in force.
 """
 
@@ -23,6 +23,7 @@ NOTICE_VARIABLE = "WORKBENCH_LOOP_NOTICE"
 SPREAD_S = 1.0
 """Longest time between the signals of one notice to two processes [s]."""
 POLL_INTERVAL_S = 0.01
+LOADER_WORKER_MODULE = "torch.utils.data._utils.worker"
 
 
 def install_signal_handlers() -> None:
@@ -81,11 +82,27 @@ def _on_signal(previous: Any, signal_number: int, frame: Any) -> None:
 
 
 def _protect_loader_workers() -> None:
-    """Let the forked workers of PyTorch's loaders outlast a notice too; the loop would fail with them."""
-    module: Any = sys.modules.get("torch.utils.data._utils.signal_handling")
-    set_native_handlers = getattr(module, "_set_worker_signal_handlers", None)
-    if set_native_handlers is None:
+    """Let the workers of PyTorch's loaders outlast a notice too; the loop would fail with them.
+
+    From Python 3.14 on they come from a fork server, and end with it. So they inherit nothing of this process.
+    """
+    module: Any = sys.modules.get(LOADER_WORKER_MODULE)
+    if module is None or module._worker_loop is _run_loader_worker:
         return
+    module._unprotected_worker_loop = module._worker_loop
+    module._worker_loop = _run_loader_worker
+
+    from multiprocessing import forkserver  # only these scripts pay for the import
+
+    server: Any = forkserver
+    server.set_forkserver_preload([*server._forkserver._preload_modules, "workbench_loop.fork_server_preload"])
+
+
+def _run_loader_worker(*args: Any) -> None:
+    """Run the loop of a loader's worker, with our handlers in place of those that it sets first."""
+    from torch.utils.data._utils import signal_handling, worker
+
+    set_native_handlers = signal_handling._set_worker_signal_handlers
 
     def on_first_signal(signal_number: int, frame: Any) -> None:
         set_native_handlers()  # a script that exits ends its workers by a further SIGTERM, and waits for them
@@ -100,4 +117,5 @@ def _protect_loader_workers() -> None:
         if signal.getsignal(signal.SIGUSR1) is signal.SIG_DFL:
             signal.signal(signal.SIGUSR1, on_first_signal)
 
-    module._set_worker_signal_handlers = set_handlers
+    signal_handling._set_worker_signal_handlers = set_handlers
+    getattr(worker, "_unprotected_worker_loop", worker._worker_loop)(*args)  # a new interpreter has PyTorch's own
