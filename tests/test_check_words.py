@@ -72,7 +72,7 @@ def test_bad_wording_gets_its_finding_code(check, text, code):
         "bookkeeper = strikethrough = 1",
         "x = repository.expire_snapshots(found=library.one)",
         "from library import take_snapshot",
-        "def resume(snapshot, snapshot_every): ...",
+        "def resume(snapshot, checkpoint_every): ...",
         "x = {'found': 'struck'}  # one snapshot",
         "x = (a if b else c), (d if e else f)",
         "x = '# fmt: skip'",

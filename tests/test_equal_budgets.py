@@ -27,7 +27,7 @@ from workbench.virtual.resume import resume_virtual
 DRAWS = 72
 IN_CI = range(6)
 LEARNERS = 3
-BATCH = TINY["inner.batch"]
+BATCH = TINY["inner.batch_size"]
 PEAK = 0.01
 WARMUP = 4
 VOCAB = 16
@@ -79,11 +79,11 @@ class Data(NamedTuple):
     has_length: bool = False
 
 
-IN_MEMORY = {"data.holdout_every": HOLDOUT_EVERY, "inner.batch": BATCH}
+IN_MEMORY = {"data.holdout_every": HOLDOUT_EVERY, "inner.batch_size": BATCH}
 DATA = {
-    "built-in": Data({**TINY, "data.source": "workbench_manual"}, TINY["model.context"]),
+    "built-in": Data({**TINY, "data.source": "workbench_manual"}, TINY["model.seq_len"]),
     "images": Data({"model": classifier, "data": IMAGES, **IN_MEMORY}, 1, has_length=True),
-    "long": Data({"model": bigram, "data": long_sequences, "inner.batch": BATCH}, 256),
+    "long": Data({"model": bigram, "data": long_sequences, "inner.batch_size": BATCH}, 256),
     "padded": Data({"model": bigram, "data": PADDED, **IN_MEMORY}, PADDED["loss_mask"].sum(1).mean(), has_length=True),
 }
 SPELLINGS = ("keyword", "dotted", "table", "ending_at", "epochs", "total_steps")
@@ -162,7 +162,7 @@ def train(drawn, out):
         "epochs": {"until_epochs": epochs},
     }.get(drawn.spelling, {})
     if drawn.is_resumed:
-        settings["checkpoint_every"] = 1 + drawn.steps * config.fragments // config.period // 3
+        settings["checkpoint_every"] = 1 + drawn.steps * config.fragments // config.sync_interval // 3
     return wb.train_virtual(config, out, drawn.faults, **settings).path
 
 

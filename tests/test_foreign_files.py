@@ -37,7 +37,7 @@ from workbench.training.checkpoints.checkpoint_files import list_checkpoints
 from workbench.utils.ownership import foreign_files
 from workbench.utils.run_layout import RUN_LAYOUT
 
-CONFIG = tiny(2, rounds=12, checkpoint_every=2, snapshots_kept=1, tensorboard=True)
+CONFIG = tiny(2, rounds=12, checkpoint_every=2, checkpoints_kept=1, tensorboard=True)
 TRAIN = "train --clock virtual --config tiny.toml"
 
 

@@ -39,7 +39,7 @@ REQUESTS = [
     ("seeds", lambda: wb.sweep(RULES, seeds=read_sparingly(1))),
     ("seeds", lambda: wb.sweep({"rounds": range(1, 12)}, seeds=1000)),
     ("rounds", lambda: wb.sweep({"rounds": range(HUGE**2)})),
-    ("outer_rate", lambda: wb.sweep(RULES, seeds=1, tune={"outer_rate": range(HUGE**2)})),
+    ("outer_learning_rate", lambda: wb.sweep(RULES, seeds=1, tune={"outer_learning_rate": range(HUGE**2)})),
     ("times", lambda: wb.sweep(RULES, seeds=1, faults=[REPEATED])),
     ("seeds", lambda: wb.what_if(DEMO, seeds=HUGE)),
     ("without", lambda: wb.what_if(DEMO, without=range(HUGE))),

@@ -37,10 +37,10 @@ SETTINGS = {
     "learners": 2,
     "quorum": 2,  # the run can only end if the killed learner returns
     "rounds": MERGES,
-    "period": 6,
+    "sync_interval": 6,
     "fragments": 3,
-    "inner.rate": 0.01,
-    "inner.warmup": 0,
+    "inner.learning_rate": 0.01,
+    "inner.warmup_steps": 0,
     "eval_every": 20,
     "eval_batches": 2,
     "checkpoint_every": 20,

@@ -25,11 +25,17 @@ from workbench.protocol.records import Kind
 
 GCIDE = Path("/usr/share/dictd/gcide.dict.dz")
 SMOLLM2 = "hf:HuggingFaceTB/SmolLM2-135M"
-COMMON = {"learners": 2, "eval_batches": 2, "eval_batch": 4, "inner.batch": 2, "machine.threads": 1}
-SMALL = {"model.layers": 1, "model.width": 16, "model.mlp": 48, "model.tie_embeddings": True, "inner.rate": 2e-2}
+COMMON = {"learners": 2, "eval_batches": 2, "eval_batch": 4, "inner.batch_size": 2, "machine.threads": 1}
+SMALL = {
+    "model.layers": 1,
+    "model.width": 16,
+    "model.mlp": 48,
+    "model.tie_embeddings": True,
+    "inner.learning_rate": 2e-2,
+}
 JOBS = [
-    pytest.param({**SMALL, "model.context": 32}, id="small"),
-    pytest.param({"preset": "llama-20m", "model.context": 64}, id="llama-20m", marks=pytest.mark.slow),
+    pytest.param({**SMALL, "model.seq_len": 32}, id="small"),
+    pytest.param({"preset": "llama-20m", "model.seq_len": 64}, id="llama-20m", marks=pytest.mark.slow),
 ]
 
 pytestmark = [pytest.mark.usefixtures("real_processes"), pytest.mark.timeout(900)]
@@ -62,8 +68,8 @@ def wait_until_merged(run: wb.Run, learner: int, start: int) -> None:
 def job(request: pytest.FixtureRequest, corpus: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A run that goes on until its killed learner is back, however long that takes on this machine."""
     out = tmp_path_factory.mktemp("job") / "run"
-    settings = {**COMMON, **request.param, "data": str(corpus), "data.tokenizer": SMOLLM2, "inner.warmup": 4}
-    with wb.launch(out=out, rounds=10_000, period=4, fragments=4, tensorboard=True, **settings) as run:
+    settings = {**COMMON, **request.param, "data": str(corpus), "data.tokenizer": SMOLLM2, "inner.warmup_steps": 4}
+    with wb.launch(out=out, rounds=10_000, sync_interval=4, fragments=4, tensorboard=True, **settings) as run:
         run.wait(rounds=8)
         wait_until_merged(run, 1, start=1)
         run.kill(1)
@@ -114,8 +120,8 @@ def memory_of(out: Path) -> int:
 def test_two_learners_fine_tune_smollm2_in_24_gb(corpus: Path, tmp_path: Path) -> None:
     out = tmp_path / "run"
     peak = 0
-    settings: dict[str, Any] = {**COMMON, "model": SMOLLM2, "data": str(corpus), "inner.schedule": "constant"}
-    with wb.launch(out=out, rounds=8, period=8, fragments=8, quorum=2, **settings) as run:
+    settings: dict[str, Any] = {**COMMON, "model": SMOLLM2, "data": str(corpus), "inner.lr_schedule": "constant"}
+    with wb.launch(out=out, rounds=8, sync_interval=8, fragments=8, quorum=2, **settings) as run:
         while run.running:
             peak = max(peak, memory_of(out))
             time.sleep(0.5)

@@ -43,7 +43,7 @@ def trained(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
     folder = tmp_path_factory.mktemp("demo")
     (folder / "faults.toml").write_text(FAULTS)
     # With all in the quorum, the run can only end if both return, however slow the machine is.
-    config = tiny(3, ROUNDS, quorum=3, eval_every=ROUNDS, **{"inner.rate": 0.01, "inner.warmup": 5})
+    config = tiny(3, ROUNDS, quorum=3, eval_every=ROUNDS, **{"inner.learning_rate": 0.01, "inner.warmup_steps": 5})
     (folder / "config.toml").write_text(to_toml(config))
     words = ("--config", folder / "config.toml", "--faults", folder / "faults.toml")
     return workbench("train", *words, "--out", folder / "run")

@@ -11,7 +11,7 @@ KILL = [{"kind": "kill", "learner": 0, "at_s": 4.0, "down_s": 2.0}]
 
 
 @pytest.mark.parametrize(
-    ("clock", "faults", "settings", "keeps_sync_interval", "period"),
+    ("clock", "faults", "settings", "keeps_sync_interval", "sync_interval"),
     [
         ("real", [], {}, False, 10),
         ("real", [], {}, True, 1),
@@ -20,10 +20,12 @@ KILL = [{"kind": "kill", "learner": 0, "at_s": 4.0, "down_s": 2.0}]
         ("virtual", [], {}, False, 1),
     ],
 )
-def test_only_real_data_parallel_without_faults_syncs_rarely(clock, faults, settings, keeps_sync_interval, period):
+def test_only_real_data_parallel_without_faults_syncs_rarely(
+    clock, faults, settings, keeps_sync_interval, sync_interval
+):
     plan = plan_run(load(method="data_parallel", **settings), clock, faults, keeps_sync_interval=keeps_sync_interval)
-    assert plan.config.period == period
-    assert len(plan.notes) == (period > 1)
+    assert plan.config.sync_interval == sync_interval
+    assert len(plan.notes) == (sync_interval > 1)
     assert [fault.kind for fault in plan.faults.faults] == [table["kind"] for table in faults]
 
 

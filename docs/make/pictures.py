@@ -76,7 +76,7 @@ def save(page: Any, name: str, height: int = HEIGHT) -> None:
 
 def live(page: Any, address: str, runs: Path) -> None:
     """Show what it cost to lose a learner for a while."""
-    config = wb.preset("lab-4").set({"rounds": 6000, "inner.schedule": "constant"})
+    config = wb.preset("lab-4").set({"rounds": 6000, "inner.lr_schedule": "constant"})
     with wb.launch(config, out=runs / "lab") as run:
         write_note(run.path, "What does it cost to lose a learner?")
         run.wait(rounds=1)

@@ -86,7 +86,7 @@ def test_memory_is_near_that_which_the_tpu_compiler_assigned(target, mesh, compi
 @pytest.mark.parametrize("published", PUBLISHED.values(), ids=PUBLISHED)
 def test_the_range_of_utilisation_contains_what_google_measured(published):
     model = published.config.model
-    flops = flops_per_token(model) * published.sequences * model.context
+    flops = flops_per_token(model) * published.sequences * model.seq_len
     assert flops / published.step_s == pytest.approx(published.flops_per_s, rel=1e-3), "both count the same FLOPs"
     low, high = estimate_step(published.config, TARGETS["v6e"]).utilisation_range
     assert low < published.utilisation < high

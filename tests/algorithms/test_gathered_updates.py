@@ -45,7 +45,7 @@ def merge_once(syncer, codec_names=SPARSE, weights=(1.0, 2.0, 0.7), ages=(0, 0, 
         values = base + np.float32(0.01) * rng.standard_normal(LAYOUT.size, np.float32)
         payloads.append(codecs.encode_contribution(0, values, base, codec, b"", ctx).payload)
         arrived.append(syncer.check_payload(0, payloads[-1], codec, version - age, digest(payloads[-1])).arrived)
-    settings = {"merge": "nonzero_mean", "outer": "sgd", "outer_rate": 0.7} | changes
+    settings = {"merge": "nonzero_mean", "outer": "sgd", "outer_learning_rate": 0.7} | changes
     settings["merge"] = complete("aggregators", "merge", settings["merge"])
     bases = [version - age for age in ages]
     order = Merge(

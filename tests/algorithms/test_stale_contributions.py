@@ -54,7 +54,7 @@ def test_fedasync_mixes_the_model_in_by_its_discounted_rate() -> None:
         merge(syncer, FIRST)
     before = syncer.theta(0).copy()
     scale = staleness_discount([weight_rule(config.weights)(7, 70, 3)], [weight_rule(config.weights)(7, 70, 0)])
-    merge(syncer, SECOND, correct=config.correct, scale=scale, outer_rate=0.6)
+    merge(syncer, SECOND, correct=config.correct, scale=scale, outer_learning_rate=0.6)
     alpha = 0.6 * (1 + 3) ** -0.5
     assert syncer.theta(0) == pytest.approx((1 - alpha) * before + alpha * -SECOND, abs=1e-5)
 

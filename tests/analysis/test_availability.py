@@ -23,11 +23,11 @@ from workbench.config import RunConfig
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import SYNCER, Kind, Record, process_of
 
-PLAIN = RunConfig(learners=2, quorum=2, period=4, fragments=2, overlap=1, grace="none")
+PLAIN = RunConfig(learners=2, quorum=2, sync_interval=4, fragments=2, overlap=1, grace="none")
 
 
 def test_merge_gap_bound_matches_worked_example() -> None:
-    config = RunConfig(quorum=2, period=24, fragments=7, overlap=2)
+    config = RunConfig(quorum=2, sync_interval=24, fragments=7, overlap=2)
     assert bound_s(config, [1.0, 0.5, 7.0], 0.3, 0.25) == pytest.approx((4 + 2 + 2) * 1.0 + 0.3 + 0.25 + 0.5)
     assert bound_s(config, [1.0], 0.3, 0.25) == math.inf
     assert grace_cap_s(RunConfig(grace="adaptive", grace_cap_steps=1.5), 0.2) == pytest.approx(0.3)

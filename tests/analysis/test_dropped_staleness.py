@@ -24,7 +24,7 @@ from workbench.views.timeline import timeline_data
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.world import World
 
-FOUR = CONFIG.set(learners=4, period=12, rounds=48)
+FOUR = CONFIG.set(learners=4, sync_interval=12, rounds=48)
 DELAYS = (
     Fault("delay", 3 * SECOND, learner=1, delay_ns=700_000_000),
     Fault("delay", 3 * SECOND, learner=2, delay_ns=1_500_000_000),

@@ -67,7 +67,7 @@ CASES = {
     "slow": ({"faults": [{"kind": "slow", "learner": 1, "at_s": 0.5, "factor": 4, "for_s": 0}]}, True),
     "unequal speeds": ({"virtual.slow": (1, 1, 2, 3), "quorum": 1}, True),
     "two leave, two epochs": ({"until.epochs": 2, "faults": TWO_LEAVE}, False),  # it misses under two steps
-    "accumulation": ({"inner.accumulation": 2, "faults": TWO_LEAVE}, True),
+    "accumulation": ({"inner.gradient_accumulation_steps": 2, "faults": TWO_LEAVE}, True),
     "global batch": ({"global_batch": 20, "faults": TWO_LEAVE}, True),
     "data parallel": ({"method": "data_parallel", "sync_interval": 1}, False),
 }

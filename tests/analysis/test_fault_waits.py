@@ -7,7 +7,7 @@ from workbench.analysis.tables import tables_of_records
 from workbench.config import RunConfig
 from workbench.protocol.records import SUPERVISOR, SYNCER, Kind, Record
 
-PLAIN = RunConfig(learners=2, quorum=2, period=4, fragments=2, overlap=1, grace="none")
+PLAIN = RunConfig(learners=2, quorum=2, sync_interval=4, fragments=2, overlap=1, grace="none")
 
 
 def run(*more: Record) -> list[Record]:

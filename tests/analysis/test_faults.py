@@ -121,7 +121,7 @@ def test_syncer_incidents_of_a_simulated_run() -> None:
     assert incidents.syncer_restarts(tables_of_records(records)) == 1
     left = CONFIG.set({"grace": "none", "virtual.slow": (1.0, 1.0, 3.0)})
     rows = incidents.starved(tables_of_records(simulated((), left)))
-    assert rows[-1]["learner"] == 2 and rows[-1]["rounds_missed"] >= 2 * CONFIG.period
+    assert rows[-1]["learner"] == 2 and rows[-1]["rounds_missed"] >= 2 * CONFIG.sync_interval
     assert rows[-1]["remedy"]
     killed = simulated((Fault("kill", 2 * SECOND, learner=0, for_ns=SECOND),), CONFIG.set(quorum=3))
     [row] = incidents.quorums_lost(tables_of_records(killed))

@@ -63,8 +63,8 @@ def test_staleness_of_a_slow_learner_is_warned_of() -> None:
     config = CONFIG.set({"grace": "none", "virtual.slow": (1.0, 1.0, 3.0)})
     report = REPORTS["staleness"](tables_of_records(simulated((), config), config))
     usual, _, slow = report["effective_period"]
-    assert not usual["unusual"] and usual["median"] == config.period
-    assert slow["unusual"] and slow["median"] < config.period / 2 and slow["below"] > 0.9 * slow["count"]
+    assert not usual["unusual"] and usual["median"] == config.sync_interval
+    assert slow["unusual"] and slow["median"] < config.sync_interval / 2 and slow["below"] > 0.9 * slow["count"]
     assert report["all"]["versions"]["max"] == 0
     assert sum(row["versions"]["count"] for row in report["by_learner"]) == report["contributions"]
     assert sum(row["versions"]["count"] for row in report["by_fragment"]) == report["contributions"]
@@ -94,7 +94,7 @@ def test_how_a_run_ended(records: list, written: bool, state: str) -> None:
 
 def test_report_lists_settings_that_differ_from_the_preset() -> None:
     run_facts = facts(tables_of_records([], CONFIG))
-    assert run_facts["changed"]["period"] == [12, 6]
+    assert run_facts["changed"]["sync_interval"] == [12, 6]
     assert "merge" not in run_facts["changed"]
 
 

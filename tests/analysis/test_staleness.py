@@ -98,7 +98,10 @@ def test_a_run_in_virtual_time_against_a_walk_over_its_records() -> None:
         wanted = [versions, since, (captured - folded_ns) * 1e-9, (merged_ns - captured) * 1e-9]
         assert got == pytest.approx(wanted, nan_ok=True)
     steady = staleness["rounds"][staleness["fate"] == MERGED]
-    assert np.nanmedian(steady) == CONFIG.period and set(staleness["versions"][staleness["fate"] == MERGED]) == {0, 1}
+    assert np.nanmedian(steady) == CONFIG.sync_interval and set(staleness["versions"][staleness["fate"] == MERGED]) == {
+        0,
+        1,
+    }
 
 
 def test_behind_against_a_walk_over_the_records() -> None:
@@ -133,8 +136,8 @@ def test_effective_period_and_its_warning() -> None:
         False,
     ]
     assert measure_sync_intervals(tables_of_records(folds), 6)["unusual"].tolist() == [False, False, True, False]
-    usual = measure_sync_intervals(tables_of_records(simulated()), CONFIG.period)
-    assert np.median(usual["steps"]) == CONFIG.period
+    usual = measure_sync_intervals(tables_of_records(simulated()), CONFIG.sync_interval)
+    assert np.median(usual["steps"]) == CONFIG.sync_interval
 
 
 def test_many_contributions_take_no_loop_in_python() -> None:

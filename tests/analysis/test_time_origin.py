@@ -69,7 +69,7 @@ NARROW = {"delay_s": 0.15, "delay_jitter": 1.0, "loss": 0.1, "slow": (1.0, 1.0, 
 def test_a_starved_learner_has_the_cause_that_participation_names(
     virtual: dict[str, Any], keys: dict[str, Any], seed: int
 ) -> None:
-    config = config_of(virtual, period=4, fragments=4, overlap=3, rounds=150, seed=seed, **keys)
+    config = config_of(virtual, sync_interval=4, fragments=4, overlap=3, rounds=150, seed=seed, **keys)
     config = config.set(max_staleness=0, early_pull=False)  # otherwise these learners are merged
     world = world_of(config)
     world.run(until_ns=400 * SECOND)

@@ -31,7 +31,7 @@ from workbench.virtual.world import World
 
 SIZES = [2, 4, 6]  # of the manifest that `taped` writes
 ROUNDS = 48
-VALUES = {"learners": 3, "fragments": 3, "period": 12, "rounds": ROUNDS, "eval_every": 6}
+VALUES = {"learners": 3, "fragments": 3, "sync_interval": 12, "rounds": ROUNDS, "eval_every": 6}
 
 
 def sampled(steps, tokens, age, ctx):

@@ -36,7 +36,7 @@ GATHER_BUDGET = 2.0
 GATHER_MERGES = {"sparseloco": 20, "demo": 40}
 HANG_S = 1800
 MODEL = {key: value for key, value in flatten(wb.preset("tiny-4")).items() if key.startswith("model.")}
-SETTINGS = {**MODEL, "model.context": 8, "inner.batch": 1, "quorum": 2, "lead": 2}
+SETTINGS = {**MODEL, "model.seq_len": 8, "inner.batch_size": 1, "quorum": 2, "lead": 2}
 """Short steps, of which the bytes do not depend; both learners are in every merge."""
 
 

@@ -32,8 +32,8 @@ LARGE = {
     "model.heads": 12,
     "model.kv_heads": 12,
     "model.mlp": 2048,
-    "model.context": 1024,
-    "inner.batch": 8,
+    "model.seq_len": 1024,
+    "inner.batch_size": 8,
 }
 """Model for a GPU or TPU; a CPU gets that of ``tiny-4``."""
 
@@ -67,7 +67,7 @@ def _measure(results: Any) -> None:
     parameters = all_tensors(weights, program.fragmentation)
     state = program.fresh_state(parameters)
     drawn = program.batch(0, 1)
-    rate = np.float32(config.inner.rate)
+    rate = np.float32(config.inner.learning_rate)
     numbers = count(1)
 
     def alone() -> None:

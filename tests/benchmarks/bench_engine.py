@@ -36,8 +36,8 @@ TINY_MODEL = {
     "model.heads": 2,
     "model.kv_heads": 1,
     "model.mlp": 32,
-    "model.context": 16,
-    "inner.batch": 2,
+    "model.seq_len": 16,
+    "inner.batch_size": 2,
 }
 
 
@@ -105,7 +105,7 @@ def run(pairs: int = PAIRS, window_s: float = WINDOW_S) -> list[Row]:
 
 
 def _rows(measured: Measured, config: RunConfig, place: Place) -> list[Row]:
-    tokens = config.inner.batch * config.inner.accumulation * config.model.context
+    tokens = config.inner.batch_size * config.inner.gradient_accumulation_steps * config.model.seq_len
     engine, alone = ([tokens / mean(steps) for steps in windows] for windows in (measured.engine, measured.alone))
     ratio = spread_of([engine_speed / other for engine_speed, other in zip(engine, alone, strict=True)])
     engine_cpu_s = measured.engine_cpu_s / sum(map(len, measured.engine))

@@ -72,7 +72,7 @@ def run(pairs: int = PAIRS, window_s: float = WINDOW_S) -> list[Row]:
 
 def _measure(pairs: int, window_s: float) -> Measured:
     virtual = {f"virtual.{key}": value for key, value in asdict(VirtualConfig()).items()}
-    config = config_of().set({"rounds": 10**6, "inner.batch": 1, "model.context": 8, **virtual})
+    config = config_of().set({"rounds": 10**6, "inner.batch_size": 1, "model.seq_len": 8, **virtual})
     windows: dict[str, list[tuple[Window, Window]]] = {link: [] for link in LAGS}
     with tempfile.TemporaryDirectory() as folder, launch(config, Path(folder) / "run") as real:
         real.wait(rounds=config.period, timeout_s=START_S)

@@ -32,7 +32,7 @@ LIMIT_S = 900.0
 
 def run(pairs: int = PAIRS, window_s: float = WINDOW_S, uploads: int = UPLOADS) -> list[Row]:
     config = preset("llama-20m").set(
-        {"inner.batch": 1}, rounds=10**6, eval_every=0, checkpoint_every=0, checkpoints_kept=1
+        {"inner.batch_size": 1}, rounds=10**6, eval_every=0, checkpoint_every=0, checkpoints_kept=1
     )
     on: list[Window] = []
     off: list[Window] = []

@@ -46,7 +46,7 @@ def speed():
     for name, config in MODELS.items() if python else ():
         ours = [sys.executable, "-m", "tests.benchmarks.bench_step", "--serve", name]
         script = Path(__file__).with_name("torch_llama.py")
-        theirs = [python, script, json.dumps(vars(config.model)), str(config.inner.batch)]
+        theirs = [python, script, json.dumps(vars(config.model)), str(config.inner.batch_size)]
         with subprocess.Popen(ours, **options) as learner, subprocess.Popen(theirs, **options) as torch:
             assert int(learner.stdout.readline()) == int(torch.stdout.readline()), "the numbers of parameters"
             ratio = spread_of([step_s(learner) / step_s(torch) for _ in range(WARMUP + PAIRS)][WARMUP:])

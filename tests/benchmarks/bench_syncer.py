@@ -50,7 +50,7 @@ TIMED = 2
 """Timed passes, of which the fastest counts."""
 WHOLE_MAX = 200_000_000
 PART = 4
-SETTINGS = {"merge": "rda", "outer": "nesterov", "outer_rate": 0.5, "outer_momentum": 0.5, "anchor": "current"}
+SETTINGS = {"merge": "rda", "outer": "nesterov", "outer_learning_rate": 0.5, "outer_momentum": 0.5, "anchor": "current"}
 MEMORY_MAX = 3 + LEARNERS / FRAGMENTS
 """Most memory of the syncer, over the bytes of the parameters: three times as many, and a fragment for each learner."""
 

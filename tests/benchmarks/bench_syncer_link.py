@@ -39,8 +39,8 @@ SETTINGS = {
     "model.layers": 4,
     "model.width": 64,
     "model.mlp": 256,
-    "model.context": 8,
-    "inner.batch": 1,
+    "model.seq_len": 8,
+    "inner.batch_size": 1,
     "checkpoint_every": 0,
     "machine.autosave_s": 0,
 }

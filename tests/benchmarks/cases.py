@@ -47,7 +47,7 @@ class Case(NamedTuple):
 
 
 def _outer(rate: float, momentum: float) -> Case:
-    return Case("outer", f"eta {rate:g}, mu {momentum:g}", {"outer_rate": rate, "outer_momentum": momentum})
+    return Case("outer", f"eta {rate:g}, mu {momentum:g}", {"outer_learning_rate": rate, "outer_momentum": momentum})
 
 
 def _period(period: int) -> Case:
@@ -55,14 +55,14 @@ def _period(period: int) -> Case:
 
 
 CASES = (
-    Case("joint", "batch 32", {"learners": 1, "inner.batch": 32}),
+    Case("joint", "batch 32", {"learners": 1, "inner.batch_size": 32}),
     _period(12),
     Case("synchronous", "H 24", {**LOCK_STEP, "period": 24}),
     _outer(1.0, 0.0),
     _outer(0.7, 0.0),
     _outer(0.3, 0.5),
-    Case("inner", "rate 0.001", {"inner.rate": 1e-3}),
-    Case("inner", "rate 0.006", {"inner.rate": 6e-3}),
+    Case("inner", "rate 0.001", {"inner.learning_rate": 1e-3}),
+    Case("inner", "rate 0.006", {"inner.learning_rate": 6e-3}),
     _outer(0.7, 0.5),
     _period(24),
     _period(8),
@@ -79,7 +79,7 @@ def chosen(mode: str, label: str = "") -> Iterator[Case]:
 def config_of(case: Case, steps: int, seed: int) -> RunConfig:
     """Configuration of a case: as many rounds as fall due in ``steps`` global steps, the last period whole."""
     base = RunConfig(**PRESETS["tiny-4"], preset="tiny-4", seed=seed)
-    fixed = {"virtual.step_model": "fixed", "inner.horizon": steps, "eval_every": 0, "snapshot_every": 0}
+    fixed = {"virtual.step_model": "fixed", "inner.decay_steps": steps, "eval_every": 0, "checkpoint_every": 0}
     config = base.set({**fixed, **case.changes})
     rounds = max(1, round(steps * config.fragments / config.period))
     return config.set(rounds=rounds, eval_every=max(1, rounds // EVALUATIONS))
@@ -109,7 +109,7 @@ def losses(text: Corpus, config: RunConfig, program: TrainingProgram, weights: l
     parameters = all_tensors(weights, program.fragmentation)
     result = {}
     for name, batches in (("val_loss", config.eval_batches), ("val_loss_wide", WIDE_BATCHES)):
-        sequences = heldout(text, batches, RunConfig().inner.batch, config.model.context)
+        sequences = heldout(text, batches, RunConfig().inner.batch_size, config.model.seq_len)
         result[name] = round(scores(config.model, parameters, sequences).loss, 5)
     return result
 

@@ -50,7 +50,7 @@ def train_alone(program: TrainingProgram, learner: int, steps: int, every: int) 
         spent += time.perf_counter() - begin
         if n % every == 0 or n == steps:
             curve.append((n, program.scores(arithmetic.params.read_fragments()).loss))
-    wide = heldout(program.corpus, WIDE_BATCHES, config.inner.batch, config.model.context)
+    wide = heldout(program.corpus, WIDE_BATCHES, config.inner.batch_size, config.model.seq_len)
     parameters = all_tensors(arithmetic.params.read_fragments(), program.fragmentation)
     return {
         "learner": learner,
@@ -124,7 +124,9 @@ def main() -> None:
     alone_parser.add_argument("--steps", type=int, default=900, help="own steps of each learner (default 900)")
     alone_parser.add_argument("--every", type=int, default=50, help="own steps between two evaluations (default 50)")
     alone_parser.add_argument("--seed", type=int, default=0)
-    alone_parser.add_argument("--rate", type=float, default=RunConfig().inner.rate, help="peak inner learning rate")
+    alone_parser.add_argument(
+        "--rate", type=float, default=RunConfig().inner.learning_rate, help="peak inner learning rate"
+    )
     alone_parser.add_argument("--name", default="alone", help="name of the result file (default alone)")
     alone_parser.set_defaults(command_function=alone)
     for mode in ("all", *dict.fromkeys(case.mode for case in CASES)):

@@ -26,13 +26,13 @@ def test_a_run_takes_as_many_steps_as_asked_for_to_the_nearest_round(case: Case)
     config = config_of(case, STEPS, 0)
     steps = config.rounds * config.period / config.fragments
     assert abs(steps - STEPS) <= config.period / config.fragments / 2
-    assert config.inner.horizon == STEPS
+    assert config.inner.decay_steps == STEPS
 
 
 def test_joint_batch_is_that_of_all_learners_together() -> None:
     joint = config_of(case_of("joint", "batch 32"), STEPS, 0)
     apart = config_of(case_of("decoupled", "H 12"), STEPS, 0)
-    assert joint.inner.batch == apart.learners * apart.inner.batch
+    assert joint.inner.batch_size == apart.learners * apart.inner.batch_size
 
 
 @pytest.mark.parametrize(("mode", "label"), [("joint", "batch 32"), ("decoupled", "H 8"), ("synchronous", "H 24")])

@@ -49,7 +49,7 @@ def refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Refused:
         (["quorum=9"], ["quorum = 9", "learners = 4", "--set quorum=4"]),
         (["quorum=0"], ["quorum = 0", "allowed: 1 to"]),
         (["fragments=13"], ["fragments = 13", "sync_interval = 12", "--set fragments=12"]),
-        (["fragments=22", "period=24"], ["fragments = 22", "21 tensors", "--set fragments=21"]),
+        (["fragments=22", "sync_interval=24"], ["fragments = 22", "21 tensors", "--set fragments=21"]),
         (["overlap=12"], ["overlap = 12", "sync_interval = 12", "--set overlap=11"]),
         (["learners"], ["--set learners ", "KEY=VALUE"]),
         (["grace=soon"], ["grace = 'soon'", "adaptive"]),

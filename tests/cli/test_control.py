@@ -9,7 +9,6 @@ import pytest
 from tests.cli.test_live_display import learner, status
 from tests.messages import assert_mentions
 from workbench.cli.main import main
-from workbench.config.aliases import documented_key
 from workbench.engine import launch
 from workbench.protocol.settings import LIVE_KEYS
 
@@ -96,7 +95,7 @@ def test_a_poison_is_answered_with_its_kind(run: RememberingRun, capsys: pytest.
 def test_only_live_settings_are_offered(run: RememberingRun, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["control", "run", "set", "foo=1"]) == 2
     offered = set(capsys.readouterr().err.partition("live settings: ")[2].strip().split(", "))
-    assert offered == set(map(documented_key, LIVE_KEYS))
+    assert offered == set(LIVE_KEYS)
     assert not offered & {"learners", "sync_interval", "seed", "preset", "eval_every"}
 
 

@@ -63,7 +63,7 @@ def compiler(monkeypatch):
     """Stand in for the plugin, with a step that takes 4 GB and 3 GB for each sequence of a micro-batch."""
 
     def compile_step(config, gpu):
-        memory = (4 + 3 * config.inner.batch) * 10**9
+        memory = (4 + 3 * config.inner.batch_size) * 10**9
         return gpu_compile.CompiledStep(gpu_compile.kernel_on(config, gpu), 10**9, memory)
 
     monkeypatch.setattr(doctor_target, "has_plugin", lambda platform: True)
@@ -83,7 +83,10 @@ def test_a_t4_says_that_it_falls_back_and_gets_settings_that_fit(capsys, compile
     words = ["t4", "--preset", "llama-150m", "--set", "model.layers=1"]
     code, report = ask(capsys, *words)
     checks = {check["name"]: check for check in report["checks"]}
-    assert (code, report["estimate"]["fits_with"]) == (1, {"inner.batch": 2, "inner.accumulation": 16})
+    assert (code, report["estimate"]["fits_with"]) == (
+        1,
+        {"inner.batch_size": 2, "inner.gradient_accumulation_steps": 16},
+    )
     assert checks["attention"]["value"] == "plain" and "7.5" in checks["attention"]["note"]
     assert ask(capsys, *words, *checks["memory of a GPU"]["type_this"].split())[0] == 0
 

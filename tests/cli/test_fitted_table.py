@@ -45,8 +45,12 @@ def test_a_long_path_does_not_wrap_the_labels():
 
 def test_a_tuned_sweep_has_whole_numbers_under_documented_names():
     means = {"val_loss": 2.5, "tokens": 1_401_635, "merged_share": 0.9, "participation_of_possible": 0.9}
-    means |= {"staleness_all": 0.1, "tuned outer_rate": 0.7, "tuned inner.rate": 0.00125, "failure": ""}
+    means |= {
+        "staleness_all": 0.1,
+        "tuned outer_learning_rate": 0.7,
+        "tuned inner.learning_rate": 0.00125,
+        "failure": "",
+    }
     results = xr.Dataset(means).expand_dims(arm=["data-parallel"], chaos=["mtbi=40s,kinds=kill"], seed=[0, 1])
     words = " ".join(printed(sweep._render_summary(results))).split()
     assert {"1,401,635", "0.00125", "participation", "outer_learning_rate", "mtbi=40s,kinds=kill"} <= set(words)
-    assert not {"outer_rate", "inner.rate"} & set(words)

@@ -32,7 +32,7 @@ def test_the_oldest_checkpoint_makes_room_or_the_last_line_has_the_cause(tmp_pat
     folder = tmp_path / "run" / "snapshots"
     monkeypatch.setattr(state_files, "has_room", lambda *arguments: len(list_checkpoints(folder)) < room)
     config = tmp_path / "config.toml"
-    config.write_text(to_toml(tiny(2, rounds=29, snapshot_every=6)))
+    config.write_text(to_toml(tiny(2, rounds=29, checkpoint_every=6)))
     assert main(["train", "--clock", "virtual", "--config", str(config), "--out", str(folder.parent)]) == 0
     assert list_checkpoints(folder) == kept and not list(folder.glob(".*"))
     last = capsys.readouterr().err.splitlines()[-1]

@@ -360,9 +360,9 @@ def test_changed_settings_are_shown_by_their_documented_keys_and_json_keeps_the_
     card = open_tape(small_run).wb._repr_html_()
     for text in (terminal(str(small_run)), card):
         assert_mentions(text, "model.seq_len", "inner.batch_size")
-        assert "model.context" not in text
+        assert "model.seq_len" not in text
     changed = json.loads(terminal(str(small_run), "--json", width=10**6))["run"]["changed"]
-    assert (changed["model.context"][1], changed["inner.batch"][1]) == (16, 2)
+    assert (changed["model.seq_len"][1], changed["inner.batch_size"][1]) == (16, 2)
 
 
 def test_a_run_without_a_merge_has_no_share_of_merge_availability() -> None:

@@ -25,7 +25,7 @@ def test_all_keys_are_reported_and_no_run_begins(
 def test_each_value_says_where_it_comes_from(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = tmp_path / "mine.toml"
     file.write_text("learners = 3\n[inner]\nbatch = 2\n")
-    flags = ["--config", str(file), "--preset", "tiny-4", "--seed", "7", "--set", "inner.batch=4"]
+    flags = ["--config", str(file), "--preset", "tiny-4", "--seed", "7", "--set", "inner.batch_size=4"]
     assert main(["train", *flags, "--keys", "--json"]) == 0
     settings = json.loads(capsys.readouterr().out)
     origins = {key: row["from"] for key, row in settings.items() if row["from"] != "default"}
@@ -33,8 +33,8 @@ def test_each_value_says_where_it_comes_from(tmp_path: Path, capsys: pytest.Capt
         "preset": "command line",
         "learners": str(file),
         "rounds": "preset tiny-4",
-        "snapshot_every": "preset tiny-4",
+        "checkpoint_every": "preset tiny-4",
         "seed": "command line",
-        "inner.batch": "command line",
+        "inner.batch_size": "command line",
     }
-    assert settings["inner.batch"]["value"] == 4 and settings["grace"]["allowed"] == "none, fixed, adaptive, all"
+    assert settings["inner.batch_size"]["value"] == 4 and settings["grace"]["allowed"] == "none, fixed, adaptive, all"

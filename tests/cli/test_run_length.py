@@ -30,7 +30,7 @@ def test_until_is_its_setting_and_replaces_only_rounds_that_nobody_chose(run_jso
 
     by_flag = values_of(*PRESET, "--until", "tokens=1e5")
     assert by_flag == values_of(*PRESET, "--set", "until.tokens=100000")
-    assert (by_flag["rounds"], by_flag["until.tokens"], by_flag["inner.horizon"]) == (NO_LIMIT, 100_000, 0)
+    assert (by_flag["rounds"], by_flag["until.tokens"], by_flag["inner.decay_steps"]) == (NO_LIMIT, 100_000, 0)
     assert values_of(*PRESET, "--until", "tokens=1e5", "--set", "rounds=900")["rounds"] == 900
     assert values_of(*PRESET, "--until", "loss=2")["rounds"] == 900
     assert rounds_beside_a_budget('preset = "tiny-4"\nrounds = 900') == 900

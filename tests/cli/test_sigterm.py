@@ -36,7 +36,7 @@ def terminate_when_training(run, words, everyone):
 def test_sigterm_to_the_command_or_to_every_process_saves_and_ends_the_run(tmp_path):
     run = tmp_path / "run"
     config = tmp_path / "config.toml"
-    config.write_text(to_toml(tiny(2, period=12)))
+    config.write_text(to_toml(tiny(2, sync_interval=12)))
     for words, everyone in ((["train", "--config", config, "--out", run], False), (["resume", run], True)):
         records = terminate_when_training(run, words, everyone)
         (checkpoint,) = of_kind(records, Kind.CHECKPOINT_COMPLETED)

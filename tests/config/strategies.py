@@ -38,18 +38,18 @@ def _draw_model(draw, flat):
     kv_heads = draw(st.integers(1, 8))
     heads = kv_heads * draw(st.integers(1, 8))
     flat.update({"model.kv_heads": kv_heads, "model.heads": heads, "model.width": 2 * heads * draw(st.integers(1, 16))})
-    flat["model.chosen"] = draw(st.integers(1, flat["model.experts"]))
+    flat["model.moe_top_k"] = draw(st.integers(1, flat["model.experts"]))
     flat["model.pretrained"] = draw(TEXT.filter(bool)) if flat["model.kind"] == "gpt2" else ""
     if flat["model.kind"] == "vit":
         patch = draw(st.integers(1, 4))
         across = draw(st.integers(2, 9))
-        flat |= {"data.source": "path", "data.files": "pictures", "data.pixels": patch * across}
-        flat |= {"model.patch": patch, "model.context": across**2}
+        flat |= {"data.source": "path", "data.files": "pictures", "data.image_size": patch * across}
+        flat |= {"model.patch": patch, "model.seq_len": across**2}
     else:
         flat["data.source"] = draw(st.sampled_from(("stdlib", "path")))
         flat["data.files"] = draw(st.sampled_from(("text", "all")))
     flat["model.head_dim"] -= flat["model.head_dim"] % 2
-    flat["model.sliding_window"] = draw(st.just(0) | st.integers(flat["model.context"], 10**9))
+    flat["model.sliding_window"] = draw(st.just(0) | st.integers(flat["model.seq_len"], 10**9))
     if flat["model.rope_high_freq_factor"] <= flat["model.rope_low_freq_factor"]:
         flat["model.rope_scaling"] = "none"
 
@@ -66,16 +66,18 @@ def configs(draw: st.DrawFn) -> RunConfig:
     flat["machine.threads"] = draw(st.none() | st.integers(1, 1024))
     flat["machine.cores"] = draw(st.sampled_from(("none", "spread", " ".join(["0-1,7"] * flat["learners"]))))
     flat["machine.devices"] = draw(st.sampled_from(("auto", "share", " ".join(["0-1,7"] * flat["learners"]))))
-    flat["inner.mesh"] = draw(st.sampled_from(("", "data=1,model=1", f"data={math.gcd(flat['inner.batch'], 8)}")))
+    flat["inner.mesh"] = draw(st.sampled_from(("", "data=1,model=1", f"data={math.gcd(flat['inner.batch_size'], 8)}")))
     flat["inner.meshes"] = draw(st.sampled_from(("", "data=1 data=1,model=1")))
     flat["inner.batch_sizes"] = ()  # they exclude too many other settings; `test_layouts` stores them
     flat["virtual.slow"] = tuple(draw(st.lists(st.floats(1e-3, 1e3), max_size=4)))
     flat["virtual.far_s"] = tuple(draw(st.lists(st.floats(0, 1e3), max_size=4)))
     flat["virtual.syncer_bandwidth"] = draw(st.just(0.0) | st.floats(1, 1e15))
-    flat["period"] = draw(st.integers(1, 10**6))
-    flat["fragments"] = draw(st.integers(flat["period"] if flat["pace"] == "any_step" else 1, flat["period"]))
+    flat["sync_interval"] = draw(st.integers(1, 10**6))
+    flat["fragments"] = draw(
+        st.integers(flat["sync_interval"] if flat["pace"] == "any_step" else 1, flat["sync_interval"])
+    )
     flat["machine.syncers"] = draw(st.integers(1, min(256, flat["fragments"])))
-    flat["overlap"] = draw(st.integers(0, flat["period"] - 1))
+    flat["overlap"] = draw(st.integers(0, flat["sync_interval"] - 1))
     if flat["inner.payload"] == "gradient":
         flat |= {"pace": "steps", "lead": 0, "fold": "overwrite", "correct": "none"}
         flat |= {"fragments": 1, "machine.syncers": 1}
@@ -84,7 +86,7 @@ def configs(draw: st.DrawFn) -> RunConfig:
         st.sampled_from([name for name in CHOICES["merge"] if min_contributions(name) <= flat["quorum"]])
     )
     micro = flat["learners"] * draw(st.integers(0, flat["accumulation_max"]))
-    flat["global_batch"] = flat["inner.batch"] * micro if flat["inner.batch"] * micro <= 10**9 else 0
+    flat["global_batch"] = flat["inner.batch_size"] * micro if flat["inner.batch_size"] * micro <= 10**9 else 0
     flat["heartbeat_limit_s"] = draw(st.floats(max(2 * flat["heartbeat_s"], 0.05), 3600))
     flat["pull_limit_min_s"] = draw(st.floats(0.001, flat["heartbeat_limit_s"]))
     flat["until.loss"] = flat["until.loss"] if flat["eval_every"] else 0.0
@@ -95,7 +97,7 @@ def configs(draw: st.DrawFn) -> RunConfig:
     flat["data.path"] = draw(TEXT.filter(bool)) if flat["data.source"] == "path" else ""
     flat["virtual.trace"] = draw(TEXT.filter(bool)) if flat["virtual.step_model"] == "trace" else ""
     flat["first_round"] = (
-        flat["first_round"] % flat["period"] if (flat["fragments"], flat["pace"]) == (1, "steps") else 0
+        flat["first_round"] % flat["sync_interval"] if (flat["fragments"], flat["pace"]) == (1, "steps") else 0
     )
     if (flat["fragments"], flat["pace"], flat["inner.mesh"], flat["inner.meshes"]) != (1, "steps", "", ""):
         flat["inner.delay_per"] = "model"

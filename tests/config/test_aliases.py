@@ -8,7 +8,7 @@ import pytest
 
 import workbench as wb
 from workbench.cli.control import parse_live_settings
-from workbench.config.aliases import ALIASES, SEVERAL_MEANINGS, documented_key
+from workbench.config.aliases import ALIASES, SEVERAL_MEANINGS
 from workbench.config.keys import SETTINGS, options_of, value_of
 from workbench.config.load import load
 from workbench.config.sources import ConfigSources
@@ -33,7 +33,7 @@ def by_every_route(values: dict[str, Any], folder: Path) -> wb.RunConfig:
 def test_every_alias_names_a_setting_and_hides_none() -> None:
     for key, aliases in ALIASES.items():
         for alias in aliases:
-            name = documented_key(key) if alias in SEVERAL_MEANINGS else alias
+            name = key if alias in SEVERAL_MEANINGS else alias
             assert name not in SETTINGS and key in read_settings({name: SETTINGS[key].default})
 
 
@@ -54,15 +54,15 @@ def test_a_custom_part_and_its_options_have_the_documented_key(group: str, tmp_p
 @pytest.mark.parametrize(
     ("name", "key", "value"),
     [
-        ("lr", "inner.rate", 0.02),
-        ("inner.lr", "inner.rate", 0.02),
-        ("outer_lr", "outer_rate", 0.7),
-        ("outer.lr", "outer_rate", 0.7),
-        ("outer.rate", "outer_rate", 0.7),
+        ("lr", "inner.learning_rate", 0.02),
+        ("inner.lr", "inner.learning_rate", 0.02),
+        ("outer_lr", "outer_learning_rate", 0.7),
+        ("outer.lr", "outer_learning_rate", 0.7),
+        ("outer.rate", "outer_learning_rate", 0.7),
         ("grace.gamma", "grace_gamma", 0.7),
-        ("weight_decay", "inner.decay", 0.3),
-        ("checkpoint_every", "snapshot_every", 7),
-        ("virtual.packet_loss", "virtual.loss", 0.1),
+        ("weight_decay", "inner.weight_decay", 0.3),
+        ("checkpoint_every", "checkpoint_every", 7),
+        ("virtual.packet_loss", "virtual.packet_loss", 0.1),
         ("compression", "codec", "bf16"),
     ],
 )
@@ -81,21 +81,24 @@ def test_an_option_of_the_chosen_part_goes_before_a_setting(outer: str, option: 
 
 def test_options_in_parentheses_are_one_value() -> None:
     config = load(sets=["outer=delayed_nesterov(rate=0.25, momentum=0.5), lr=0.5"])
-    assert (options_of("outer", config.outer)["outer.rate"], config.inner.rate) == (0.25, 0.5)
+    assert (options_of("outer", config.outer)["outer.rate"], config.inner.learning_rate) == (0.25, 0.5)
 
 
 def test_a_later_source_overrides_any_name_but_one_source_gives_only_one() -> None:
     config = load(sets=["lr=0.1", "outer.rate=0.1"], outer_lr=0.2, inner={"rate": 0.3})
-    assert (config.outer_rate, config.inner.rate) == (0.2, 0.3)
-    assert ConfigSources(sets=["outer.rate=0.1"]).list_origins() == {"outer_rate": "command line"}
-    for call in (lambda: load(lr=0.1, learning_rate=0.2), lambda: plan_sweep({"lr": [0.1], "inner.rate": [0.2]})):
+    assert (config.outer_learning_rate, config.inner.learning_rate) == (0.2, 0.3)
+    assert ConfigSources(sets=["outer.rate=0.1"]).list_origins() == {"outer_learning_rate": "command line"}
+    for call in (
+        lambda: load(lr=0.1, learning_rate=0.2),
+        lambda: plan_sweep({"lr": [0.1], "inner.learning_rate": [0.2]}),
+    ):
         with pytest.raises(wb.ConfigError) as caught:
             call()
-        assert (caught.value.code, caught.value.key) == ("conflict", "inner.rate")
+        assert (caught.value.code, caught.value.key) == ("conflict", "inner.learning_rate")
 
 
 def test_live_changes_and_faults_take_aliases() -> None:
-    assert parse_live_settings(["lr=0.01", "outer_lr=0.7"]) == {"inner.rate": 0.01, "outer_rate": 0.7}
+    assert parse_live_settings(["lr=0.01", "outer_lr=0.7"]) == {"inner.learning_rate": 0.01, "outer_learning_rate": 0.7}
     assert parse_fault({"kind": "packet_loss", "learner": 0, "at_s": 1}, "test", 2).kind == "loss"
     mtbf, mtbi = (parse_chaos(f"{key}=5s", wb.RunConfig(), 60.0).faults for key in ("mtbf", "mtbi"))
     assert mtbf and mtbf == mtbi

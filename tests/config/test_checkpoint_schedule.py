@@ -59,13 +59,13 @@ def test_a_baseline_goes_without_the_checkpoints_of_the_preset():
 def test_a_converted_interval_is_not_in_the_name_of_a_method():
     methods = ["decoupled", "diloco"]
     varied = find_differing_settings([flatten(TINY.set(method=method)) for method in methods])
-    assert varied["snapshot_every"] == [120, 10]
+    assert varied["checkpoint_every"] == [120, 10]
     assert choose_naming_settings(varied, methods) == {"method": methods}
 
 
 def test_a_run_of_an_earlier_release_has_not_changed_its_preset():
     stored = from_toml((DEMO / "config.toml").read_text(encoding="utf-8"))
     assert (stored.preset, stored.checkpoint_every) == ("tiny-4", 0)
-    assert "snapshot_every" not in diff(starting_point(stored), stored)
+    assert "checkpoint_every" not in diff(starting_point(stored), stored)
     chosen = TINY.set(checkpoint_every=50)
-    assert diff(starting_point(chosen), chosen) == {"snapshot_every": (120, 50)}
+    assert diff(starting_point(chosen), chosen) == {"checkpoint_every": (120, 50)}

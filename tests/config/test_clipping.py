@@ -59,7 +59,7 @@ def test_a_choice_outlasts_copies():
     asked = load(grad_clip=1)
     copies = [pickle.loads(pickle.dumps(asked)), copy.deepcopy(asked), replace(asked, seed=1)]
     assert [norm_of(config.set(optimizer="lion")) for config in copies] == [1, 1, 1]
-    unasked = replace(load(), inner=replace(load().inner, batch=2))
+    unasked = replace(load(), inner=replace(load().inner, batch_size=2))
     assert norm_of(unasked.set(optimizer="lion")) == 0
 
 
@@ -88,7 +88,7 @@ def test_a_run_that_was_stored_with_clipping_keeps_it():
     stored = from_toml(text)
     assert to_toml(stored) == text
     assert norm_of(stored) == norm_of(stored.set(merge="mean")) == norm_of(stored.set(method="data_parallel")) == 1
-    assert diff(starting_point(stored), stored)["inner.clip"] == (0, 1)
+    assert diff(starting_point(stored), stored)["inner.max_grad_norm"] == (0, 1)
 
 
 @pytest.mark.parametrize(("fixed", "expected"), [({}, [1, 0]), ({NORM: 1}, [1, 1])])
@@ -118,10 +118,10 @@ def test_a_sweep_warns_if_only_some_of_its_runs_are_clipped_unasked(swept, fixed
 def test_the_form_says_that_its_field_is_replaced_and_takes_a_typed_number():
     texts = experiment.form_of(load())[1] | {OPTIMIZER: "lion"}
     unasked, _ = experiment.read(texts, load())
-    assert norm_of(unasked.config) == 0 and "inner.clip" in unasked.overridden(texts)
-    texts["inner.clip"] = "1" if texts["inner.clip"] == "1.0" else "1.0"
+    assert norm_of(unasked.config) == 0 and "inner.max_grad_norm" in unasked.overridden(texts)
+    texts["inner.max_grad_norm"] = "1" if texts["inner.max_grad_norm"] == "1.0" else "1.0"
     asked, _ = experiment.read(texts, load())
-    assert asked.changed["inner.clip"] == 1 and "inner.clip" not in asked.overridden(texts)
+    assert asked.changed["inner.max_grad_norm"] == 1 and "inner.max_grad_norm" not in asked.overridden(texts)
 
 
 @pytest.mark.parametrize("asked", [{}, {NORM: 1}, {NORM: 2}])

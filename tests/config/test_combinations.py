@@ -19,7 +19,7 @@ CONFLICTS = [
     ("noloco", {"codec": "int8"}, "codec"),
     ("noloco", {"lead": None}, "max_staleness"),
     ("noloco", {"outer_momentum": 0.9}, "topology"),
-    ("noloco", {"outer_rate": 1.9}, "topology"),
+    ("noloco", {"outer_learning_rate": 1.9}, "topology"),
     ("factored_gossip", {"weights": "tokens2_per_step"}, "weights"),
     ("factored_gossip", {"correct": "mixing"}, "correct"),
     ("ravnest", {"merge": "rda"}, "merge"),
@@ -33,10 +33,10 @@ AT_LAUNCH = [
     ("elastic_data_parallel", {"topology": "pairs", "weights": "uniform"}, "inner.payload"),
     ("elastic_data_parallel", {"trigger": "variance"}, "inner.payload"),
     ("fedbuff", {"trigger": "variance"}, "pace"),
-    ("diloco", {"work": "deadline", "merge": "layerwise"}, "period"),
+    ("diloco", {"work": "deadline", "merge": "layerwise"}, "sync_interval"),
     ("local_adam", {"work": "deadline", "merge": "layerwise", "lead": None}, "lead"),
     ("diloco", {"work": "norm_test"}, "topology"),
-    ("adel_fl", {"data.own": batches}, "data.own"),
+    ("adel_fl", {"data.custom": batches}, "data.custom"),
 ]
 
 
@@ -118,5 +118,5 @@ def test_a_method_is_recognised_and_leaves_nothing_behind(method):
     config = RunConfig().set(method=method)
     load_parts(flatten(config))
     assert method_of(flatten(from_toml(to_toml(config)))) == method
-    after = flatten(config.set(outer_rate=0.6).set(method="diloco"))
+    after = flatten(config.set(outer_learning_rate=0.6).set(method="diloco"))
     assert {key: after[key] for key in (*COORDINATION, "eligibility")} == {**COORDINATION, "eligibility": "fresh"}

@@ -27,11 +27,11 @@ def continued(parent, folder, *flags):
 
 @pytest.mark.parametrize("method", METHODS)
 def test_the_flags_of_the_warning_restore_the_parents_training(method, corpus, tmp_path):
-    settings = {"model.frozen": "embedding,layers.0.*", "inner.batch": 2, "learners": 8, "seed": 3}
+    settings = {"model.frozen": "embedding,layers.0.*", "inner.batch_size": 2, "learners": 8, "seed": 3}
     parent = load(data=corpus, **settings).set(method=method)
     (warning,) = continuation_warnings(continued(parent, tmp_path))
     restored = continued(parent, tmp_path, *shlex.split(warning[warning.index(" --") :]))
-    assert diff(restored, parent).keys() <= {"model.pretrained", "seed", "rounds", "eval_every", "inner.horizon"}
+    assert diff(restored, parent).keys() <= {"model.pretrained", "seed", "rounds", "eval_every", "inner.decay_steps"}
     assert continuation_warnings(restored) == []
 
 

@@ -71,7 +71,7 @@ def test_every_setting_says_what_it_is() -> None:
     [
         ({}, {"model.numerics": 1, "max_staleness": 0, "early_pull": False}),
         ({}, {"early_pull": True}),  # max_staleness, which is as old, is there
-        ({"inner.batch": 6}, {"eval_batch": 6, "data.holdout": "files", "data.files": "all"}),
+        ({"inner.batch_size": 6}, {"eval_batch": 6, "data.holdout": "files", "data.files": "all"}),
         ({}, {"data.revision": 2, "data.format": "auto", "inner.grad_reduction": "step"}),
         ({"inner.mesh": "data=2"}, {"inner.grad_reduction": "micro_batch"}),
         (

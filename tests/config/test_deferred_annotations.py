@@ -55,8 +55,8 @@ def test_a_merge_rule_is_stored_with_its_class(functions):
 
 
 def test_a_schedule_is_stored(functions):
-    config = RunConfig().set({"inner.schedule": functions["flat"]})
-    assert registry.function_of("schedules", registry.read_part(config.inner.schedule))(7) == 0.25
+    config = RunConfig().set({"inner.lr_schedule": functions["flat"]})
+    assert registry.function_of("schedules", registry.read_part(config.inner.lr_schedule))(7) == 0.25
 
 
 IMPORTS = """

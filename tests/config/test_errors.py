@@ -22,7 +22,7 @@ from workbench.config import ConfigError, RunConfig
         ({"codec": "f8"}, "unknown_word", "codec"),
         ({"machine.cores": "all"}, "unknown_word", "machine.cores"),
         ({"learners": 2, "quorum": 3}, "conflict", "quorum"),
-        ({"period": 6, "fragments": 7, "overlap": 0}, "conflict", "fragments"),
+        ({"sync_interval": 6, "fragments": 7, "overlap": 0}, "conflict", "fragments"),
         ({"data.source": "path"}, "conflict", "data.source"),
     ],
 )

@@ -31,7 +31,7 @@ def stored(config):
 @pytest.mark.parametrize("duplicate", COPIES.values(), ids=COPIES)
 def test_the_record_survives_a_copy(duplicate):
     config = duplicate(preset("lab-4").set(rounds=160, grad_clip=1))  # both are the preset's values
-    assert given_keys(config) == {"preset", "rounds", "inner.clip"}
+    assert given_keys(config) == {"preset", "rounds", "inner.max_grad_norm"}
     changed = config.set(until_tokens=10**6, optimizer="lion")
     assert (changed.rounds, changed.inner.max_grad_norm) == (160, 1)
 
@@ -40,8 +40,8 @@ def test_the_record_survives_a_copy(duplicate):
     ("config", "expected"),
     [
         (RunConfig(), set()),
-        (RunConfig(sync_interval=12, until=UntilConfig(tokens=5000)), {"period", "until.tokens"}),
-        (RunConfig(inner=InnerConfig(optimizer="lion", warmup_steps=100)), {"inner.optimizer", "inner.warmup"}),
+        (RunConfig(sync_interval=12, until=UntilConfig(tokens=5000)), {"sync_interval", "until.tokens"}),
+        (RunConfig(inner=InnerConfig(optimizer="lion", warmup_steps=100)), {"inner.optimizer", "inner.warmup_steps"}),
         (load(model=ModelConfig(width=64)), {"model.width"}),
         (load(merge="trimmed_mean", quorum=3).set({"merge.trim": 0.2}), {"merge", "quorum"}),
         (load(method="muloco", until_tokens=5000), {"until.tokens"}),
@@ -80,7 +80,11 @@ def test_the_pickle_of_an_earlier_release_has_a_record():
     inner.__setstate__({**vars(config.inner), "_is_clip_given": True})
     restored = RunConfig.__new__(RunConfig)
     restored.__setstate__({**vars(config), "inner": inner})
-    assert (restored, given_keys(restored), vars(inner)) == (config, {"rounds", "inner.clip"}, vars(config.inner))
+    assert (restored, given_keys(restored), vars(inner)) == (
+        config,
+        {"rounds", "inner.max_grad_norm"},
+        vars(config.inner),
+    )
 
 
 @pytest.mark.parametrize("method", METHODS)

@@ -7,7 +7,6 @@ from hypothesis import given
 
 from tests.config.strategies import configs
 from workbench.config import PRESETS, RunConfig, flatten, preset
-from workbench.config.aliases import documented_key
 from workbench.config.idle_settings import idle_in, idle_notes
 from workbench.config.keys import SETTINGS
 from workbench.protocol.settings import fixed_settings_of, settings_book_of, values_in_force
@@ -34,12 +33,15 @@ def keys_and_cause(note: str) -> tuple[list[str], str]:
         ({"anchors_kept": 3}, (["anchors_kept"], "anchor = current")),
         ({"outer": "sgd", "outer_momentum": 0.9}, (["outer_momentum"], "outer = sgd")),
         (
-            {"inner.schedule": "constant", "inner.warmup": 5},
+            {"inner.lr_schedule": "constant", "inner.warmup_steps": 5},
             (["inner.warmup_steps"], "inner.lr_schedule = constant"),
         ),
         ({"inner.optimizer": "sgd", "inner.beta1": 0.5}, (["inner.beta1"], "inner.optimizer = sgd")),
         ({"eval_every": 0, "eval_batches": 3}, (["eval_batches"], "eval_every = 0")),
-        ({"virtual.step_s": 1.0, "virtual.loss": 0.1}, (["virtual.packet_loss", "virtual.step_s"], "--clock real")),
+        (
+            {"virtual.step_s": 1.0, "virtual.packet_loss": 0.1},
+            (["virtual.packet_loss", "virtual.step_s"], "--clock real"),
+        ),
     ],
 )
 def test_ineffective_settings_get_one_note_with_the_cause(
@@ -78,5 +80,5 @@ def test_no_key_is_in_two_notes_for_any_config(config: RunConfig) -> None:
     for clock in ("real", "virtual"):
         notes = idle_notes(flatten(config), SETTINGS, clock)
         keys = [key for note in notes for key in note.split(" ha")[0].split(", ")]
-        assert len(keys) == len(set(keys)) and set(keys) <= set(map(documented_key, SETTINGS))
+        assert len(keys) == len(set(keys)) and set(keys) <= set(SETTINGS)
         assert not any("{" in note.split(" with ")[1] for note in notes)

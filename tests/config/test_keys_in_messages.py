@@ -7,14 +7,13 @@ import pytest
 
 from workbench.cli.sweep import _parse_pair
 from workbench.config import ConfigError, RunConfig, load
-from workbench.config.aliases import documented_key
 from workbench.config.keys import SETTINGS
 from workbench.protocol.records import SYNCER, Kind, Record, first_unlike
 from workbench.protocol.settings import fixed_settings_of, settings_book_of
 from workbench.replay.what_if.changes import resolve_changes
 from workbench.sweeps.planning import plan_sweep
 
-RENAMED = [key for key in SETTINGS if documented_key(key) != key]
+RENAMED = [key for key in SETTINGS if key != key]
 
 
 def refusal_of(call, *args, **kwargs):
@@ -31,7 +30,7 @@ def change_live(values):
 
 @pytest.mark.parametrize("key", RENAMED)
 def test_a_wrong_value_is_refused_under_the_documented_key(key):
-    name = documented_key(key)
+    name = key
     for error in (refusal_of(load, sets=[f"{name}=-1"]), refusal_of(plan_sweep, {name: []})):
         assert str(error).startswith(name) and error.key == key
     for error in (refusal_of(change_live, {key: -1}), refusal_of(resolve_changes, RunConfig(), {key: -1})):
@@ -46,13 +45,13 @@ def test_a_wrong_value_is_refused_under_the_documented_key(key):
         ("overlap=12", "overlap"),
         ("first_round=3", "first_round"),
         ("global_batch=33", "global_batch"),
-        ("model=moe moe_top_k=9", "model.chosen"),
+        ("model=moe moe_top_k=9", "model.moe_top_k"),
         ("model.sliding_window=8", "model.sliding_window"),
-        ("model=vit image_size=9", "data.pixels"),
-        ("model=vit seq_len=9", "model.context"),
+        ("model=vit image_size=9", "data.image_size"),
+        ("model=vit seq_len=9", "model.seq_len"),
         ("inner.mesh=data=3", "inner.mesh"),
         ("method=noloco outer_lr=9", "topology"),
-        ("method=salf sync_interval=2", "period"),
+        ("method=salf sync_interval=2", "sync_interval"),
     ],
 )
 def test_a_conflict_names_documented_keys(sets, key):
@@ -67,7 +66,7 @@ def test_a_sweep_names_the_impossible_run_and_keeps_the_code():
 
 def test_between_takes_the_documented_key():
     axes = plan_sweep({"learning_rate": [0.1, 0.5], "outer_lr": [0.1, 0.5]}, seeds=1).axes
-    assert _parse_pair("inner.learning_rate=0.5,0.1", axes) == ("inner.rate", (0.5, 0.1))
+    assert _parse_pair("inner.learning_rate=0.5,0.1", axes) == ("inner.learning_rate", (0.5, 0.1))
 
 
 @pytest.mark.parametrize("values", [{"pull_limit_min_s": 3.0}, {"quorum": 5}])
@@ -79,7 +78,7 @@ def test_a_live_conflict_has_the_code_and_key_of_a_start(values):
 
 def test_a_replay_accepts_the_earlier_wording_of_a_refusal_only():
     recorded = Record(
-        Kind.SETTING_REFUSED, SYNCER, 0, 0, 0, reason="period cannot change", detail={"values": {"period": 3}}
+        Kind.SETTING_REFUSED, SYNCER, 0, 0, 0, reason="period cannot change", detail={"values": {"sync_interval": 3}}
     )
     reworded = replace(recorded, reason="sync_interval cannot change")
     assert first_unlike(recorded, reworded) == ""

@@ -20,7 +20,7 @@ def list_layouts(config):
 
 def test_learners_that_are_not_listed_have_the_defaults():
     assert list_layouts(UNEQUAL) == [("", 3), ("data=2", 6), ("data=2,model=2", 8), ("", 8)]
-    assert joint_sequences(UNEQUAL.set({"inner.accumulation": 2})) == 2 * (3 + 6 + 8 + 8)
+    assert joint_sequences(UNEQUAL.set({"inner.gradient_accumulation_steps": 2})) == 2 * (3 + 6 + 8 + 8)
 
 
 def test_the_lists_are_typed_and_stored():
@@ -54,7 +54,9 @@ def test_an_estimate_for_one_layout_refuses_a_list():
 
 
 def test_the_trial_of_the_work_policy_accepts_a_default_batch_that_a_listed_mesh_cannot_divide():
-    config = RunConfig(learners=2).set({"inner.meshes": "data=1 data=4", "inner.batch_sizes": (2, 4), "inner.batch": 2})
+    config = RunConfig(learners=2).set(
+        {"inner.meshes": "data=1 data=4", "inner.batch_sizes": (2, 4), "inner.batch_size": 2}
+    )
     assert batch_unit(flatten(config)) == 2
     assert not part_notes(flatten(config), "real")
 

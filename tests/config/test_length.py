@@ -82,5 +82,5 @@ def test_the_share_is_that_of_the_nearest_limit():
 
 
 def test_only_a_schedule_length_that_the_user_set_is_noted_as_idle():
-    constant = RunConfig().set({"inner.schedule": "constant"}).ending_at(tokens=1e6)
-    assert (len(idle_in(constant, "real")), len(idle_in(constant.set({"inner.horizon": 7}), "real"))) == (0, 1)
+    constant = RunConfig().set({"inner.lr_schedule": "constant"}).ending_at(tokens=1e6)
+    assert (len(idle_in(constant, "real")), len(idle_in(constant.set({"inner.decay_steps": 7}), "real"))) == (0, 1)

@@ -52,7 +52,7 @@ def test_a_stored_configuration_outlives_its_preset() -> None:
     ("text", "key", "value"),
     [
         ("learners=8", "learners", 8),
-        ("outer_rate=1", "outer_rate", 1.0),
+        ("outer_learning_rate=1", "outer_learning_rate", 1.0),
         ("inner.eps=1e-9", "inner.eps", 1e-9),
         ("lead=none", "lead", None),
         ("lead=2", "lead", 2),
@@ -70,11 +70,11 @@ def test_a_stored_configuration_outlives_its_preset() -> None:
         ("merge=Mean", "merge", "mean"),
         ("merge='mean'", "merge", "mean"),
         ('fold="Delay-corrected"', "fold", "delay_corrected"),
-        ("OUTER-RATE=0.7", "outer_rate", 0.7),
-        ("outer.rate=0.7", "outer_rate", 0.7),
-        ("H=24", "period", 24),
+        ("OUTER-RATE=0.7", "outer_learning_rate", 0.7),
+        ("outer.rate=0.7", "outer_learning_rate", 0.7),
+        ("H=24", "sync_interval", 24),
         ("K=3", "quorum", 3),
-        ("batch_size=16", "inner.batch", 16),
+        ("batch_size=16", "inner.batch_size", 16),
         ("grace=fixed,quorum=3", "quorum", 3),
         ("grace=fixed; quorum=3", "grace", "fixed"),
     ],
@@ -101,7 +101,7 @@ def test_set_reads_the_type_of_its_key(text: str, key: str, value: object) -> No
         ("quorum", ["--set quorum ", "KEY=VALUE"]),
         ("quorum=9", ["quorum = 9", "learners = 4", "--set quorum=4"]),
         ("merge=middle", ["merge = 'middle'", "mean, median"]),
-        ("outer_rate=nan", ["outer_learning_rate = nan", "0 to 100"]),
+        ("outer_learning_rate=nan", ["outer_learning_rate = nan", "0 to 100"]),
         ("virtual.slow=1,x", ["virtual.slow = 'x'", "a number"]),
         ("preset=huge", ["preset = 'huge'", "tiny-4, small-8"]),
     ],
@@ -154,7 +154,7 @@ def test_types_are_checked_however_a_configuration_is_built() -> None:
     assert (refusal.value.code, refusal.value.key) == ("wrong_type", "learners")
     with pytest.raises(ConfigError, match="lead = True"):
         RunConfig().set(lead=True)
-    assert RunConfig().set(learners=np.int64(3), outer_rate=np.float32(0.5)) == RunConfig(learners=3)
+    assert RunConfig().set(learners=np.int64(3), outer_learning_rate=np.float32(0.5)) == RunConfig(learners=3)
 
 
 def test_groups_may_be_given_whole() -> None:
@@ -176,7 +176,7 @@ def test_presets_are_listed_by_name_and_can_be_built() -> None:
 
 
 def test_a_configuration_stored_without_eval_batch_keeps_its_validation_set() -> None:
-    stored = to_toml(RunConfig(eval_batches=16).set({"inner.batch": 32}))
+    stored = to_toml(RunConfig(eval_batches=16).set({"inner.batch_size": 32}))
     before = "".join(line for line in stored.splitlines(keepends=True) if not line.startswith("eval_batch ="))
     assert from_toml(before).eval_batch == 32
     assert from_toml(stored).eval_batch == 8

@@ -108,7 +108,7 @@ def test_a_short_file_of_another_method_is_switched(text, file):
 def test_a_short_file_need_not_be_possible_before_the_switch(file):
     file.write_text("sync_interval = 8\nquorum = 6")
     config = load(toml=file, method="diloco", learners=6)
-    assert (config.period, config.fragments, config.quorum) == (8, 1, 6)
+    assert (config.sync_interval, config.fragments, config.quorum) == (8, 1, 6)
 
 
 @pytest.mark.parametrize(
@@ -138,7 +138,7 @@ def test_a_sweep_of_methods_is_not_tuned_by_the_config_that_it_starts_from(store
 
 @pytest.mark.parametrize(
     ("method", "tuning"),
-    [("heloco", {"outer_rate": 0.2}), ("sparseloco", {"codec.k": 8}), ("fedasync", {"max_staleness": 8})],
+    [("heloco", {"outer_learning_rate": 0.2}), ("sparseloco", {"codec.k": 8}), ("fedasync", {"max_staleness": 8})],
 )
 def test_a_tuned_method_that_is_spelled_out_leaves_no_part_behind(method, tuning):
     tuned = RunConfig().set(method=method).set(tuning)

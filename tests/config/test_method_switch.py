@@ -9,14 +9,14 @@ from workbench.config import preset
 @pytest.mark.parametrize(
     ("method", "tuned", "kept"),
     [
-        ("heloco", {"outer_rate": 0.2}, {"outer_rate": 0.2}),
+        ("heloco", {"outer_learning_rate": 0.2}, {"outer_learning_rate": 0.2}),
         ("heloco", {"correct": "heloco(c_ok=0.3)"}, {}),
         ("fedasync", {"max_staleness": 8}, {"max_staleness": 8}),
         ("fedbuff", {"quorum": 4}, {}),
         ("sparseloco", {"codec": "chunk_topk(k=8)"}, {}),
         ("demo", {"codec": "dct_topk(k=8)"}, {}),
         ("demo", {"topology": "star"}, {}),
-        ("fda", {"outer_rate": 0.2}, {"outer_rate": 0.2}),
+        ("fda", {"outer_learning_rate": 0.2}, {"outer_learning_rate": 0.2}),
         ("salf", {"weights": "tokens2_per_step"}, {}),
         ("async_local_sgd", {"outer": "delayed_nesterov(every=2)"}, {}),
     ],

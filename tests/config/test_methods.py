@@ -29,7 +29,7 @@ def test_a_change_of_learners_keeps_the_method() -> None:
     assert RunConfig().set(method="diloco").set(learners=2).quorum == 2
     assert RunConfig().set(method="streaming_diloco").set(overlap=3).lead == 3
     joint = RunConfig().set(method="data_parallel").set(learners=8)
-    assert (joint.learners, joint.data.streams, joint.inner.batch) == (1, 8, 64)
+    assert (joint.learners, joint.data.streams, joint.inner.batch_size) == (1, 8, 64)
 
 
 @pytest.mark.parametrize("first", METHODS)

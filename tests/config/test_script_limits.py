@@ -33,7 +33,7 @@ def test_a_method_trains_a_script_unless_it_needs_the_built_in_step(method):
         assert refused_key(resolve_changes, load(script=SCRIPT), {"method": method}) == "method"
     else:
         assert load(script=SCRIPT, method=method).method == method
-        assert load(script=SCRIPT).set(method=method).inner.rate == 1.0
+        assert load(script=SCRIPT).set(method=method).inner.learning_rate == 1.0
 
 
 @pytest.mark.parametrize(
@@ -41,9 +41,9 @@ def test_a_method_trains_a_script_unless_it_needs_the_built_in_step(method):
     [
         ("model.width", 64),
         ("data.source", "workbench_manual"),
-        ("inner.batch", 2),
+        ("inner.batch_size", 2),
         ("inner.optimizer", "muon"),
-        ("inner.horizon", 10),
+        ("inner.decay_steps", 10),
         ("global_batch", 64),
         ("until.epochs", 1),
         ("eval_batches", 2),
@@ -57,11 +57,14 @@ def test_a_setting_that_a_script_ignores_is_refused(key, value):
 
 
 def test_a_typed_default_is_refused_too(tmp_path):
-    batch = RunConfig().inner.batch
+    batch = RunConfig().inner.batch_size
     (tmp_path / "c.toml").write_text(f"inner.batch_size = {batch}")
-    assert refused_key(load, sets=[f"inner.batch_size={batch}"], script=SCRIPT) == "inner.batch"
-    assert refused_key(load, toml=tmp_path / "c.toml", script=SCRIPT) == "inner.batch"
-    assert refused_key(wb.launch, load(script=SCRIPT), tmp_path / "run", **{"inner.batch_size": batch}) == "inner.batch"
+    assert refused_key(load, sets=[f"inner.batch_size={batch}"], script=SCRIPT) == "inner.batch_size"
+    assert refused_key(load, toml=tmp_path / "c.toml", script=SCRIPT) == "inner.batch_size"
+    assert (
+        refused_key(wb.launch, load(script=SCRIPT), tmp_path / "run", **{"inner.batch_size": batch})
+        == "inner.batch_size"
+    )
 
 
 def test_a_stored_config_of_the_built_in_trainer_serves_a_script(tmp_path):
@@ -85,7 +88,9 @@ def test_a_budget_sets_no_schedule():
     assert refused_key(estimate_run_s, config.ending_at(tokens=1e6)) == "until.tokens"
 
 
-@pytest.mark.parametrize("change", [{"inner.batch": 2}, {"inner.accumulation": 2}, {"global_batch": 64}], ids=str)
+@pytest.mark.parametrize(
+    "change", [{"inner.batch_size": 2}, {"inner.gradient_accumulation_steps": 2}, {"global_batch": 64}], ids=str
+)
 def test_a_live_change_or_a_what_if_of_the_batch_is_refused(change):
     config = load(script=SCRIPT)
     assert refused_key(settings_book_of(config).apply, change, fixed_settings_of(config)) in change
@@ -95,19 +100,22 @@ def test_a_live_change_or_a_what_if_of_the_batch_is_refused(change):
 def test_a_learning_rate_in_place_of_the_factor_is_refused():
     able = dict.fromkeys(["evaluates", "reads_rate_scale"], True)
     for config in (load(script=SCRIPT, **{"inner.learning_rate": 3e-4}), RunConfig(script=ScriptConfig(("python",)))):
-        assert refused_key(check_abilities, config, **able) == "inner.rate"
+        assert refused_key(check_abilities, config, **able) == "inner.learning_rate"
     for factor in (0.0, 0.01):
         check_abilities(load(script=SCRIPT, **{"inner.learning_rate": factor}), **able)
 
 
 def test_the_rate_and_a_loss_budget_need_a_script_that_has_them():
-    config = load(script=SCRIPT, **{"inner.rate": 0.5, "until.loss": 1.0})
+    config = load(script=SCRIPT, **{"inner.learning_rate": 0.5, "until.loss": 1.0})
     able = dict.fromkeys(["evaluates", "reads_rate_scale"], True)
     check_abilities(config, **able)
-    check_changes({"script": able}, ["inner.rate"])
+    check_changes({"script": able}, ["inner.learning_rate"])
     assert refused_key(check_abilities, config, **able | {"evaluates": False}) == "until.loss"
-    assert refused_key(check_abilities, config, **able | {"reads_rate_scale": False}) == "inner.rate"
-    assert refused_key(check_changes, {"script": {"reads_rate_scale": False}}, ["inner.rate"]) == "inner.rate"
+    assert refused_key(check_abilities, config, **able | {"reads_rate_scale": False}) == "inner.learning_rate"
+    assert (
+        refused_key(check_changes, {"script": {"reads_rate_scale": False}}, ["inner.learning_rate"])
+        == "inner.learning_rate"
+    )
 
 
 def test_faults_inside_the_step_are_refused():

@@ -108,7 +108,7 @@ def test_a_function_in_a_file_is_the_same_wherever_it_stands(tmp_path: Path) -> 
         load(sets=[f"merge={tmp_path / 'a.py'}:high"])
 
 
-@pytest.mark.parametrize("key", ["model", "merge", "inner.optimizer", "inner.schedule"])
+@pytest.mark.parametrize("key", ["model", "merge", "inner.optimizer", "inner.lr_schedule"])
 def test_set_asks_for_the_function_in_place_of_its_file(key: str) -> None:
     with pytest.raises(ConfigError, match="function itself") as refusal:
         RunConfig().set({key: "frozen.py:head_only"})

@@ -44,8 +44,17 @@ def test_a_preset_is_unchanged_by_a_switch_to_each_method_and_back(name):
 
 @pytest.mark.parametrize("method", OTHER_METHODS)
 def test_the_users_values_survive_a_switch_a_stored_file_and_a_switch_back(method):
-    base = RunConfig(learners=3, rounds=101, period=8, fragments=4, overlap=3, quorum=2, merge="mean", outer_rate=0.25)
-    base = base.set(trigger="variance", eligibility="paced", snapshot_every=7, max_staleness=2)
+    base = RunConfig(
+        learners=3,
+        rounds=101,
+        sync_interval=8,
+        fragments=4,
+        overlap=3,
+        quorum=2,
+        merge="mean",
+        outer_learning_rate=0.25,
+    )
+    base = base.set(trigger="variance", eligibility="paced", checkpoint_every=7, max_staleness=2)
     text = to_toml(base.set(method=method))
     assert to_toml(from_toml(text)) == text
     assert from_toml(text).set(method="decoupled") == base
@@ -56,14 +65,14 @@ def test_the_users_values_survive_a_switch_a_stored_file_and_a_switch_back(metho
     [
         ("diloco", {"merge": "rda", "rounds": 7}),
         ("sparseloco", {"codec.k": 8}),
-        ("heloco", {"outer_rate": 0.2}),
+        ("heloco", {"outer_learning_rate": 0.2}),
         ("fedbuff", {"quorum": 3, "rounds": 11}),
         ("local_sgd", {"first_round": 5}),
-        ("data_parallel", {"rounds": 43, "inner.batch": 20}),
+        ("data_parallel", {"rounds": 43, "inner.batch_size": 20}),
     ],
 )
 def test_a_tuned_method_survives_a_switch_and_back(method, values):
-    tuned = RunConfig(period=8, fragments=2).set(method=method).set(values)
+    tuned = RunConfig(sync_interval=8, fragments=2).set(method=method).set(values)
     assert tuned.method == method
     for other in METHODS.keys() - {method}:
         assert tuned.set(method=other).set(method=method) == tuned, other
@@ -71,7 +80,7 @@ def test_a_tuned_method_survives_a_switch_and_back(method, values):
 
 def test_a_value_that_is_set_under_another_method_stays():
     base = preset("llama-150m")
-    changes = {"seed": 3, "outer_rate": 0.9, "learners": 8}
+    changes = {"seed": 3, "outer_learning_rate": 0.9, "learners": 8}
     for method in ("noloco", "data_parallel", "diloco"):
         assert base.set(method=method).set(changes).set(method="decoupled") == base.set(changes)
 
@@ -159,9 +168,9 @@ def test_a_damaged_table_is_refused(line):
 
 @pytest.mark.usefixtures("real_processes")
 @pytest.mark.parametrize(
-    ("values", "period"), [({}, 10), ({"eval_every": 0}, 50), ({"period": 1}, 1), ({"rounds": 99}, 1)]
+    ("values", "sync_interval"), [({}, 10), ({"eval_every": 0}, 50), ({"sync_interval": 1}, 1), ({"rounds": 99}, 1)]
 )
-def test_data_parallel_launches_the_same_wherever_it_is_named(values, period, tmp_path, monkeypatch):
+def test_data_parallel_launches_the_same_wherever_it_is_named(values, sync_interval, tmp_path, monkeypatch):
     monkeypatch.setattr("workbench.engine.launch.start_supervisor", lambda *_, **__: None)
     monkeypatch.setattr("workbench.engine.launch.Run", lambda *_, **__: contextlib.nullcontext())
     config = load(rounds=143, data="workbench_manual")
@@ -169,7 +178,7 @@ def test_data_parallel_launches_the_same_wherever_it_is_named(values, period, tm
     launch(config.set(method="data_parallel", **values), tmp_path / "config")
     by_argument, by_config = ((tmp_path / name / "config.toml").read_text() for name in ("argument", "config"))
     assert by_argument == by_config
-    assert tomllib.loads(by_config)["period"] == period
+    assert tomllib.loads(by_config)["sync_interval"] == sync_interval
 
 
 def test_a_new_method_is_one_file(tmp_path, monkeypatch):

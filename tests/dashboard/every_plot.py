@@ -22,7 +22,7 @@ from workbench.dashboard.folders import DEMO
 from workbench.dashboard.urls import PAGES
 
 TREND = Path(__file__).parents[1] / "released" / "formats" / "trend-1.nc"
-CONFIG = tiny(2, eval_every=3, **{"inner.warmup": 0})
+CONFIG = tiny(2, eval_every=3, **{"inner.warmup_steps": 0})
 CURVES = 5
 """Number of plots in the grid of training curves."""
 

@@ -79,7 +79,7 @@ def main(root: str, port: str = "0", control: str = "", view: str = "") -> None:
     from workbench.dashboard.server import Pages
 
     folders = RunDirectories([Path(root), DEMO, *demo_folder()])
-    site = Site(folders, new_access(view, control), tiny(LEARNERS, period=12))
+    site = Site(folders, new_access(view, control), tiny(LEARNERS, sync_interval=12))
     pages = Pages(site, port=int(port))
     print(pages.port, site.access.control, site.access.view, flush=True)
     pages.run()

@@ -149,9 +149,9 @@ def test_a_difference_is_attributed_to_a_what_if_only_if_its_faults_are_the_pare
 def test_a_run_that_diverged_wins_no_comparison_and_its_quarantines_are_no_settings(tmp_path: Path) -> None:
     quarantine = rec(Kind.SETTING_CHANGED, 3.5, peer=1, detail={"values": {"quarantined": True}, "who": "guard"})
     failed = [*records(1.0, digest=5)[:-1], quarantine, rec(Kind.RUN_ENDED, 4.0, reason="diverged")]
-    taped(tmp_path / "fast", failed, CONFIG.set({"inner.rate": 9.0}), run_id="1234")
+    taped(tmp_path / "fast", failed, CONFIG.set({"inner.learning_rate": 9.0}), run_id="1234")
     pair = linked(run(tmp_path / "slow", 2.0), tmp_path / "fast")
-    assert list(pair.comparison.settings) == ["inner.rate"]
+    assert list(pair.comparison.settings) == ["inner.learning_rate"]
     assert list(pair.comparison.failed) == [1]
     assert len(figures_of(pair)["curves"].legend[0].items) == 2
     assert dict(pair.comparison.caveats)["failed_seeds"] not in pair.comparison.unfairness

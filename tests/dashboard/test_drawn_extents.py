@@ -20,7 +20,7 @@ from workbench.views.timeline import timeline_data, timeline_page
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.world import World
 
-LONG_ROUNDS = CONFIG.set({"rounds": 18, "period": 24, "grace": "fixed", "grace_s": 0.2, "virtual.delay_s": 0.15})
+LONG_ROUNDS = CONFIG.set({"rounds": 18, "sync_interval": 24, "grace": "fixed", "grace_s": 0.2, "virtual.delay_s": 0.15})
 FAULTS = (
     Fault("slow", SECOND, learner=0, for_ns=7 * SECOND, factor=3.0),
     Fault("stall", 4 * SECOND, learner=2, for_ns=SECOND),

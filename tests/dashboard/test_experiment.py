@@ -87,9 +87,9 @@ def test_every_method_can_be_chosen(method: str) -> None:
 
 
 def test_the_code_of_an_experiment_gives_its_checkpoints() -> None:
-    assert Experiment(BASE.set(checkpoint_every=0), {}).changed == {"rounds": 40, "snapshot_every": 0}
-    assert made(method="diloco").changed["snapshot_every"] == 10
-    sweep = Experiment(BASE.set(method="diloco"), {"outer_rate": [0.3, 0.5]})
+    assert Experiment(BASE.set(checkpoint_every=0), {}).changed == {"rounds": 40, "checkpoint_every": 0}
+    assert made(method="diloco").changed["checkpoint_every"] == 10
+    sweep = Experiment(BASE.set(method="diloco"), {"outer_learning_rate": [0.3, 0.5]})
     assert [config.checkpoint_every for config in sweep.configs()] == [0, 0]
 
 
@@ -156,8 +156,8 @@ def test_every_run_of_a_sweep_gets_the_drawn_faults(tmp_path):
 def test_no_input_is_dropped_silently() -> None:
     assert "grace_s" in made(grace_s="0.3").ignored()
     assert "grace_s" not in made(grace_s="0.3", vary="grace", **{"values of vary": "fixed, none"}).ignored()
-    assert "virtual.loss" in made(**{"virtual.loss": "0.1"}).ignored()
-    assert "inner.learning_rate=0.00123456789" in made(**{"inner.rate": "0.00123456789"}).command()
+    assert "virtual.packet_loss" in made(**{"virtual.packet_loss": "0.1"}).ignored()
+    assert "inner.learning_rate=0.00123456789" in made(**{"inner.learning_rate": "0.00123456789"}).command()
     trimmed = made(merge="trimmed_mean", quorum="4", **{"options of parts": "merge.trim=0.3"})
     assert "trim=0.3" in trimmed.config.merge
 
@@ -188,14 +188,14 @@ def test_the_form_hides_what_does_not_apply_unless_it_was_typed(tmp_path: Path) 
     page = _NewExperimentView(Session(site, "control", "", PageAddress("new")))
     page._document = Mock()
     page._on_message({"do": "ask", "name": "run"})
-    watched = {"model.experts", "model.chosen", "model.patch", "virtual.step_s", "merge", "values of vary"}
+    watched = {"model.experts", "model.moe_top_k", "model.patch", "virtual.step_s", "merge", "values of vary"}
 
     def shown_after(texts: dict[str, str]) -> set[str]:
         page._typed({"values": page.texts | texts})
         return watched.difference(page.form.hidden)
 
     assert shown_after({}) == {"merge"}
-    assert shown_after({"model.kind": "moe", "model.experts": "4"}) == {"merge", "model.experts", "model.chosen"}
+    assert shown_after({"model.kind": "moe", "model.experts": "4"}) == {"merge", "model.experts", "model.moe_top_k"}
     assert "model.experts" not in page.form.notes
 
     assert shown_after({"model.kind": "decoder"}) == {"merge", "model.experts"}
@@ -216,18 +216,18 @@ def test_the_form_hides_what_does_not_apply_unless_it_was_typed(tmp_path: Path) 
 def test_fields_that_a_chosen_method_overrides_have_a_note() -> None:
     base = preset("tiny-4")
     texts = form_of(base)[1]
-    chosen = texts | {"method": "fda", "outer_rate": "0.3"}
+    chosen = texts | {"method": "fda", "outer_learning_rate": "0.3"}
     plain = read(texts, base)[0]
     fda = read(chosen, base)[0]
     assert plain is not None and fda is not None
     assert plain.overridden(texts) == {}
     notes = fda.overridden(chosen)
-    assert {key: notes[key].split()[-1] for key in ("merge", "period", "trigger")} == {
+    assert {key: notes[key].split()[-1] for key in ("merge", "sync_interval", "trigger")} == {
         "merge": "mean",
-        "period": "1",
+        "sync_interval": "1",
         "trigger": "variance",
     }
-    assert not {"outer_rate", "quorum", "topology"} & notes.keys()
+    assert not {"outer_learning_rate", "quorum", "topology"} & notes.keys()
 
 
 def test_a_question_keeps_its_faults_with_another_preset_and_when_it_is_asked_again(tmp_path, monkeypatch):

@@ -23,7 +23,7 @@ CELLS = [
     "import holoviews as hv, panel as pn\n"
     "pn.panel(pn.bind(lambda event: hv.Curve([0, event]).opts(title=f'mine {event}'), explorer.param.cursor))",
     "explorer.cursor = 900\nprint('Selection: %.3f to %.3f s' % explorer.selection)",
-    "from tests.engine.real_runs import tiny\nrun = wb.launch(tiny(2, period=12), 'live')\nrun.dashboard()",
+    "from tests.engine.real_runs import tiny\nrun = wb.launch(tiny(2, sync_interval=12), 'live')\nrun.dashboard()",
     "run.stop()",
     "tape.wb.show()",
     "import panel as pn\npn.config.comms = 'vscode'\nwidget = tape.wb.explore(cursor=700)\nwidget",

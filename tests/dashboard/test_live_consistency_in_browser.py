@@ -30,7 +30,7 @@ CURVE = f"() => ({DATA})().loss.t"
 
 @pytest.fixture(scope="module")
 def run(root: Path) -> Iterator[Run]:
-    with launch(tiny(LEARNERS, quorum=1, period=12, **NOTICES_SILENCE), root / "reported") as launched:
+    with launch(tiny(LEARNERS, quorum=1, sync_interval=12, **NOTICES_SILENCE), root / "reported") as launched:
         launched.wait(rounds=3, timeout_s=120)
         yield launched
         launched.stop()

@@ -257,7 +257,7 @@ def test_the_form_asks_for_an_effect_whose_answer_stays(
     page.goto(pages.url(pages.control, "replay", f"{root.name}/{run.name}", tab="what-if"))
     page.locator(".run-heading .state").wait_for()  # what arrives above the button would move it
     page.locator(".run-note", has_text="my note").wait_for()
-    page.get_by_label("change", exact=True).select_option("outer_rate")
+    page.get_by_label("change", exact=True).select_option("outer_learning_rate")
     page.get_by_placeholder("now ").fill("0.1")
     page.get_by_role("button", name="compute").click()
     answered = page.locator('.tl-interventions li[data-pairs="5"]:not([data-open="true"])')

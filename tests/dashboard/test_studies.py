@@ -33,7 +33,7 @@ def site(tmp_path_factory):
     config = tiny(2, rounds=6, eval_every=3)
     wb.train_virtual(config, root / "first")
     wb.what_if(root / "first", {"merge": "mean"}, out=root / "mean")
-    wb.what_if(root / "first", {"outer_rate": 0.1}, out=root / "timid")
+    wb.what_if(root / "first", {"outer_learning_rate": 0.1}, out=root / "timid")
     for name, seed in (("a", 0), ("b", 1)):
         wb.train_virtual(config.set(quorum=2), root / "from-python" / name, seed=seed)
         (root / "from-python" / name / "result.json").write_text(json.dumps(dict.fromkeys(VARIABLES)))
@@ -97,12 +97,16 @@ def test_a_run_of_a_sweep_counts_only_once_it_has_its_result(site, tmp_path):
 
 def test_sweeps_that_share_a_folder_are_studies_of_their_own(site, tmp_path):
     root = tmp_path / "runs"
-    for name, key, value in (("first", "merge", "rda"), ("mean", "merge", "mean"), ("timid", "outer_rate", 0.1)):
+    for name, key, value in (
+        ("first", "merge", "rda"),
+        ("mean", "merge", "mean"),
+        ("timid", "outer_learning_rate", 0.1),
+    ):
         run = shutil.copytree(site.folders.path(f"runs/{name}"), root / "sweep" / name)
         write_versioned(run / PLACE, SweepPlace({key: value}, 0, [], [])._asdict())
     shared = Site(RunDirectories([root]), new_access())
     studies = {study.name: len(study.members) for study in find_studies(shared, shared.folders.names())}
-    assert studies == {"runs/sweep (merge)": 2, "runs/sweep (outer_rate)": 1}
+    assert studies == {"runs/sweep (merge)": 2, "runs/sweep (outer_learning_rate)": 1}
     assert read_study(study_named(shared, "runs/sweep (merge)")).settings == ["merge"]
 
 
@@ -136,8 +140,8 @@ def test_the_estimate_follows_runs_and_cores(monkeypatch):
 def test_a_single_run_has_no_end_with_any_method_and_cannot_be_swept():
     config = QUESTIONS["run"].config
     texts = form_of(config)[1]
-    assert config.inner.schedule == "constant"
-    assert min(config.machine.min_step_s, config.snapshot_every, config.eval_every) > 0
+    assert config.inner.lr_schedule == "constant"
+    assert min(config.machine.min_step_s, config.checkpoint_every, config.eval_every) > 0
     for method in METHODS:
         experiment, problems = read(texts | {"method": method}, config)
         assert not problems and RunLength.of(experiment.config).is_endless, method

@@ -15,7 +15,7 @@ CONTEXT = 16
 def run_config(path: Path, learners: int = 4, **data: Any) -> RunConfig:
     return RunConfig(
         learners=learners,
-        model=ModelConfig(layers=1, width=16, heads=2, kv_heads=1, mlp=32, context=CONTEXT),
+        model=ModelConfig(layers=1, width=16, heads=2, kv_heads=1, mlp=32, seq_len=CONTEXT),
         data=DataConfig(source="path", path=str(path), files="all", **data),
     )
 

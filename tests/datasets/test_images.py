@@ -44,7 +44,7 @@ def test_a_glob_for_the_validation_set_is_said_to_have_no_effect(folder: Path) -
 
 def test_a_folder_gives_each_image_with_its_class(folder: Path) -> None:
     config = load(**{"model": "vit", "data.source": "path", "data.path": str(folder), "data.holdout_every": 5})
-    assert (config.model.classes, config.model.context, config.data.files) == (3, 64, "pictures")
+    assert (config.model.classes, config.model.seq_len, config.data.files) == (3, 64, "pictures")
     images = opened(config)
     check_text(images, config)
     assert images.classes == ("blue", "green", "red")
@@ -94,7 +94,7 @@ def test_images_and_text_go_to_their_own_models() -> None:
     assert (refused.value.code, refused.value.key) == ("conflict", "model.kind")
     with pytest.raises(ConfigError, match=r"--set model.seq_len=4\)") as refused:
         load(model="vit").set({"model.patch": 4})
-    assert (refused.value.code, refused.value.key) == ("conflict", "model.context")
+    assert (refused.value.code, refused.value.key) == ("conflict", "model.seq_len")
 
 
 def save(root: Path, *folders: str, count: int = 4) -> None:

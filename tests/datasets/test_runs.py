@@ -19,8 +19,8 @@ from workbench.datasets.prepare import prepare_data
 from workbench.training.batches.token_counts import resolve_epochs
 
 SMALL = (
-    "learners=2 period=4 fragments=2 eval_batches=1 inner.batch=4 model.layers=1 model.width=8 model.heads=2 "
-    f"model.kv_heads=1 model.mlp=8 model.context=16 model.vocab={VOCAB} snapshot_every=4"
+    "learners=2 sync_interval=4 fragments=2 eval_batches=1 inner.batch_size=4 model.layers=1 model.width=8 model.heads=2 "
+    f"model.kv_heads=1 model.mlp=8 model.seq_len=16 model.vocab={VOCAB} checkpoint_every=4"
 )
 
 
@@ -59,7 +59,7 @@ def test_a_run_outlives_its_cache_its_tokenizer_and_the_place_of_its_corpus(
 def test_shards_resolve_epochs_and_the_unit(tmp_path: Path) -> None:
     np.save(tmp_path / "a.npy", np.arange(20_000) % 65)
     config = resolve_epochs(config_of(tmp_path).ending_at(epochs=2.5))
-    assert (config.until.tokens, config.until.epochs, config.inner.horizon) == (47_500, 0, 0)
+    assert (config.until.tokens, config.until.epochs, config.inner.decay_steps) == (47_500, 0, 0)
     assert loss_unit(config.model, config.data) == "nats per token"
     assert prepare_data(config)[0] == config
     assert resolve_epochs(config_of(tmp_path).ending_at(epochs=2.5, tokens=999)).until.tokens == 999

@@ -24,7 +24,7 @@ def config(tmp_path_factory: pytest.TempPathFactory) -> RunConfig:
     for number, tokens in enumerate(np.array_split(np.arange(TOKENS + 1), 3)):
         np.save(folder / f"train_{number}.npy", tokens)
     np.save(folder / "val.npy", np.arange(9))
-    return config_of(folder).set({"learners": 3, "inner.batch": 4, "model.context": CONTEXT, "model.vocab": 4096})
+    return config_of(folder).set({"learners": 3, "inner.batch_size": 4, "model.seq_len": CONTEXT, "model.vocab": 4096})
 
 
 def loader_of(config: RunConfig) -> DataLoader:
@@ -49,7 +49,7 @@ def test_the_start_of_an_epoch_is_spread_over_the_corpus() -> None:
     ("settings", "accumulations"),
     [
         ({}, [[1, 1, 1]]),
-        ({"inner.accumulation": 2}, [[2, 2, 2]]),
+        ({"inner.gradient_accumulation_steps": 2}, [[2, 2, 2]]),
         ({"global_batch": 20}, [[2, 2, 1], [2, 1, 2], [1, 2, 2]]),
         ({"data.streams": 3}, [[1, 1, 1]]),
     ],
@@ -85,7 +85,7 @@ def test_learners_with_their_own_files_stay_in_them(config: RunConfig) -> None:
 
 
 def test_data_parallel_reads_the_batches_of_all_learners(config: RunConfig) -> None:
-    config = config.set({"inner.accumulation": 2})
+    config = config.set({"inner.gradient_accumulation_steps": 2})
     expected = np.concatenate([loader_of(config).batch(learner, 7) for learner in range(3)], axis=1)
     np.testing.assert_array_equal(loader_of(config.set(method="data_parallel")).batch(0, 7), expected)
 
@@ -99,7 +99,7 @@ def test_earlier_runs_and_the_default_text_sample_with_replacement(config: RunCo
     stored = from_toml(to_toml(config).replace('format = "auto"\n', "").replace('sampling = "auto"\n', ""))
     assert stored.data.format == "raw"
     for old in (stored, RunConfig()):
-        expected = batch(open_text(old.data), 0, 1, 5, old.inner.batch, old.model.context)
+        expected = batch(open_text(old.data), 0, 1, 5, old.inner.batch_size, old.model.seq_len)
         np.testing.assert_array_equal(loader_of(old).batch(1, 5), expected)
 
 

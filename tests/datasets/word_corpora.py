@@ -11,9 +11,8 @@ BOS = 1
 EOS = 2
 FIRST_WORD = 3
 VOCAB = 303
-TINY = (
-    "learners=2 period=4 fragments=2 overlap=1 rounds=8 snapshot_every=4 eval_batches=1 inner.batch=4 model.context=16"
-)
+TINY = "learners=2 sync_interval=4 fragments=2 overlap=1 rounds=8 checkpoint_every=4 eval_batches=1 "
+TINY += "inner.batch_size=4 model.seq_len=16"
 CHAT_TEMPLATE = "<s>{% for m in messages %} {{ 'w3' if m.role == 'user' else 'w4' }} {{ m.content }}{% endfor %}"
 SIZES = "model.layers=1 model.width=8 model.heads=2 model.kv_heads=2 model.mlp=8"
 

@@ -9,12 +9,12 @@ ENDLESS = 10**6
 SMALL = {
     "rounds": 24,
     "eval_every": 20,
-    "snapshot_every": 0,  # an endless run of such steps would do little else
+    "checkpoint_every": 0,  # an endless run of such steps would do little else
     "eval_batches": 1,
-    "inner.batch": 2,
+    "inner.batch_size": 2,
     "machine.threads": 1,
     "machine.min_step_s": 0.0,
-    "model.context": 16,
+    "model.seq_len": 16,
     "model.layers": 1,
     "model.width": 16,
     "model.heads": 2,

@@ -100,8 +100,8 @@ def test_a_capability_predicts_what_is_accepted(values, monkeypatch):
     monkeypatch.setattr(TokenCounter, "_draw_sample", lambda *_: TokenSample(1))  # these custom parts have no code
     config = wb.RunConfig().set(values).set(rounds=24)
     assert is_accepted(config.set, method="data_parallel") == capabilities.can_scale_batch(config)
-    assert ("inner.rate" in learning_rates(config)) == capabilities.can_scale_batch(config)
-    assert is_accepted(config.set, {"inner.warmup": 7}) == capabilities.sets_lr_schedule(config)
+    assert ("inner.learning_rate" in learning_rates(config)) == capabilities.can_scale_batch(config)
+    assert is_accepted(config.set, {"inner.warmup_steps": 7}) == capabilities.sets_lr_schedule(config)
     assert (cpu_seconds(config, 1e9) is not None) == capabilities.knows_step_cost(config)
     on_opt_state = Fault("bitflip", 0, part="moments")
     assert is_accepted(check_for_script, [on_opt_state], config) == capabilities.steps_in_process(config)

@@ -35,7 +35,7 @@ def names(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
 
 
 def test_the_examples_train_and_replay(names: dict[str, Any]) -> None:
-    small = {"learners": 3, "rounds": 20, "period": 4, "fragments": 2, "eval_every": 0, "quorum": 3}
+    small = {"learners": 3, "rounds": 20, "sync_interval": 4, "fragments": 2, "eval_every": 0, "quorum": 3}
     own = {"merge": names["trimmed"], "model": names["net"], "data": names["waves"], "merge.trim": 0.34}
     own |= {"outer": names["adam"], "weights": names["recent"], "codec": names["signs"], "correct": names["decayed"]}
     own |= {"fold": names["sparta"]}
@@ -48,7 +48,7 @@ def test_the_examples_train_and_replay(names: dict[str, Any]) -> None:
 
 
 def test_the_topology_the_trigger_and_the_work_policy_train_and_replay(names: dict[str, Any]) -> None:
-    small = {"learners": 3, "rounds": 20, "period": 4, "fragments": 1, "eval_every": 0, "lead": 0}
+    small = {"learners": 3, "rounds": 20, "sync_interval": 4, "fragments": 1, "eval_every": 0, "lead": 0}
     own = {"model": names["net"], "data": names["waves"], "merge": "mean", "weights": "uniform"}
     own |= {"topology": names["lazy_ring"], "trigger": names["largest_change"], "work": names["growing"]}
     run = live(load(**{**small, **own, "grace": "all", "eligibility": "step", "work.every": 3, "trigger.limit": 0.02}))
@@ -58,7 +58,7 @@ def test_the_topology_the_trigger_and_the_work_policy_train_and_replay(names: di
 
 
 def test_the_sync_interval_grows(names: dict[str, Any]) -> None:
-    small = {"learners": 3, "rounds": 10, "period": 4, "fragments": 1, "eval_every": 0}
+    small = {"learners": 3, "rounds": 10, "sync_interval": 4, "fragments": 1, "eval_every": 0}
     own = {"model": names["net"], "data": names["waves"], "trigger": names["growing_interval"]}
     run = live(load(**{**small, **own}))
     assert [record.round for record in run.records if record.kind == Kind.MERGED] == [4, 12, 24, 40]
@@ -69,7 +69,7 @@ def test_a_custom_fold_counts_the_steps_that_it_keeps(names: dict[str, Any]) -> 
         return update + (local - (ctx.base if ctx.sent is None else ctx.sent))
 
     def counted_steps(fold: Any) -> int:
-        small = {"learners": 3, "rounds": 6, "period": 4, "fragments": 1, "eval_every": 0}
+        small = {"learners": 3, "rounds": 6, "sync_interval": 4, "fragments": 1, "eval_every": 0}
         run = live(load(**{**small, "model": names["net"], "data": names["waves"], "fold": fold}))
         return sum(record.steps for record in run.records if record.kind == Kind.FRAGMENT_CAPTURED)
 
@@ -83,7 +83,7 @@ def test_the_proximal_anchor_is_the_last_update(names: dict[str, Any], tmp_path:
         wb.log(anchor=ctx.fold_params["out"])
         return proximal(learning_rate, ctx)
 
-    small = {"method": "diloco", "learners": 2, "rounds": 3, "period": 4, "eval_every": 0}
+    small = {"method": "diloco", "learners": 2, "rounds": 3, "sync_interval": 4, "eval_every": 0}
     inner = {"optimizer": probed, "lr_schedule": "constant"}
     tape = wb.train_virtual(out=tmp_path / "run", model=names["net"], data=names["waves"], inner=inner, **small).tape
     anchors = tape.wb.logged()["anchor"].sel(learner=0, step=slice(5, 12))
@@ -114,7 +114,7 @@ def test_the_count_of_a_policys_failures_is_a_lower_bound(names: dict[str, Any],
     def too_many(ctx):
         return {"quorum": 9}
 
-    small = {"learners": 3, "rounds": 4, "period": 4, "fragments": 1, "eval_every": 0}
+    small = {"learners": 3, "rounds": 4, "sync_interval": 4, "fragments": 1, "eval_every": 0}
     with pytest.warns(wb.PartFailedWarning, match="at least 1 time") as warned:
         wb.train_virtual(out=tmp_path / "run", model=names["net"], data=names["waves"], work=too_many, **small)
     assert len(warned) == 1

@@ -20,7 +20,7 @@ def test_each_input_in_turn(changes, name, tmp_path, monkeypatch):  # noqa: F811
     Results(path).keep(SIDE, Results().runs(SIDE))
     study = inputs.study_spec(results.STUDY)
     patches = {
-        "study": (inputs, "study_spec", lambda name: study._replace(fixed=study.fixed | {"period": 7})),
+        "study": (inputs, "study_spec", lambda name: study._replace(fixed=study.fixed | {"sync_interval": 7})),
         "part": (results, "HOLD_BACK", changes.engine),
         "data": (inputs.corpus, "DIGEST", "other"),
         "revision": (inputs, "REVISION", inputs.REVISION + 1),

@@ -15,7 +15,7 @@ LONGER_STALL = Fault("stall", 2 * SECOND, learner=0, for_ns=2 * SECOND)
 
 
 def key_of(parent, horizon=None, **arguments):
-    question = WhatIfQuestion(**{"values": {"outer_rate": 0.3}} | arguments, paired=True)
+    question = WhatIfQuestion(**{"values": {"outer_learning_rate": 0.3}} | arguments, paired=True)
     return design_arms(open_planner(parent.path, trust=False).choose_plan(question), horizon).key
 
 
@@ -23,8 +23,8 @@ def key_of(parent, horizon=None, **arguments):
     ("argument", "first", "second"),
     [
         ("from_round", 4, 5),
-        ("values", {"outer_rate": 0.3}, {"outer_rate": 0.4}),
-        ("values", {"outer_rate": 0.3}, {"outer_momentum": 0.3}),
+        ("values", {"outer_learning_rate": 0.3}, {"outer_learning_rate": 0.4}),
+        ("values", {"outer_learning_rate": 0.3}, {"outer_momentum": 0.3}),
         ("without", [], ["kill"]),
         ("moved", {1: 0.2}, {1: 0.4}),
         ("added", [STALL], [LONGER_STALL]),

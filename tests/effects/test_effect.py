@@ -26,7 +26,7 @@ from workbench.faults.kinds import Fault
 from workbench.views.timeline import timeline_data
 
 KILL = Fault("kill", 16 * SECOND // 10, learner=1, for_ns=SECOND)
-TOGGLE = (2.03, {"outer_rate": 0.1})
+TOGGLE = (2.03, {"outer_learning_rate": 0.1})
 SCRIPT = Path(__file__).parents[1] / "scripts" / "regression.py"
 
 
@@ -41,7 +41,7 @@ def in_this_process(monkeypatch):
 def config(tmp_path_factory):
     corpus = tmp_path_factory.mktemp("corpus") / "counting.bin"
     corpus.write_bytes(np.arange(20_000).astype(np.uint8).tobytes())
-    return config_of(corpus, rounds=32, eval_every=4, snapshot_every=12, snapshots_kept=0)
+    return config_of(corpus, rounds=32, eval_every=4, checkpoint_every=12, checkpoints_kept=0)
 
 
 @pytest.fixture(scope="module")

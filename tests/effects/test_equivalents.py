@@ -63,11 +63,11 @@ def test_a_calibration_adds_at_most_half(forks, pairs, expected):
 
 def test_the_schedule_shrinks_with_whatever_ends_the_run():
     config = wb.preset("lab-4")
-    assert shorten_settings(config) == {"rounds": 128, "inner.horizon": 384}
+    assert shorten_settings(config) == {"rounds": 128, "inner.decay_steps": 384}
     assert shorten_settings(config.ending_at(tokens=51_200)) == {"until.tokens": 40_960}
     assert shorten_settings(config.ending_at(seconds=10)) == {"until.seconds": 8}
-    own_schedule = config.set({"inner.horizon": 100}).ending_at(tokens=51_200)
-    assert shorten_settings(own_schedule) == {"until.tokens": 40_960, "inner.horizon": 80}
+    own_schedule = config.set({"inner.decay_steps": 100}).ending_at(tokens=51_200)
+    assert shorten_settings(own_schedule) == {"until.tokens": 40_960, "inner.decay_steps": 80}
     both = config.set({"rounds": 160, "until.tokens": 51_200})
     assert shorten_settings(both) == {"rounds": 128, "until.tokens": 40_960}
     assert not shorten_settings(config.ending_at(loss=2.5))

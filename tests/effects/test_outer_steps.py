@@ -36,7 +36,7 @@ def run(tmp_path_factory):
     folder = tmp_path_factory.mktemp("outer_steps")
     corpus = folder / "counting.bin"
     corpus.write_bytes(np.arange(20_000).astype(np.uint8).tobytes())
-    config = config_of(corpus, rounds=20, eval_every=4, outer="sgd", outer_rate=0.5)
+    config = config_of(corpus, rounds=20, eval_every=4, outer="sgd", outer_learning_rate=0.5)
     tape_of(live(config, [], CHANGES), folder / "run")
     return folder / "run"
 
@@ -74,7 +74,9 @@ def test_the_ratio_is_that_of_the_subject_whether_it_is_left_out_or_proposed(run
 
 
 def test_a_rule_with_a_learning_rate_of_its_own_still_reports_its_step(run):
-    effects = [wb.effect(run, merge="rda", outer_rate=rate, from_round=16, pairs=1, horizon=2) for rate in (0.25, 1.0)]
+    effects = [
+        wb.effect(run, merge="rda", outer_learning_rate=rate, from_round=16, pairs=1, horizon=2) for rate in (0.25, 1.0)
+    ]
     short, long = map(compare_outer_steps, effects)
     assert long / short == pytest.approx(4, rel=1e-3)
     assert format_step_ratio(short) in effects[0].sentence and "untuned" not in dict(effects[0].caveats)

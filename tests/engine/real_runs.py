@@ -23,8 +23,8 @@ TINY = {
     "model.heads": 2,
     "model.kv_heads": 1,
     "model.mlp": 32,
-    "model.context": 16,
-    "inner.batch": 2,
+    "model.seq_len": 16,
+    "inner.batch_size": 2,
 }
 PATIENT = {"heartbeat_limit_s": 20.0, "start_limit_s": GUARD_S}
 """Limits under which a busy machine is not taken for a silent learner."""
@@ -34,7 +34,14 @@ NOTICES_SILENCE = {"heartbeat_limit_s": RunConfig().heartbeat_limit_s}
 
 def tiny(learners: int = 3, rounds: int = 10**6, **values: object) -> RunConfig:
     """A model of which a step takes milliseconds."""
-    given = {"learners": learners, "rounds": rounds, "period": 6, "fragments": 3, "eval_every": 0, "eval_batches": 2}
+    given = {
+        "learners": learners,
+        "rounds": rounds,
+        "sync_interval": 6,
+        "fragments": 3,
+        "eval_every": 0,
+        "eval_batches": 2,
+    }
     return RunConfig().set({**given, **TINY, **PATIENT, **values})
 
 

@@ -53,7 +53,7 @@ def poisoned(tmp_path_factory: pytest.TempPathFactory) -> Path:
         # A poisoned contribution that comes after its round is dropped as late, and no guard sees it.
         pull_limit_min_s=60.0,
         heartbeat_limit_s=60.0,
-        **{"inner.batch": 8, "model.width": 32, "fragments": 2, "period": 8},
+        **{"inner.batch_size": 8, "model.width": 32, "fragments": 2, "sync_interval": 8},
     )
     with launch(config, tmp_path_factory.mktemp("runs") / "poisoned") as run:
         run.wait(rounds=1, timeout_s=GUARD_S)

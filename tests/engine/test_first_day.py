@@ -25,7 +25,7 @@ SETTINGS = {
     **TINY,
     **PATIENT,
     "rounds": 10**6,
-    "period": 4,
+    "sync_interval": 4,
     "fragments": 2,
     "quorum": 2,
     "eval_every": 4,
@@ -38,7 +38,7 @@ ALL = "01234567"
 DAYS = {
     "exclusive GPUs": (
         {"kind": "cuda", "compute_mode": "Exclusive_Process"},
-        "--mesh data=3 --set inner.batch=3",
+        "--mesh data=3 --set inner.batch_size=3",
         {"wb-prepare": "012", "wb-L0": "012", "wb-L1": "345", "wb-evaluator": "7"},
     ),
     "shared GPUs": (
@@ -48,7 +48,7 @@ DAYS = {
     ),
     "v5e-8": (
         {"kind": "tpu"},
-        "--mesh data=4 --set inner.batch=4",
+        "--mesh data=4 --set inner.batch_size=4",
         {"wb-prepare": "0123", "wb-L0": "0123", "wb-L1": "4567"},
     ),
 }

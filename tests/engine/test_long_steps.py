@@ -54,11 +54,13 @@ def assert_none_lost_and_all_merged(folder, first_merge=0):
 def test_steps_and_a_compilation_longer_than_the_heartbeat_limit(tmp_path):
     # Round 1 is merged after step 2, folded after step 3, and reported after step 4. With H = 3 its fragment would be
     # due again at that very step, and the syncer would not wait for the learner that reports second.
-    config = tiny(2, 5, period=4, fragments=4, grace="all", **NOTICES_SILENCE).set(read_settings({"model": sleeper}))
+    config = tiny(2, 5, sync_interval=4, fragments=4, grace="all", **NOTICES_SILENCE).set(
+        read_settings({"model": sleeper})
+    )
     config = config.set(pull_limit_min_s=config.heartbeat_limit_s)  # shorter than the step and the compilation
     with wb.launch(config, tmp_path / "run") as run:
         run.wait(rounds=1)
-        run.set({"inner.batch": 3})
+        run.set({"inner.batch_size": 3})
         run.wait()
     assert 3 in wb.open_tape(tmp_path / "run")["steps"]["batch"]
     # A learner whose first step began before the last initial fragment arrived is in sync only after its second.
@@ -69,10 +71,10 @@ def test_steps_and_a_compilation_longer_than_the_heartbeat_limit(tmp_path):
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
 def test_a_model_of_20m_parameters_with_default_settings(tmp_path):
-    config = wb.preset("llama-20m").set({"inner.batch": 8}, rounds=40, eval_every=0)
+    config = wb.preset("llama-20m").set({"inner.batch_size": 8}, rounds=40, eval_every=0)
     with wb.launch(config, tmp_path / "run") as run:
         run.wait(rounds=20)
-        run.set({"inner.batch": 9})
+        run.set({"inner.batch_size": 9})
         run.wait()
     assert_none_lost_and_all_merged(tmp_path / "run")
 

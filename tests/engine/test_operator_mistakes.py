@@ -75,7 +75,7 @@ def killed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A run with checkpoints of which everything was killed."""
     path = tmp_path_factory.mktemp("killed") / "run"
     # All checkpoints of a longer run would not fit on every disk, and each resume would then print a note.
-    run = launch(tiny(2, rounds=20_000, period=12, lead=6, checkpoint_every=8, checkpoints_kept=0), path)
+    run = launch(tiny(2, rounds=20_000, sync_interval=12, lead=6, checkpoint_every=8, checkpoints_kept=0), path)
     run.wait(rounds=5, timeout_s=GUARD_S)
     journal = Journal(path)
     until(lambda: len(of_kind(journal.records(), Kind.CHECKPOINT_COMPLETED)) >= 2, "two snapshots lie on disk")
@@ -121,7 +121,7 @@ def resumed(killed: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str,
     cut = random.Random(7).randrange(least + (size - least) // 3, least + (size - least) // 2)
     os.truncate(path / "journal", cut)
     recorded = (path / "config.toml").read_text()
-    (path / "config.toml").write_text(recorded.replace("outer_rate = 0.5", "outer_rate = 0.25"))
+    (path / "config.toml").write_text(recorded.replace("outer_learning_rate = 0.5", "outer_learning_rate = 0.25"))
     facts: dict[str, Any] = {"path": path, "recorded": recorded, "cut": len(records_of(path))}
     with contextlib.redirect_stderr(io.StringIO()) as stderr:
         run = resume(path)
@@ -153,7 +153,7 @@ def journal_length(path: Path, seq: int) -> int:
 
 @pytest.mark.slow
 def test_a_live_setting_that_was_edited_in_the_file_is_put_back_and_reported(resumed: dict[str, Any]) -> None:
-    assert "outer_rate is 0.25, on the tape 0.5" in resumed["stderr"]
+    assert "outer_learning_rate is 0.25, on the tape 0.5" in resumed["stderr"]
     assert (resumed["path"] / "config.toml").read_text() == resumed["recorded"]
 
 
@@ -168,7 +168,7 @@ def ill_treated(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
     """One run to which most of it happens."""
     path = tmp_path_factory.mktemp("ill") / "run"
     facts: dict[str, Any] = {"path": path}
-    config = tiny(2, period=12, lead=6, eval_every=4, snapshots_kept=0, grace="fixed", grace_s=0.1)
+    config = tiny(2, sync_interval=12, lead=6, eval_every=4, checkpoints_kept=0, grace="fixed", grace_s=0.1)
     with launch(config, path) as run:
         run.wait(rounds=10, timeout_s=GUARD_S)
         facts["first"] = run.checkpoint()

@@ -38,7 +38,7 @@ def applied_faults(records: list[Record], learner: int) -> list[Record]:
 def injected(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Three learners under one fault after the other, nobody quarantined for it; then stopped in order."""
     path = tmp_path_factory.mktemp("runs") / "struck"
-    with launch(tiny(period=12, quarantine_after=0, **NOTICES_SILENCE), path, faults=PLAN) as run:
+    with launch(tiny(sync_interval=12, quarantine_after=0, **NOTICES_SILENCE), path, faults=PLAN) as run:
         run.wait(rounds=20, timeout_s=GUARD_S)
         run.cut(1, CUT_S)
         run.slow(2, SLOW_FACTOR)

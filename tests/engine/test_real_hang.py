@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.usefixtures("real_processes"), pytest.mark.slow]
 
 
 def test_a_hung_learner_is_missed_and_can_be_healed_or_revived(tmp_path: Path) -> None:
-    config = tiny(2, method="diloco").set({"period": 6, "rounds": 10**6, "machine.hang_limit_s": 0})
+    config = tiny(2, method="diloco").set({"sync_interval": 6, "rounds": 10**6, "machine.hang_limit_s": 0})
     with launch(config, tmp_path / "run") as run:
         journal = Journal(run.path)
         run.wait(rounds=2, timeout_s=GUARD_S)
@@ -46,7 +46,7 @@ def test_a_hung_learner_is_missed_and_can_be_healed_or_revived(tmp_path: Path) -
 
 def test_real_processes_and_virtual_time_end_a_hang_alike(tmp_path: Path) -> None:
     limit_s = 20.0  # above 20 steps even on a loaded machine
-    config = tiny(2, method="diloco").set({"period": 6, "rounds": 12, "machine.hang_limit_s": limit_s})
+    config = tiny(2, method="diloco").set({"sync_interval": 6, "rounds": 12, "machine.hang_limit_s": limit_s})
     faults = [{"kind": "hang", "learner": 1, "at_merge": 3, "for_s": 0}]
     train_virtual(config, tmp_path / "virtual", faults=faults)
     with launch(config, tmp_path / "real", faults=faults) as run:

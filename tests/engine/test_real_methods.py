@@ -105,8 +105,8 @@ def optax_loop(config):
     inner = config.inner
     params = all_tensors(initial_weights(config), program.fragmentation)
     matrices = {name: value.ndim >= 2 for name, value in params.items()}
-    adamw = optax.adamw(inner.rate, b2=inner.beta2, weight_decay=inner.decay, mask=matrices)
-    optimizer = optax.chain(optax.clip_by_global_norm(inner.clip), adamw)
+    adamw = optax.adamw(inner.learning_rate, b2=inner.beta2, weight_decay=inner.weight_decay, mask=matrices)
+    optimizer = optax.chain(optax.clip_by_global_norm(inner.max_grad_norm), adamw)
 
     @jax.jit
     def step(params, opt_state, batch):
@@ -121,8 +121,8 @@ def optax_loop(config):
 
 
 def test_data_parallel_merges_rarely_and_equals_the_elastic_method_and_optax(tmp_path):
-    config = tiny(learners=3, rounds=43, period=1, fragments=1, overlap=0, eval_every=50)
-    config = config.set({"inner.schedule": "constant"})
+    config = tiny(learners=3, rounds=43, sync_interval=1, fragments=1, overlap=0, eval_every=50)
+    config = config.set({"inner.lr_schedule": "constant"})
     with launch(config, tmp_path / "real", method="data_parallel") as run:
         run.wait(timeout_s=GUARD_S)
     merges = of_kind(Journal(run.path).records(), Kind.MERGED)

@@ -32,7 +32,7 @@ def recovered_run(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
     """One run in three sittings: a learner is lost, a checkpoint taken, all killed; resumed twice."""
     path = tmp_path_factory.mktemp("runs") / "run"
     facts: dict[str, Any] = {"path": path}
-    run = launch(tiny(recovery="peer", period=12, snapshots_kept=0, lead=6, grace="fixed", grace_s=0.1), path)
+    run = launch(tiny(recovery="peer", sync_interval=12, checkpoints_kept=0, lead=6, grace="fixed", grace_s=0.1), path)
     journal = Journal(path)
     run.wait(rounds=15, timeout_s=GUARD_S)
     run.kill(1, down_s=0.1)

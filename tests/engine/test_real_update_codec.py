@@ -136,7 +136,7 @@ def test_lost_updates_a_kill_and_a_failover_in_one_run_replay(tmp_path):
 
 def test_learners_over_tcp_outlive_their_syncer_and_get_differences_from_the_standby(tmp_path):
     url = (tmp_path / "mirror").as_uri()
-    with MirroredRun(tmp_path, url, 8.0, snapshot_every=30, quorum=1, **SETTINGS) as run:
+    with MirroredRun(tmp_path, url, 8.0, checkpoint_every=30, quorum=1, **SETTINGS) as run:
         run.start_learners()
         until(lambda: bool(run.primary.mirror().get("checkpoint")), "a checkpoint is mirrored")
         standby = run.standby("standby")

@@ -40,7 +40,7 @@ def resumed_run(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
     """One run in two sittings, with a fault of its plan behind the last record of the first."""
     path = tmp_path_factory.mktemp("runs") / "run"
     journal = Journal(path)
-    run = launch(tiny(period=12, lead=6), path, faults=FaultPlan(PLAN))
+    run = launch(tiny(sync_interval=12, lead=6), path, faults=FaultPlan(PLAN))
     run.wait(rounds=25, timeout_s=GUARD_S)
     until(lambda: bool(planned(journal.records(), 4)), "the fault that repeats has struck")
     kill_everything(run)

@@ -26,7 +26,7 @@ from workbench.utils.call_scope import call_scope
 
 pytestmark = pytest.mark.usefixtures("real_processes")
 
-UNEQUAL = {"inner.meshes": "data=1 data=2 data=4", "inner.batch": 4}
+UNEQUAL = {"inner.meshes": "data=1 data=2 data=4", "inner.batch_size": 4}
 ROUNDING = 1e-5
 """Largest difference between losses of about 5 nats, which is some twenty units in the last place."""
 
@@ -94,7 +94,7 @@ def is_back(journal, learner, starts=2):
 
 @pytest.mark.slow
 def test_in_lock_step_the_losses_are_those_of_a_run_of_equal_learners(tmp_path):
-    equal = tiny(rounds=10, method="diloco", **{"inner.batch": 4})
+    equal = tiny(rounds=10, method="diloco", **{"inner.batch_size": 4})
     for name, config in (("equal", equal), ("unequal", equal.set(UNEQUAL))):
         with launch(config, tmp_path / name) as run:
             run.wait(timeout_s=GUARD_S)

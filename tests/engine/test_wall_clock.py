@@ -122,7 +122,7 @@ def test_a_run_goes_on_through_a_clock_that_is_set_back_and_forward(clock: Path,
     path = tmp_path / "run"
     began = time.monotonic()
     # a busy machine is no silent learner
-    with launch(tiny(2, snapshot_every=10, heartbeat_limit_s=60.0), path) as run:
+    with launch(tiny(2, checkpoint_every=10, heartbeat_limit_s=60.0), path) as run:
         for seconds in (0, -HOUR_S, 24 * HOUR_S):
             set_clock(clock, seconds)
             run.wait(rounds=run.status()["merges"] + 20, timeout_s=GUARD_S)

@@ -22,7 +22,7 @@ from workbench.models.generation import logits_fn
 from workbench.virtual.results import TrainedRun
 from workbench.virtual.resume import resume_virtual
 
-SHORT = {"learners": 2, "rounds": 12, "period": 4, "fragments": 4, "eval_every": 4, "eval_batches": 1}
+SHORT = {"learners": 2, "rounds": 12, "sync_interval": 4, "fragments": 4, "eval_every": 4, "eval_batches": 1}
 SMALL = {"model.layers": 1, "model.width": 16, "model.mlp": 24}
 PROMPT = "12 ä 13"
 CUSTOM = """
@@ -44,12 +44,12 @@ def bigram():
 def train(out: Path, **settings: Any) -> TrainedRun:
     text = out.with_suffix(".txt")
     text.write_text(" ".join(map(str, range(5000))))
-    return wb.train_virtual(out=out, **{**SHORT, "model.context": 24, "data": str(text), **settings})
+    return wb.train_virtual(out=out, **{**SHORT, "model.seq_len": 24, "data": str(text), **settings})
 
 
 @pytest.fixture(scope="module")
 def run(tmp_path_factory: pytest.TempPathFactory) -> TrainedRun:
-    return train(tmp_path_factory.mktemp("trained") / "run", snapshot_every=5, tensorboard=True, **SMALL)
+    return train(tmp_path_factory.mktemp("trained") / "run", checkpoint_every=5, tensorboard=True, **SMALL)
 
 
 @pytest.fixture
@@ -122,7 +122,7 @@ def test_a_run_starts_from_another_and_replays_after_that_has_changed(run: Train
 @pytest.mark.slow
 def test_a_custom_model_is_exported_and_trained_further(tmp_path: Path) -> None:
     (tmp_path / "model.py").write_text(CUSTOM)
-    settings = {"model.own": f"{tmp_path}/model.py:bigram", "fragments": 2}
+    settings = {"model.custom": f"{tmp_path}/model.py:bigram", "fragments": 2}
     parent = train(tmp_path / "parent", **settings)
     params = load_file(wb.export(parent.path, "safetensors", tmp_path / "params"))
     assert {name: param.shape for name, param in params.items()} == {"table": (256, 256), "scale": ()}

@@ -24,7 +24,7 @@ PINNED = {
     "death of the syncer at 28.29 s": IncidentName.of_outage("death", -3, 28.29),
     "partition of L1 at 28.29 s": IncidentName.of_outage("partition", 1, 28.29),
     "change to merge = trimmed_mean(trim=0.1), outer_learning_rate = 0.5 at 28.29 s (change:2)": name_of(
-        RecordedChange, values={"merge": "trimmed_mean(trim=0.1)", "outer_rate": 0.5}
+        RecordedChange, values={"merge": "trimmed_mean(trim=0.1)", "outer_learning_rate": 0.5}
     ),
     "slow of L2 at 5.00 s (for_s=4 factor=3.0)": IncidentName("slow", "L2", 5.0, parameters="for_s=4 factor=3.0"),
 }

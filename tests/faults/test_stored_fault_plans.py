@@ -96,9 +96,9 @@ def test_a_generous_cap_on_the_time_to_a_loss_gives_a_bounded_number_of_faults()
 
 
 def test_a_header_that_lists_no_faults_keeps_those_of_the_planned_steps() -> None:
-    config = CONFIG.ending_at(seconds=5000).set({"inner.horizon": horizon_of(CONFIG)})  # as releases stored it
+    config = CONFIG.ending_at(seconds=5000).set({"inner.decay_steps": horizon_of(CONFIG)})  # as releases stored it
     spec = "mtbi=4s,kinds=kill"
-    planned_s = config.inner.horizon * config.virtual.step_s
+    planned_s = config.inner.decay_steps * config.virtual.step_s
     stored = decode_plan({"chaos": spec, "scenario": ""}, config, "virtual")
     assert planned_s < 500 and stored.faults == number_faults(parse_chaos(spec, config, planned_s)).faults
 

@@ -34,7 +34,7 @@ from workbench.protocol.events import SettingsRequested
 from workbench.protocol.records import Kind, process_of
 from workbench.protocol.syncer.status import StatusTracker
 
-SMALL = PATIENT | {"learners": 3, "period": 12, "fragments": 4, "rounds": 48}
+SMALL = PATIENT | {"learners": 3, "sync_interval": 12, "fragments": 4, "rounds": 48}
 NEEDED = 1 / 3
 """Bandwidth that these runs need [MB/s]."""
 PAPER = {"method": "decoupled_paper"}
@@ -51,7 +51,7 @@ CASES = {
         {"codec": "int8", "update_codec": "int8"},
     ),
     "narrow on the way down": ({"codec": "int4"}, [narrow(2, 0.7 * NEEDED)], "narrow_link", {"update_codec": "int4"}),
-    "too narrow for codecs": ({}, [narrow(2, 0.2 * NEEDED)], "narrow_link", INT4 | {"period": 17, "rounds": 34}),
+    "too narrow for codecs": ({}, [narrow(2, 0.2 * NEEDED)], "narrow_link", INT4 | {"sync_interval": 17, "rounds": 34}),
     "far": ({"virtual.far_s": (0, 0, 4)}, [], "far_link", KEEP_STEPS),
     "beyond max_staleness": ({"virtual.far_s": (0, 0, 14)}, [], "far_link", {"max_staleness": 2} | KEEP_STEPS),
     "far without early pulls": (
@@ -72,7 +72,7 @@ CASES = {
     "short grace": (SLOWER | {"grace": "fixed", "grace_s": 0.1}, [], "missed_window", {"grace": "adaptive"}),
     "only ready learners": (SLOWER | {"eligibility": "step"}, [], "missed_window", {"eligibility": "paced"}),
     "long rounds of the paper": (PAPER | SLOWER | rounds_of(1.7), [], "missed_window", {"eligibility": "paced"}),
-    "short interval": ({"period": 4} | rounds_of(1.7), [], "overwritten", {"period": 12, "rounds": 16}),
+    "short interval": ({"sync_interval": 4} | rounds_of(1.7), [], "overwritten", {"sync_interval": 12, "rounds": 16}),
 }
 """Settings and faults under which L2 loses work, the cause, and the advice."""
 
@@ -115,7 +115,7 @@ def test_the_cause_goes_with_its_advice(name):
 
     config = following(case_run(name).config, settings).set(rounds=10**6)
     mended = phased_world(config, faults)
-    assert merged_shares(mended, 8 * config.period, 14 * config.period).min() > 0.6
+    assert merged_shares(mended, 8 * config.sync_interval, 14 * config.sync_interval).min() > 0.6
     assert live_status(mended)["lost_work"] == []
 
 
@@ -125,7 +125,7 @@ def test_a_live_run_names_the_learner_within_five_sync_intervals_of_its_first_re
     values, faults, cause, settings = CASES[name]
     world = phased_world(even_config(SMALL | values), faults)
     first_report_s = START_SPREAD_S + 3 * max(world.config.virtual.far_s, default=0)  # JOIN, WELCOME and METADATA
-    world.run(until_ns=int((first_report_s + 5 * world.config.period) * SECOND))
+    world.run(until_ns=int((first_report_s + 5 * world.config.sync_interval) * SECOND))
     status = live_status(world)
     row = row_of(2, status["lost_work"])
     assert (row["cause"], row["settings"]) == (cause, settings)
@@ -137,7 +137,7 @@ def test_a_link_that_barely_suffices_is_the_cause_while_its_first_weights_queue(
     world = phased_world(even_config(SMALL), [narrow(2, 1.4 * NEEDED)])
     causes = set()
     for intervals in range(3, 8):
-        world.run(until_ns=intervals * world.config.period * SECOND)
+        world.run(until_ns=intervals * world.config.sync_interval * SECOND)
         causes |= {row["cause"] for row in live_status(world)["lost_work"]}
     assert causes == {"narrow_link"}
 
@@ -147,7 +147,7 @@ def test_a_link_that_barely_suffices_is_the_cause_while_its_first_weights_queue(
 def test_the_reported_share_is_that_of_the_steps_themselves(name):
     values, faults, _, _ = CASES[name]
     config = even_config(SMALL | values)
-    counted = merged_shares(phased_world(config, faults), 3 * config.period, 12 * config.period)
+    counted = merged_shares(phased_world(config, faults), 3 * config.sync_interval, 12 * config.sync_interval)
     assert row_of(2, lost_work(tables_of_world(case_run(name))))["merged_share"] == pytest.approx(counted[2], abs=0.06)
 
 
@@ -213,7 +213,7 @@ def test_healthy_runs_and_passing_faults_get_no_advice(values, faults):
     ("values", "faults", "causes"),
     [
         (
-            {"virtual.loss": 0.3, "heartbeat_s": 0.5, "heartbeat_limit_s": 2, "pull_limit_min_s": 0.25},
+            {"virtual.packet_loss": 0.3, "heartbeat_s": 0.5, "heartbeat_limit_s": 2, "pull_limit_min_s": 0.25},
             [],
             {"interrupted"},
         ),
@@ -243,7 +243,7 @@ def test_a_budget_is_the_length_against_which_limits_and_advice_are_judged(budge
     for_100_s = fault_at("bandwidth", 9, 2, 100, bytes_per_s=0.7 * NEEDED * MB)
     assert (notes_of(144, for_100_s), notes_of(1000, for_100_s)) == ([INT4], [])
     too_narrow = narrow(2, 0.2 * NEEDED)
-    assert notes_of(144, too_narrow) == [INT4 | {"period": 17}]
+    assert notes_of(144, too_narrow) == [INT4 | {"sync_interval": 17}]
     assert notes_of(100, too_narrow) == [{}], "fewer than eight such intervals would fit"
 
 
@@ -252,9 +252,9 @@ def test_advice_during_a_run_counts_the_steps_of_a_budget_from_its_real_tokens()
     tokens = of_kind(world, Kind.STEP_ENDED)[0].tokens * world.config.learners
     advice = []
     for steps in (200, 100):
-        world.config = world.config.ending_at(tokens=steps * tokens).set({"model.context": 4})
+        world.config = world.config.ending_at(tokens=steps * tokens).set({"model.seq_len": 4})
         advice.append(row_of(2, lost_work(tables_of_world(world)))["settings"])
-    assert ["period" in settings for settings in advice] == [True, False]
+    assert ["sync_interval" in settings for settings in advice] == [True, False]
 
 
 @pytest.mark.slow
@@ -274,7 +274,11 @@ def test_refused_work_is_named_and_gets_no_advice_on_timing():
 @pytest.mark.slow_except("4-virtual-keys0")
 @pytest.mark.parametrize(
     ("round_steps", "clock", "keys"),
-    [(4, "virtual", ["overlap"]), (8, "virtual", ["period", "rounds"]), (4, "real", ["period", "rounds"])],
+    [
+        (4, "virtual", ["overlap"]),
+        (8, "virtual", ["sync_interval", "rounds"]),
+        (4, "real", ["sync_interval", "rounds"]),
+    ],
 )
 def test_long_rounds_are_named_and_their_advice_restores_interval_and_schedule(round_steps, clock, keys):
     world = run_of({"fragments": 12, "rounds": 240} | rounds_of(round_steps))

@@ -84,6 +84,6 @@ def test_a_delay_that_begins_ends_or_varies_within_a_window_is_no_narrow_link(at
     world = phased_world(even_config(SMALL | {"rounds": 10**6}), [delay])
     seen = set()
     for intervals in range(4, 16):
-        world.run(until_ns=intervals * world.config.period * SECOND)
+        world.run(until_ns=intervals * world.config.sync_interval * SECOND)
         seen |= causes(live_status(world)["lost_work"])
     assert seen == {(2, "far_link")}

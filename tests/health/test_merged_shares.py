@@ -9,7 +9,7 @@ from workbench.config.presets import LARGE_MODEL_TIMEOUTS
 from workbench.protocol.records import Kind, process_of
 
 PHASES = (0, 1, 2)
-LARGE = {"learners": 8, "period": 24, "fragments": 24, "rounds": 10**6}
+LARGE = {"learners": 8, "sync_interval": 24, "fragments": 24, "rounds": 10**6}
 FOUR = {"learners": 4}
 EQUAL_FOUR = FOUR | {"virtual.jitter": 0}
 KILL_AT_S = 20
@@ -22,8 +22,10 @@ HEALTHY = {
         for jitter in (0, 0.01, 0.1)
     },
     **{f"{learners} learners": (rounds_of(1.4) | {"learners": learners}, []) for learners in (2, 4, 32)},
-    **{f"H 12, P {count}": (rounds_of(1.4) | FOUR | {"period": 12, "fragments": count}, []) for count in (12, 4)},
-    "H 100, P 4": (rounds_of(2.5) | {"period": 100, "fragments": 4}, []),
+    **{
+        f"H 12, P {count}": (rounds_of(1.4) | FOUR | {"sync_interval": 12, "fragments": count}, []) for count in (12, 4)
+    },
+    "H 100, P 4": (rounds_of(2.5) | {"sync_interval": 100, "fragments": 4}, []),
     **{
         f"round {steps}, {len(slow)} slower by {slow[0]}": (rounds_of(steps) | {"virtual.slow": slow}, [])
         for steps, slow in ((0.01, (2.4,)), (1, (1.18,) * 4), (1, (2,)), (1, (2.4,)), (1, (2.6,)))
@@ -76,8 +78,8 @@ def points_below_bound(world):
     """
     config = world.config
     virtual = world.config.virtual
-    from_s = max(56, config.period + 10)
-    length_s = max(48, config.period)
+    from_s = max(56, config.sync_interval + 10)
+    length_s = max(48, config.sync_interval)
     shares = merged_shares(world, from_s, from_s + length_s)
     merges = sum(record.time_ns > from_s * SECOND for record in of_kind(world, Kind.MERGED))
     interval_s = config.fragments * length_s / merges

@@ -42,7 +42,7 @@ def restart_and_count_steps(run):
 def test_a_restarted_learner_is_merged_and_a_narrow_link_is_named(tmp_path):
     assert (REGIME.round_steps, REGIME.narrow_learner) == (1.4, 2)
     config = tiny(3, fragments=4).set(EQUAL_STEPS)
-    narrow = REGIME.narrow_link(4 * parameters_of(config.model) / (config.period * STEP_S))
+    narrow = REGIME.narrow_link(4 * parameters_of(config.model) / (config.sync_interval * STEP_S))
     rows = []
 
     def is_named():

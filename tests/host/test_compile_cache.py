@@ -22,7 +22,7 @@ jax.numpy.zeros(1)  # JAX has compiled without a cache before the run
 events.clear()
 model = dict(layers=1, width=16, heads=2, kv_heads=1, mlp=32, context=16)
 data = dict(source="path", path="text.txt")
-wb.train_virtual(learners=2, rounds=2, period=4, fragments=2, eval_batches=1, model=model, data=data, out=sys.argv[1])
+wb.train_virtual(learners=2, rounds=2, sync_interval=4, fragments=2, eval_batches=1, model=model, data=data, out=sys.argv[1])
 print(json.dumps(events))
 events.clear()
 jax.config.update("jax_persistent_cache_min_compile_time_secs", 0)

@@ -82,7 +82,7 @@ UNTRAINED = 1e-9
 def train_on_facts(folder, name, learning_rate, **settings):
     text = folder / "facts.txt"
     text.write_text("".join(f"{thing}: {colour}. " for thing, colour in FACTS.items()) * 200)
-    config = tiny(1, 45, eval_every=45).set({"data": str(text), "inner.batch": 8, "inner.warmup": 3})
+    config = tiny(1, 45, eval_every=45).set({"data": str(text), "inner.batch_size": 8, "inner.warmup_steps": 3})
     config = config.set({"inner.learning_rate": learning_rate, "sync_interval": 9, **settings})
     return wb.train_virtual(config, folder / "runs" / name).path
 

@@ -31,7 +31,7 @@ from workbench.tape.task_score_file import FILE, add_task_results, identify_weig
 
 # ruff: noqa: F811
 
-RATE = "inner.rate"
+RATE = "inner.learning_rate"
 SAMPLE = Path(__file__).parents[1] / "released" / "formats" / "task-scores-1.json"
 
 

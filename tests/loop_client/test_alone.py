@@ -75,7 +75,7 @@ def test_indices_go_through_epochs_without_a_run():
 def test_indices_have_the_order_of_the_built_in_sampler(size):
     config = preset("tiny-4").set(seed=7, learners=3)
     sampler = EpochSampler(config)
-    batch = config.inner.batch
+    batch = config.inner.batch_size
     for learner in (0, 2, 3, 7):  # the last two were added later
         for n in (1, 2, 1000):
             expected = sampler.indices(learner, n, batch, size)

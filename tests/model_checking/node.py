@@ -52,7 +52,7 @@ class Small:
         """Return the configuration: M = 2, P = 2, H = 2, one round in flight, and no end."""
         return RunConfig(
             learners=LEARNERS,
-            period=2,
+            sync_interval=2,
             fragments=2,
             overlap=1,
             quorum=self.quorum,

@@ -83,7 +83,9 @@ def sometimes_empty(seed, learner, n):
 
 
 def test_a_batch_without_tokens_counts_for_nothing():
-    learner, program = learner_of(config_of(pure, data=sometimes_empty, fragments=1, **{"inner.accumulation": 2}))
+    learner, program = learner_of(
+        config_of(pure, data=sometimes_empty, fragments=1, **{"inner.gradient_accumulation_steps": 2})
+    )
     params = traverse_util.unflatten_dict(learner.trainer.params, sep=".")
     validation_loss, _ = kinds.layers_loss(params, kinds.masked(0, -1, 1))
     training_loss, _ = kinds.layers_loss(params, kinds.masked(0, 0, 1))
@@ -100,7 +102,9 @@ def with_metrics():
 
 
 def test_a_metric_that_is_a_mean_over_tokens_is_weighted_and_a_sum_is_not():
-    learner, program = learner_of(config_of(with_metrics, data=kinds.masked, fragments=1, **{"inner.accumulation": 2}))
+    learner, program = learner_of(
+        config_of(with_metrics, data=kinds.masked, fragments=1, **{"inner.gradient_accumulation_steps": 2})
+    )
     scores = program.scores(learner.params.read_fragments())
     step = learner.step(1, 0)
     for loss, entries, stream in [(scores.loss, scores.logged, -1), (step.loss, step.measures["logged"], 0)]:

@@ -13,7 +13,7 @@ from workbench.models.building import initial_values
 from workbench.models.layers import grouped_attention, rotary
 from workbench.models.transformer import Decoder, RMSNorm
 
-SMALL = ModelConfig(layers=1, width=16, heads=2, kv_heads=1, mlp=32, context=16)
+SMALL = ModelConfig(layers=1, width=16, heads=2, kv_heads=1, mlp=32, seq_len=16)
 
 
 @pytest.fixture(scope="module")

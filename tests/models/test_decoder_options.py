@@ -63,7 +63,7 @@ def test_published_sizes_give_the_parameter_count_of_transformers(config, count,
     in_products = sum(math.prod(tensor.shape) for tensor in tensors if tensor.kind != "vector")
     in_products -= 0 if model.tie_embeddings else model.vocab * model.width
     query_width = next(tensor.shape[1] for tensor in tensors if tensor.name.endswith("query"))
-    assert flops_per_token(model) == 6 * in_products + 12 * model.layers * query_width * model.context
+    assert flops_per_token(model) == 6 * in_products + 12 * model.layers * query_width * model.seq_len
     assert read(decoder_config(model)) == model
 
 
@@ -122,8 +122,8 @@ def test_a_key_that_would_act_is_refused_by_name(config, key, value, read):
 
 def test_a_window_limits_the_sequences_unless_it_is_switched_off(read):
     windowed = MISTRAL | {"sliding_window": 64}
-    assert read(windowed, **{"model.context": 64}).sliding_window == 64
-    assert read(windowed, **{"model.context": 65, "model.sliding_window": 0}).context == 65
+    assert read(windowed, **{"model.seq_len": 64}).sliding_window == 64
+    assert read(windowed, **{"model.seq_len": 65, "model.sliding_window": 0}).context == 65
     model = ModelConfig(layers=1, width=8, mlp=8, sliding_window=4)
     with pytest.raises(ConfigError) as caught:
         logits_fn(model)(initial_values(model, 0), np.zeros((1, 5), np.int32))

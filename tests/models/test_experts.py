@@ -13,7 +13,7 @@ from workbench.models.building import initial_values, measured_loss
 
 SOON = {"xla_backend_optimization_level": 0}
 """Compiles in a third of the time."""
-SMALL = ModelConfig(kind="moe", layers=1, width=16, heads=2, kv_heads=1, mlp=32, context=16, experts=4, capacity=0.75)
+SMALL = ModelConfig(kind="moe", layers=1, width=16, heads=2, kv_heads=1, mlp=32, seq_len=16, experts=4, capacity=0.75)
 
 
 def test_each_token_gets_the_experts_that_have_room() -> None:
@@ -56,7 +56,7 @@ def test_the_balance_loss_is_in_the_gradient_alone() -> None:
     losses = []
     gradients = []
     for balance in (0.0, 10.0):
-        config = replace(SMALL, balance=balance)
+        config = replace(SMALL, aux_loss_weight=balance)
         parameters = {name: jnp.asarray(value) for name, value in initial_values(config, 3).items()}
         (loss, _), gradient = jax.jit(jax.value_and_grad(measured_loss(config), has_aux=True), compiler_options=SOON)(
             parameters, batch
@@ -71,4 +71,4 @@ def test_a_word_chooses_the_model_and_sizes_are_checked() -> None:
     assert load(**{"model": "moe", "model.experts": 3}).model == ModelConfig(kind="moe", experts=3)
     with pytest.raises(ConfigError, match=r"model.experts = 1") as refused:
         RunConfig(model=ModelConfig(kind="moe", experts=1))
-    assert (refused.value.code, refused.value.key) == ("conflict", "model.chosen")
+    assert (refused.value.code, refused.value.key) == ("conflict", "model.moe_top_k")

@@ -52,7 +52,7 @@ TOKENIZER = {
     "chat_template": "{% for message in messages %}{{ message.content }}<|im_end|>{% endfor %}",
 }
 PROMPT = "The keeper lit 12 lamps, and wrote down the weather."
-SHORT = {"learners": 2, "rounds": 8, "period": 4, "fragments": 4, "eval_every": 4, "eval_batches": 1}
+SHORT = {"learners": 2, "rounds": 8, "sync_interval": 4, "fragments": 4, "eval_every": 4, "eval_batches": 1}
 each_family = pytest.mark.parametrize("family", FAMILIES)
 
 
@@ -77,8 +77,14 @@ def tuned(tmp_path_factory):
     tokenizer = {"tokenizer_file": save_qwen_tokenizer(root / "tokenizer.json"), **TOKENIZER}
     write_random_checkpoints(configs, GENERATION, tokenizer)
     (root / "text.txt").write_text(" ".join(map(str, range(5000))))
-    settings = {**SHORT, "data": str(root / "text.txt"), "model.context": 24, "inner.rate": 1e-2, "inner.warmup": 0}
-    settings |= {"inner.batch": 2}
+    settings = {
+        **SHORT,
+        "data": str(root / "text.txt"),
+        "model.seq_len": 24,
+        "inner.learning_rate": 1e-2,
+        "inner.warmup_steps": 0,
+    }
+    settings |= {"inner.batch_size": 2}
     cases = {}
     for family in FAMILIES:
         run = wb.train_virtual(out=root / f"{family}-run", model=str(root / family), **settings)
@@ -97,7 +103,7 @@ def tuned(tmp_path_factory):
 @each_family
 def test_logits_equal_those_of_transformers(family, tuned):
     case = tuned[family]
-    model = load(model=str(case.source)).set({"model.context": 24}).model
+    model = load(model=str(case.source)).set({"model.seq_len": 24}).model
     logits = logits_fn(model)(initial_values(model, 0), np.array([case.of_source["ids"]]))[0]
     difference = np.abs(logits - np.array(case.of_source["logits"])).max()
     print(f"{family}: largest difference of logits {difference:.1e}")

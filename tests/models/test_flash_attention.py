@@ -84,7 +84,7 @@ def test_a_batch_of_another_length_falls_back_and_says_so(caplog):
 def traced(kernel, **model):
     config = wb.RunConfig().set(model=SMALL | {"dtype": "bf16", "remat": True} | model)
     step = TrainStep(config.model, config.inner, trained_tensors(config.model))
-    batch = jax.ShapeDtypeStruct((2, config.model.context + 1), np.int32)
+    batch = jax.ShapeDtypeStruct((2, config.model.seq_len + 1), np.int32)
     return jax.jit(step.get_function(kernel)).trace(*step.shapes, batch, ZERO_INPUTS)
 
 

@@ -50,7 +50,7 @@ def test_distilgpt2_has_the_loss_that_transformers_finds() -> None:
 
 
 def test_windows_of_text_become_as_many_tokens_as_the_context_needs(folder: Path) -> None:
-    model = load(**{"model": str(folder), "model.context": 5}).model
+    model = load(**{"model": str(folder), "model.seq_len": 5}).model
     texts = ["nd then it rained", "ab " + " " * 14, "\u00e4" * 8 + "x"]
     windows = np.stack([np.frombuffer(text.encode().ljust(17)[:17], np.uint8) for text in texts])
     tokens = tokens_of(windows[None], model)

@@ -27,7 +27,7 @@ def test_names_kinds_and_layers() -> None:
 
 
 def test_manifest_agrees_with_the_values() -> None:
-    config = ModelConfig(layers=1, width=16, heads=2, kv_heads=1, mlp=32, context=16)
+    config = ModelConfig(layers=1, width=16, heads=2, kv_heads=1, mlp=32, seq_len=16)
     values = initial_values(config, 0)
     assert [(tensor.name, tensor.shape) for tensor in manifest(config)] == [(n, v.shape) for n, v in values.items()]
     assert all(value.dtype == np.float32 for value in values.values())

@@ -15,7 +15,7 @@ import workbench as wb
 
 model = {"layers": 2, "width": 16, "heads": 2, "kv_heads": 2, "mlp": 32, "context": 16, "head_dim": 6,
          "qkv_bias": True, "qk_norm": True, "rope_scaling": "llama3", "rope_original_context": 16}
-config = wb.RunConfig().set(model=model, learners=2, fragments=2, period=4, rounds=4, eval_every=0, batch_size=2)
+config = wb.RunConfig().set(model=model, learners=2, fragments=2, sync_interval=4, rounds=4, eval_every=0, batch_size=2)
 variants = {
     "sharded": {"inner.mesh": "data=2,model=2", "model.scan": "always", "model.remat": True},
     "plain": {},

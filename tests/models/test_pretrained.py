@@ -27,7 +27,7 @@ def checked_params(folder: Path, **settings: Any) -> dict[str, np.ndarray]:
 def test_sharded_bf16_weights_and_their_settings_are_read(tmp_path: Path) -> None:
     config = load(model=str(tiny_llama.make(tmp_path)))
     assert (config.model.kind, config.model.rope_base, config.model.norm_eps) == ("decoder", 500, 1e-2)
-    assert (config.data.tokenizer, config.inner.rate) == (str(tmp_path / "tokenizer.json"), 5e-5)
+    assert (config.data.tokenizer, config.inner.learning_rate) == (str(tmp_path / "tokenizer.json"), 5e-5)
     expected = tiny_llama.weights()["model.layers.1.self_attn.q_proj.weight"].astype(np.float32)
     np.testing.assert_array_equal(checked_params(tmp_path)["layers.1.attention.query"], expected.T)
 
@@ -38,7 +38,7 @@ def test_from_scratch_needs_no_weights_and_allows_other_sizes(tmp_path: Path) ->
     settings = {"model.from_scratch": True, "model.layers": 3}
     assert checked_params(tmp_path, **settings)["layers.2.mlp.up"].shape == (16, 24)
     config = load(model=str(tmp_path), **settings)
-    assert config.inner.rate == wb.RunConfig().inner.rate
+    assert config.inner.learning_rate == wb.RunConfig().inner.learning_rate
     assert load(model=str(tmp_path)).set(settings) == config
 
 
@@ -50,7 +50,7 @@ def test_set_completes_a_configuration_as_the_command_does(tmp_path: Path) -> No
     for key, value in (("model", llama), ("model", "vit"), ("data", llama), ("data.tokenizer", llama)):
         assert base.set({key: value}) == load("tiny-4", sets=[f"{key}={value}"])
     assert base.set(model=gpt2).set(model=llama) == base.set(model=llama)
-    assert base.set({"inner.rate": 1e-4}).set(model=llama).inner.rate == 1e-4
+    assert base.set({"inner.learning_rate": 1e-4}).set(model=llama).inner.learning_rate == 1e-4
 
 
 @pytest.mark.parametrize(

@@ -166,7 +166,7 @@ def in_linen():
 
 @pytest.mark.parametrize(("model", "prefix"), [(in_dict, "state"), (in_pair, "1"), (in_linen, "state")])
 def test_bare_state_with_a_bool_and_integers_lasts_through_micro_batches_and_steps(model, prefix):
-    config = config_of(model, data=rows, fragments=1, **{"inner.accumulation": 2})
+    config = config_of(model, data=rows, fragments=1, **{"inner.gradient_accumulation_steps": 2})
     learner, _ = learner_of(config)
     expected = first_state()
     for n in (1, 2):

@@ -40,7 +40,7 @@ import jax, numpy as np, optax
 import workbench as wb
 from tests.engine.real_runs import tiny
 faults = [dict(kind="kill", learner=1, at_s=2, down_s=1), dict(kind="delay", learner=2, at_s=1, for_s=3, delay_s=0.3)]
-base = tiny(4, rounds=30, fragments=2, period=4, eval_every=10, checkpoint_every=8)
+base = tiny(4, rounds=30, fragments=2, sync_interval=4, eval_every=10, checkpoint_every=8)
 arms = {}
 """
 IDEA_TRIAL = """

@@ -16,7 +16,7 @@ TOKENS = 100
 
 def config_of(**keys: Any) -> RunConfig:
     """A small run: 2 learners, one fragment due at every second step, no overlap, closed at quorum."""
-    small = {"learners": 2, "rounds": 1000, "period": 2, "fragments": 1, "overlap": 0, "grace": "none"}
+    small = {"learners": 2, "rounds": 1000, "sync_interval": 2, "fragments": 1, "overlap": 0, "grace": "none"}
     return RunConfig(**{**small, **keys})
 
 

@@ -28,7 +28,7 @@ def untouched(talk: Talk) -> dict[str, object]:
 def test_a_join_of_another_number_of_fragments_is_refused_and_changes_nothing(
     base: int, steps: int, tokens: int
 ) -> None:
-    talk = begun(period=4, fragments=3)
+    talk = begun(sync_interval=4, fragments=3)
     before = untouched(talk)
     was = len(talk.records)
     stranger = msg.Join(2, 7, 7, [1] * steps, [1] * tokens, [-1] * base, True, True, learner=1)
@@ -48,7 +48,7 @@ def test_a_join_of_another_number_of_fragments_is_refused_and_changes_nothing(
 
 
 def test_metadata_of_another_number_of_fragments_counts_for_nothing() -> None:
-    talk = begun(period=4, fragments=3)
+    talk = begun(sync_interval=4, fragments=3)
     before = untouched(talk)
     metadata = replace(talk.puppets[0].metadata(), base=[0, 0], n=9, g=9)
     talk.says(0, metadata)
@@ -59,7 +59,7 @@ def test_metadata_of_another_number_of_fragments_counts_for_nothing() -> None:
 
 @pytest.mark.parametrize("fragments", [2, 4])
 def test_a_restarted_syncer_has_no_trace_of_the_refused_learner(fragments: int) -> None:
-    talk = begun(period=4, fragments=3)
+    talk = begun(sync_interval=4, fragments=3)
     wrong = [0] * fragments
     talk.give(
         ev.Received(

@@ -14,7 +14,7 @@ from workbench.protocol.records import Kind
 
 def at(g: int, lead: int | None, closed_below: int = 1, closed: tuple[int, ...] = (), **keys: Any) -> Alone:
     """A learner that has made a step on every fragment and stands at g."""
-    alone = Alone(**{"period": 2, "fragments": 2, "lead": lead, **keys})
+    alone = Alone(**{"sync_interval": 2, "fragments": 2, "lead": lead, **keys})
     state = alone.state
     state.base = [0, 0]
     state.c_steps = [1, 1]
@@ -50,7 +50,7 @@ def test_lower_rounds_are_closed_whatever_became_of_their_messages() -> None:
 
 
 def test_rounds_that_no_fragment_is_due_at_are_none() -> None:
-    alone = at(3, 0, period=4, fragments=1)
+    alone = at(3, 0, sync_interval=4, fragments=1)
     assert not must_wait(alone.state)
     alone.state.g = 4
     alone.state.base = [0]
@@ -69,7 +69,7 @@ def test_a_learner_keeps_stepping_if_the_awaited_round_needs_its_step() -> None:
 
 
 def test_a_new_process_makes_its_first_step_only_with_every_base() -> None:
-    alone = Alone(period=2, fragments=2, lead=5).live()
+    alone = Alone(sync_interval=2, fragments=2, lead=5).live()
     assert not alone.did(StartStep) and alone.state.waiting_since == alone.now
     alone.hears(alone.update(0, 1))
     assert not alone.did(StartStep)
@@ -85,7 +85,7 @@ def test_without_a_lead_a_new_process_steps_at_once() -> None:
 
 def waiting(lead: int = 0) -> Alone:
     """A learner with one fragment due at every step that waits for round 2."""
-    alone = Alone(period=1, fragments=1, lead=lead).healed(steps=0)
+    alone = Alone(sync_interval=1, fragments=1, lead=lead).healed(steps=0)
     assert alone.state.g == 1 and not alone.state.stepping
     alone.hears(alone.update(1, t=1, last_merged=-1))
     alone.step()
@@ -162,7 +162,7 @@ def test_a_skipped_round_sends_its_notice_to_every_connected_learner() -> None:
 
 def test_lead_zero_with_due_folds_goes_on_by_closed_below() -> None:
     """An update that is not due yet is not folded: the round is closed all the same."""
-    alone = Alone(period=4, fragments=4, overlap=2, lead=0, fold_at="due").healed(steps=0)
+    alone = Alone(sync_interval=4, fragments=4, overlap=2, lead=0, fold_at="due").healed(steps=0)
     assert alone.state.g == 1 and not alone.state.stepping
     alone.hears(alone.update(1, p=1, t=1, closed_below=2))
     assert alone.state.base[1] == 0 and alone.state.stepping

@@ -6,7 +6,6 @@ import pytest
 
 from tests.protocol.syncer_harness import MS, SECOND, begun, config_of, fixed_of, settings_book_of
 from workbench.config import ConfigError
-from workbench.config.aliases import documented_key
 from workbench.config.keys import SETTINGS
 from workbench.protocol import events as ev
 from workbench.protocol import messages as msg
@@ -36,7 +35,7 @@ CLASSES: dict[str, dict[str, Any]] = {
         "merge": "mean",
         "weights": "uniform",
         "outer": "sgd",
-        "outer_rate": 0.1,
+        "outer_learning_rate": 0.1,
         "outer_momentum": 0.2,
         "codec": "bf16",
         "correct": "mixing",
@@ -46,9 +45,9 @@ CLASSES: dict[str, dict[str, Any]] = {
         "fold_alpha": 0.25,
         "lead": 3,
         "inner.lr_scale": 1.0,  # a factor on rate_scale too; tests/virtual/test_live_learning_rate.py has others
-        "inner.rate": 1e-4,
-        "inner.batch": 4,
-        "inner.accumulation": 2,
+        "inner.learning_rate": 1e-4,
+        "inner.batch_size": 4,
+        "inner.gradient_accumulation_steps": 2,
     },
 }
 
@@ -60,16 +59,16 @@ def test_every_live_setting_is_of_a_class_and_every_other_is_fixed() -> None:
     fixed = fixed_of(config_of())
     for key in SETTINGS:
         if key not in live:
-            with pytest.raises(ConfigError, match=rf"{documented_key(key)} cannot change.*live settings: quorum"):
+            with pytest.raises(ConfigError, match=rf"{key} cannot change.*live settings: quorum"):
                 book.apply({key: 1}, fixed)
     assert book.revision == 0
 
 
 FIELDS = {
-    "inner.rate": "rate_scale",
+    "inner.learning_rate": "rate_scale",
     "inner.lr_scale": "rate_scale",
-    "inner.batch": "batch",
-    "inner.accumulation": "accumulation",
+    "inner.batch_size": "batch",
+    "inner.gradient_accumulation_steps": "accumulation",
 }
 
 
@@ -82,9 +81,13 @@ def test_each_setting_lands_in_its_class(name: str) -> None:
         book.apply({key: value}, fixed)
         part = {"policy": book.policy, "arithmetic": book.merge, "learner": book.learner}[name]
         field = FIELDS.get(key, key)
-        expected = value / config_of().inner.rate if key == "inner.rate" else value
+        expected = value / config_of().inner.learning_rate if key == "inner.learning_rate" else value
         assert getattr(part, field) == expected and book.revision == revision
-        assert book.in_force()[key] == pytest.approx(value) if key == "inner.rate" else book.in_force()[key] == value
+        assert (
+            book.in_force()[key] == pytest.approx(value)
+            if key == "inner.learning_rate"
+            else book.in_force()[key] == value
+        )
     assert book.in_force().keys() == {*POLICY_KEYS, *MERGE_KEYS, *LEARNER_KEYS}
 
 
@@ -101,7 +104,7 @@ def test_each_setting_lands_in_its_class(name: str) -> None:
         {"guard_nonfinite": "yes"},
         {"lead": -1},
         {"lead": 1.5},
-        {"inner.batch": 2.5},
+        {"inner.batch_size": 2.5},
         {"merge": "geomedian"},
         {"nothing": 1},
         {"pull_limit_min_s": 3.0},
@@ -143,9 +146,9 @@ def test_a_pull_limit_above_the_heartbeat_limit_names_both() -> None:
 
 
 def test_an_inner_rate_of_zero_cannot_be_scaled() -> None:
-    config = config_of().set({"inner.rate": 0.0})
+    config = config_of().set({"inner.learning_rate": 0.0})
     with pytest.raises(ConfigError, match=r"inner.learning_rate .* began with 0"):
-        settings_book_of(config).apply({"inner.rate": 0.1}, fixed_of(config))
+        settings_book_of(config).apply({"inner.learning_rate": 0.1}, fixed_of(config))
 
 
 def test_a_lead_of_none_is_a_lead() -> None:
@@ -173,7 +176,7 @@ def test_a_change_is_recorded_with_requester_round_and_revision() -> None:
 
 def test_a_refused_change_is_recorded_with_the_reason_and_changes_nothing() -> None:
     talk = begun()
-    talk.give(ev.SettingsRequested({"period": 5}, "page"))
+    talk.give(ev.SettingsRequested({"sync_interval": 5}, "page"))
     (refused,) = talk.of(Kind.SETTING_REFUSED)
     assert refused.reason.startswith("sync_interval cannot change") and refused.detail["who"] == "page"
     assert talk.state.book.revision == 0 and not talk.to(0, msg.Change)
@@ -216,7 +219,7 @@ def test_arithmetic_acts_on_rounds_opened_later() -> None:
 
 
 def test_a_changed_outer_optimiser_starts_with_fresh_state_once_and_recorded() -> None:
-    talk = begun(period=2, fragments=2)
+    talk = begun(sync_interval=2, fragments=2)
     fresh = []
     for t, p, change in (
         (1, 1, None),
@@ -239,7 +242,7 @@ def test_a_changed_outer_optimiser_starts_with_fresh_state_once_and_recorded() -
 
 def test_learners_hear_of_their_settings() -> None:
     talk = begun()
-    talk.give(ev.SettingsRequested({"fold": "blend", "inner.rate": 1.5e-3}, "page"))
+    talk.give(ev.SettingsRequested({"fold": "blend", "inner.learning_rate": 1.5e-3}, "page"))
     for m in (0, 1):
         (change,) = talk.to(m, msg.Change)
         assert (change.revision, change.settings["fold"], change.settings["rate_scale"]) == (1, "blend", 0.5)

@@ -28,7 +28,7 @@ def train_and_go_back(text: Path, out: Path) -> Path:
     config = config_of(text, quorum=2, fold="delay_corrected").set(CHECKPOINTS)
     checkpoints = out.with_name(f"{out.name}-files") / "snapshots"
     kill = Fault("kill", 3 * SECOND, learner=1, for_ns=SECOND // 2)
-    tape_of(live(config, [kill], [(0.7, {"inner.rate": 0.003})], checkpoints, losses=[(1.7, 0.3, True)]), out)
+    tape_of(live(config, [kill], [(0.7, {"inner.learning_rate": 0.003})], checkpoints, losses=[(1.7, 0.3, True)]), out)
     checkpoints.rename(out / "snapshots")
     return out
 

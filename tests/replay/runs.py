@@ -24,7 +24,7 @@ from workbench.virtual.lifecycle import lose_everything, resume_run
 from workbench.virtual.world import World
 
 SECOND = 10**9
-SMALL = ModelConfig(layers=1, width=16, heads=2, kv_heads=1, mlp=32, context=16)
+SMALL = ModelConfig(layers=1, width=16, heads=2, kv_heads=1, mlp=32, seq_len=16)
 
 FAULTS = (
     Fault("nan", int(0.8 * SECOND), learner=0, count=2),
@@ -76,13 +76,13 @@ def config_of(text: Path, **keys: Any) -> RunConfig:
     base: dict[str, Any] = {
         "learners": 3,
         "rounds": 24,
-        "period": 4,
+        "sync_interval": 4,
         "fragments": 4,
         "eval_every": 0,
         "eval_batches": 2,
         "model": SMALL,
         "data": DataConfig(source="path", path=str(text), files="all"),
-        "inner": InnerConfig(batch=2, warmup=5, rate=1e-2),
+        "inner": InnerConfig(batch_size=2, warmup_steps=5, learning_rate=1e-2),
     }
     return RunConfig(**{**base, **keys})
 

@@ -78,7 +78,7 @@ def test_a_budget_of_time_goes_on_with_its_schedule_after_a_resume(corpus_path, 
     for goes_back in (False, True):
         run = live(config, checkpoints=tmp_path / str(goes_back), wanted=[1.2], losses=[(2.5, 0.0, goes_back)])
         rates = [step.detail["measures"]["learning_rate"] for step in kept_steps(run.records)]
-        assert rates[-1] == pytest.approx(config.inner.rate * config.inner.final_fraction, rel=0.25)
+        assert rates[-1] == pytest.approx(config.inner.learning_rate * config.inner.min_lr_ratio, rel=0.25)
         assert replayed(run).bit_exact
 
 

@@ -117,7 +117,7 @@ def run(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Live:
         corpus_path,
         learners=2,
         rounds=24,
-        period=3,
+        sync_interval=3,
         fragments=2,
         fold="blend",
         quorum=2,
@@ -125,7 +125,7 @@ def run(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Live:
         recovery="peer",
     )
     changes: Changes = [
-        (0.9, {"inner.rate": 5e-3}),
+        (0.9, {"inner.learning_rate": 5e-3}),
         (1.3, {"fold": "delay_corrected"}),
         (3.5, {"fold": config.set(fold=fold_by_step).fold}),
     ]

@@ -124,7 +124,7 @@ def test_a_summary_that_fails_is_named_and_crashes_no_learner(corpus_path, tmp_p
 
 @pytest.mark.slow
 def test_declined_rounds_count_for_evaluations_checkpoints_and_the_end(corpus_path, tmp_path):
-    counts = {"rounds": 40, "eval_every": 5, "snapshot_every": 15, "trigger.threshold": 5e-4}
+    counts = {"rounds": 40, "eval_every": 5, "checkpoint_every": 15, "trigger.threshold": 5e-4}
     run = wb.train_virtual(config_of(corpus_path).set(method="fda").set(counts), tmp_path / "run")
     records = run.tape.wb.records()
     rounds = [record.round for record in records if record.kind == Kind.MERGED]
@@ -180,8 +180,8 @@ def test_a_comparison_knows_of_emulation_and_of_assigned_batches(gossip, tmp_pat
 def test_a_what_if_is_simulated_and_equals_the_run_with_that_setting(method, corpus_path, tmp_path):
     config = config_of(corpus_path).set({"method": method, "virtual.step_model": "fixed"})
     parent = wb.train_virtual(config, tmp_path / "parent")
-    answer = wb.what_if(parent.path, outer_rate=0.4, out=tmp_path / "child")
-    direct = wb.train_virtual(config, tmp_path / "direct", outer_rate=0.4)
+    answer = wb.what_if(parent.path, outer_learning_rate=0.4, out=tmp_path / "child")
+    direct = wb.train_virtual(config, tmp_path / "direct", outer_learning_rate=0.4)
     child = wb.open_tape(answer.path)
     assert answer.kind == "schedule"
     assert child["merges"]["digest"].values.tolist() == direct.tape["merges"]["digest"].values.tolist()

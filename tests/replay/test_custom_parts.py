@@ -87,7 +87,7 @@ def run(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Live:
         Fault("kill", int(2.2 * SECOND), learner=1, for_ns=down),
     ]
     config = config_of(
-        corpus_path, rounds=50, merge=trimmed, outer=heavy, weights=recent, codec=coarse, quorum=2, snapshot_every=8
+        corpus_path, rounds=50, merge=trimmed, outer=heavy, weights=recent, codec=coarse, quorum=2, checkpoint_every=8
     )
     return live(config, faults, changes, tmp_path_factory.mktemp("snapshots"), losses=[(4.0, 0.1, True)])
 

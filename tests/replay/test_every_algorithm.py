@@ -23,7 +23,7 @@ def test_a_lost_run_goes_on_as_if_nothing_had_been_and_replays(
     parts: dict[str, str], corpus_path: Path, tmp_path: Path
 ) -> None:
     keys: dict[str, Any] = {"rounds": 16, "lead": 0, "quorum": 3, "overlap": 1, "recovery": "peer", **parts}
-    config = config_of(corpus_path, inner=InnerConfig("muon", batch=2, warmup=5, rate=1e-2), **keys)
+    config = config_of(corpus_path, inner=InnerConfig("muon", batch_size=2, warmup_steps=5, learning_rate=1e-2), **keys)
     whole = live(config)
     broken = live(config, checkpoints=tmp_path, wanted=[0.95], losses=[(1.3, 0.2, True)])
     assert sum(r.kind == Kind.RESTORED and not r.process for r in broken.records) == 1

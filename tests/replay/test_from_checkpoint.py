@@ -60,7 +60,7 @@ def test_a_run_that_went_back_replays_from_checkpoints_without_a_history(resumed
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
-    [{"method": "noloco", "period": 4}, {"trigger": "variance(threshold=1e-9, estimator='linear')"}],
+    [{"method": "noloco", "sync_interval": 4}, {"trigger": "variance(threshold=1e-9, estimator='linear')"}],
     ids=["gossip", "trigger"],
 )
 def test_other_coordinations_replay_from_a_checkpoint(settings, corpus_path, tmp_path):

@@ -61,7 +61,9 @@ def decoded(monkeypatch):
 @pytest.mark.parametrize(("method", "rounds"), [("sparseloco", 20), ("demo", 70)])
 def test_learners_get_the_syncers_bits_under_faults_and_the_run_replays(method, rounds, corpus_path, tmp_path, decoded):
     config = config_with(method, corpus_path, rounds=rounds, quorum=2)
-    run = live(config, FAULTS, [(1.6, {"inner.rate": 0.003})], tmp_path, wanted=[3.2], losses=[(6.0, 0.2, True)])
+    run = live(
+        config, FAULTS, [(1.6, {"inner.learning_rate": 0.003})], tmp_path, wanted=[3.2], losses=[(6.0, 0.2, True)]
+    )
     merged = {(r.fragment, r.version, r.digest) for r in of_kind(run.records, Kind.MERGED)}
     assert len(decoded) > 2 * rounds and set(decoded) <= merged
     sent = later_updates(run.records)
@@ -73,7 +75,7 @@ def test_learners_get_the_syncers_bits_under_faults_and_the_run_replays(method, 
 
 @pytest.mark.slow
 def test_live_changes_switch_between_contributions_and_whole_fragments(corpus_path, decoded):
-    changes = [(1.0, {"merge": "mean", "outer_rate": 0.5, "codec": "two_bit"}), (2.0, {"outer": "nesterov"})]
+    changes = [(1.0, {"merge": "mean", "outer_learning_rate": 0.5, "codec": "two_bit"}), (2.0, {"outer": "nesterov"})]
     deaf = Fault("cut_down", int(1.2 * SECOND), learner=2, for_ns=2 * SECOND)
     config = config_with("sparseloco", corpus_path, rounds=14, quorum=2)
     run = live(config, [deaf], [*changes, (2.8, {"outer": "sgd"})])
@@ -133,7 +135,8 @@ def test_inspect_shows_the_bytes_up_and_down(healthy, capsys):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("change", "keeps_schedule"), [({"merge": "mean", "outer_rate": 0.3}, True), ({"outer": "nesterov"}, False)]
+    ("change", "keeps_schedule"),
+    [({"merge": "mean", "outer_learning_rate": 0.3}, True), ({"outer": "nesterov"}, False)],
 )
 def test_a_what_if_has_the_weights_and_the_bytes_of_such_a_run(change, keeps_schedule, healthy, tmp_path):
     parent, tape, _ = healthy

@@ -16,7 +16,12 @@ from workbench.protocol.records import Kind, process_of
 def test_the_others_take_the_share_of_a_killed_learner(corpus_path: Path, tmp_path: Path) -> None:
     kill = Fault("kill", int(1.5 * SECOND), learner=1, for_ns=2 * SECOND)
     parent = train_parent(
-        corpus_path, tmp_path / "run", [kill], rounds=48, global_batch=3, inner=InnerConfig(batch=1, rate=1e-2)
+        corpus_path,
+        tmp_path / "run",
+        [kill],
+        rounds=48,
+        global_batch=3,
+        inner=InnerConfig(batch_size=1, learning_rate=1e-2),
     )
     records = parent.run.records
     shares = [dict(r.detail["shares"]) for r in records if r.kind == Kind.SETTING_CHANGED]
@@ -41,7 +46,7 @@ def micro_batches(world, learner: int) -> list[int]:
 @pytest.mark.slow
 @pytest.mark.parametrize(("learners", "micro", "gone"), [(4, 4, True), (2, 3, False), (5, 7, False), (5, 12, True)])
 def test_a_remainder_costs_no_tokens_and_starves_nobody(learners: int, micro: int, gone: bool) -> None:
-    config = RunConfig(learners=learners, global_batch=8 * micro, rounds=120, period=4, fragments=2, overlap=1)
+    config = RunConfig(learners=learners, global_batch=8 * micro, rounds=120, sync_interval=4, fragments=2, overlap=1)
     faults = [Fault("kill", SECOND, learner=learners - 1, for_ns=10**4 * SECOND)] * gone
     world = finished(world_of(config.set(eval_every=0), faults))
     taken = [sum(micro_batches(world, learner)) for learner in range(learners - gone)]
@@ -71,4 +76,4 @@ def test_data_parallel_takes_any_global_batch_at_the_same_speed(learners: int, g
     assert (steps[-1].time_ns - steps[0].time_ns) / 23 / SECOND == pytest.approx(step_s), "and no wait for a syncer"
     back = joint.set(method="decoupled")
     assert (back.learners, back.global_batch) == (learners, global_batch)
-    assert back.virtual.step_s / back.inner.batch == pytest.approx(0.1 / 8)
+    assert back.virtual.step_s / back.inner.batch_size == pytest.approx(0.1 / 8)

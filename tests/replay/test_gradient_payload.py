@@ -37,7 +37,7 @@ def trained(config, faults=()):
 
 @pytest.mark.slow
 def test_without_faults_it_equals_data_parallel_with_adamw(elastic):
-    config = elastic.set({"learners": 8, "inner.clip": 0.5})
+    config = elastic.set({"learners": 8, "inner.max_grad_norm": 0.5})
     params, loss, world = trained(config)
     joint_params, joint_loss, _ = trained(config.set(method="data_parallel"))
     assert contributors(world) == [list(range(8))] * 40, "steps of unequal length, yet every gradient is merged"
@@ -48,14 +48,14 @@ def test_without_faults_it_equals_data_parallel_with_adamw(elastic):
 
 @pytest.mark.slow
 def test_the_syncers_step_is_that_of_optax(elastic):
-    config = elastic.set({"inner.schedule": "constant", "inner.clip": 0.5})
+    config = elastic.set({"inner.lr_schedule": "constant", "inner.max_grad_norm": 0.5})
     fragmentation = TrainingProgram(config, open_text(config.data)).fragmentation
     layout = fragmentation.layout(0)
     rng = np.random.default_rng(0)
     theta = rng.normal(size=layout.size).astype(np.float32)
     params = unflatten(theta, layout)
     matrices = {name: value.ndim >= 2 for name, value in params.items()}
-    adamw = optax.adamw(0.5 * config.inner.rate, b2=0.95, weight_decay=0.1, mask=matrices)
+    adamw = optax.adamw(0.5 * config.inner.learning_rate, b2=0.95, weight_decay=0.1, mask=matrices)
     reference = optax.chain(optax.clip_by_global_norm(0.5), adamw)
     step = SyncerOptimizer(config, fragmentation)
     state = None
@@ -102,7 +102,7 @@ def test_a_run_that_is_lost_and_resumed_ends_with_the_same_bits(elastic, tmp_pat
 
 @pytest.mark.slow
 def test_faults_and_live_changes_replay_and_take_a_what_if(elastic, tmp_path):
-    changes = [(1.0, {"inner.rate": 0.005, "outer": "sgd"}), (1.5, {"codec": "int8"}), (1.6, {"lead": None})]
+    changes = [(1.0, {"inner.learning_rate": 0.005, "outer": "sgd"}), (1.5, {"codec": "int8"}), (1.6, {"lead": None})]
     run = live(elastic, FAULTS, changes)
     assert replayed(run).bit_exact
     assert {r.detail.get("rate_scale", 1.0) for r in run.records if r.kind == Kind.MERGED} == {1.0, 0.5}
@@ -116,5 +116,5 @@ def test_faults_and_live_changes_replay_and_take_a_what_if(elastic, tmp_path):
 )
 def test_settings_that_need_params_are_refused(elastic, key, value):
     with pytest.raises(ConfigError) as error:
-        elastic.set({"period": 2, key: value})
+        elastic.set({"sync_interval": 2, key: value})
     assert (error.value.code, error.value.key) == ("conflict", key)

@@ -98,7 +98,7 @@ def gains_in_numpy(run, received):
             staleness = np.array([len(versions[p]) - 1 - row.base_version for row in rows])
             delta *= weights.sum() / (weights * np.sqrt(1 + staleness)).sum()
         velocity = config.outer_momentum * momentum[p] + delta
-        return versions[p][-1] - config.outer_rate * (delta + config.outer_momentum * velocity), velocity
+        return versions[p][-1] - config.outer_learning_rate * (delta + config.outer_momentum * velocity), velocity
 
     def loss(p, theta):
         params = [theta if q == p else history[-1] for q, history in enumerate(versions)]
@@ -153,7 +153,7 @@ def test_a_poisoned_contribution_is_clearly_the_worst_of_its_merge(runs, rule):
 
 @pytest.mark.slow
 def test_a_run_that_went_back_to_a_checkpoint_agrees_with_its_evaluations(corpus_path, tmp_path):
-    config = config_of(corpus_path, eval_every=1, snapshot_every=8)
+    config = config_of(corpus_path, eval_every=1, checkpoint_every=8)
     tape = tape_of(live(config, checkpoints=tmp_path, losses=[(2.2, 0.2, True)]), tmp_path / "run")
     assert tape["merges"]["epoch"].max() == 1 and tape["merges"].sizes["merge"] > config.rounds
     gain = tape.wb.usefulness(loss=True).groupby("merge").first().merge_gain.values

@@ -35,7 +35,7 @@ def test_a_state_from_a_peer_is_adopted_and_replayed(corpus_path: Path) -> None:
 
 @pytest.mark.parametrize("fold", ["overwrite", "delay_corrected"])
 def test_a_run_that_goes_back_to_a_checkpoint_replays(corpus_path: Path, tmp_path: Path, fold: str) -> None:
-    config = config_of(corpus_path, rounds=40, recovery="peer", fold=fold, snapshot_every=10, codec="bf16")
+    config = config_of(corpus_path, rounds=40, recovery="peer", fold=fold, checkpoint_every=10, codec="bf16")
     run = live(config, KILLS, checkpoints=tmp_path / "snapshots", losses=[(2.6, 0.2, True), (3.4, 0.1, False)])
     assert count(run, Kind.RESTORED) >= 3, "the syncer, and the learners that lived when it was taken"
     assert "snapshot" in reasons(run, Kind.STATE_ADOPTED)
@@ -47,7 +47,7 @@ def test_a_run_that_goes_back_to_a_checkpoint_replays(corpus_path: Path, tmp_pat
 
 
 def test_the_machines_make_the_records_of_a_resumed_run_again(corpus_path: Path, tmp_path: Path) -> None:
-    config = config_of(corpus_path, rounds=60, recovery="peer", snapshot_every=8)
+    config = config_of(corpus_path, rounds=60, recovery="peer", checkpoint_every=8)
     run = live(config, FAULTS, checkpoints=tmp_path / "snapshots", losses=[(4.4, 0.2, True), (5.2, 0.1, False)])
     tape = tape_of(run, tmp_path / "run")
     report = rerun_machines(tape)

@@ -19,7 +19,7 @@ from workbench.views.timeline.tracks import _build_validation_loss
 @pytest.fixture(scope="module")
 def run(corpus_path, tmp_path_factory):
     """One change before the checkpoint, and one after it, which the resume undoes."""
-    changes = [(0.7, {"merge": "mean"}), (1.8, {"outer_rate": 0.1})]
+    changes = [(0.7, {"merge": "mean"}), (1.8, {"outer_learning_rate": 0.1})]
     config = config_of(corpus_path, eval_every=4)
     folder = tmp_path_factory.mktemp("checkpoints")
     return live(config, changes=changes, checkpoints=folder, wanted=[1.0], losses=[(2.4, 0.2, True)])
@@ -34,11 +34,11 @@ def test_a_change_that_was_undone_is_not_in_force(run, tape):
     rate = [record for record in run.records if record.kind == Kind.MERGED][-1].detail["outer_rate"]
     last = facts(tape)["config_last"]
     settings = read_run_settings(tape)
-    assert last["outer_rate"] == settings["outer_rate"] == rate == run.config.outer_rate
+    assert last["outer_learning_rate"] == settings["outer_learning_rate"] == rate == run.config.outer_learning_rate
     assert last["merge"] == "mean" and settings["merge"].startswith("rda, mean")
     assert [row.get("rolled_back", False) for row in settings_changed(tables_of(tape))] == [False, True]
     (rollback,) = tables_of(tape).rollbacks
-    assert [tape.wb.at(rollback.event + offset).settings["outer_rate"] for offset in (-1, 0)] == [0.1, rate]
+    assert [tape.wb.at(rollback.event + offset).settings["outer_learning_rate"] for offset in (-1, 0)] == [0.1, rate]
 
 
 def test_the_curve_has_only_kept_weights_each_at_the_time_of_its_merge(run, tape):

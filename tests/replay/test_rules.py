@@ -26,10 +26,10 @@ RULES: dict[str, dict[str, Any]] = {
     "delay_corrected_base": {"fold": "delay_corrected", "anchor": "base", "codec": "bf16", "merge": "mean"},
     "base_due": {"anchor": "base", "fold_at": "due", "fold": "blend", "fold_alpha": 0.25},
     "due_uniform": {"fold_at": "due", "weights": "uniform", "grace": "none", "overlap": 3},
-    "whole_model": {"fragments": 1, "period": 3, "overlap": 0, "weights": "tokens", "outer_momentum": 0.0},
+    "whole_model": {"fragments": 1, "sync_interval": 3, "overlap": 0, "weights": "tokens", "outer_momentum": 0.0},
     "unguarded": {"guard_nonfinite": False, "fold": "delay_corrected", "fold_at": "due"},
     "accumulated": {
-        "inner": InnerConfig(optimizer="sgd", batch=1, accumulation=2, rate=0.1),
+        "inner": InnerConfig(optimizer="sgd", batch_size=1, gradient_accumulation_steps=2, learning_rate=0.1),
         "fragmentation": "layer",
         "fragments": 3,
     },
@@ -56,7 +56,7 @@ def test_replay_is_bit_exact_under_faults(name: str, corpus_path: Path) -> None:
 
 def test_live_settings_replay_also_for_a_process_that_starts_after_the_change(corpus_path: Path) -> None:
     changes: Changes = [
-        (0.7, {"inner.rate": 5e-3, "fold": "delay_corrected"}),
+        (0.7, {"inner.learning_rate": 5e-3, "fold": "delay_corrected"}),
         (0.9, {"outer": "sgd"}),
         (1.2, {"outer": "nesterov", "merge": "mean", "weights": "tokens"}),
     ]

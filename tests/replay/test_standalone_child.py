@@ -11,7 +11,15 @@ from tests.models import tiny_gpt2
 from workbench.config.hf.pretrained import facts_of
 from workbench.config.load import load
 
-SHORT = {"learners": 2, "rounds": 6, "period": 6, "fragments": 3, "eval_every": 0, "eval_batches": 2, "inner.batch": 2}
+SHORT = {
+    "learners": 2,
+    "rounds": 6,
+    "sync_interval": 6,
+    "fragments": 3,
+    "eval_every": 0,
+    "eval_batches": 2,
+    "inner.batch_size": 2,
+}
 SHORT |= {"data.source": "workbench_manual"}  # the default corpus takes long to tokenize
 
 
@@ -55,7 +63,7 @@ def test_its_what_if_stands_alone_too(child, change, tmp_path):
 
 @pytest.mark.slow
 def test_a_gpt2_keeps_its_sizes(tmp_path):
-    published = load(**SHORT, model=str(tiny_gpt2.make(tmp_path / "gpt2")), **{"model.context": 8})
+    published = load(**SHORT, model=str(tiny_gpt2.make(tmp_path / "gpt2")), **{"model.seq_len": 8})
     path, _ = orphan(tmp_path, published)
     assert wb.replay(path).report.bit_exact
     assert wb.export(path, "hf", tmp_path / "exported").is_dir()

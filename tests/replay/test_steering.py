@@ -61,8 +61,8 @@ def test_its_changes_are_no_interventions(steered):
     assert report["incidents"]["settings_changed"] == []
     rates = 1 / (1 + steered.tape.wb.logged("smooth")["smooth"].values)
     changes = np.count_nonzero(np.diff(rates, prepend=0.5))
-    assert {row["key"]: row["times"] for row in report["exchanges"]["steered"]}["outer_rate"] == changes
-    assert type(read_run_settings(steered.tape)["outer_rate"]) is float
+    assert {row["key"]: row["times"] for row in report["exchanges"]["steered"]}["outer_learning_rate"] == changes
+    assert type(read_run_settings(steered.tape)["outer_learning_rate"]) is float
 
 
 @pytest.mark.slow

@@ -18,7 +18,7 @@ UNEVEN = {"virtual.jitter": 0.3, "virtual.slow": (1.0, 1.0, 1.7)}
 TIMINGS = [
     UNEVEN,
     {"virtual.step_model": "heavy", "virtual.jitter": 1.0, "virtual.delay_s": 0.05, "virtual.delay_jitter": 1.0},
-    {"virtual.bandwidth": 3e4, "virtual.far_s": (0.0, 0.2), "virtual.loss": 0.05},
+    {"virtual.bandwidth": 3e4, "virtual.far_s": (0.0, 0.2), "virtual.packet_loss": 0.05},
 ]
 
 

@@ -82,7 +82,7 @@ def test_other_methods_with_a_syncer_take_it(method, corpus_path, folded):
 
 @pytest.mark.slow
 def test_int4_both_ways_sends_at_most_three_tenths_of_bf16_both_ways(corpus_path):
-    config = config_of(corpus_path, learners=2, rounds=150, period=2, fragments=1, overlap=1, lead=1, quorum=2)
+    config = config_of(corpus_path, learners=2, rounds=150, sync_interval=2, fragments=1, overlap=1, lead=1, quorum=2)
     runs = [live(config.set(codec=codec, update_codec=codec)) for codec in ("int4", "bf16")]
     int4, bf16 = (count_traffic(run.records, run.program.fragmentation.sizes) for run in runs)
     assert sum(int4) <= 0.3 * sum(bf16)
@@ -138,14 +138,14 @@ def test_a_what_if_from_a_checkpoint_is_that_from_the_start(question, late_run, 
 @pytest.mark.slow
 def test_a_what_if_changes_the_arithmetic_under_an_update_codec(corpus_path, tmp_path):
     parent = train_parent(corpus_path, tmp_path / "parent", rounds=12, update_codec="int4")
-    answer = wb.what_if(parent.tape, outer_rate=0.3, out=tmp_path / "child")
+    answer = wb.what_if(parent.tape, outer_learning_rate=0.3, out=tmp_path / "child")
     assert answer.kind == "arithmetic" and wb.replay(answer.tape).verify().bit_exact
 
 
 def test_another_error_of_a_contributions_codec_keeps_the_schedule(corpus_path, tmp_path):
     parent = train_parent(corpus_path, tmp_path / "parent", rounds=12, **INT4)
-    answer = wb.what_if(parent.tape, outer_rate=0.3, out=tmp_path / "child")
-    runs = (parent.run.records, answer.tape.wb.records(), live(parent.run.config.set(outer_rate=0.3)).records)
+    answer = wb.what_if(parent.tape, outer_learning_rate=0.3, out=tmp_path / "child")
+    runs = (parent.run.records, answer.tape.wb.records(), live(parent.run.config.set(outer_learning_rate=0.3)).records)
     recorded, answered, trained = ([(r.digest, r.value) for r in of_kind(run, Kind.FRAGMENT_CAPTURED)] for run in runs)
     assert answer.kind == "arithmetic"
     assert answered == trained != recorded

@@ -68,7 +68,7 @@ def test_data_parallel_has_the_batch_of_all_learners():
     assert not idle_in(joint, "real")
     assert joint.set(learners=3).script.batch_scale == 3
     assert joint.set(method="decoupled") == config
-    assert with_rare_hand_overs(joint)[0].period > 1
+    assert with_rare_hand_overs(joint)[0].sync_interval > 1
     assert refused_key(resolve_changes, config, {"method": "data_parallel"}) == "method"
 
 
@@ -77,7 +77,7 @@ def test_the_arms_of_a_study_share_the_global_batch_and_tune_the_inner_learning_
     plan = plan_sweep("paper/parity", script=COMMAND, seeds=1)
     commands = [expanded_command(cell.config.script)[2:] for cell in plan.cells]
     assert commands == [[f"--batch_size={size}", "--max_steps", "1536"] for size in (8, 2, 16)]
-    assert [search.start["inner.rate"] for search in plan.searches.values()] == [1.0] * 3
+    assert [search.start["inner.learning_rate"] for search in plan.searches.values()] == [1.0] * 3
     assert refused_key(plan_sweep, {"learners": [3]}, script=COMMAND, keep_global_batch=True) == BATCH_SCALE
 
 
@@ -122,7 +122,7 @@ def test_a_time_budget_without_steps_has_a_caveat(tmp_path):
 @pytest.mark.slow
 def test_a_study_refuses_a_learning_rate_that_does_not_reach_the_script(tmp_path, one_worker):
     study = {"script": [*COMMAND[:3], "--fixed_rate"], "arms": ["data parallel"], "out": tmp_path}
-    assert refused_key(wb.sweep, "paper/parity", **study) == "inner.rate"
+    assert refused_key(wb.sweep, "paper/parity", **study) == "inner.learning_rate"
     assert not list(tmp_path.rglob("journal"))
 
 
@@ -142,7 +142,9 @@ def test_a_misplaced_placeholder_is_refused(flags, key, tmp_path):
 @pytest.mark.slow
 def test_placeholders_may_stand_for_accumulation_and_for_the_schedule_alone():
     command = [*SCRIPT, "--accumulation={batch:1}", "--decay_steps={steps}"]
-    check_placeholders(prepare_program(load(script=command, method="data_parallel", rounds=12, **{"inner.rate": 2})))
+    check_placeholders(
+        prepare_program(load(script=command, method="data_parallel", rounds=12, **{"inner.learning_rate": 2}))
+    )
 
 
 @pytest.mark.slow

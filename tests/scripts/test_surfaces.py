@@ -166,7 +166,7 @@ def test_what_needs_the_built_in_model_is_refused(foreign):
 def test_the_form_for_a_new_run_shows_the_command_as_text_and_no_built_in_model(foreign):
     config = config_of(foreign)
     keys = {field["key"] for field in form_of(config)[0]}
-    assert "outer_rate" in keys
+    assert "outer_learning_rate" in keys
     # The revision of the numerics also decides how a script's statistics are sent.
     assert {key for key in keys if key.startswith(("model.", "data.", "script."))} == {"model.numerics"}
 

@@ -111,20 +111,20 @@ def tune(loss_of, **options):
 
 
 def drifting(config):
-    return 2 + math.log(config.inner.rate / (0.02 * config.learners)) ** 2
+    return 2 + math.log(config.inner.learning_rate / (0.02 * config.learners)) ** 2
 
 
 @pytest.mark.parametrize("search", [{}, {"search": "grid"}, {"tune": {"lr": [0.005, 0.01]}}])
 def test_tuning_starts_at_the_point_before(search):
     results = tune(drifting, along=LEARNERS, **search)
-    assert [result.values["inner.rate"] for result in results] == [0.04, 0.08, 0.16]
-    assert sorted(trial.values["inner.rate"] for trial in results[-1].trials) == [0.04, 0.08, 0.16, 0.32]
+    assert [result.values["inner.learning_rate"] for result in results] == [0.04, 0.08, 0.16]
+    assert sorted(trial.values["inner.learning_rate"] for trial in results[-1].trials) == [0.04, 0.08, 0.16, 0.32]
 
 
 def test_tuning_starts_afresh_without_an_order_and_after_a_point_that_failed():
     unordered = tune(drifting, along={"regime": {"a": {"learners": 2}, "b": {}}})
     after_failure = tune(lambda config: math.nan if config.learners == 2 else drifting(config), along=LEARNERS)
-    assert unordered[1].trials[0].values == after_failure[1].trials[0].values == {"inner.rate": 0.01}
+    assert unordered[1].trials[0].values == after_failure[1].trials[0].values == {"inner.learning_rate": 0.01}
 
 
 def test_the_dataset_has_the_trials_and_a_further_point_trains_only_its_own(trained):  # noqa: F811

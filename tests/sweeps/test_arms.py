@@ -47,7 +47,9 @@ def test_a_sweep_tells_the_runs_that_are_left(capsys):
 def test_total_steps_give_tokens_or_time_and_the_schedule():
     arms = {"tokens": {}, "time": {"budget": "time"}, "own warmup": {"warmup_steps": 3, "total_steps": 50}}
     configs = [cell.config for cell in plan_sweep(arms=arms, seeds=1, total_steps=200, preset="tiny-4").cells]
-    lengths = [(c.until.tokens / step_tokens(c), c.until.seconds, c.inner.horizon, c.inner.warmup) for c in configs]
+    lengths = [
+        (c.until.tokens / step_tokens(c), c.until.seconds, c.inner.decay_steps, c.inner.warmup_steps) for c in configs
+    ]
     assert lengths == [(200, 0, 0, 20), (0, 20, 0, 20), (50, 0, 0, 3)]
     assert {config.rounds for config in configs} == {NO_LIMIT}
 
@@ -62,7 +64,11 @@ def test_other_learners_share_out_the_global_batch(swept):
     counts = [1, 2, 16]
     varied = {"settings": {"learners": counts}} if swept else {"arms": {str(m): {"learners": m} for m in counts}}
     cells = plan_sweep(**varied, seeds=1, keep_global_batch=True, learners=4, batch_size=8).cells
-    assert [(cell.config.inner.batch, cell.config.inner.accumulation) for cell in cells] == [(8, 4), (8, 2), (2, 1)]
+    assert [(cell.config.inner.batch_size, cell.config.inner.gradient_accumulation_steps) for cell in cells] == [
+        (8, 4),
+        (8, 2),
+        (2, 1),
+    ]
 
 
 @pytest.mark.slow
@@ -74,9 +80,9 @@ def test_all_arms_lose_the_same_chips_and_data_parallel_stops_at_each_failure():
     assert stalls[0][0].at_ns == stalls[1][0].at_ns and stalls[0] != stalls[3]
     assert [fault for fault in stalls[2] if fault.learner == 0] == stalls[1] and len(stalls[2]) == 8 * len(stalls[1])
     stopped_s = sum(max(0, min(fault.for_ns, 20e9 - fault.at_ns)) for fault in stalls[1]) / 1e9
-    assert [config.inner.warmup for config in configs[:3]] == [20, *[round((20 - stopped_s) / 0.1) // 10] * 2]
-    assert 9 <= configs[1].inner.warmup < 15
-    assert {config.inner.horizon for config in configs} == {0}
+    assert [config.inner.warmup_steps for config in configs[:3]] == [20, *[round((20 - stopped_s) / 0.1) // 10] * 2]
+    assert 9 <= configs[1].inner.warmup_steps < 15
+    assert {config.inner.decay_steps for config in configs} == {0}
 
 
 def test_a_cluster_is_part_of_the_cache_key_however_it_is_spelled(tmp_path):
@@ -113,8 +119,8 @@ def test_bad_input_is_refused_by_its_key(arguments, key):
 def test_local_search_finds_each_optimum_with_fewer_runs_than_the_grid(trained):  # noqa: F811
     rules = {"merge": ["rda", "mean"]}
     results = wb.sweep(rules, seeds=2, tune=True, search="local")
-    assert results["tuned inner.rate"].sel(seed=0).values.tolist() == [0.003, 0.024]
-    assert results["tuned outer_rate"].sel(seed=0).values.tolist() == [0.5, 1.0]
+    assert results["tuned inner.learning_rate"].sel(seed=0).values.tolist() == [0.003, 0.024]
+    assert results["tuned outer_learning_rate"].sel(seed=0).values.tolist() == [0.5, 1.0]
     # Made-up runs have no tapes, and one step of their grid costs ten times the gap.
     assert list(dict(wb.verdict(results).caveats)) == ["missing_data", "within_tuning_error"]
     assert len(set(trained)) == len(trained)
@@ -131,19 +137,21 @@ def tuned(loss_of, **settings):
 def test_local_search_follows_the_ridge_of_momentum_to_its_bound():
     def ridge(config):
         along = math.log2(1 - config.outer_momentum)
-        return 2 + (2 * math.log2(config.outer_rate / 0.707) - along) ** 2 + 0.01 * along**2
+        return 2 + (2 * math.log2(config.outer_learning_rate / 0.707) - along) ** 2 + 0.01 * along**2
 
     assert tuned(ridge, outer_lr=0.25, outer_momentum=0.875)[:2] == (
-        {"inner.rate": 0.003, "outer_rate": 0.707, "outer_momentum": 0.0},
+        {"inner.learning_rate": 0.003, "outer_learning_rate": 0.707, "outer_momentum": 0.0},
         (),
     )
 
 
 def test_local_search_stays_for_a_small_gain_leaves_divergence_and_reports_an_endless_slope():
-    assert tuned(lambda config: 2 + 0.001 * math.log2(config.inner.rate)).values["inner.rate"] == 0.003
-    diverging = tuned(lambda config: math.nan if config.inner.rate > 0.001 else 2.0)
-    assert diverging.values["inner.rate"] == 0.00075
-    assert tuned(lambda config: 9 + 0.1 * math.log2(config.inner.rate)).at_edge == ("inner.rate",)
+    assert (
+        tuned(lambda config: 2 + 0.001 * math.log2(config.inner.learning_rate)).values["inner.learning_rate"] == 0.003
+    )
+    diverging = tuned(lambda config: math.nan if config.inner.learning_rate > 0.001 else 2.0)
+    assert diverging.values["inner.learning_rate"] == 0.00075
+    assert tuned(lambda config: 9 + 0.1 * math.log2(config.inner.learning_rate)).at_edge == ("inner.learning_rate",)
 
 
 @pytest.mark.parametrize(
@@ -175,4 +183,4 @@ def test_parity_needs_the_whole_interval_within_the_margin(differences, parity):
 def test_scavenging_shortens_the_warmup_only_of_a_schedule_in_global_steps(schedule, decay_steps, warmup):
     (cell,) = plan_sweep(seeds=1, total_steps=96, scavenged=3, **schedule).cells
     config, _ = under_conditions(cell.config, cell.conditions)
-    assert (config.inner.horizon, config.inner.warmup) == (decay_steps, warmup)
+    assert (config.inner.decay_steps, config.inner.warmup_steps) == (decay_steps, warmup)

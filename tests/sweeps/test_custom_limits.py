@@ -67,13 +67,13 @@ def plan(settings=MERGES, data=batches, **options):
             {"arms": {"a": {"data": batches}, "b": {}}, "data": EXAMPLES, "along": LEARNERS, "keep_global_batch": True},
             "keep_global_batch",
         ),
-        ({"settings": {"batch_size": [4, 8]}}, "inner.batch"),
-        ({"settings": {"batch_size": [4, 8]}, "method": "data_parallel", "fragments": 1}, "inner.batch"),
-        ({"arms": {"small": {}, "large": {"batch_size": 16}}}, "inner.batch"),
-        ({"along": {"scale": {1: {"learners": 2}, 2: {"learners": 4, "batch_size": 4}}}}, "inner.batch"),
+        ({"settings": {"batch_size": [4, 8]}}, "inner.batch_size"),
+        ({"settings": {"batch_size": [4, 8]}, "method": "data_parallel", "fragments": 1}, "inner.batch_size"),
+        ({"arms": {"small": {}, "large": {"batch_size": 16}}}, "inner.batch_size"),
+        ({"along": {"scale": {1: {"learners": 2}, 2: {"learners": 4, "batch_size": 4}}}}, "inner.batch_size"),
         ({"along": {"model.width": [32, 64, 128]}}, "model.width"),
         ({"settings": {"data.shards": ["iid", "file"]}}, "data.shards"),
-        ({"settings": {"model.seq_len": [16, 32]}, "data": EXAMPLES}, "model.context"),
+        ({"settings": {"model.seq_len": [16, 32]}, "data": EXAMPLES}, "model.seq_len"),
         ({"faults": SHRINK}, "kind"),
         ({"chaos": "mtbi=100s,kinds=kill,shrink", "data": EXAMPLES}, "kind"),
     ],
@@ -139,7 +139,7 @@ def test_custom_batches_cannot_shrink_in_a_run_a_what_if_or_a_resume(tmp_path):
     assert refusal(plan_run, config, "virtual", SHRINK) == ("conflict", "kind")
     run = wb.train_virtual(config, out=tmp_path / "run")
     assert refusal(wb.what_if, run.path, added=SHRINK, out=tmp_path / "answer") == ("conflict", "kind")
-    assert refusal(wb.resume, run.path, 1, batch_size=4) == ("conflict", "inner.batch")
+    assert refusal(wb.resume, run.path, 1, batch_size=4) == ("conflict", "inner.batch_size")
 
 
 @pytest.mark.slow
@@ -179,8 +179,8 @@ def with_last_point(study, settings, **factors):
         ({}, {"step_share": 2}, True),
         ({}, {"tokens": 0.5, "step_share": 2}, True),
         ({}, {"step_share": 1.05}, False),
-        ({"inner.accumulation": 2}, {"step_share": 2}, False),
-        ({"model.context": 128}, {"step_share": 2}, False),
+        ({"inner.gradient_accumulation_steps": 2}, {"step_share": 2}, False),
+        ({"model.seq_len": 128}, {"step_share": 2}, False),
         ({"faults.under": "a cluster"}, {"step_share": 0.5}, False),
         ({"until.seconds": 10.0}, {"tokens": 0.5, "step_share": 2}, False),
     ],

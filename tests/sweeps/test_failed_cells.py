@@ -42,9 +42,9 @@ def small(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
         Path(name).write_text(text, encoding="utf-8")
     return {
         "seeds": 1,
-        "config": wb.RunConfig(learners=2, rounds=8, period=4, fragments=2, overlap=1, eval_batches=1),
+        "config": wb.RunConfig(learners=2, rounds=8, sync_interval=4, fragments=2, overlap=1, eval_batches=1),
         "model": {"layers": 1, "width": 16, "heads": 2, "kv_heads": 1, "mlp": 32, "context": 16},
-        "inner.batch": 2,
+        "inner.batch_size": 2,
         "data.path": "text.txt",
     }
 
@@ -67,7 +67,7 @@ def test_runs_without_an_end_refuse_the_sweep(small: dict[str, Any]) -> None:
 
 def test_a_run_that_cannot_start_refuses_the_sweep_before_any_trains(small: dict[str, Any]) -> None:
     with pytest.raises(ConfigError, match="100000"):
-        wb.sweep({"model.context": [16, 100_000]}, **small)
+        wb.sweep({"model.seq_len": [16, 100_000]}, **small)
     assert not list(Path().glob("runs/sweep/*"))
 
 

@@ -26,12 +26,12 @@ OPTIMA = {"rda": (0.003, 0.5), "mean": (0.024, 1.0)}
 
 
 def surface(config: RunConfig) -> dict[str, Any]:
-    if config.inner.rate > 0.03:
+    if config.inner.learning_rate > 0.03:
         return {"outcome": "diverged", "lost": "diverged at merge 3"}
     inner, outer = OPTIMA[config.merge]
-    loss = 2 + math.log(config.inner.rate / inner) ** 2 + math.log(config.outer_rate / outer) ** 2
+    loss = 2 + math.log(config.inner.learning_rate / inner) ** 2 + math.log(config.outer_learning_rate / outer) ** 2
     loss += 1e-9 * config.seed  # seeds with equal losses would count as one
-    tokens = planned_merges(config) * config.period / config.fragments * step_tokens(config)
+    tokens = planned_merges(config) * config.sync_interval / config.fragments * step_tokens(config)
     return {"val_loss": loss - 0.05 * (config.merge == "mean"), "tokens": tokens}
 
 
@@ -70,7 +70,7 @@ def codes(results: xr.Dataset, *between: Any) -> set[str]:
 def test_a_token_budget_is_the_length_of_each_run(budget: dict[str, Any]) -> None:
     plan = plan_sweep({"learners": [2, 8]}, seeds=1, **budget)
     assert [RunLength.of(cell.config) for cell in plan.cells] == [RunLength(tokens=300_000)] * 2
-    assert [cell.config.inner.horizon for cell in plan.cells] == [0, 0]
+    assert [cell.config.inner.decay_steps for cell in plan.cells] == [0, 0]
     assert not plan.list_warnings()
 
 
@@ -82,9 +82,9 @@ def test_swept_budgets_replace_the_rounds_and_given_values_stay() -> None:
     assert {(cell.config.rounds, horizon_of(cell.config)) for cell in cells} == {(50, 70)}
 
 
-@pytest.mark.slow_except("period-values0-unequal_tokens")
+@pytest.mark.slow_except("sync_interval-values0-unequal_tokens")
 @pytest.mark.parametrize(
-    ("key", "values", "code"), [("period", [12, 24], "unequal_tokens"), ("grace_s", [0.1, 0.5], "no_effect")]
+    ("key", "values", "code"), [("sync_interval", [12, 24], "unequal_tokens"), ("grace_s", [0.1, 0.5], "no_effect")]
 )
 def test_an_unfair_sweep_is_flagged_before_and_after(trained: Any, key: str, values: list[Any], code: str) -> None:
     assert len(plan_sweep({key: values}).list_warnings()) == 1
@@ -100,13 +100,18 @@ def test_no_token_budget_is_advised_to_a_sweep_that_has_one(trained: Any) -> Non
 def test_tuning_finds_the_optimum_of_each_side_and_reverses_the_verdict(trained: list[RunConfig]) -> None:
     rules = {"merge": ["rda", "mean"]}
     results = wb.sweep(rules, seeds=2, tune=True)
-    assert results["tuned inner.rate"].sel(seed=0).values.tolist() == [0.003, 0.024]
-    assert results["tuned outer_rate"].sel(seed=0).values.tolist() == [0.5, 1.0]
+    assert results["tuned inner.learning_rate"].sel(seed=0).values.tolist() == [0.003, 0.024]
+    assert results["tuned outer_learning_rate"].sel(seed=0).values.tolist() == [0.5, 1.0]
     answer = wb.verdict(results, between=("rda", "mean"))
     assert (answer.better, list(dict(answer.caveats))) == ("mean", ["missing_data", "within_tuning_error"])
     assert len(set(trained)) == len(trained) and sum(config.seed in (0, 1) for config in trained) == 4
     xr.testing.assert_equal(plan_sweep(rules, seeds=2, tune=True).read_results(Path("runs/sweep")), results)
-    assert read_place(Path(results["run"][0, 0].item())) == ({"merge": "rda"}, 0, ["inner.rate", "outer_rate"], [])
+    assert read_place(Path(results["run"][0, 0].item())) == (
+        {"merge": "rda"},
+        0,
+        ["inner.learning_rate", "outer_learning_rate"],
+        [],
+    )
     untuned = wb.sweep(rules, seeds=2)
     assert wb.verdict(untuned, between=("rda", "mean")).better == "rda"
     assert codes(untuned, "rda", "mean") == {"untuned"}
@@ -118,26 +123,30 @@ def test_results_select_by_the_typed_name_and_by_the_stored_key(trained: Any, na
     results.to_netcdf(tmp_path / "study.nc")
     mean_losses = results["val_loss"].mean("seed") - 1
     for labelled in (results, mean_losses, wb.open_runs(results), wb.open_runs(tmp_path / "study.nc")):
-        assert labelled.sel({name: 24})["period"] == 24
-        xr.testing.assert_identical(labelled.sel({name: [24]}), labelled.sel(period=[24]))
-    assert results[name].values.tolist() == results.rename(period=name)[name].values.tolist() == [12, 24]
+        assert labelled.sel({name: 24})["sync_interval"] == 24
+        xr.testing.assert_identical(labelled.sel({name: [24]}), labelled.sel(sync_interval=[24]))
+    assert results[name].values.tolist() == results.rename(sync_interval=name)[name].values.tolist() == [12, 24]
     with pytest.raises(ValueError):
-        results.sel({name: 12, "period": 24})
+        results.sel({name: 12, "sync_interval": 24})
 
 
 @pytest.mark.slow
 def test_a_tuned_value_comes_back_under_its_typed_name(trained: Any) -> None:
-    results = wb.sweep({"period": [12]}, seeds=1, tune={"inner": {"lr": [0.001, 0.003, 0.009]}})
-    assert results["tuned inner.lr"].item() == results["tuned inner.rate"].item() == trained[-1].inner.learning_rate
+    results = wb.sweep({"sync_interval": [12]}, seeds=1, tune={"inner": {"lr": [0.001, 0.003, 0.009]}})
+    assert (
+        results["tuned inner.lr"].item()
+        == results["tuned inner.learning_rate"].item()
+        == trained[-1].inner.learning_rate
+    )
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("key", "name", "values", "code"),
     [
-        ("period", "sync_interval", [12, 24], "unequal_tokens"),
-        ("inner.rate", "inner.learning_rate", [0.003, 0.006], "grid_edge"),
-        ("inner.rate", "lr", [0.003, 0.006], "grid_edge"),
+        ("sync_interval", "sync_interval", [12, 24], "unequal_tokens"),
+        ("inner.learning_rate", "inner.learning_rate", [0.003, 0.006], "grid_edge"),
+        ("inner.learning_rate", "lr", [0.003, 0.006], "grid_edge"),
     ],
 )
 def test_renamed_results_get_the_same_verdict(trained: Any, key: str, name: str, values: list[Any], code: str) -> None:
@@ -153,33 +162,33 @@ def test_renamed_results_get_the_same_verdict(trained: Any, key: str, name: str,
 @pytest.mark.slow
 def test_results_combine_with_those_that_a_release_saved(trained: Any) -> None:
     losses = wb.sweep({"sync_interval": [12, 24]}, seeds=1)["val_loss"]
-    assert losses["period"].attrs["long_name"] == "sync_interval"
-    saved = xr.DataArray([[1.0], [1.0]], {"period": [24, 36], "seed": [0]})
-    assert (losses - saved).item() == losses.sel(period=24).item() - 1
-    assert xr.concat([losses, saved], "period")["period"].values.tolist() == [12, 24, 24, 36]
+    assert losses["sync_interval"].attrs["long_name"] == "sync_interval"
+    saved = xr.DataArray([[1.0], [1.0]], {"sync_interval": [24, 36], "seed": [0]})
+    assert (losses - saved).item() == losses.sel(sync_interval=24).item() - 1
+    assert xr.concat([losses, saved], "sync_interval")["sync_interval"].values.tolist() == [12, 24, 24, 36]
     assert losses.to_dataframe().columns.tolist() == ["val_loss"]
 
 
 @pytest.mark.slow
 def test_a_grid_that_only_diverges_grows_downward(trained: Any) -> None:
-    results = wb.sweep({"merge": ["rda"]}, seeds=1, tune={"inner.rate": [0.3, 3.0]})
-    assert results["tuned inner.rate"].item() == 0.003
+    results = wb.sweep({"merge": ["rda"]}, seeds=1, tune={"inner.learning_rate": [0.3, 3.0]})
+    assert results["tuned inner.learning_rate"].item() == 0.003
 
 
 @pytest.mark.slow
 def test_a_best_rate_at_the_edge_is_a_caveat(trained: Any) -> None:
-    results = wb.sweep({"merge": ["rda", "mean"], "outer_rate": [0.25, 0.5, 0.75]}, seeds=2)
+    results = wb.sweep({"merge": ["rda", "mean"], "outer_learning_rate": [0.25, 0.5, 0.75]}, seeds=2)
     assert codes(results.sel(merge="rda"), 0.25, 0.5) == set()
     assert codes(results.sel(merge="mean"), 0.25, 0.5) == {"grid_edge"}
-    best = results["val_loss"].mean("seed").idxmin("outer_rate")
-    assert "grid_edge" in codes(results.sel(outer_rate=best), "rda", "mean")
-    too_fine = wb.sweep({"merge": ["rda", "mean"]}, seeds=2, tune={"inner.rate": [0.003, 0.0031]})
+    best = results["val_loss"].mean("seed").idxmin("outer_learning_rate")
+    assert "grid_edge" in codes(results.sel(outer_learning_rate=best), "rda", "mean")
+    too_fine = wb.sweep({"merge": ["rda", "mean"]}, seeds=2, tune={"inner.learning_rate": [0.003, 0.0031]})
     assert "grid_edge" in codes(too_fine, "rda", "mean")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("key", "values"), [("inner.batch", [4, 16]), ("global_batch", [40, 64]), ("learners", [2, 8])]
+    ("key", "values"), [("inner.batch_size", [4, 16]), ("global_batch", [40, 64]), ("learners", [2, 8])]
 )
 def test_a_swept_batch_of_data_parallel_is_that_of_the_command_line(key: str, values: list[int]) -> None:
     cells = plan_sweep({key: values}, seeds=1, method="data_parallel").cells
@@ -196,7 +205,10 @@ def test_methods_with_equal_steps_get_no_warning_about_tokens() -> None:
 
 def test_plain_averaging_has_no_outer_rate_to_tune() -> None:
     searches = plan_sweep({"method": ["local_sgd", "diloco"]}, tune=True).searches
-    assert [list(search.grids) for search in searches.values()] == [["inner.rate"], ["inner.rate", "outer_rate"]]
+    assert [list(search.grids) for search in searches.values()] == [
+        ["inner.learning_rate"],
+        ["inner.learning_rate", "outer_learning_rate"],
+    ]
 
 
 @pytest.mark.slow
@@ -229,8 +241,8 @@ def with_whole_lr(theta, delta, state, *, lr=1):
 def test_the_learning_rate_of_a_custom_outer_optimiser_is_tuned(outer: Any, key: str) -> None:
     plan = plan_sweep({"outer": ["nesterov", outer]}, tune=True)
     built_in, custom = plan.searches.values()
-    assert list(built_in.grids) == ["inner.rate", "outer_rate"]
-    assert list(custom.grids) == ["inner.rate", key] and custom.grids[key] == [0.25, 0.5, 1.0]
+    assert list(built_in.grids) == ["inner.learning_rate", "outer_learning_rate"]
+    assert list(custom.grids) == ["inner.learning_rate", key] and custom.grids[key] == [0.25, 0.5, 1.0]
     assert plan.list_warnings() == []
 
 
@@ -255,7 +267,10 @@ def test_a_verdict_says_if_tuning_found_no_learning_rate_in_an_outer_optimiser(
 @pytest.mark.parametrize("outer", [with_step_size, with_whole_lr])
 def test_tuning_warns_if_it_finds_no_learning_rate_in_an_outer_optimiser(outer: Any) -> None:
     plan = plan_sweep({"outer": ["nesterov", outer]}, tune=True)
-    assert [list(search.grids) for search in plan.searches.values()] == [["inner.rate", "outer_rate"], ["inner.rate"]]
+    assert [list(search.grids) for search in plan.searches.values()] == [
+        ["inner.learning_rate", "outer_learning_rate"],
+        ["inner.learning_rate"],
+    ]
     assert len(plan.list_warnings()) == 1
     assert plan_sweep({"outer": ["nesterov", outer]}, tune=["inner.learning_rate"]).list_warnings() == []
 
@@ -264,7 +279,9 @@ def test_no_method_has_an_unknown_outer_learning_rate() -> None:
     assert [method for method in METHODS if has_unknown_outer_learning_rate(load(method=method))] == []
 
 
-@pytest.mark.parametrize("tune", [["merge"], ["period"], ["grace_s"], ["rat"], {"inner.rate": [-1, 1]}, 3], ids=str)
+@pytest.mark.parametrize(
+    "tune", [["merge"], ["sync_interval"], ["grace_s"], ["rat"], {"inner.learning_rate": [-1, 1]}, 3], ids=str
+)
 def test_invalid_tune_arguments_are_refused(tune: Any) -> None:
     with pytest.raises(ConfigError):
         plan_sweep({"merge": ["rda", "mean"]}, tune=tune)
@@ -291,7 +308,10 @@ def test_the_command_checks_its_question_first(trained: list[RunConfig], capsys:
     for wrong in (["--between", "3e-3,1e-4"], ["--between", "3e-3,0.003"], ["--by", "los"]):
         assert main(["sweep", "sweep.toml", *wrong]) == 2
     assert not trained
-    assert main(["sweep", "sweep.toml", "--between", "3e-3,1e-5", "--between", "inner.rate=1,3e-3", "--json"]) == 0
+    assert (
+        main(["sweep", "sweep.toml", "--between", "3e-3,1e-5", "--between", "inner.learning_rate=1,3e-3", "--json"])
+        == 0
+    )
     first, second = json.loads(capsys.readouterr().out)["verdicts"]
     assert first["better"] == 0.003 and second["caveats"][0]["code"] == "failed_seeds"
     assert main(["sweep", "sweep.toml"]) == 0

@@ -15,10 +15,10 @@ pytestmark = pytest.mark.slow
 SMALL: dict[str, Any] = {
     "learners": 2,
     "rounds": 8,
-    "period": 4,
+    "sync_interval": 4,
     "fragments": 4,
     "eval_batches": 1,
-    "inner.batch": 2,
+    "inner.batch_size": 2,
     "model": {"layers": 1, "width": 16, "heads": 2, "kv_heads": 1, "mlp": 32, "context": 16},
 }
 
@@ -29,7 +29,7 @@ def test_two_nodes_train_what_this_machine_would_although_one_dies(tmp_path: Pat
     text = tmp_path / "text.txt"
     text.write_text("one two three four five six seven " * 900, encoding="utf-8")
     asked = {**SMALL, "data": {"source": "path", "path": str(text)}}
-    settings = {"merge": ["rda", "mean"], "outer_rate": [0.4, 0.7]}
+    settings = {"merge": ["rda", "mean"], "outer_learning_rate": [0.4, 0.7]}
     study = {key: value for key, value in asked.items() if key != "rounds"}
     study |= {"total_steps": 24, "seeds": 1, "tune": False}
     with cluster_of_two() as (cluster, second):
@@ -46,14 +46,14 @@ def test_two_nodes_train_what_this_machine_would_although_one_dies(tmp_path: Pat
         loss.join()
         assert not second.any_processes_alive()
         run = str(away["run"].values.ravel()[0])
-        effect = wb.effect(run, outer_rate=0.1, from_round=4, pairs=1, on="ray")
+        effect = wb.effect(run, outer_learning_rate=0.1, from_round=4, pairs=1, on="ray")
         failures = wb.sweep("paper/failures", out=tmp_path / "study-away", on="ray", **study)
         ray.shutdown()
     assert (failures["val_loss"] == wb.sweep("paper/failures", out=tmp_path / "study", **study)["val_loss"]).all()
     here = wb.sweep(settings, seeds=1, out=tmp_path / "here", **asked)
     assert (away["outcome"] == "finished").all() and (away["val_loss"] == here["val_loss"]).all()
     assert wb.open_tape(run).wb.summary()["merges"] == 8
-    assert effect.equals(wb.effect(str(here["run"].values.ravel()[0]), outer_rate=0.1, from_round=4, pairs=1))
+    assert effect.equals(wb.effect(str(here["run"].values.ravel()[0]), outer_learning_rate=0.1, from_round=4, pairs=1))
 
 
 @pytest.mark.timeout(1200)

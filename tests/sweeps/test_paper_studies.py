@@ -19,8 +19,8 @@ SCRIPT = ["python", "train.py"]
 def test_a_study_takes_a_preset_and_its_stored_file_plans_the_same(study, tmp_path):
     plan = plan_sweep(study, preset="lab-4", seeds=2)
     preset = wb.preset("lab-4")
-    assert {(cell.config.model, cell.config.data.source, cell.config.inner.rate) for cell in plan.cells} == {
-        (preset.model, preset.data.source, preset.inner.rate)
+    assert {(cell.config.model, cell.config.data.source, cell.config.inner.learning_rate) for cell in plan.cells} == {
+        (preset.model, preset.data.source, preset.inner.learning_rate)
     }
     (tmp_path / "sweep.toml").write_text(spec_toml(plan.spec), encoding="utf-8")
     stored = plan_sweep(tmp_path / "sweep.toml")
@@ -38,8 +38,8 @@ def test_a_corpus_or_a_kind_of_model_keeps_the_other_sizes(tmp_path, monkeypatch
 
 def test_a_script_keeps_its_length_and_its_learning_rate():
     plan = plan_sweep("paper/codecs", script=SCRIPT, seeds=1)
-    assert {(cell.conditions.total_steps, cell.config.inner.rate) for cell in plan.cells} == {(0, 1.0)}
-    assert {tuple(search.start) for search in plan.searches.values()} == {("outer_rate",)}
+    assert {(cell.conditions.total_steps, cell.config.inner.learning_rate) for cell in plan.cells} == {(0, 1.0)}
+    assert {tuple(search.start) for search in plan.searches.values()} == {("outer_learning_rate",)}
     assert plan_sweep("paper/codecs", script=SCRIPT, total_steps=48).cells[0].config.rounds == 16
 
 

@@ -25,17 +25,23 @@ FREE_TEXT = {
 }
 """Values for settings that have neither a range nor choices; the others of that kind name files."""
 BESIDE: dict[str, dict[str, Any]] = {
-    "topology": {"max_staleness": 0, "merge": "mean", "weights": "uniform", "outer_rate": 0.3, "outer_momentum": 0.5},
+    "topology": {
+        "max_staleness": 0,
+        "merge": "mean",
+        "weights": "uniform",
+        "outer_learning_rate": 0.3,
+        "outer_momentum": 0.5,
+    },
     "work": {"merge": "mean"},
     "merge": {"quorum": 3},
     "first_round": {"fragments": 1},
     "inner.payload": {"fragments": 1, "lead": 0},
-    "data.source": {"data.own": "batches@0123456789abcdef", "model.context": 16},
+    "data.source": {"data.custom": "batches@0123456789abcdef", "model.seq_len": 16},
     "virtual.syncer_bandwidth": {"virtual.syncer_bandwidth": 1e6},
     "virtual.trace": {"virtual.step_model": "trace", "virtual.trace": "first.txt"},
 }
 """Settings without which a key has no second valid value."""
-DEADLINES = {"period": 1, "fragments": 1, "overlap": 0, "lead": 0, "merge": "layerwise"}
+DEADLINES = {"sync_interval": 1, "fragments": 1, "overlap": 0, "lead": 0, "merge": "layerwise"}
 BESIDE_PART = {
     "deadline": DEADLINES,
     "equal_depth": DEADLINES,
@@ -108,7 +114,7 @@ def routes(key: str, value: Any, beside: dict[str, Any], file: Path) -> Iterator
     yield "form", experiment.config
 
 
-@pytest.mark.slow_except("learners-{}", "period-{}", "quorum-{}", "grace_s-{}", "merge-{'quorum': 3}")
+@pytest.mark.slow_except("learners-{}", "sync_interval-{}", "quorum-{}", "grace_s-{}", "merge-{'quorum': 3}")
 @pytest.mark.parametrize(("key", "beside"), CASES, ids=str)
 def test_a_value_is_the_same_by_every_route(key: str, beside: dict[str, Any], tmp_path: Path) -> None:
     rng = random.Random(key)

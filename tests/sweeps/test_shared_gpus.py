@@ -44,7 +44,7 @@ def runs_per_group(runs, device_limit=LIMIT):
 def cells(tmp_path):
     (tmp_path / "text.txt").write_text("one two three four five six seven " * 900)
     config = tiny(2, rounds=6, **{"data.source": "path", "data.path": str(tmp_path / "text.txt")})
-    return cells_of(config, {}, [axis_of("inner.batch", [2, 4])], range(6))
+    return cells_of(config, {}, [axis_of("inner.batch_size", [2, 4])], range(6))
 
 
 @pytest.fixture
@@ -55,7 +55,7 @@ def sweep(cells, monkeypatch, tmp_path):
         def run(pool, function, order, *_):
             if function is check_run:
                 assert FRACTION not in pool.variables
-                run_bytes = int(DEVICE_SHARE * LIMIT / (fit[from_toml(order.toml).inner.batch] + 0.5))
+                run_bytes = int(DEVICE_SHARE * LIMIT / (fit[from_toml(order.toml).inner.batch_size] + 0.5))
                 return ModelSizes(1000, step_bytes=run_bytes - scheduler.CONTEXT_BYTES), LIMIT
             return train_with(pool.variables, order) if function is train else None
 
@@ -112,15 +112,15 @@ def test_a_run_that_crashes_on_a_shared_gpu_gets_one_more_try_alone(host, cells,
     def train_with(variables, order):
         config = from_toml(order.toml)
         if FRACTION not in variables:
-            alone.append((config.inner.batch, config.seed))
-        if config.inner.batch == 4 and (FRACTION in variables or config.seed == 0):
+            alone.append((config.inner.batch_size, config.seed))
+        if config.inner.batch_size == 4 and (FRACTION in variables or config.seed == 0):
             return store_crash(order, "RESOURCE_EXHAUSTED")
         return FINISHED
 
     results = sweep(train_with, {2: 4, 4: 4})
     assert sorted(alone) == [(4, seed) for seed in range(6)]
     assert [outcome_of(result) == CRASHED for result in results] == [
-        (cell.config.inner.batch, cell.config.seed) == (4, 0) for cell in cells
+        (cell.config.inner.batch_size, cell.config.seed) == (4, 0) for cell in cells
     ]
 
 

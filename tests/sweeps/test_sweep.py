@@ -27,7 +27,7 @@ H = 4
 fragments = 4
 eval_batches = 1
 model = { layers = 1, width = 16, heads = 2, kv_heads = 1, mlp = 32, context = 16 }
-inner.batch = 2
+inner.batch_size = 2
 seeds = 2
 [sweep]
 merge = ["rda", "mean"]

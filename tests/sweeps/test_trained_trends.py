@@ -103,7 +103,7 @@ def test_the_guides_ten_lines_give_a_tuned_trend(tmp_path, monkeypatch):
     answer = wb.verdict(results)
     assert answer.between == ("median", "rda") and np.isfinite(answer.trends[0].high)
     starts = results["trial inner.learning_rate"].isel(trial=0, learners=[1, 2])
-    np.testing.assert_array_equal(starts, results["tuned inner.rate"].isel(seed=0, learners=[0, 1]))
+    np.testing.assert_array_equal(starts, results["tuned inner.learning_rate"].isel(seed=0, learners=[0, 1]))
     results.to_netcdf(tmp_path / "saved.nc")
     assert wb.verdict(tmp_path / "saved.nc").trends == wb.verdict(tmp_path / "runs").trends == answer.trends
     assert answer.headline in wb.views.share(tmp_path / "saved.nc", tmp_path / "shared.html").read_text(

@@ -137,7 +137,9 @@ def test_few_points_or_no_order_give_each_gap_and_no_trend(growing, labels):
 
 def test_a_failed_point_and_one_at_an_edge_are_marked(growing):
     expected = wb.verdict(growing.sel(learners=[2, 4, 8])).trends[0].per_doubling
-    growing["at_edge"] = xr.where(growing["learners"] == 4, "inner.rate", "").broadcast_like(growing["val_loss"])
+    growing["at_edge"] = xr.where(growing["learners"] == 4, "inner.learning_rate", "").broadcast_like(
+        growing["val_loss"]
+    )
     growing["val_loss"].loc["mine", 16, 3] = np.nan
     answer = wb.verdict(growing)
     (trend,) = answer.trends

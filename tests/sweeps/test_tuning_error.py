@@ -37,7 +37,7 @@ def test_it_covers_what_a_search_has_missed_nine_times_in_ten(search, curvature,
             return losses
 
         (tuned,) = tune_sides(searches, losses_of).values()
-        missed.append(excess([tuned.values["inner.rate"], tuned.values["outer_rate"]]))
+        missed.append(excess([tuned.values["inner.learning_rate"], tuned.values["outer_learning_rate"]]))
         estimates.append(tuned.error)
     assert np.mean(np.less_equal(missed, estimates)) >= 0.9
     assert np.mean(estimates) < 1.5 * (curvature + 2 * noise)

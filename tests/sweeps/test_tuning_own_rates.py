@@ -41,7 +41,7 @@ def test_each_arm_is_tuned_by_the_inner_rate_that_it_has(tune: Any) -> None:
         "schedule": {"inner.lr_schedule": schedule},
     }
     assert first_grids(tune, arms=arms, method="data_parallel") == [
-        {"inner.rate": [0.005, 0.01, 0.02]},
+        {"inner.learning_rate": [0.005, 0.01, 0.02]},
         {"inner.lr_scale": FACTORS},
         {"inner.optimizer.lr": [0.005, 0.01, 0.02]},
         {"inner.lr_scale": FACTORS},
@@ -51,7 +51,7 @@ def test_each_arm_is_tuned_by_the_inner_rate_that_it_has(tune: Any) -> None:
 def test_a_swept_factor_is_not_tuned_and_listed_rates_are_no_factors() -> None:
     finished = {"inner.optimizer": optax.adamw(3e-3)}
     grids = first_grids(True, settings={"inner.lr_scale": [0.1, 1.0]}, **finished)
-    assert [list(side) for side in grids] == [["outer_rate"]] * 2
+    assert [list(side) for side in grids] == [["outer_learning_rate"]] * 2
     with pytest.raises(ConfigError):
         first_grids({"inner.learning_rate": [0.01, 0.1]}, settings={"merge": ["rda"]}, **finished)
 

@@ -129,14 +129,14 @@ def test_a_part_with_other_options_is_not_taken_for_the_swept_one() -> None:
 
 
 def test_without_a_pair_the_best_meets_the_runner_up_with_a_widened_interval() -> None:
-    results = planned_losses({"period": [12, 24, 36], "merge": ["rda", "mean"]})
+    results = planned_losses({"sync_interval": [12, 24, 36], "merge": ["rda", "mean"]})
     assert verdict(results) == verdicts(results)[0]
     assert verdict(results, better="higher").between == (36, 24)
-    assert (verdict(results, key="period").level, verdict(results, key="merge").level) == pytest.approx(
+    assert (verdict(results, key="sync_interval").level, verdict(results, key="merge").level) == pytest.approx(
         (1 - 0.05 / 3, 0.95)
     )
     with pytest.raises(ConfigError):
-        verdict(results.sel(period=12, merge="rda"))
+        verdict(results.sel(sync_interval=12, merge="rda"))
 
 
 @pytest.mark.parametrize(("values", "least"), [(2, 0.03), pytest.param(5, 0.015, marks=pytest.mark.slow)])
@@ -146,7 +146,7 @@ def test_without_a_true_difference_one_sweep_in_twenty_has_a_winner(values: int,
     winners = 0
     for _ in range(sweeps):
         losses = 2 + rng.normal(0, 0.1, 5) + rng.normal(0, 0.01, (values, 5))
-        results = xr.Dataset({"val_loss": (("period", "seed"), losses)}, {"period": range(values)})
+        results = xr.Dataset({"val_loss": (("sync_interval", "seed"), losses)}, {"sync_interval": range(values)})
         winners += any(answer.better is not None for answer in verdicts(results))
     print(f"{values} values: {winners} of {sweeps} sweeps have a winner")
     assert least < winners / sweeps < 0.07

@@ -100,8 +100,10 @@ class _Shift:
         self.time_ns = max(record.time_ns for record in records) + SECOND
         self.incarnations = max(record.incarnation for record in records)
         self.versions = max(record.version for record in records if record.kind == Kind.MERGED)
-        self.steps = max(max(record.step, record.global_step, record.round) for record in records) + CONFIG.period
-        self.steps -= self.steps % CONFIG.period
+        self.steps = (
+            max(max(record.step, record.global_step, record.round) for record in records) + CONFIG.sync_interval
+        )
+        self.steps -= self.steps % CONFIG.sync_interval
         self.faults = max((record.detail.get("fault", 0) for record in records), default=0)
 
     def record(self, record: Record, lap: int) -> Record:

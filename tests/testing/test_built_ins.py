@@ -7,7 +7,7 @@ from workbench.config.registry import members
 from workbench.testing import check_part
 from workbench.testing.callers import CALLERS
 
-BUILT_INS = [f"{key}={name}" for key in CALLERS if key != "outer_rate" for name in members(SETTINGS[key].slot)]
+BUILT_INS = [f"{key}={name}" for key in CALLERS if key != "outer_learning_rate" for name in members(SETTINGS[key].slot)]
 WITH_DEADLINES = ("work=deadline", "work=equal_depth", "work=optimal_deadlines")
 
 

@@ -11,7 +11,7 @@ from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram
 from workbench.training.tensors.initial_weights import initial_weights
 
-SMALL = ModelConfig(layers=1, width=16, heads=2, kv_heads=1, mlp=32, context=16)
+SMALL = ModelConfig(layers=1, width=16, heads=2, kv_heads=1, mlp=32, seq_len=16)
 
 
 @pytest.fixture(scope="session")
@@ -27,12 +27,12 @@ def config(corpus_path: Path) -> RunConfig:
     return RunConfig(
         learners=2,
         rounds=40,
-        period=4,
+        sync_interval=4,
         fragments=4,
         eval_batches=2,
         model=SMALL,
         data=DataConfig(source="path", path=str(corpus_path), files="all"),
-        inner=InnerConfig(batch=2, warmup=5, rate=1e-2),
+        inner=InnerConfig(batch_size=2, warmup_steps=5, learning_rate=1e-2),
     )
 
 

@@ -75,4 +75,4 @@ def bigram(*, head="Dense_0.kernel"):
 
 
 def decoder():
-    return Decoder(ModelConfig(layers=2, width=8, heads=2, kv_heads=1, mlp=8, context=8)), decoder_loss
+    return Decoder(ModelConfig(layers=2, width=8, heads=2, kv_heads=1, mlp=8, seq_len=8)), decoder_loss

@@ -50,13 +50,13 @@ def loss(params: Any, batch: Any) -> Any:
 
 
 def config_of(**settings: Any) -> RunConfig:
-    small: dict[str, Any] = {"learners": 2, "rounds": 60, "period": 3, "fragments": 3, "eval_every": 20}
-    small |= {"eval_batches": 4, "inner": InnerConfig(rate=0.05, warmup=1, schedule="constant")}
+    small: dict[str, Any] = {"learners": 2, "rounds": 60, "sync_interval": 3, "fragments": 3, "eval_every": 20}
+    small |= {"eval_batches": 4, "inner": InnerConfig(learning_rate=0.05, warmup_steps=1, lr_schedule="constant")}
     return load(**{**small, **settings})
 
 
 def test_a_custom_model_learns_and_replays_bit_for_bit(corpus_path: Path) -> None:
-    config = config_of(model=net, data=waves, **{"model.own.width": 16})
+    config = config_of(model=net, data=waves, **{"model.custom.width": 16})
     assert [(t.name, t.shape) for t in manifest(config.model)] == [
         ("hidden.b", (16,)),
         ("hidden.w", (4, 16)),

@@ -21,8 +21,8 @@ from workbench.training.preflight.checks import checked_weights
 from workbench.training.program import TrainingProgram
 
 FILE = Path(__file__).with_name("custom_models.py")
-SMALL = {"learners": 2, "rounds": 45, "period": 3, "fragments": 3, "eval_every": 45, "eval_batches": 2}
-SMALL |= {"inner.rate": 0.03, "inner.schedule": "constant"}
+SMALL = {"learners": 2, "rounds": 45, "sync_interval": 3, "fragments": 3, "eval_every": 45, "eval_batches": 2}
+SMALL |= {"inner.learning_rate": 0.03, "inner.lr_schedule": "constant"}
 DECODER = {"layers": 2, "width": 8, "heads": 2, "kv_heads": 1, "mlp": 8, "context": 8}
 
 
@@ -58,7 +58,9 @@ def linear():
     ],
 )
 def test_batch_statistics_reach_the_merged_model_and_a_run_with_a_kill_replays(model, prefix, method):
-    config = config_of(model, data=points, outer_rate=0.01, **{"inner.accumulation": 2}).set(method=method)
+    config = config_of(model, data=points, outer_learning_rate=0.01, **{"inner.gradient_accumulation_steps": 2}).set(
+        method=method
+    )
     run = live(config, [Fault("kill", 10**9, learner=1, for_ns=10**8)])
     replay = replayed(run)
     assert replay.verify().final_digest == run.digest
@@ -70,7 +72,7 @@ def test_batch_statistics_reach_the_merged_model_and_a_run_with_a_kill_replays(m
 @pytest.mark.slow_except("with_linen")
 @pytest.mark.parametrize("model", ["with_nnx", "with_seeded_nnx", "with_linen"])
 def test_dropout_differs_by_step_and_learner_and_is_off_in_validation(model):
-    config = config_of(model, data=same_points, **{"inner.rate": 0.0})
+    config = config_of(model, data=same_points, **{"inner.learning_rate": 0.0})
     first, program = learner_of(config)
     second, _ = learner_of(config, 1)
     losses = [first.step(1, 1).loss, first.step(2, 2).loss, second.step(1, 1).loss]
@@ -106,12 +108,12 @@ def test_kinds_and_layers_are_recognised_or_declared():
     recognised = {"head.kernel": ("head", -1), "layers.0.kernel": ("matrix", 0), "norm.var": ("statistic", -1)}
     assert recognised.items() <= roles("with_nnx").items()
     with pytest.raises(ConfigError, match="Dnese"):
-        manifest(config_of("bigram", **{"model.own.head": "Dnese*"}).model)
+        manifest(config_of("bigram", **{"model.custom.head": "Dnese*"}).model)
 
 
 @pytest.mark.slow
 def test_the_decoder_as_a_custom_model_gives_the_built_in_digest():
-    settings = {"rounds": 9, "fragmentation": "strided", "inner.optimizer": "muon", "model.context": 8, "eval_every": 0}
+    settings = {"rounds": 9, "fragmentation": "strided", "inner.optimizer": "muon", "model.seq_len": 8, "eval_every": 0}
     custom = live(config_of("decoder", **settings)).digest
     assert custom == live(config_of(DECODER, **settings)).digest
     assert custom != live(config_of("decoder", merge="rda_all", **settings)).digest
@@ -120,10 +122,13 @@ def test_the_decoder_as_a_custom_model_gives_the_built_in_digest():
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "drawn"),
-    [({"inner.accumulation": 3}, [(0, 4), (0, 5), (0, 6)]), ({"method": "data_parallel"}, [(0, 2), (1, 2)])],
+    [
+        ({"inner.gradient_accumulation_steps": 3}, [(0, 4), (0, 5), (0, 6)]),
+        ({"method": "data_parallel"}, [(0, 2), (1, 2)]),
+    ],
 )
 def test_a_step_trains_on_all_micro_batches_and_streams_and_counts_their_rows(settings, drawn):
-    sgd = {"inner.optimizer": "sgd", "inner.clip": 0.0, "inner.rate": 1.0}
+    sgd = {"inner.optimizer": "sgd", "inner.max_grad_norm": 0.0, "inner.learning_rate": 1.0}
     learner, _ = learner_of(config_of(linear, data=points, fragments=1, **sgd).set(settings))
     assert learner.step(2, 2).tokens == 64 * len(drawn)
     x, y = (np.concatenate([points(0, *index)[name] for index in drawn]) for name in "xy")
@@ -138,7 +143,9 @@ def test_a_loss_may_count_its_tokens_and_take_key_and_mode():
 
         return lambda key: jnp.zeros(2), loss
 
-    learner, program = learner_of(config_of(counting, data=points, fragments=1, **{"inner.accumulation": 2}))
+    learner, program = learner_of(
+        config_of(counting, data=points, fragments=1, **{"inner.gradient_accumulation_steps": 2})
+    )
     assert program.scores(learner.params.read_fragments()).loss == 0
     result = learner.step(1, 1)
     assert 1 < result.loss < 2 and result.tokens == sum((points(0, 0, n)["y"] > 0).sum() for n in (1, 2))
@@ -146,9 +153,9 @@ def test_a_loss_may_count_its_tokens_and_take_key_and_mode():
 
 @pytest.mark.slow
 def test_the_guessed_horizon_of_a_stored_run_is_corrected_by_the_counted_tokens():
-    config = config_of(linear, data=points, fragments=1, **{"inner.schedule": "cosine", "inner.warmup": 0})
+    config = config_of(linear, data=points, fragments=1, **{"inner.lr_schedule": "cosine", "inner.warmup_steps": 0})
     tokens = 2 * 64 * 100
-    stored = config.ending_at(tokens=tokens).set({"inner.horizon": math.ceil(tokens / step_tokens(config))})
+    stored = config.ending_at(tokens=tokens).set({"inner.decay_steps": math.ceil(tokens / step_tokens(config))})
     learner, _ = learner_of(stored)
     assert [learner.step(1, g).measures["learning_rate"] for g in (50, 100)] == pytest.approx([0.55 * 0.03, 0.1 * 0.03])
 

@@ -23,7 +23,7 @@ def test_validation_loss_is_the_mean_over_the_validation_batches(config: RunConf
 
 
 def test_the_validation_set_is_the_same_at_every_batch_size(config: RunConfig, corpus: Corpus) -> None:
-    wide = config.set({"inner.batch": 32, "learners": 1, "merge": "mean"})
+    wide = config.set({"inner.batch_size": 32, "learners": 1, "merge": "mean"})
     program, other = (TrainingProgram(each, corpus) for each in (config, wide))
     assert np.array_equal(program.heldout, other.heldout)
     weights = initial_weights(config)

@@ -117,7 +117,7 @@ def test_muon_joins_the_heads_of_a_kernel_and_treats_their_bias_as_a_vector():
     params = {"out_proj.kernel": values, "flat.kernel": values.reshape(4, 4)}
     params |= {"query.bias": values[0], "flat.bias": values[0].ravel()}
     kinds = {name: kind_of(name, value.ndim, 0) for name, value in params.items()}
-    muon = inner_optimizer(InnerConfig(optimizer="muon", decay=0.1), kinds)
+    muon = inner_optimizer(InnerConfig(optimizer="muon", weight_decay=0.1), kinds)
     updates, _ = jax.jit(lambda params: muon.update(params, muon.init(params), params))(params)
     # Newton-Schulz amplifies float32 rounding, which differs between the two layouts.
     np.testing.assert_allclose(updates["out_proj.kernel"].reshape(4, 4), updates["flat.kernel"], atol=1e-3)

@@ -71,11 +71,11 @@ def test_learners_draw_different_batches(config: RunConfig, program: TrainingPro
 
 
 def test_rate_scale_and_inner_rate_scale_the_step(config: RunConfig, corpus: Corpus) -> None:
-    plain = replace(config, inner=replace(config.inner, optimizer="sgd", clip=0.0, schedule="constant"))
+    plain = replace(config, inner=replace(config.inner, optimizer="sgd", max_grad_norm=0.0, lr_schedule="constant"))
     program = TrainingProgram(plain, corpus)
 
     def moved(rate: float, scale: float) -> np.ndarray:
-        rated = replace(plain, inner=replace(plain.inner, rate=rate))
+        rated = replace(plain, inner=replace(plain.inner, learning_rate=rate))
         learner = LearnerArithmetic(rated, 0, program, program.fragmentation)
         learner.state.load(initial_weights(plain))
         learner.step(1, 1, scale)
@@ -90,7 +90,7 @@ def test_schedule_follows_the_global_step(arithmetic: LearnerArithmetic, config:
     before = arithmetic.params.digest()
     arithmetic.step(1, 0)
     assert arithmetic.params.digest() == before  # the rate at g = 0 is 0
-    arithmetic.step(2, config.inner.warmup)
+    arithmetic.step(2, config.inner.warmup_steps)
     assert arithmetic.params.digest() != before
 
 

@@ -20,16 +20,16 @@ def changes_of(kind: str, folder: Path) -> dict[str, Any]:
     if kind == "moe":
         return {"model.kind": "moe", "model.experts": 4, "model.capacity": 1.0}
     if kind == "vit":
-        return {"model": "vit", "data.source": "digits", "data.path": "", "inner.batch": 64, "model.width": 32}
+        return {"model": "vit", "data.source": "digits", "data.path": "", "inner.batch_size": 64, "model.width": 32}
     text = folder / "alphabet.txt"  # a tokenizer needs UTF-8
     text.write_text("abcdefghijklmnopqrstuvwxyz " * 700)
     model = tiny_gpt2.make(folder / "published")
-    return {"model": str(model), "data.path": str(text), "inner.rate": 1e-2, "eval_batches": 2}
+    return {"model": str(model), "data.path": str(text), "inner.learning_rate": 1e-2, "eval_batches": 2}
 
 
 def run_of(kind: str, corpus_path: Path, folder: Path) -> Live:
     """A run in which a learner is killed, and later every process; it goes on from a checkpoint."""
-    base: RunConfig = config_of(corpus_path, learners=2, rounds=40, period=4, fragments=4, eval_every=10)
+    base: RunConfig = config_of(corpus_path, learners=2, rounds=40, sync_interval=4, fragments=4, eval_every=10)
     kill = Fault("kill", SECOND // 2, learner=1, for_ns=SECOND // 10)
     config = base.set(changes_of(kind, folder))
     return live(config, [kill], checkpoints=folder / "snapshots", wanted=[1.5], losses=[(2.0, 0.1, True)])

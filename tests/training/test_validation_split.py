@@ -24,7 +24,7 @@ X = np.random.default_rng(0).standard_normal((121, 4), np.float32)
 Y = X.sum(axis=1)
 TRAIN = X[:100], Y[:100]
 SPLIT = X[100:], 3 * Y[100:]  # 21 examples, so the last batch is short
-SETTINGS = {"learners": 2, "inner.batch": 5, "fragments": 1, "sync_interval": 3, "rounds": 2}
+SETTINGS = {"learners": 2, "inner.batch_size": 5, "fragments": 1, "sync_interval": 3, "rounds": 2}
 ROWS = """
 class Rows:
     def __len__(self):

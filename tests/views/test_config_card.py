@@ -4,7 +4,6 @@ import re
 from xml.etree import ElementTree
 
 import workbench as wb
-from workbench.config.aliases import documented_key
 from workbench.config.keys import SETTINGS
 
 
@@ -15,14 +14,14 @@ def rows_of(config, path):
 
 
 def test_only_what_differs_from_the_preset_is_unfolded():
-    config = wb.preset("lab-4").set({"period": 8, "inner.rate": 0.02, "quorum": 1})
+    config = wb.preset("lab-4").set({"sync_interval": 8, "inner.learning_rate": 0.02, "quorum": 1})
     assert re.findall(r"([\w.]+)=([\d.]+)", repr(config)) == [("sync_interval", "8"), ("inner.learning_rate", "0.02")]
     assert [row[:3] for row in rows_of(config, "table")] == [
         ["sync_interval", "8", "12"],
         ["inner.learning_rate", "0.02", "0.01"],
     ]
     meanings = {name: meaning for name, _, meaning in rows_of(config, "details/table")}
-    assert meanings == {documented_key(key): setting.help for key, setting in SETTINGS.items()}
+    assert meanings == {key: setting.help for key, setting in SETTINGS.items()}
 
 
 def test_a_method_comes_before_the_settings_that_it_changes():

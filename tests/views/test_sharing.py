@@ -30,7 +30,7 @@ def config(tmp_path):
     corpus = tmp_path / "private folder" / "text.txt"
     corpus.parent.mkdir()
     corpus.write_text("one two three four five six seven " * 900, encoding="utf-8")
-    return wb.RunConfig(learners=2, rounds=8, period=4, fragments=2, overlap=1, eval_batches=1).set(
+    return wb.RunConfig(learners=2, rounds=8, sync_interval=4, fragments=2, overlap=1, eval_batches=1).set(
         model={"layers": 1, "width": 16, "heads": 2, "kv_heads": 1, "mlp": 32, "context": 16},
         data={"source": "path", "path": str(corpus)},
         inner={"batch": 2},
@@ -123,7 +123,9 @@ def test_a_run_without_a_step(tmp_path):
 @pytest.mark.slow
 def test_a_diverged_run(config, tmp_path):
     with pytest.raises(RunFailed):
-        train_virtual(config.set({"inner.rate": 1000.0, "inner.schedule": "constant"}, rounds=60), tmp_path / "run")
+        train_virtual(
+            config.set({"inner.learning_rate": 1000.0, "inner.lr_schedule": "constant"}, rounds=60), tmp_path / "run"
+        )
     assert state_in(wb.views.share(tmp_path / "run", tmp_path / "run.html")) == "diverged"
 
 

@@ -53,8 +53,8 @@ def train_with_maxtext(overlap):
         enable_streaming_diloco=True,
         num_diloco_replicas=SETTINGS["learners"],
         num_diloco_fragments=MAXTEXT["fragments"],
-        diloco_sync_period=MAXTEXT["period"],
-        diloco_outer_lr=MAXTEXT["outer_rate"],
+        diloco_sync_period=MAXTEXT["sync_interval"],
+        diloco_outer_lr=MAXTEXT["outer_learning_rate"],
         diloco_outer_momentum=MAXTEXT["outer_momentum"],
         num_communication_overlapping_steps=overlap,
         communication_overlapping_alpha=MAXTEXT["fold_alpha"] if overlap else 0.0,  # without overlap we overwrite
@@ -62,14 +62,14 @@ def train_with_maxtext(overlap):
         use_sequential_layers=False,
     )
     optimizer = optax.chain(
-        optax.clip_by_global_norm(SETTINGS["inner.clip"]),
-        optax.adamw(SETTINGS["inner.rate"], b2=0.95, weight_decay=0.1),
+        optax.clip_by_global_norm(SETTINGS["inner.max_grad_norm"]),
+        optax.adamw(SETTINGS["inner.learning_rate"], b2=0.95, weight_decay=0.1),
     )
     model = ScannedNetwork(init_params(None))
     graph, initial = nnx.split(TrainStateNNX(model, nnx.Optimizer(model, optimizer, wrt=nnx.Param)))
     state, _ = diloco.build_diloco_state(config, lambda: initial)
     train_step = jax.jit(diloco.build_diloco_train_step(config, partial(inner_step, graph)))
-    for step in range(MAXTEXT["rounds"] * MAXTEXT["period"] // MAXTEXT["fragments"]):
+    for step in range(MAXTEXT["rounds"] * MAXTEXT["sync_interval"] // MAXTEXT["fragments"]):
         batches = [points(0, learner, step + 1) for learner in range(SETTINGS["learners"])]
         state, _ = train_step(state, jax.tree.map(lambda *arrays: np.stack(arrays), *batches), None)
     return unstack_params(**state.params)

@@ -64,7 +64,7 @@ def test_no_invariant_breaks(seeds):
     for seed in seeds:
         schedule = draw_schedule(seed)
         config = schedule.config | {"pace": "any_step", "lead": None, "fold_at": "receipt", "dynamic_steps": False}
-        config["fragments"] = config["period"]
+        config["fragments"] = config["sync_interval"]
         assert fuzzer.run_schedule(replace(schedule, config=config)).failure == "", seed
 
 

@@ -41,15 +41,15 @@ SETTINGS = {
     "model": regression,
     "data": regression_batch,
     "learners": 4,
-    "period": 4,
+    "sync_interval": 4,
     "fragments": 1,
     "overlap": 0,
     "eval_every": 0,
     "eval_batches": 1,
-    "inner.rate": LEARNING_RATE,
-    "inner.schedule": "constant",
-    "inner.clip": 0.0,
-    "inner.decay": 0.0,
+    "inner.learning_rate": LEARNING_RATE,
+    "inner.lr_schedule": "constant",
+    "inner.max_grad_norm": 0.0,
+    "inner.weight_decay": 0.0,
     "virtual.step_model": "fixed",
 }
 UNEQUAL_LEARNERS = {
@@ -90,7 +90,7 @@ def error(ours, theirs, part=slice(None)):
         ("elastic_data_parallel", "data_parallel", {}),
         ("local_adam", "local_adam", {}),
         ("local_sgd", "local_sgd", {}),
-        ("diloco", "diloco", {"inner.decay": 0.1, "outer_rate": 0.7, "outer_momentum": 0.9}),
+        ("diloco", "diloco", {"inner.weight_decay": 0.1, "outer_learning_rate": 0.7, "outer_momentum": 0.9}),
         ("ravnest", "ravnest_stage", {"learners": 1}),
     ],
 )
@@ -137,7 +137,7 @@ def test_salf_ends_at_their_params_only_with_their_divisor(correction, is_equal,
     (tmp_path / "trace").write_text("".join(f"{m},{s}\n" for m, own in enumerate(durations.T) for s in own))
     times = {"virtual.step_model": "trace", "virtual.trace": str(tmp_path / "trace"), "work.seconds": deadline_s}
     optimizer = {"inner.optimizer": optax.sgd(0.1, momentum=0.5), "inner.payload": "params"}
-    average = {"outer": "sgd", "outer_rate": 1.0, "merge.correction": correction}
+    average = {"outer": "sgd", "outer_learning_rate": 1.0, "merge.correction": correction}
     params = train_layered("salf", times | optimizer | average | {"rounds": len(depths)}, tmp_path)
     distance = error(params, THEIRS["salf"]["params"])
     assert distance < EQUAL if is_equal else distance > 0.05
@@ -164,7 +164,7 @@ def test_optimal_deadlines_shrink_and_use_the_whole_time_at_any_size(learners, l
 def test_the_steps_of_a_run_end_at_their_deadlines(tmp_path):
     plan = THEIRS["adel_fl"]["plans"][0]
     shares = FORWARD + (1 - FORWARD) * np.array(plan["depths"]) / plan["layers"]
-    sizes = {"model.layers": 1, "model.width": 8, "model.heads": 2, "model.kv_heads": 1, "model.context": 8}
+    sizes = {"model.layers": 1, "model.width": 8, "model.heads": 2, "model.kv_heads": 1, "model.seq_len": 8}
     settings = {"data": "workbench_manual", "eval_every": 0, "eval_batches": 1, "virtual.step_model": "fixed"}
     config = wb.RunConfig().set(sizes | settings | {"learners": plan["learners"]}).set(method="adel_fl")
     config = config.set(work=f"optimal_deadlines(factor={shares.mean()})", rounds=len(shares))
@@ -183,13 +183,13 @@ def test_deadlines_that_leave_no_time_for_a_backward_pass_are_refused(tmp_path):
     assert refused.value.key == "work"
 
 
-STAGES = {"inner.delay_per": "stage", "inner.gradient_delay": 2, "period": 6, "rounds": 4}
+STAGES = {"inner.delay_per": "stage", "inner.gradient_delay": 2, "sync_interval": 6, "rounds": 4}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("donate", ["never", "always"])
 def test_three_stages_that_drain_end_at_ravnests_params(donate, tmp_path):
-    schedule = {"inner.schedule": "cosine", "inner.warmup": 3}
+    schedule = {"inner.lr_schedule": "cosine", "inner.warmup_steps": 3}
     params = train_layered("ravnest", STAGES | schedule | {"inner.donate": donate}, tmp_path)
     assert error(params, THEIRS["ravnest_stages"]["params"]) < EQUAL
 
@@ -211,7 +211,7 @@ def test_stages_that_cannot_be_made_or_drained_are_refused(settings, key, tmp_pa
 
 @pytest.mark.slow
 def test_ravnest_differs_by_the_gradient_that_stays_in_flight_over_an_average():
-    params, _ = train("ravnest", {"period": 12, "rounds": 4})
+    params, _ = train("ravnest", {"sync_interval": 12, "rounds": 4})
     assert error(params, THEIRS["ravnest"]["params"]) == pytest.approx(0.028, abs=0.001)
 
 
@@ -235,7 +235,7 @@ def test_a_batch_is_accumulated_like_theirs_and_rounded_up_to_a_power_of_two(cas
 @pytest.fixture(scope="module")
 def muon_params():
     """Params (step, 20) after each of 48 steps of Muon, on noisy gradients with a common mean."""
-    optimizer = optimizer_of(InnerConfig(optimizer="muon", clip=0.0, decay=0.1), None)
+    optimizer = optimizer_of(InnerConfig(optimizer="muon", max_grad_norm=0.0, weight_decay=0.1), None)
     apply = jax.jit(optimizer.apply)
     params = init(None)
     mean = normal_tensors(4)

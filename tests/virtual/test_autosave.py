@@ -70,7 +70,7 @@ def test_a_run_has_the_same_records_with_autosaves_even_if_one_fails(config, tmp
     outcomes = itertools.chain([OSError(errno.ENOSPC, "No space left on device")], itertools.repeat(None))
     write = Mock(side_effect=outcomes)
     monkeypatch.setattr(autosave_files, "write_checkpoint", write)
-    config = config.set({"virtual.loss": 0.01, "virtual.delay_jitter": 0.3, "rounds": 24})
+    config = config.set({"virtual.packet_loss": 0.01, "virtual.delay_jitter": 0.3, "rounds": 24})
     without = train_virtual(config.set({"machine.autosave_s": 0}), tmp_path / "without", KILL_ALL)
     assert write.call_count == 0
     saving = train_virtual(config, tmp_path / "with", KILL_ALL)
@@ -91,7 +91,7 @@ def test_a_resume_keeps_every_merge_takes_the_opt_states_and_replays(lost, resum
 
 @pytest.mark.slow
 def test_a_what_if_recomputes_the_autosave(resumed, tmp_path):
-    answer = wb.what_if(resumed.tape, {"inner.rate": 5e-3}, out=tmp_path / "answer").tape
+    answer = wb.what_if(resumed.tape, {"inner.learning_rate": 5e-3}, out=tmp_path / "answer").tape
     assert adopted(answer.wb.records())[0].digest != adopted(records_of(resumed.path))[0].digest
     assert wb.replay(answer).verify().bit_exact
 

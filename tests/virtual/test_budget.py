@@ -21,7 +21,7 @@ from workbench.virtual.resume import resume_virtual
 from workbench.virtual.train import train_virtual
 from workbench.virtual.world import World
 
-CONFIG = config_of({"start_s": 0.2}, learners=3, rounds=80, period=6, fragments=6, overlap=2)
+CONFIG = config_of({"start_s": 0.2}, learners=3, rounds=80, sync_interval=6, fragments=6, overlap=2)
 KILLED = (Fault("kill_syncer", 3 * SECOND, for_ns=SECOND // 2),)
 
 

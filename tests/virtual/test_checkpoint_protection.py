@@ -18,7 +18,14 @@ FRAGMENTS = 4
 
 def small_world(faults=(), backend=None, **keys):
     """Two learners with steps of 1 s, and a merge every other step."""
-    settings = {"learners": 2, "quorum": 1, "rounds": 40, "period": 8, "fragments": FRAGMENTS, "overlap": 2} | keys
+    settings = {
+        "learners": 2,
+        "quorum": 1,
+        "rounds": 40,
+        "sync_interval": 8,
+        "fragments": FRAGMENTS,
+        "overlap": 2,
+    } | keys
     return world_of(config_of({"step_s": 1.0, "step_model": "fixed"}, **settings), faults, backend)
 
 
@@ -65,7 +72,7 @@ def test_a_learner_that_reads_a_large_checkpoint_gets_the_model_once():
 
 
 def test_a_part_that_flows_is_awaited_and_costs_its_learner_no_merge():
-    keys = {"snapshot_every_s": 15.0, "state_limit_s": 3.0}
+    keys = {"checkpoint_every_s": 15.0, "state_limit_s": 3.0}
     without = finished(small_world(narrow_link(4000)))
     world = finished(small_world(narrow_link(4000), **keys))
     began = {r.value: r.time_ns for r in of_kind(world, Kind.CHECKPOINT_RECORDED) if r.process == SYNCER}
@@ -75,7 +82,7 @@ def test_a_part_that_flows_is_awaited_and_costs_its_learner_no_merge():
 
 
 def test_a_part_that_trickles_never_expires():
-    world = small_world(narrow_link(400), state_limit_s=1.5, period=400, rounds=1)  # no fragment is under way
+    world = small_world(narrow_link(400), state_limit_s=1.5, sync_interval=400, rounds=1)  # no fragment is under way
     world.at(50 * SECOND, world.ask, (CheckpointRequested("test"),))
     (record,) = completed(finished(world))
     assert "late" not in record.detail and len(record.detail["parts"]) == 2
@@ -116,7 +123,7 @@ class FullDisk(SymbolicBackend):
 
 
 def test_a_failed_checkpoint_is_reported_with_its_reason_and_setting():
-    world = small_world(backend=FullDisk(FRAGMENTS), snapshot_every_s=10.0)
+    world = small_world(backend=FullDisk(FRAGMENTS), checkpoint_every_s=10.0)
     world.run(until_ns=25 * SECOND)
     status = status_of(world)
     assert (status["number"], status["age_s"], status["due_s"], len(status["notices"])) == (None, None, 10.0, 2)
@@ -151,7 +158,7 @@ def test_a_stop_with_a_notice_does_not_wait_beyond_it():
 
 @pytest.mark.parametrize(("damaged", "used"), [((3,), {0: 2, 1: 3}), ((1, 2, 3), {1: 3})])
 def test_a_damaged_part_falls_back_to_an_older_one_and_says_so(damaged, used):
-    world = stopped(small_world(snapshot_every_s=8.0), 20.5)
+    world = stopped(small_world(checkpoint_every_s=8.0), 20.5)
     for number in damaged:
         del world.arithmetic.parts[number, 0]
     assert adopted_checkpoints(resumed(world)) == used
@@ -172,7 +179,7 @@ def test_after_the_death_of_all_learners_the_first_step_has_the_run_s_weights_an
 
 
 def test_inspect_names_a_checkpoint_that_a_resume_passed_over():
-    world = stopped(small_world(snapshot_every_s=8.0), 20.5)
+    world = stopped(small_world(checkpoint_every_s=8.0), 20.5)
     resumed(world, 2, unusable={3: "its hash differs"})
     (row,) = checkpoints_taken(tables_of_records(world.records))["unusable"]
     assert (row["snapshot"], row["learner"]) == (3, None) and "its hash differs" in row["reason"]

@@ -36,8 +36,13 @@ def grad(w, learner, n):
 
 
 def trained(out, method, **settings):
-    plain = {"inner.rate": LEARNING_RATE, "inner.schedule": "constant", "inner.warmup": 0, "inner.clip": 0.0}
-    config = wb.RunConfig().set(learners=LEARNERS, period=PERIOD, fragments=1, overlap=0, eval_every=0, **plain)
+    plain = {
+        "inner.learning_rate": LEARNING_RATE,
+        "inner.lr_schedule": "constant",
+        "inner.warmup_steps": 0,
+        "inner.max_grad_norm": 0.0,
+    }
+    config = wb.RunConfig().set(learners=LEARNERS, sync_interval=PERIOD, fragments=1, overlap=0, eval_every=0, **plain)
     config = config.set(method=method).set(rounds=ROUNDS, **settings)
     run = wb.train_virtual(config, out, model=linear, data=points)
     return wb.load_weights(run.path).params["kernel"]
@@ -75,7 +80,7 @@ def test_demo_matches_its_published_formula(tmp_path):
 
 @pytest.mark.slow
 def test_scaling_at_the_learner_leaves_the_step_of_any_optimiser_as_it_is(tmp_path):
-    warming_up = {"inner.schedule": "cosine", "inner.warmup": 3, "inner.optimizer": "sgd"}
+    warming_up = {"inner.lr_schedule": "cosine", "inner.warmup_steps": 3, "inner.optimizer": "sgd"}
     at_syncer, at_learner = (
         trained(tmp_path / place, "elastic_data_parallel", **warming_up, **{"inner.scale_at": place})
         for place in ("syncer", "learner")

@@ -44,8 +44,12 @@ def new_learner(program):
 @pytest.mark.slow_except("never")
 @pytest.mark.parametrize("donate", ["never", "always"])
 def test_a_run_with_faults_equals_one_whose_steps_take_turns_with_the_host(config, donate, monkeypatch, tmp_path):
-    config = config.set({"inner.donate": donate, "rounds": 40, "snapshot_every": 7, "fold": "delay_corrected"})
-    story = {"faults": (*FAULTS, *OWN_FAULTS), "changes": [(1.1, {"inner.rate": 0.005})], "losses": [(4.5, 1.0, True)]}
+    config = config.set({"inner.donate": donate, "rounds": 40, "checkpoint_every": 7, "fold": "delay_corrected"})
+    story = {
+        "faults": (*FAULTS, *OWN_FAULTS),
+        "changes": [(1.1, {"inner.learning_rate": 0.005})],
+        "losses": [(4.5, 1.0, True)],
+    }
     concurrent = live(config, checkpoints=tmp_path / "concurrent" / "snapshots", **story)
     monkeypatch.setattr(TrainingProgram, "concurrent_steps", 0)
     in_turns = live(config, checkpoints=tmp_path / "in_turns" / "snapshots", **story)

@@ -25,7 +25,7 @@ def drawn(seed: int) -> Schedule:
     config: dict[str, Any] = {
         "learners": learners,
         "rounds": ROUNDS,
-        "period": fragments + rng.randint(0, 1),
+        "sync_interval": fragments + rng.randint(0, 1),
         "fragments": fragments,
         "overlap": 0,
         "lead": None,
@@ -33,7 +33,7 @@ def drawn(seed: int) -> Schedule:
         "fold": rng.choice(("overwrite", "delay_corrected")),
         "recovery": rng.choice(("peer", "peer", "fresh")),
     }
-    length = ROUNDS * config["period"] // fragments * 80 * MS
+    length = ROUNDS * config["sync_interval"] // fragments * 80 * MS
     faults = [
         Fault(
             rng.choice(PART_KINDS),
@@ -97,7 +97,7 @@ def test_every_learner_is_sound_again_and_none_infects_another(chunk: int) -> No
 
 @pytest.mark.slow
 def test_a_learner_that_poisons_for_long_comes_back_by_itself() -> None:
-    config = {"learners": 3, "rounds": 120, "period": 2, "fragments": 2, "overlap": 0, "lead": None, "quorum": 2}
+    config = {"learners": 3, "rounds": 120, "sync_interval": 2, "fragments": 2, "overlap": 0, "lead": None, "quorum": 2}
     fault = Fault("nan", SECOND, 1, count=5)
     world, _ = fuzzer.build_world(Schedule(1, config, {"step_s": 0.1, "start_s": 0.05}, (fault,)))
     world.run(until_ns=60 * SECOND)

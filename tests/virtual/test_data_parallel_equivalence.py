@@ -23,15 +23,23 @@ from workbench.virtual.world import World
 ROUNDS = 10
 TOLERANCE = 2e-6
 LEARNING_RATE = 0.5
-MODEL = ModelConfig(layers=1, width=16, heads=2, kv_heads=1, mlp=32, context=16)
-INNER = InnerConfig(optimizer="sgd", rate=LEARNING_RATE, schedule="constant", warmup=0, decay=0.0, clip=0.0, batch=2)
-LOCK_STEP: dict[str, Any] = {"period": 1, "fragments": 1, "overlap": 0, "lead": 0}
+MODEL = ModelConfig(layers=1, width=16, heads=2, kv_heads=1, mlp=32, seq_len=16)
+INNER = InnerConfig(
+    optimizer="sgd",
+    learning_rate=LEARNING_RATE,
+    lr_schedule="constant",
+    warmup_steps=0,
+    weight_decay=0.0,
+    max_grad_norm=0.0,
+    batch_size=2,
+)
+LOCK_STEP: dict[str, Any] = {"sync_interval": 1, "fragments": 1, "overlap": 0, "lead": 0}
 CLASSIC: dict[str, Any] = {
     **LOCK_STEP,
     "merge": "mean",
     "weights": "uniform",
     "outer": "sgd",
-    "outer_rate": 1.0,
+    "outer_learning_rate": 1.0,
     "outer_momentum": 0.0,
 }
 
@@ -101,7 +109,7 @@ EVERYBODY = [0, 1, 2, 3]
 @pytest.mark.parametrize(("fragments", "overlap"), [(1, 0), (6, 2)])
 def test_equal_speeds_put_everybody_into_every_merge(keys: dict[str, Any], fragments: int, overlap: int) -> None:
     config = config_of(
-        {"step_model": "fixed"}, learners=4, rounds=40, period=6, fragments=fragments, overlap=overlap, **keys
+        {"step_model": "fixed"}, learners=4, rounds=40, sync_interval=6, fragments=fragments, overlap=overlap, **keys
     )
     world = finished(world_of(config))
     assert float(analysis.participation(tables_of_records(world.records))["participation"]) == 1.0

@@ -15,22 +15,22 @@ from workbench.replay.machines import rerun_machines
 from workbench.virtual.results import RunFailed
 from workbench.virtual.train import train_virtual
 
-TOO_FAST = {"inner.rate": 1000.0, "inner.schedule": "constant"}
-WARMS_UP = {"inner.rate": 100.0}
+TOO_FAST = {"inner.learning_rate": 1000.0, "inner.lr_schedule": "constant"}
+WARMS_UP = {"inner.learning_rate": 100.0}
 
 
 @pytest.fixture
 def config(tmp_path: Path) -> RunConfig:
     text = tmp_path / "text.txt"
     text.write_text("one two three four five six seven " * 900, encoding="utf-8")
-    return RunConfig(learners=2, rounds=60, period=4, fragments=2, overlap=1, eval_batches=1).set(
+    return RunConfig(learners=2, rounds=60, sync_interval=4, fragments=2, overlap=1, eval_batches=1).set(
         model={"layers": 1, "width": 16, "heads": 2, "kv_heads": 1, "mlp": 32, "context": 16},
         data={"source": "path", "path": str(text)},
         inner={"batch": 2},
     )
 
 
-@pytest.mark.slow_except("{'inner.rate': 100.0}")
+@pytest.mark.slow_except("{'inner.learning_rate': 100.0}")
 @pytest.mark.parametrize(
     "changes",
     [

@@ -8,7 +8,7 @@ from workbench.protocol.records import Kind, Record, process_of
 from workbench.supervisor.events import FaultDue, HealRequested
 from workbench.virtual.world import World
 
-PLAIN: dict[str, Any] = {"learners": 3, "rounds": 60, "period": 4, "fragments": 2}
+PLAIN: dict[str, Any] = {"learners": 3, "rounds": 60, "sync_interval": 4, "fragments": 2}
 CONFIG = config_of({"step_model": "fixed", "start_s": 0.2, "delay_s": 0.001}, **PLAIN)
 
 

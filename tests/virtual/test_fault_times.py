@@ -14,7 +14,7 @@ SETTINGS = {
     "model": {"layers": 1, "width": 8, "heads": 2, "kv_heads": 1, "mlp": 8, "context": 8},
     "learners": 2,
     "fragments": 2,
-    "period": 4,
+    "sync_interval": 4,
     "rounds": 20,
     "eval_every": 0,
 }

@@ -26,10 +26,10 @@ HANG = Fault("hang", AT_NS, 1)
 
 
 def build_world(*faults: Fault, limit_s: float = LIMIT_S, method: str | None = None, **keys: Any) -> World:
-    config = config_of({"step_s": STEP_S, "step_model": "fixed"}, learners=2, period=4, fragments=2, overlap=1)
+    config = config_of({"step_s": STEP_S, "step_model": "fixed"}, learners=2, sync_interval=4, fragments=2, overlap=1)
     config = config.set({"rounds": 45, "quorum": 1, "machine.hang_limit_s": limit_s, **keys})
     if method is not None:
-        config = config.set(method=method).set(rounds=8, period=4)
+        config = config.set(method=method).set(rounds=8, sync_interval=4)
     return world_of(config, faults)
 
 
@@ -180,7 +180,7 @@ def test_a_run_waits_for_the_end_of_a_hung_process_if_there_is_a_limit(limit_s: 
 
 SCHEDULE = Schedule(
     seed=0,
-    config={"learners": 2, "rounds": 20, "period": 4, "fragments": 1, "overlap": 0, "quorum": 2, "lead": None},
+    config={"learners": 2, "rounds": 20, "sync_interval": 4, "fragments": 1, "overlap": 0, "quorum": 2, "lead": None},
     virtual={"step_s": STEP_S},
     faults=(HANG,),
     machine={"hang_limit_s": LIMIT_S},

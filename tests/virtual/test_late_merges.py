@@ -118,7 +118,7 @@ CROSSING_LINKS = (
     lag("bandwidth", bytes_per_s=2e4),
     Fault("delay", SECOND, learner=1, for_ns=FOREVER, delay_ns=50 * MS, jitter_ns=50 * MS),
 )
-CROSSING = {"anchor": "base", "fold": "delay_corrected", "period": 1, "fragments": 1, "overlap": 0, "quorum": 2}
+CROSSING = {"anchor": "base", "fold": "delay_corrected", "sync_interval": 1, "fragments": 1, "overlap": 0, "quorum": 2}
 """With these links and settings, a PULL of an old base overtakes an UPDATE."""
 
 
@@ -169,7 +169,7 @@ def test_dynamic_local_steps_follow_the_speed() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("eligibility", ["fresh", "step"])
 def test_a_far_learner_that_is_the_fastest_sets_no_pace(eligibility: str) -> None:
-    uneven = {"virtual.slow": (1.6, 1.6, 1), "virtual.far_s": (0, 0, 0.2), "period": 6, "fragments": 6}
+    uneven = {"virtual.slow": (1.6, 1.6, 1), "virtual.far_s": (0, 0, 0.2), "sync_interval": 6, "fragments": 6}
     world = finished(watched(eligibility=eligibility, **uneven))
     assert world.now < 1.1 * world.config.rounds * 0.16 * SECOND
     assert merged_share(world) > 0.1

@@ -35,7 +35,9 @@ def two_learners(lead: int, rounds: int) -> World:
     """Steps of 100 and 150 ms, messages of 1 ms, merges of 2 ms, commits of 0.1 ms; P = H = 3, tau = 1, K = 2."""
     virtual = {"step_model": "fixed", "slow": (1.0, 1.5), "delay_s": 0.001, "start_s": 0.096}
     return finished(
-        world_of(config_of(virtual, learners=2, quorum=2, rounds=rounds, period=3, fragments=3, overlap=1, lead=lead))
+        world_of(
+            config_of(virtual, learners=2, quorum=2, rounds=rounds, sync_interval=3, fragments=3, overlap=1, lead=lead)
+        )
     )
 
 
@@ -80,26 +82,30 @@ def test_a_lead_of_two_by_hand() -> None:
 @pytest.mark.parametrize("lead", [0, 1, 2, 4])
 def test_learners_are_at_most_the_lead_and_one_step_apart(lead: int, overlap: int, model: str) -> None:
     virtual = {"step_model": model, "jitter": 0.3, "slow": (1.0, 1.18, 2.0)}
-    config = config_of(virtual, learners=3, quorum=3, rounds=40, period=6, fragments=6, overlap=overlap, lead=lead)
+    config = config_of(
+        virtual, learners=3, quorum=3, rounds=40, sync_interval=6, fragments=6, overlap=overlap, lead=lead
+    )
     assert most_apart(finished(world_of(config))) == lead + 1
 
 
 @pytest.mark.parametrize("lead", [0, 2])
 def test_with_fewer_rounds_than_steps_they_run_freely_between_two_rounds(lead: int) -> None:
     virtual = {"jitter": 0.3, "slow": (1.0, 1.18, 2.0)}
-    config = config_of(virtual, learners=3, quorum=3, rounds=40, period=6, fragments=2, overlap=2, lead=lead)
+    config = config_of(virtual, learners=3, quorum=3, rounds=40, sync_interval=6, fragments=2, overlap=2, lead=lead)
     assert most_apart(finished(world_of(config))) == lead + 6 // 2
 
 
 def test_without_a_lead_nobody_waits_for_anybody() -> None:
-    config = config_of({"slow": (1.0, 2.0)}, learners=2, quorum=2, rounds=40, period=6, fragments=6, overlap=2)
+    config = config_of({"slow": (1.0, 2.0)}, learners=2, quorum=2, rounds=40, sync_interval=6, fragments=6, overlap=2)
     world = finished(world_of(config))
     assert most_apart(world) > 30
     assert {r.detail["waited_ns"] for r in of_kind(world, Kind.STEP_ENDED)} == {0}
 
 
 def test_a_learner_that_dies_stops_the_lock_step_until_it_is_back() -> None:
-    config = config_of({"start_s": 0.2}, learners=3, quorum=3, rounds=60, period=6, fragments=6, overlap=2, lead=0)
+    config = config_of(
+        {"start_s": 0.2}, learners=3, quorum=3, rounds=60, sync_interval=6, fragments=6, overlap=2, lead=0
+    )
     world = finished(world_of(config, [Fault("kill", 2 * SECOND, learner=1, for_ns=SECOND)]))
     merged = [r.time_ns / SECOND for r in of_kind(world, Kind.MERGED)]
     longest = max(b - a for a, b in pairwise(merged))

@@ -74,14 +74,14 @@ def test_a_what_if_replaces_the_factor(from_round, first, finished, tmp_path):
 def test_a_what_if_from_a_round_refuses_the_value(learning_rate, finished, tmp_path):
     with pytest.raises(wb.ConfigError, match=r"inner\.lr_scale") as refusal:
         wb.what_if(finished, {"inner.learning_rate": learning_rate}, from_round=8, out=tmp_path / "if", trust=True)
-    assert (refusal.value.code, refusal.value.key) == ("conflict", "inner.rate")
+    assert (refusal.value.code, refusal.value.key) == ("conflict", "inner.learning_rate")
 
 
 def test_an_optimiser_that_ignores_its_argument_refuses_the_value_too(tmp_path):
     run = train(tmp_path, {"inner.optimizer": ignoring})
     with pytest.raises(wb.ConfigError, match=r"inner\.lr_scale") as refusal:
         wb.what_if(run, {"inner.learning_rate": 0.001}, from_round=8, out=tmp_path / "if", trust=True)
-    assert (refusal.value.code, refusal.value.key) == ("conflict", "inner.rate")
+    assert (refusal.value.code, refusal.value.key) == ("conflict", "inner.learning_rate")
 
 
 @pytest.mark.slow_except("finished-value")
@@ -119,7 +119,7 @@ def test_an_outer_optimiser_with_its_own_rate_refuses_another_and_takes_its_opti
 
     with pytest.raises(wb.ConfigError) as refusal:
         wb.what_if(run, outer_learning_rate=0.25, from_round=3, out=tmp_path / "child")
-    assert (refusal.value.code, refusal.value.key) == ("conflict", "outer_rate")
+    assert (refusal.value.code, refusal.value.key) == ("conflict", "outer_learning_rate")
 
     steered = train(tmp_path / "option", settings | {"work.key": "outer.learning_rate"})
     assert steered.tape["settings"]["key"].size > 0
@@ -141,19 +141,26 @@ def test_the_factor_acts_once_where_the_syncer_makes_the_step(scale_at, tmp_path
 def test_the_value_and_the_factor_are_kept_apart():
     config = config_of().set({"inner.learning_rate": 0.1, "inner.lr_scale": 0.0})
     book = settings_book_of(config)
-    changes = [{"inner.rate": 0.05}, {"inner.lr_scale": 4.0}, {"inner.rate": 0.025}, {"inner.lr_scale": 1.0}]
+    changes = [
+        {"inner.learning_rate": 0.05},
+        {"inner.lr_scale": 4.0},
+        {"inner.learning_rate": 0.025},
+        {"inner.lr_scale": 1.0},
+    ]
     seen = []
     for values in changes:
         book.apply(values, fixed_of(config))
-        seen.append((book.in_force()["inner.rate"], book.in_force()["inner.lr_scale"], book.learner.rate_scale))
+        seen.append(
+            (book.in_force()["inner.learning_rate"], book.in_force()["inner.lr_scale"], book.learner.rate_scale)
+        )
     assert seen == [(0.05, 0.0, 0.0), (0.05, 4.0, 2.0), (0.025, 4.0, 1.0), (0.025, 1.0, 0.25)]
 
 
 def test_a_script_refuses_a_factor_that_looks_like_a_learning_rate():
     fixed = fixed_settings_of(wb.RunConfig().set(script=["python", "train.py"]))
-    check_live_rate(fixed, "nesterov", {"inner.rate": 0.5, "inner.lr_scale": 0.001})
+    check_live_rate(fixed, "nesterov", {"inner.learning_rate": 0.5, "inner.lr_scale": 0.001})
     with pytest.raises(wb.ConfigError, match=r"inner\.lr_scale"):
-        check_live_rate(fixed, "nesterov", {"inner.rate": 0.001})
+        check_live_rate(fixed, "nesterov", {"inner.learning_rate": 0.001})
 
 
 @pytest.mark.slow
@@ -168,7 +175,7 @@ def test_a_running_run_and_its_resume_refuse_the_value_and_take_the_factor(tmp_p
         merges = run.status()["merges"]
         until(lambda: run.status()["merges"] >= merges + 3, "three more merges")
 
-    assert (refusal.value.code, refusal.value.key) == ("conflict", "inner.rate")
+    assert (refusal.value.code, refusal.value.key) == ("conflict", "inner.learning_rate")
     assert first_and_last_rate(wb.open_tape(run.path)) == rates(0.1, 0.001)
     assert wb.replay(run, trust=True).report.bit_exact
     with pytest.raises(wb.ConfigError, match=r"inner\.lr_scale"):

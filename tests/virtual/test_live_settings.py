@@ -13,7 +13,7 @@ from workbench.protocol.records import Kind, Record, learner_of
 from workbench.virtual.world import World
 
 AT_NS = 2 * SECOND
-PLAIN = {"learners": 3, "rounds": 40, "period": 6, "fragments": 6, "overlap": 2}
+PLAIN = {"learners": 3, "rounds": 40, "sync_interval": 6, "fragments": 6, "overlap": 2}
 
 
 def changed(
@@ -34,7 +34,7 @@ def acknowledged(world: World) -> Record:
 
 
 def test_arithmetic_acts_on_the_rounds_opened_later() -> None:
-    world = finished(changed({"merge": "mean", "outer_rate": 0.25}))
+    world = finished(changed({"merge": "mean", "outer_learning_rate": 0.25}))
     change = acknowledged(world)
     assert change.detail["values"] == {"merge": "mean", "outer_rate": 0.25}
     at = world.records.index(change)
@@ -138,7 +138,7 @@ class Orders:
 
 
 def test_inner_rate_and_local_work_act_on_the_next_step() -> None:
-    world = changed({"inner.rate": 1.5e-3, "inner.batch": 3})
+    world = changed({"inner.learning_rate": 1.5e-3, "inner.batch_size": 3})
     world.observer = orders = Orders()
     finished(world)
     assert {(scale, batch) for at, scale, batch in orders.steps if at <= AT_NS} == {(1.0, 8)}
@@ -148,7 +148,7 @@ def test_inner_rate_and_local_work_act_on_the_next_step() -> None:
 @pytest.mark.parametrize(
     ("values", "parts"),
     [
-        ({"period": 3}, ["sync_interval cannot change", "live settings: quorum"]),
+        ({"sync_interval": 3}, ["sync_interval cannot change", "live settings: quorum"]),
         ({"seed": 1}, ["seed cannot change"]),
         ({"model.width": 64}, ["model.width cannot change"]),
         ({"nonsense": 1}, ["unknown key 'nonsense'; live settings: quorum"]),
@@ -157,13 +157,13 @@ def test_inner_rate_and_local_work_act_on_the_next_step() -> None:
         ({"quorum": 1.5}, ["quorum = 1.5 ", "whole number"]),
         ({"quorum": True}, ["quorum = True ", "whole number"]),
         ({"merge": "sum"}, ["merge = 'sum' is unknown; allowed: "]),
-        ({"outer_rate": float("nan")}, ["outer_learning_rate = nan ", "range"]),
-        ({"outer_rate": "fast"}, ["outer_learning_rate = 'fast' ", "number"]),
+        ({"outer_learning_rate": float("nan")}, ["outer_learning_rate = nan ", "range"]),
+        ({"outer_learning_rate": "fast"}, ["outer_learning_rate = 'fast' ", "number"]),
         ({"guard_nonfinite": "maybe"}, ["guard_nonfinite = 'maybe' ", "true or false"]),
         ({"lead": -1}, ["lead = -1 ", "0 to 1000000000", "none"]),
         ({"quorum": 5000}, ["quorum = 5000 ", "1 to 4096"]),
         ({"lead": 0.5}, ["lead = 0.5 ", "whole number"]),
-        ({"merge": "mean", "period": 3}, ["sync_interval cannot change"]),
+        ({"merge": "mean", "sync_interval": 3}, ["sync_interval cannot change"]),
     ],
     ids=str,
 )

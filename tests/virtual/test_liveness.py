@@ -31,14 +31,14 @@ def draw_fault(rng, learners):
 def test_no_learner_misses_two_sync_intervals_of_rounds_after_the_last_fault(waiting, seed):
     rng = random.Random(seed)
     learners = rng.randint(2, 5)
-    period = rng.randint(4, 8)
+    sync_interval = rng.randint(4, 8)
     slow = (1.0, *(rng.uniform(1.0, SLOWEST) for _ in range(learners - 1)))
     config = config_of(
         {"step_s": STEP_S, "step_model": "fixed", "slow": slow},
         learners=learners,
         quorum=rng.randint(1, learners),
-        period=period,
-        fragments=rng.randint(period // 2, period),
+        sync_interval=sync_interval,
+        fragments=rng.randint(sync_interval // 2, sync_interval),
         overlap=rng.randint(1, 3),
         rounds=120,
         state_limit_s=1.0,  # a fault may swallow the request for a peer's state
@@ -47,7 +47,7 @@ def test_no_learner_misses_two_sync_intervals_of_rounds_after_the_last_fault(wai
     world = finished(world_of(config, [draw_fault(rng, learners) for _ in range(3)]))
     calm_ns = max(record.time_ns for record in of_kind(world, Kind.FAULT_ENDED, Kind.LEARNER_HEALED))
     merges = [record for record in of_kind(world, Kind.MERGED) if record.time_ns > calm_ns]
-    assert len(merges) > 4 * period
+    assert len(merges) > 4 * sync_interval
     for learner in range(learners):
         missed = "".join(" " if learner in merge.detail["learners"] else "x" for merge in merges)
-        assert max(map(len, missed.split()), default=0) < 2 * period, learner
+        assert max(map(len, missed.split()), default=0) < 2 * sync_interval, learner

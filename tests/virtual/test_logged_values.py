@@ -120,7 +120,12 @@ def policy(ctx):
 
 def small(**settings):
     sizes = {"learners": 2, "rounds": 12, "fragments": 2, "sync_interval": 4, "eval_every": 4, "eval_batches": 2}
-    inner = {"inner.optimizer": optimizer, "inner.schedule": schedule, "inner.accumulation": 2, "inner.clip": 0.0}
+    inner = {
+        "inner.optimizer": optimizer,
+        "inner.lr_schedule": schedule,
+        "inner.gradient_accumulation_steps": 2,
+        "inner.max_grad_norm": 0.0,
+    }
     return wb.RunConfig().set({"model": model, "data": data, **sizes, **inner, **settings})
 
 

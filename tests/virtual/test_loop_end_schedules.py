@@ -37,7 +37,15 @@ def test_no_round_waits_for_a_step_that_will_not_come(seed, monkeypatch):
 @pytest.mark.parametrize("pace", ["steps", "arrivals", "any_step"])
 def test_work_that_is_too_little_for_the_merge_rule_does_not_keep_the_run_going(pace, quorum, monkeypatch):
     end_loops(4, monkeypatch)
-    config = {"learners": 4, "rounds": 400, "period": 2, "fragments": 2, "overlap": 1, "lead": None, "pace": pace}
+    config = {
+        "learners": 4,
+        "rounds": 400,
+        "sync_interval": 2,
+        "fragments": 2,
+        "overlap": 1,
+        "lead": None,
+        "pace": pace,
+    }
     config |= {"merge": "median", "quorum": quorum, "script": ScriptConfig(command=("python",))}
     schedule = Schedule(4, config, {"step_s": 0.1, "slow": [1.0, 1.3, 1.7, 2.0]}, faults=())
     world, _ = fuzzer.build_world(schedule)

@@ -22,15 +22,20 @@ TOLERANCE = 2e-6
 SMALL: dict[str, Any] = {
     "learners": 3,
     "rounds": 24,
-    "period": 4,
+    "sync_interval": 4,
     "fragments": 4,
     "eval_every": 0,
-    "model": ModelConfig(layers=1, width=16, heads=2, kv_heads=1, mlp=32, context=16),
-    "inner.batch": 2,
-    "inner.warmup": 2,
+    "model": ModelConfig(layers=1, width=16, heads=2, kv_heads=1, mlp=32, seq_len=16),
+    "inner.batch_size": 2,
+    "inner.warmup_steps": 2,
     "virtual.step_model": "fixed",
 }
-PLAIN = {"inner.optimizer": "sgd", "inner.rate": 0.5, "inner.schedule": "constant", "inner.clip": 0.0}
+PLAIN = {
+    "inner.optimizer": "sgd",
+    "inner.learning_rate": 0.5,
+    "inner.lr_schedule": "constant",
+    "inner.max_grad_norm": 0.0,
+}
 """Gradient descent without memory."""
 
 
@@ -57,12 +62,12 @@ def test_streaming_with_one_fragment_and_no_overlap_is_diloco(base: RunConfig) -
 
 
 def test_diloco_with_outer_rate_1_and_no_momentum_is_local_sgd(base: RunConfig) -> None:
-    diloco = base.set(method="diloco", outer_rate=1.0, outer_momentum=0.0)
+    diloco = base.set(method="diloco", outer_learning_rate=1.0, outer_momentum=0.0)
     assert (weights(diloco) == weights(base.set(method="local_sgd"))).all()
     assert (weights(diloco) != weights(base.set(method="diloco"))).any()
 
 
-@pytest.mark.parametrize("averaged", [{"method": "local_sgd", "period": 1}, {"method": "local_adam"}], ids=str)
+@pytest.mark.parametrize("averaged", [{"method": "local_sgd", "sync_interval": 1}, {"method": "local_adam"}], ids=str)
 def test_averaging_after_each_step_of_plain_descent_is_data_parallel(base: RunConfig, averaged: dict[str, Any]) -> None:
     config = base.set(PLAIN)
     parallel = weights(config.set(method="data_parallel"))
@@ -83,9 +88,9 @@ def test_each_method_makes_as_many_steps_on_as_many_tokens(base: RunConfig, name
     config = base.set(method=name)
     assert method_of(flatten(config)) == name
     merges = config.learners / config.quorum if config.pace == "arrivals" else 1
-    rounding = config.period if merges % 1 else 0
-    assert config.rounds * config.period / config.fragments == pytest.approx(base.rounds * merges, abs=rounding)
-    assert config.learners * config.inner.batch == base.learners * base.inner.batch
+    rounding = config.sync_interval if merges % 1 else 0
+    assert config.rounds * config.sync_interval / config.fragments == pytest.approx(base.rounds * merges, abs=rounding)
+    assert config.learners * config.inner.batch_size == base.learners * base.inner.batch_size
 
 
 def test_without_a_learner_the_elastic_method_goes_on_and_the_others_wait(base: RunConfig) -> None:

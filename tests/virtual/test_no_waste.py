@@ -18,7 +18,9 @@ def finish(config, faults=()):
 
 
 def streaming(sync_interval, fragments, overlap):
-    config = RunConfig(learners=4, rounds=40, period=sync_interval, fragments=fragments, overlap=overlap, eval_every=0)
+    config = RunConfig(
+        learners=4, rounds=40, sync_interval=sync_interval, fragments=fragments, overlap=overlap, eval_every=0
+    )
     return config.set({"virtual.step_s": 0.1}, method="streaming_diloco")
 
 
@@ -42,7 +44,9 @@ def test_an_update_that_was_lost_on_its_way_or_with_its_process_is_sent_again(ki
 
 
 def unequal_diloco(heartbeat_s, **settings):
-    config = RunConfig(learners=4, rounds=6, period=20, eval_every=0, heartbeat_s=heartbeat_s, heartbeat_limit_s=90.0)
+    config = RunConfig(
+        learners=4, rounds=6, sync_interval=20, eval_every=0, heartbeat_s=heartbeat_s, heartbeat_limit_s=90.0
+    )
     return config.set({"virtual.step_s": 1.0, "virtual.slow": (1, 1.2, 1.5, 2)}, method="diloco").set(settings)
 
 

@@ -122,7 +122,7 @@ def figure_2() -> World:
     """Steps of 100 ms, messages of 0.5 ms, merges of 2 ms; L1 is stopped in the middle of its fourth step."""
     virtual = {"step_s": 0.1, "step_model": "fixed", "delay_s": 0.0005, "start_s": 0.098, "merge_s": 0.002}
     as_in_the_paper = {"max_staleness": 0, "early_pull": False}
-    config = config_of(virtual, learners=2, rounds=9, period=3, fragments=3, overlap=2, **as_in_the_paper)
+    config = config_of(virtual, learners=2, rounds=9, sync_interval=3, fragments=3, overlap=2, **as_in_the_paper)
     return finished(world_of(config, [Fault("stall", 450 * MS, learner=1, for_ns=300 * MS)]))
 
 

@@ -35,7 +35,7 @@ class Picture(NamedTuple):
     uptime: float
     participation: float
     per_learner: np.ndarray
-    period: np.ndarray
+    sync_interval: np.ndarray
     median_period: float
     round_s: float
 
@@ -47,7 +47,7 @@ def picture(slow: tuple[float, ...], jitter: float = 0.1, step_s: float = 1.0, *
 
 @cache
 def _picture(slow: tuple[float, ...], jitter: float, step_s: float, keys: tuple[tuple[str, Any], ...]) -> Picture:
-    settings = {"learners": len(slow), "rounds": ROUNDS, "period": H, "fragments": H, "overlap": 2, **dict(keys)}
+    settings = {"learners": len(slow), "rounds": ROUNDS, "sync_interval": H, "fragments": H, "overlap": 2, **dict(keys)}
     virtual = {"step_s": step_s, "jitter": jitter, "slow": slow}
     world = finished(world_of(config_of(virtual, max_staleness=0, early_pull=False, **settings)))
     tables = tables_of_records(world.records)
@@ -81,7 +81,7 @@ def test_lock_step_wastes_what_the_barrier_costs() -> None:
     assert metrics.goodput == pytest.approx(0.84, abs=0.02)
     assert metrics.goodput == pytest.approx(lock_step_goodput(SLOWDOWN), abs=0.005)
     assert metrics.goodput + metrics.waiting == pytest.approx(1.0, abs=0.005)
-    assert (metrics.per_learner == 1.0).all() and (metrics.period == H).all()
+    assert (metrics.per_learner == 1.0).all() and (metrics.sync_interval == H).all()
 
 
 @pytest.mark.slow
@@ -107,7 +107,7 @@ def test_a_lead_of_two_hides_half_of_the_waiting() -> None:
     assert metrics.goodput == pytest.approx(0.92, abs=0.015)
     assert metrics.goodput + metrics.waiting == pytest.approx(1.0, abs=0.005)
     assert (metrics.per_learner == 1.0).all()
-    assert metrics.period == pytest.approx(np.full(M, H), abs=0.1)
+    assert metrics.sync_interval == pytest.approx(np.full(M, H), abs=0.1)
 
 
 @pytest.mark.slow
@@ -135,11 +135,11 @@ def test_grace_costs_no_round() -> None:
 def test_the_pacing_learners_have_the_period_and_others_scale_with_their_speed() -> None:
     for keys in (NO_GRACE, ADAPTIVE):
         metrics = picture(MIXED, **keys)
-        assert metrics.period[FAST] == pytest.approx(np.full(4, H), rel=0.05)
-        assert metrics.period[SLOW] == pytest.approx(np.full(4, H / SLOWDOWN), rel=0.05)
+        assert metrics.sync_interval[FAST] == pytest.approx(np.full(4, H), rel=0.05)
+        assert metrics.sync_interval[SLOW] == pytest.approx(np.full(4, H / SLOWDOWN), rel=0.05)
     last = picture(MIXED, **NEVER_WAIT)
-    assert last.period[SLOW] == pytest.approx(np.full(4, H), rel=0.05)
-    assert last.period[FAST] == pytest.approx(np.full(4, H * SLOWDOWN), rel=0.05)
+    assert last.sync_interval[SLOW] == pytest.approx(np.full(4, H), rel=0.05)
+    assert last.sync_interval[FAST] == pytest.approx(np.full(4, H * SLOWDOWN), rel=0.05)
 
 
 @pytest.mark.slow
@@ -148,7 +148,7 @@ def test_equal_learners_all_take_part_with_adaptive_grace(jitter: float, least: 
     metrics = picture(EQUAL, jitter, grace_gamma=0.8, grace_cap_steps=1.5)
     assert metrics.participation >= least
     assert metrics.goodput > 0.995
-    assert metrics.period.mean() == pytest.approx(H, rel=0.11 if jitter == 0.3 else 0.02)
+    assert metrics.sync_interval.mean() == pytest.approx(H, rel=0.11 if jitter == 0.3 else 0.02)
     assert metrics.median_period >= 20
 
 
@@ -163,7 +163,7 @@ def test_a_cap_of_one_step_leaves_some_out(jitter: float, low: float, high: floa
 def test_the_step_rule_leaves_healthy_learners_out(jitter: float, low: float, high: float) -> None:
     metrics = picture(EQUAL, jitter, eligibility="step")
     assert low <= metrics.participation <= high
-    assert metrics.period.mean() == pytest.approx(H, rel=0.1)
+    assert metrics.sync_interval.mean() == pytest.approx(H, rel=0.1)
 
 
 @pytest.mark.slow_except("0.1")
@@ -172,13 +172,13 @@ def test_the_paced_rule_takes_everybody(jitter: float) -> None:
     metrics = picture(EQUAL, jitter, eligibility="paced")
     assert (metrics.per_learner == 1.0).all()
     if jitter < 0.3:  # for 0.3 see the next test
-        assert metrics.period == pytest.approx(np.full(M, H), rel=0.1)
+        assert metrics.sync_interval == pytest.approx(np.full(M, H), rel=0.1)
 
 
 @pytest.mark.slow
 def test_the_first_of_eight_paces_faster_than_the_mean() -> None:
     """At 30 % jitter a quorum of one shortens the period; the quorum that the middle learner makes does not."""
-    periods = [picture(EQUAL, 0.3, eligibility="paced", quorum=k).period.mean() for k in (1, 2, 4, 8)]
+    periods = [picture(EQUAL, 0.3, eligibility="paced", quorum=k).sync_interval.mean() for k in (1, 2, 4, 8)]
     assert periods == sorted(periods)
     assert 0.78 * H < periods[0] < 0.86 * H
     assert periods[2] == pytest.approx(H, rel=0.07) and periods[3] == pytest.approx(H, rel=0.05)

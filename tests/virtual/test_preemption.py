@@ -11,7 +11,7 @@ from workbench.protocol.records import Kind, process_of
 from workbench.tape.outage_table import outages_of_records
 from workbench.virtual.world import World
 
-PLAIN: dict[str, Any] = {"learners": 3, "rounds": 16, "period": 8, "fragments": 2}
+PLAIN: dict[str, Any] = {"learners": 3, "rounds": 16, "sync_interval": 8, "fragments": 2}
 CONFIG = config_of({"step_model": "fixed", "start_s": 0.2, "delay_s": 0.001}, **PLAIN)
 
 
@@ -33,7 +33,9 @@ def test_a_preempted_learner_leaves_once_its_work_is_merged(changes: dict[str, A
     before = [r for r in of_kind(world, Kind.MERGED) if 1 in r.detail["learners"] and r.time_ns < left.time_ns]
     last = {r.fragment: r.detail["steps_captured"][r.detail["learners"].index(1)] for r in before}
     assert had and all(last[p] >= step for p, step in had.items())
-    assert left.step <= max(had.values()) + CONFIG.period + 2 * CONFIG.overlap, "it trains on no longer than that takes"
+    assert left.step <= max(had.values()) + CONFIG.sync_interval + 2 * CONFIG.overlap, (
+        "it trains on no longer than that takes"
+    )
     assert any(1 in r.detail["learners"] and r.time_ns > left.time_ns for r in of_kind(world, Kind.MERGED)), "replaced"
 
 

@@ -15,12 +15,24 @@ import pytest
 import workbench as wb
 
 PUBLISHED = json.loads(Path(__file__).with_name("published_code.json").read_text(encoding="utf-8"))
-SETTINGS = {"learners": 3, "eval_every": 0, "inner.rate": 0.02, "inner.warmup": 3, "inner.clip": 0.5}
+SETTINGS = {
+    "learners": 3,
+    "eval_every": 0,
+    "inner.learning_rate": 0.02,
+    "inner.warmup_steps": 3,
+    "inner.max_grad_norm": 0.5,
+}
 DEMO = {"rounds": 20, "codec.k": 3, "codec.chunk": 4, "merge.chunk": 4}
-SPARSELOCO = {"period": 4, "rounds": 10, "codec.k": 6, "codec.chunk": 4, "outer_rate": 0.8**2}
-STREAMING = {"period": 9, "fragments": 3, "fragmentation": "tensor", "overlap": 2, "rounds": 12}
-STREAMING |= {"outer_rate": 0.7, "outer_momentum": 0.9, "virtual.jitter": 0.3, "virtual.slow": (1.0, 1.0, 1.7)}
-MAXTEXT = STREAMING | {"period": 16, "fragments": 4, "rounds": 12, "fold_alpha": 0.25, "inner.schedule": "constant"}
+SPARSELOCO = {"sync_interval": 4, "rounds": 10, "codec.k": 6, "codec.chunk": 4, "outer_learning_rate": 0.8**2}
+STREAMING = {"sync_interval": 9, "fragments": 3, "fragmentation": "tensor", "overlap": 2, "rounds": 12}
+STREAMING |= {"outer_learning_rate": 0.7, "outer_momentum": 0.9, "virtual.jitter": 0.3, "virtual.slow": (1.0, 1.0, 1.7)}
+MAXTEXT = STREAMING | {
+    "sync_interval": 16,
+    "fragments": 4,
+    "rounds": 12,
+    "fold_alpha": 0.25,
+    "inner.lr_schedule": "constant",
+}
 """With a period of 12, MaxText would also blend at step 1: its unsigned step minus the overlap wraps to 2**32 - 1."""
 
 

@@ -21,7 +21,7 @@ from workbench.virtual.backend import StepOutput, SymbolicBackend
 from workbench.virtual.world import World
 
 FOREVER_NS = 3600 * SECOND
-SMALL: dict[str, Any] = {"period": 4, "fragments": 4, "overlap": 2, "rounds": 60}
+SMALL: dict[str, Any] = {"sync_interval": 4, "fragments": 4, "overlap": 2, "rounds": 60}
 
 
 def at_s(record: Record) -> float:
@@ -205,7 +205,7 @@ class PushesOne(SymbolicBackend):
 def test_the_divisor_is_the_contributors_not_the_world(merge: str) -> None:
     arithmetic = PushesOne(4)
     keys = {"learners": 4, "quorum": 2, "eligibility": "step", "grace": "none", "merge": merge}
-    outer = {"outer": "sgd", "outer_rate": 1.0, "weights": "tokens"}
+    outer = {"outer": "sgd", "outer_learning_rate": 1.0, "weights": "tokens"}
     world = finished(world_of(config_of({"jitter": 0.3}, **keys, **outer, **SMALL), arithmetic=arithmetic))
     # A learner that becomes ready while the fragments of two are on their way is asked, too.
     assert {count for count, _ in arithmetic.moved} == {2, 3}, "some of four"
@@ -218,7 +218,9 @@ def test_the_divisor_is_the_contributors_not_the_world(merge: str) -> None:
 def test_steps_of_5_ms_keep_their_period(eligibility: str) -> None:
     """Target H = 24: the measured median of steps between two folds is at least 20."""
     virtual = {"step_s": 0.005, "delay_s": 0.0002, "merge_s": 0.0005}
-    config = config_of(virtual, learners=4, period=24, fragments=24, overlap=2, rounds=240, eligibility=eligibility)
+    config = config_of(
+        virtual, learners=4, sync_interval=24, fragments=24, overlap=2, rounds=240, eligibility=eligibility
+    )
     world = finished(world_of(config))
     periods = [r.steps for r in of_kind(world, Kind.UPDATE_FOLDED) if r.base_version >= 1]
     assert len(periods) > 500 and median(periods) >= 20 and median(periods) <= 26
@@ -228,7 +230,7 @@ def test_steps_of_5_ms_keep_their_period(eligibility: str) -> None:
 def test_a_link_that_is_slow_is_not_a_link_that_is_broken() -> None:
     """A fragment takes 5 s, longer than two heartbeat limits, and both learners are needed."""
     virtual = {"step_s": 2.0, "bandwidth": 800.0, "jitter": 0.05}
-    config = config_of(virtual, learners=2, quorum=2, period=4, fragments=2, overlap=1, rounds=6)
+    config = config_of(virtual, learners=2, quorum=2, sync_interval=4, fragments=2, overlap=1, rounds=6)
     world = world_of(config)
     assert contributors(finished(world, limit_s=300.0)) == [[0, 1]] * 6
     assert "unanswered" not in [reason for _, reason in losses(world)]

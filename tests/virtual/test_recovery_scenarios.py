@@ -14,7 +14,7 @@ from workbench.protocol.records import Kind, Record, learner_of, process_of
 from workbench.tape.ledger.incremental import Ledger
 from workbench.virtual.world import World
 
-SMALL: dict[str, Any] = {"period": 4, "fragments": 4, "overlap": 2, "recovery": "peer"}
+SMALL: dict[str, Any] = {"sync_interval": 4, "fragments": 4, "overlap": 2, "recovery": "peer"}
 
 
 @pytest.fixture(scope="module")
@@ -164,7 +164,9 @@ def test_a_batch_is_trained_once_or_is_listed_as_lost() -> None:
     ledger.check()
     tokens = of_learner(world.records, 1, Kind.STEP_ENDED)[0].tokens
     lost = ledger.totals()["tokens_lost"]
-    assert 0 < lost <= 2 * config.period * tokens, "what a killed process had made and not sent: an interval or two"
+    assert 0 < lost <= 2 * config.sync_interval * tokens, (
+        "what a killed process had made and not sent: an interval or two"
+    )
 
 
 def test_a_syncer_that_dies_goes_on_where_it_was_and_nobody_stops_stepping(corpus_path: Path) -> None:

@@ -34,9 +34,14 @@ def two_layers():
 
 
 def config_of(method, **settings):
-    plain = {"inner.rate": LEARNING_RATE, "inner.schedule": "constant", "inner.clip": 0.0, "inner.optimizer": "sgd"}
-    sizes = {"learners": LEARNERS, "period": PERIOD, "fragments": 1, "overlap": 0, "inner.batch": BATCH}
-    data = {"data": "workbench_manual", "model": two_layers, "model.context": 4, "eval_every": 0, "eval_batches": 1}
+    plain = {
+        "inner.learning_rate": LEARNING_RATE,
+        "inner.lr_schedule": "constant",
+        "inner.max_grad_norm": 0.0,
+        "inner.optimizer": "sgd",
+    }
+    sizes = {"learners": LEARNERS, "sync_interval": PERIOD, "fragments": 1, "overlap": 0, "inner.batch_size": BATCH}
+    data = {"data": "workbench_manual", "model": two_layers, "model.seq_len": 4, "eval_every": 0, "eval_batches": 1}
     config = wb.RunConfig().set({**plain, **sizes, **data, "virtual.step_model": "fixed"}).set(method=method)
     return config.set({"rounds": ROUNDS, **settings})
 
@@ -98,22 +103,22 @@ def test_gossip_with_full_mixing_is_diloco(params_group):
 @pytest.mark.slow
 def test_noloco_in_one_group_is_diloco_with_heavy_ball():
     together = Trained("noloco", **{"topology.size": LEARNERS}).params
-    assert together == close(Trained("diloco", outer="heavy_ball", outer_rate=0.7).params)
-    assert np.abs(together - Trained("diloco", outer_rate=0.7).params).max() > 1e-4
+    assert together == close(Trained("diloco", outer="heavy_ball", outer_learning_rate=0.7).params)
+    assert np.abs(together - Trained("diloco", outer_learning_rate=0.7).params).max() > 1e-4
 
 
 @pytest.mark.slow
 def test_fda_with_threshold_0_merges_at_every_step_and_with_infinity_only_at_the_end():
     always = Trained("fda", **{"trigger.threshold": 0.0})
     assert [merge.round for merge in always.merges] == list(range(1, ROUNDS + 1))
-    assert (always.params == Trained("local_sgd", period=1).params).all()
+    assert (always.params == Trained("local_sgd", sync_interval=1).params).all()
     assert [merge.round for merge in Trained("fda", **{"trigger.threshold": math.inf}).merges] == [ROUNDS]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("method", ["salf", "adel_fl"])
 def test_without_stragglers_layerwise_is_fedavg(method):
-    assert Trained(method).params == close(Trained("local_sgd", period=1).params)
+    assert Trained(method).params == close(Trained("local_sgd", sync_interval=1).params)
 
 
 def test_factored_gossip_matches_its_formula():
@@ -337,14 +342,16 @@ def test_pipelined_methods_match_their_formulas(method, delay, step_s, sent):
     ],
 )
 def test_a_round_waits_for_the_blocking_bytes_of_its_logical_links(method, settings, transfers):
-    period = 40
+    sync_interval = 40
     model_bytes = 4 * W0.size
     transfer_s = 1.0
-    instant = {"virtual.merge_s": 0.0, "virtual.delay_s": 0.0, "period": period, "rounds": 6, **settings}
+    instant = {"virtual.merge_s": 0.0, "virtual.delay_s": 0.0, "sync_interval": sync_interval, "rounds": 6, **settings}
     limited = [
         Fault("bandwidth", SECOND, m, 100 * SECOND, bytes_per_s=model_bytes / transfer_s) for m in range(LEARNERS)
     ]
     run = live(config_of(method, **instant), limited)
     merges = [record for record in run.records if record.kind == Kind.MERGED]
-    assert (merges[-1].time_ns - merges[-2].time_ns) / 1e9 == pytest.approx(0.1 * period + transfers * transfer_s, 1e-3)
-    assert {steps for merge in merges[1:] for steps in merge.detail["c_steps"]} == {period}
+    assert (merges[-1].time_ns - merges[-2].time_ns) / 1e9 == pytest.approx(
+        0.1 * sync_interval + transfers * transfer_s, 1e-3
+    )
+    assert {steps for merge in merges[1:] for steps in merge.detail["c_steps"]} == {sync_interval}

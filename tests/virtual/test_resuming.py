@@ -97,7 +97,7 @@ def lost_run(corpus_path: Path, out: Path, merges: int = 30, faults: FaultPlan =
 @pytest.fixture(scope="module")
 def once(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Such a run with checkpoints, all of which are kept."""
-    return lost_run(corpus_path, tmp_path_factory.mktemp("lost") / "run", snapshot_every=10, snapshots_kept=0)
+    return lost_run(corpus_path, tmp_path_factory.mktemp("lost") / "run", checkpoint_every=10, checkpoints_kept=0)
 
 
 @pytest.fixture
@@ -109,7 +109,7 @@ def lost(once: Path, tmp_path: Path) -> Path:
 @pytest.fixture(scope="module")
 def injected_once(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The same under a plan of faults."""
-    return lost_run(corpus_path, tmp_path_factory.mktemp("struck") / "run", 30, PLANNED, snapshot_every=10)
+    return lost_run(corpus_path, tmp_path_factory.mktemp("struck") / "run", 30, PLANNED, checkpoint_every=10)
 
 
 @pytest.fixture
@@ -321,7 +321,7 @@ def test_planned_faults_go_on_where_the_run_was_lost(faulty_run: Path) -> None:
 
 @pytest.mark.slow
 def test_back_at_a_checkpoint_the_rest_of_the_plan_goes_on_too(corpus_path: Path, tmp_path: Path) -> None:
-    run = lost_run(corpus_path, tmp_path / "run", 42, PLANNED, snapshot_every=10, snapshots_kept=0)
+    run = lost_run(corpus_path, tmp_path / "run", 42, PLANNED, checkpoint_every=10, checkpoints_kept=0)
     resume_virtual(run, checkpoint_numbers(resumable(run))[0])
     assert check(run) == [0, 1]
     assert [number for number, _, _ in injections(run)].count(4) == 1, "it struck in what was rolled back"
@@ -361,7 +361,7 @@ def spoils(v: Any, w: Any, state: Any) -> Any:
 def test_a_run_whose_merge_rule_only_fails_is_lost(corpus_path: Path, tmp_path: Path) -> None:
     with pytest.raises(RunLost, match=r"spoils, line \d+: ValueError: no more"):
         train_virtual(
-            config_of(corpus_path, learners=1, quorum=1, fragments=1, period=1, overlap=0).set(merge=spoils),
+            config_of(corpus_path, learners=1, quorum=1, fragments=1, sync_interval=1, overlap=0).set(merge=spoils),
             tmp_path / "run",
         )
 
@@ -371,7 +371,7 @@ def test_a_resume_replaces_the_rule_also_of_rounds_that_were_open(corpus_path: P
     run = lost_run(corpus_path, tmp_path / "run", 10, rounds=20, merge="rda_all")
     before = (run / "journal").read_bytes()
     with pytest.raises(ConfigError, match="cannot change"):
-        resume_virtual(run, settings={"period": 5})
+        resume_virtual(run, settings={"sync_interval": 5})
     assert (run / "journal").read_bytes() == before
     resume_virtual(run, settings={"merge": "mean"})
     tape = open_tape(run)

@@ -8,7 +8,7 @@ from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind, process_of
 from workbench.tape.ledger.incremental import Ledger
 
-CONFIG = config_of({"start_s": 0.2}, learners=3, rounds=80, period=6, fragments=6, overlap=2)
+CONFIG = config_of({"start_s": 0.2}, learners=3, rounds=80, sync_interval=6, fragments=6, overlap=2)
 ADD = Fault("add", SECOND)
 REMOVE = Fault("remove", 3 * SECOND, learner=1)
 

@@ -46,7 +46,11 @@ def test_a_slower_learner_replaces_the_far_one(link: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("link", "step_s", "keys"),
-    [("50 ms", 0.1, {"overlap": 4}), ("200 ms", 0.1, {"overlap": 9}), ("1 MB/s", 0.1, {"period": 24, "overlap": 9})],
+    [
+        ("50 ms", 0.1, {"overlap": 4}),
+        ("200 ms", 0.1, {"overlap": 9}),
+        ("1 MB/s", 0.1, {"sync_interval": 24, "overlap": 9}),
+    ],
 )
 def test_a_learner_on_a_slow_link_is_merged_where_the_overlap_has_room(
     link: str, step_s: float, keys: dict[str, int]
@@ -90,7 +94,7 @@ def test_the_participation_table_proposes_settings_that_help() -> None:
 def test_a_bound_with_room_to_spare_is_not_raised_further() -> None:
     remedy = run(config_of(max_staleness=8), "800 ms").starved[-1].detail["remedy"]
     assert "max_staleness" not in remedy
-    assert "period" in remedy
+    assert "sync_interval" in remedy
 
 
 @pytest.mark.slow

@@ -27,7 +27,7 @@ class LargeStates(SymbolicBackend):
 
 def world_of(*faults, fragment_bytes=25_000_000, step_s=4.0, **keys):
     """Return a checked world in which a state takes 45 s to the syncer, and as long to the joiner."""
-    keys = {"learners": 3, "period": 4, "fragments": 4, "rounds": 10**6, **keys}
+    keys = {"learners": 3, "sync_interval": 4, "fragments": 4, "rounds": 10**6, **keys}
     config = config_of({"step_s": step_s, "bandwidth": BYTES_PER_S}, **keys)
     backend = LargeStates(config.fragments, fragment_bytes=fragment_bytes)
     return World(config, backend, FaultPlan(faults), observer=InvariantChecker(config.learners, backend))

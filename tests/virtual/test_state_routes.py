@@ -31,7 +31,7 @@ KILL = Fault("kill", 30 * SECOND, learner=1, for_ns=SECOND)
 
 
 def build_world(faults=(KILL,), durations=None, **settings):
-    config = RunConfig(learners=3, rounds=40, period=96, fragments=FRAGMENTS, eval_every=0)
+    config = RunConfig(learners=3, rounds=40, sync_interval=96, fragments=FRAGMENTS, eval_every=0)
     config = config.set({"virtual.step_s": 0.25, "virtual.bandwidth": BANDWIDTH, "virtual.jitter": 0.0, **settings})
     backend = SymbolicBackend(FRAGMENTS, fragment_bytes=FRAGMENT_BYTES)
     return World(config, backend, FaultPlan(tuple(faults)), durations=durations and durations(config.virtual, 0))
@@ -169,7 +169,7 @@ LINKS = {"virtual.step_s": 0.25, "virtual.jitter": 0.0, "virtual.bandwidth": 25_
 
 
 def train(out, faults, **settings):
-    config = tiny(3, rounds=20, period=24, heartbeat_limit_s=5.0, **LINKS).set(settings)
+    config = tiny(3, rounds=20, sync_interval=24, heartbeat_limit_s=5.0, **LINKS).set(settings)
     return wb.train_virtual(config, out=out, faults=faults)
 
 

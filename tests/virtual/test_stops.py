@@ -27,7 +27,7 @@ def short(seed: int) -> Schedule:
     """A short schedule with few faults, one stop or more, and perhaps a loss."""
     drawn = draw_schedule(seed, without=("more", "guards", "roster", "stops", "stale"))
     rng = random.Random(f"short {seed}")
-    length = ROUNDS / drawn.config["fragments"] * drawn.config["period"] * 0.1
+    length = ROUNDS / drawn.config["fragments"] * drawn.config["sync_interval"] * 0.1
     at = sorted(rng.uniform(0.05, max(length, 0.5)) for _ in range(rng.choice((1, 1, 2, 3))))
     losses = [
         ScheduledOutage(int(s * SECOND), int(rng.choice((0.0, 0.2)) * SECOND), rng.random() < 0.4, True) for s in at
@@ -83,7 +83,7 @@ def test_a_syncer_that_is_down_hears_of_the_stop_when_it_is_back() -> None:
 
     plain = replace(
         short(0),
-        config={**short(0).config, "recovery": "peer", "snapshot_every": 0, "snapshot_every_s": 0.0},
+        config={**short(0).config, "recovery": "peer", "checkpoint_every": 0, "checkpoint_every_s": 0.0},
         faults=tuple(Fault("kill_syncer", int(at_s * SECOND), for_ns=SECOND // 2) for at_s in (0.5, 1.06)),
         changes=(),
         losses=(ScheduledOutage(SECOND * 6 // 10, SECOND, False, True),),

@@ -68,4 +68,4 @@ def test_after_a_kill_the_others_go_on_at_once(storm: list[Record]) -> None:
     step_s = sorted(steps)[len(steps) // 2] / storm_checks.SECOND
     assert delays_s["others merge"] < step_s * (1 + CONFIG.grace_cap_steps)
     assert delays_s["victim trains"] < DOWN_S + CONFIG.virtual.start_s + 1.0
-    assert delays_s["victim is merged"] < delays_s["victim trains"] + CONFIG.period * step_s
+    assert delays_s["victim is merged"] < delays_s["victim trains"] + CONFIG.sync_interval * step_s

@@ -18,12 +18,12 @@ SHORT = {
     "model.layers": 1,
     "model.width": 32,
     "model.mlp": 64,
-    "model.context": 32,
-    "inner.batch": 4,
+    "model.seq_len": 32,
+    "inner.batch_size": 4,
     "virtual.step_s": 0.6,
     "rounds": 450,
     "eval_every": 25,
-    "snapshot_every_s": 0.0,
+    "checkpoint_every_s": 0.0,
 }
 """So that the five minutes of the storm are some 500 steps of each learner."""
 

@@ -18,9 +18,17 @@ from workbench.training.program import TrainingProgram
 from workbench.training.tensors.initial_weights import initial_weights
 from workbench.virtual.jax_backend import JaxBackend
 
-MODEL = ModelConfig(layers=1, width=16, heads=2, kv_heads=1, mlp=32, context=16)
-INNER = InnerConfig(optimizer="sgd", rate=0.5, schedule="constant", warmup=0, decay=0.0, clip=0.0, batch=2)
-SIZES: dict[str, Any] = {"learners": 2, "rounds": 16, "period": 4, "fragments": 4, "overlap": 2}
+MODEL = ModelConfig(layers=1, width=16, heads=2, kv_heads=1, mlp=32, seq_len=16)
+INNER = InnerConfig(
+    optimizer="sgd",
+    learning_rate=0.5,
+    lr_schedule="constant",
+    warmup_steps=0,
+    weight_decay=0.0,
+    max_grad_norm=0.0,
+    batch_size=2,
+)
+SIZES: dict[str, Any] = {"learners": 2, "rounds": 16, "sync_interval": 4, "fragments": 4, "overlap": 2}
 
 
 def outer_digest_of(numbers: JaxBackend, p: int) -> int:

@@ -15,7 +15,7 @@ from workbench.virtual.fuzz import fuzzer
 from workbench.virtual.fuzz.random_schedules import draw_schedule
 from workbench.virtual.shared_link import SharedLink, SharedTransfer
 
-FOUR = PATIENT | {"learners": 4, "quorum": 4, "period": 4, "fragments": 4, "rounds": 24}
+FOUR = PATIENT | {"learners": 4, "quorum": 4, "sync_interval": 4, "fragments": 4, "rounds": 24}
 """A run that makes a merge a second, and needs 4 MB/s at the syncer for that."""
 
 

@@ -17,7 +17,7 @@ GROWING = {"work": "norm_test(eta=0.05, batch_max=4, accumulation_max=4)"}
 
 
 def scheduled(method, **settings):
-    schedule = {"inner.schedule": "cosine", "inner.warmup": WARMUP}
+    schedule = {"inner.lr_schedule": "cosine", "inner.warmup_steps": WARMUP}
     return config_of(method, **schedule, **settings).ending_at(tokens=HORIZON * STEP_TOKENS)
 
 
@@ -62,7 +62,7 @@ def test_a_schedule_of_a_given_length_follows_the_tokens_only_if_asked():
 @pytest.mark.parametrize("method", ["diloco", "elastic_data_parallel"])
 def test_in_lock_step_a_budget_gives_the_weights_of_as_many_rounds_at_any_speeds(method):
     by_tokens = scheduled(method, **{"virtual.slow": (1, 3)})
-    by_rounds = by_tokens.set(rounds=HORIZON // by_tokens.period, until_tokens=0)
+    by_rounds = by_tokens.set(rounds=HORIZON // by_tokens.sync_interval, until_tokens=0)
     assert (live(by_tokens).params[0] == live(by_rounds).params[0]).all()
 
 

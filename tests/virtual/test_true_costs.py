@@ -86,7 +86,7 @@ IN_CI = ("data_parallel", "diloco", "decoupled", "noloco", "demo")
 
 
 def train(out, method, learners=4, steps=8 * H, faults=(), **settings):
-    config = tiny(learners, fragments=1, period=H).set(LINKS)
+    config = tiny(learners, fragments=1, sync_interval=H).set(LINKS)
     config = config.set({"method": method, "eval_batches": 1, **OPTIONS.get(method, {}), **settings})
     tokens = learners * steps * tiny().inner.batch_size * config.model.seq_len
     return wb.train_virtual(config, out=out, until_tokens=tokens, eval_every=1, faults=list(faults))

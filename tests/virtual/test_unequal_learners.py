@@ -133,8 +133,8 @@ def test_batch_norm_at_unequal_speeds_does_not_depend_on_the_meshes(tmp_path):
 
 
 def test_a_live_change_and_an_added_learner_leave_the_listed_sizes():
-    world = world_of(CONFIG.set({"inner.batch": 6, "checkpoint_every": 0}), [Fault("add", 2 * SECOND)])
-    world.at(SECOND, world.ask, (SettingsRequested({"inner.accumulation": 2}, "test"),))
+    world = world_of(CONFIG.set({"inner.batch_size": 6, "checkpoint_every": 0}), [Fault("add", 2 * SECOND)])
+    world.at(SECOND, world.ask, (SettingsRequested({"inner.gradient_accumulation_steps": 2}, "test"),))
     finished(world)
     listed = {(learner, size, count) for learner, size in enumerate(BATCH_SIZES) for count in (1, 2)}
     assert list_batches(world.records) == listed | {(3, 6, 2)}
@@ -151,7 +151,7 @@ def test_a_custom_work_policy_begins_from_the_listed_sizes():
     assert {batch for batch in list_batches(records) if batch[2] == 2} == {(0, 3, 2), (1, 2, 2), (2, 5, 2)}
 
 
-@pytest.mark.parametrize("key", ["inner.batch", "global_batch"])
+@pytest.mark.parametrize("key", ["inner.batch_size", "global_batch"])
 def test_a_live_change_that_could_not_act_is_refused(key):
     with pytest.raises(ConfigError) as refusal:
         check_live(key, 12, fixed_settings_of(CONFIG))

@@ -14,7 +14,7 @@ from workbench.virtual.fuzz.random_schedules import draw_schedule
 
 WHOLE_BYTES = 64_000
 DIFFERENCE_BYTES = 9_000
-CONFIG = config_of(learners=3, quorum=2, period=8, fragments=2, rounds=40)
+CONFIG = config_of(learners=3, quorum=2, sync_interval=8, fragments=2, rounds=40)
 
 
 def backend_of(difference_bytes=DIFFERENCE_BYTES):

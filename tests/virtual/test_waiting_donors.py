@@ -15,7 +15,7 @@ from workbench.virtual.world import World
 KILL = Fault("kill", 2 * SECOND, learner=1, for_ns=SECOND)
 NAN = Fault("nan", 2 * SECOND, learner=1, part="weights")
 OVERLAP = 3
-DUE_FOLDS = {"period": 4, "fragments": 4, "overlap": OVERLAP, "fold_at": "due"}
+DUE_FOLDS = {"sync_interval": 4, "fragments": 4, "overlap": OVERLAP, "fold_at": "due"}
 LONG_ROUNDS = {"merge_s": 0.3, "slow": (1.0, 1.0, 1.3, 2.0)}
 
 

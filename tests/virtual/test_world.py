@@ -16,7 +16,7 @@ from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.fuzz.invariants import InvariantChecker
 from workbench.virtual.world import World
 
-PLAIN: dict[str, Any] = {"learners": 3, "rounds": 40, "period": 6, "fragments": 6, "overlap": 2}
+PLAIN: dict[str, Any] = {"learners": 3, "rounds": 40, "sync_interval": 6, "fragments": 6, "overlap": 2}
 CONFIG = config_of({"start_s": 0.2}, **PLAIN)
 STORM = (
     Fault("kill", 1 * SECOND, learner=0, for_ns=SECOND),
@@ -33,7 +33,7 @@ def own_steps(world: World, learner: int) -> list[Record]:
 
 
 def test_one_seed_is_one_run() -> None:
-    config = CONFIG.set({"virtual.loss": 0.02, "virtual.delay_jitter": 0.5})
+    config = CONFIG.set({"virtual.packet_loss": 0.02, "virtual.delay_jitter": 0.5})
     first, again = (finished(world_of(config, STORM)) for _ in range(2))
     assert first.records == again.records and first.events == again.events and first.now == again.now
 
@@ -270,7 +270,7 @@ def test_messages_of_a_killed_process_count_unless_its_exit_was_known(delay_ms: 
 
 
 def test_losses_slow_a_run_down_but_do_not_stop_it() -> None:
-    calm, lossy = (finished(world_of(CONFIG.set({"virtual.loss": loss}))) for loss in (0.0, 0.1))
+    calm, lossy = (finished(world_of(CONFIG.set({"virtual.packet_loss": loss}))) for loss in (0.0, 0.1))
     assert len(of_kind(lossy, Kind.MERGED)) == len(of_kind(calm, Kind.MERGED)) == 40
     assert lossy.network.message_count > 0 and lossy.now > calm.now
     for learner in range(3):

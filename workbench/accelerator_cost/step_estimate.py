@@ -99,5 +99,5 @@ def _share_of_chip(config: RunConfig) -> RunConfig:
     axes = parse_mesh(config.inner.mesh)
     model = config.model
     divided = {name: -(-getattr(model, name) // axes.get(MODEL, 1)) for name in ("heads", "kv_heads", "mlp", "vocab")}
-    inner = replace(config.inner, mesh="", batch=config.inner.batch_size // axes.get(DATA, 1))
+    inner = replace(config.inner, mesh="", batch_size=config.inner.batch_size // axes.get(DATA, 1))
     return replace(config, model=replace(model, head_dim=model.head_size, **divided), inner=inner)

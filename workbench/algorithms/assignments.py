@@ -27,7 +27,7 @@ import numpy as np
 from workbench.algorithms.context import NotLogged, SteeringContext
 from workbench.algorithms.custom_parts import RuleFailed, call_part, check_recordable
 from workbench.algorithms.part_errors import expect_errors
-from workbench.config.aliases import documented_key, known_key, with_known_keys
+from workbench.config.aliases import known_key, with_known_keys
 from workbench.config.keys import (
     INT_MAX,
     SETTINGS,
@@ -41,7 +41,6 @@ from workbench.config.keys import (
 )
 from workbench.config.length import NO_LIMIT
 from workbench.config.registry import read_part, where
-from workbench.config.stored_keys import INNER_LEARNING_RATE
 from workbench.errors import ConfigError
 
 FOLDER = "work"
@@ -89,21 +88,21 @@ class LastMerge:
 
 
 class LiveSettings(Mapping[str, Any]):
-    """Settings under their documented names; every other spelling of a key finds its value too.
+    """Settings by key; every other spelling of a key finds its value too.
 
-    >>> settings = LiveSettings({"outer_rate": 0.5})
+    >>> settings = LiveSettings({"outer_learning_rate": 0.5})
     >>> settings, settings["outer_lr"]
     ({'outer_learning_rate': 0.5}, 0.5)
     """
 
-    def __init__(self, by_stored_key: Mapping[str, Any]) -> None:
-        self._values = by_stored_key
+    def __init__(self, values: Mapping[str, Any]) -> None:
+        self._values = values
 
     def __getitem__(self, name: str) -> Any:
         return self._values[known_key(name, self._values)]
 
     def __iter__(self) -> Iterator[str]:
-        return map(documented_key, self._values)
+        return iter(self._values)
 
     def __len__(self) -> int:
         return len(self._values)
@@ -111,9 +110,9 @@ class LiveSettings(Mapping[str, Any]):
     def __repr__(self) -> str:
         return repr(dict(self))
 
-    def changed(self, by_stored_key: Mapping[str, Any]) -> LiveSettings:
+    def changed(self, values: Mapping[str, Any]) -> LiveSettings:
         """Return a copy with other values."""
-        return LiveSettings({**self._values, **by_stored_key})
+        return LiveSettings({**self._values, **values})
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -152,7 +151,7 @@ class PolicyResult(NamedTuple):
     """The checked result of a policy."""
 
     assignments: list[Assignment]  # for each of ``ctx.learners``
-    settings: dict[str, Any]  # by stored key, in the types of their keys
+    settings: dict[str, Any]  # by key, in the types of their keys
     memory: bytes  # its packed state
 
 
@@ -207,9 +206,9 @@ def _settings(wishes: Mapping[Any, Any], ctx: WorkContext) -> dict[str, Any]:
     values = with_known_keys({str(name): value for name, value in wishes.items()}, SETTINGS)
     values = {key: live_value(key, _scalar(key, value)) for key, value in expand_grace(values).items()}
     values = resolve_options(values, ctx.settings.__getitem__)
-    for key in (INNER_LEARNING_RATE, "inner.lr_scale"):
+    for key in ("inner.learning_rate", "inner.lr_scale"):
         if ctx.scripted and key in values:
-            line = f"a policy cannot set {documented_key(key)} of a training script; give the script a scheduler"
+            line = f"a policy cannot set {key} of a training script; give the script a scheduler"
             raise ConfigError(line, code="conflict", key=key)
     lone_options = {key: values.pop(key) for key in list(values) if slot_of(key) and slot_of(key) not in values}
     return with_options(values, ctx.settings.__getitem__) | lone_options
@@ -221,9 +220,9 @@ def _scalar(key: str, value: Any) -> Any:
     if getattr(value, "shape", None) == ():
         value = value.item()
     if isinstance(value, int) and abs(value) > INT_MAX:
-        raise ConfigError(f"{documented_key(key)} = {quote_value(value)} is too large", code="out_of_range", key=key)
+        raise ConfigError(f"{key} = {quote_value(value)} is too large", code="out_of_range", key=key)
     if not isinstance(value, int | float | str | None):
-        line = f"{documented_key(key)} is of type {type(value).__name__}; allowed from a policy: a number or a text"
+        line = f"{key} is of type {type(value).__name__}; allowed from a policy: a number or a text"
         raise ConfigError(line, code="wrong_type", key=key)
     return value
 

@@ -23,12 +23,6 @@ from workbench.config.idle_settings import idle_notes
 from workbench.config.keys import SETTINGS, live_keys, options_of
 from workbench.config.outer_schedule import is_schedule
 from workbench.config.registry import read_part, sources_in
-from workbench.config.stored_keys import (
-    INNER_BATCH_SIZE,
-    INNER_GRADIENT_ACCUMULATION_STEPS,
-    OUTER_LEARNING_RATE,
-    SYNC_INTERVAL,
-)
 from workbench.errors import ConfigError
 
 logger = logging.getLogger(__name__)
@@ -43,7 +37,7 @@ def try_coordination(settings: Mapping[str, Any]) -> None:
         "topology": _try_topology,
         "trigger": _try_trigger,
         "work": try_work,
-        OUTER_LEARNING_RATE: _try_schedule,
+        "outer_learning_rate": _try_schedule,
         "fold": _try_fold,
     }
     for key, trial in trials.items():
@@ -100,7 +94,7 @@ def _try_fold(settings: Mapping[str, Any]) -> None:
 
 
 def _try_schedule(settings: Mapping[str, Any]) -> None:
-    if is_schedule(schedule := settings[OUTER_LEARNING_RATE]):
+    if is_schedule(schedule := settings["outer_learning_rate"]):
         scheduled_rate(schedule, 0, replace(trial_context(DRIFT_SIZE), elapsed=0.0))
 
 
@@ -163,13 +157,13 @@ def trial_work_context(settings: Mapping[str, Any]) -> WorkContext:
         fragment=-1,
         seed=0,
         learners=tuple(range(count)),
-        assignments=(Assignment(settings[INNER_BATCH_SIZE], settings[INNER_GRADIENT_ACCUMULATION_STEPS]),) * count,
+        assignments=(Assignment(settings["inner.batch_size"], settings["inner.gradient_accumulation_steps"]),) * count,
         step_s=(math.nan,) * count,
-        batch=settings[INNER_BATCH_SIZE],
+        batch=settings["inner.batch_size"],
         batch_unit=batch_unit(settings),
         layers=settings["model.layers"],
         gradient_delay=settings["inner.gradient_delay"],
-        allows_deadlines=allows_deadlines(settings[SYNC_INTERVAL], settings["merge"]),
+        allows_deadlines=allows_deadlines(settings["sync_interval"], settings["merge"]),
         merges=0,
         elapsed=0.0,
         time_s=0.0,

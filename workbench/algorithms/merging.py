@@ -102,7 +102,7 @@ class MergeSettings(NamedTuple):
 
     merge: str = "rda"  # the merge rule with its options, as in the configuration
     outer: str = "nesterov"  # the outer optimiser, likewise
-    outer_rate: float = 0.5  # its learning rate
+    outer_learning_rate: float = 0.5
     outer_momentum: float = 0.5
     # The version from which outer gradients are measured. With ``current``, a contribution with an old base undoes the
     # outer steps since then. With ``base``, it only adds its learner's own progress.
@@ -322,7 +322,7 @@ def _apply_compiled_optimizer(job: MergeJob, low: int, high: int, gradient: Oute
     """Make the outer step on the elements [low, high), into the job's outputs, with the gradient of that range."""
     settings = job.settings
     step = OuterStep(
-        rate=settings.outer_rate,
+        rate=settings.outer_learning_rate,
         momentum=settings.outer_momentum,  # the decay; the momentum itself is in `state`
         gradient=gradient,
         theta=job.theta[low:high],

@@ -18,7 +18,6 @@ from workbench.config.keys import SETTINGS, span
 from workbench.config.length import BUDGET_KEYS
 from workbench.config.outer_schedule import FOLDER
 from workbench.config.registry import read_part, returns_another, where
-from workbench.config.stored_keys import OUTER_LEARNING_RATE
 
 
 def scheduled_rate(schedule: str, count: int, ctx: PartContext) -> float:
@@ -52,11 +51,11 @@ def scheduled_rate(schedule: str, count: int, ctx: PartContext) -> float:
         raise RuleFailed(f"{where(FOLDER, part)}: a schedule has no state; let a work policy set outer_learning_rate")
 
     is_number = learning_rate.ndim == 0 and learning_rate.dtype.kind in "iuf"
-    limits = SETTINGS[OUTER_LEARNING_RATE]
+    limits = SETTINGS["outer_learning_rate"]
     if not is_number or not limits.low <= learning_rate <= limits.high:
         raise RuleFailed(
             f"{where(FOLDER, part)}: it returned {result!s:.40} after {count:,} rounds; "
-            f"expected a learning rate from {span(OUTER_LEARNING_RATE)}"
+            f"expected a learning rate from {span('outer_learning_rate')}"
         )
     return float(learning_rate)
 

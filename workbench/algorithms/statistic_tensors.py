@@ -85,7 +85,7 @@ def describe_bypassed_parts(values: Mapping[str, Any], tensors: Iterable[TensorS
     Parameters
     ----------
     values : mapping
-        The settings of a new run, or those that are being changed, by stored key.
+        The settings of a new run, or those that are being changed, by key.
     tensors : iterable of TensorSpec
         The tensors of the run's fragments.
     numerics : int

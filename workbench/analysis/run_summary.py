@@ -34,7 +34,6 @@ from workbench.analysis.tables import (
 from workbench.config import RunConfig, diff
 from workbench.config.differences import starting_point
 from workbench.config.length import RunLength, RunProgress, Spent
-from workbench.config.stored_keys import OUTER_LEARNING_RATE, SYNC_INTERVAL
 from workbench.errors import ConfigError
 from workbench.protocol.records import Kind
 from workbench.protocol.syncer.budget import REACHED
@@ -53,7 +52,7 @@ SHOWN = (
     "learners",
     "quorum",
     "fragments",
-    SYNC_INTERVAL,
+    "sync_interval",
     "overlap",
     "grace",
     "grace_s",
@@ -65,7 +64,7 @@ SHOWN = (
     "merge",
     "weights",
     "outer",
-    OUTER_LEARNING_RATE,
+    "outer_learning_rate",
     "outer_momentum",
     "fold",
     "codec",

@@ -13,7 +13,6 @@ from workbench.cli.charts import draw_sparkline
 from workbench.cli.output import MORE_ROWS_HINT, bold, dim, draw_pairs, draw_records, draw_table, limit_rows
 from workbench.cli.tables import draw_balance, draw_fates
 from workbench.config.idle_settings import idle_beside
-from workbench.config.stored_keys import OUTER_LEARNING_RATE
 from workbench.protocol.divergence import FAILED
 from workbench.utils.formatting import compact, count, median_p95_max, percent, plural, printable, seconds
 from workbench.views import tape_text
@@ -155,7 +154,7 @@ def _render_learners(report: OverviewReport) -> Iterator[Any]:
 
 
 def describe_settings(config: Report) -> str:
-    """Return the main settings of the protocol and of the merge as one line, given their values by stored key."""
+    """Return the main settings of the protocol and of the merge as one line, given their values by key."""
     grace_texts = {
         "none": "no grace",
         "fixed": f"grace fixed {seconds(config['grace_s'])}",
@@ -173,7 +172,7 @@ def describe_settings(config: Report) -> str:
 
     schedule = [
         plural(config["fragments"], "fragment"),
-        f"sync interval {config['period']}",
+        f"sync interval {config['sync_interval']}",
         f"overlap {config['overlap']}",
     ]
     arithmetic = [
@@ -192,7 +191,7 @@ def _describe_outer_optimizer(config: Report) -> str:
         return "gradients to one optimiser"
 
     hyperparameters = []
-    for key, name in ((OUTER_LEARNING_RATE, "lr"), ("outer_momentum", "momentum")):
+    for key, name in (("outer_learning_rate", "lr"), ("outer_momentum", "momentum")):
         is_unused = idle_beside(key, config, clock="")  # these settings act on both clocks
         if is_unused:
             continue

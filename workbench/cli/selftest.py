@@ -14,7 +14,6 @@ from workbench.cli.doctor_report import Diagnostic
 from workbench.cli.shell import print_to_stderr
 from workbench.config import RunConfig, load
 from workbench.config.layouts import refuse_listed_layouts
-from workbench.config.stored_keys import INNER_LEARNING_RATE, SYNC_INTERVAL
 from workbench.engine.launch import launch
 from workbench.engine.microbenchmarks import ReferenceWorkers, StepThroughput, rates_of
 from workbench.engine.run import Run
@@ -35,9 +34,9 @@ MEASURE_S = 8.0
 WAIT_LIMIT_S = 600.0
 POLL_EVERY_S = 0.25
 ON_ACCELERATOR = {
-    "model": {"layers": 4, "width": 1024, "heads": 8, "kv_heads": 4, "mlp": 2816, "context": 1024, "dtype": "bf16"},
-    INNER_LEARNING_RATE: 3e-4,
-    SYNC_INTERVAL: 96,
+    "model": {"layers": 4, "width": 1024, "heads": 8, "kv_heads": 4, "mlp": 2816, "seq_len": 1024, "dtype": "bf16"},
+    "inner.learning_rate": 3e-4,
+    "sync_interval": 96,
 }
 """Changes to tiny-4 for a step that keeps an accelerator busy, and compiles quickly: 48M parameters."""
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from workbench.cli.options import Parser
 from workbench.cli.output import draw_table, print_result, render_finding
 from workbench.cli.shell import choose_exit_code
-from workbench.config.aliases import documented_key, each_setting, known_key
+from workbench.config.aliases import each_setting, known_key
 from workbench.config.keys import METHOD, parse
 from workbench.config.typed_settings import NAMED_BY, SCRIPT, TYPED
 from workbench.errors import ConfigError
@@ -145,7 +145,7 @@ def _parse_pair(text: str, axes: list[SweepAxis]) -> tuple[str, tuple[Any, Any]]
             matches[axis.key] = (labels[0], labels[1])
 
     if not matches:
-        axes_text = "; ".join(f"{documented_key(axis.key)}: {', '.join(map(str, axis.labels))}" for axis in axes)
+        axes_text = "; ".join(f"{axis.key}: {', '.join(map(str, axis.labels))}" for axis in axes)
         raise ConfigError(f"--between {text} does not name two values of one setting; the sweep has {axes_text}")
     key, *other_keys = matches
     if other_keys:
@@ -232,7 +232,7 @@ def _render_summary(results: xr.Dataset, metric: str = "", omitted_heads: Collec
     for row in rows:
         cells = dict(zip(heads, row, strict=True))
         if failure := cells.get("failed"):
-            settings = ", ".join(f"{documented_key(head)} = {cells[head]}" for head in heads if head in results.dims)
+            settings = ", ".join(f"{head} = {cells[head]}" for head in heads if head in results.dims)
             yield f"{settings or 'runs'}: {failure}"
 
 
@@ -253,13 +253,11 @@ def _render_paper_figures(results: xr.Dataset) -> Iterator[Any]:
 def _draw_columns(
     title: str, results: xr.Dataset, heads: list[str], rows: list[list[str]], shown: Collection[Any]
 ) -> Any:
-    """Return the ``shown`` columns of `summary_rows`, with settings by their documented names."""
+    """Return the ``shown`` columns of `summary_rows`."""
     from workbench.sweeps.published import PAPER_HEAD
 
     def format_head(head: str) -> str:
-        if head in results.dims:
-            return documented_key(head)
-        if head == PAPER_HEAD:
+        if head in results.dims or head == PAPER_HEAD:
             return head
         return f">{head}"
 

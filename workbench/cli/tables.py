@@ -222,7 +222,7 @@ def render_staleness(report: Report, width: int) -> Iterator[Any]:
     yield ""
     yield from _render_staleness_by_learner(report)
     yield ""
-    yield from _render_sync_intervals(report["effective_period"], sync_interval=report["period"])
+    yield from _render_sync_intervals(report["effective_period"], sync_interval=report["sync_interval"])
 
 
 def _render_staleness_by_learner(report: Report) -> Iterator[Any]:

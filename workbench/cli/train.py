@@ -11,13 +11,11 @@ from workbench.cli.output import print_json
 from workbench.cli.run_results import print_summary, watch_virtual_run
 from workbench.cli.shell import print_note
 from workbench.config import RunConfig, flatten, presets, registry
-from workbench.config.aliases import documented_key
 from workbench.config.capabilities import opens_corpus
 from workbench.config.given_keys import with_adapting
 from workbench.config.keys import SETTINGS, all_as_typed, allowed
 from workbench.config.length import BUDGET_KEYS, RunLength
 from workbench.config.script_trust import admit_command
-from workbench.config.stored_keys import SYNC_INTERVAL
 from workbench.config.typed_settings import parse_sets
 from workbench.datasets.discovery import check_exists
 from workbench.errors import ConfigError
@@ -160,7 +158,7 @@ def _build_baseline_config(arguments: argparse.Namespace) -> tuple[RunConfig, Ru
     settings = parse_sets(options.list_assignments(arguments))
     # The sync interval counts as a default, not as given: as with --method data_parallel, real processes may then merge
     # less often than after each step.
-    config = with_adapting(baseline(tape), [SYNC_INTERVAL]).set(settings)
+    config = with_adapting(baseline(tape), ["sync_interval"]).set(settings)
     if arguments.trust:  # without it, --set may still replace the stored parts
         admit_parts(tape, trust=True)
     return config, config_of(tape), tape.attrs.get("faults", {}).get("under", "")
@@ -231,7 +229,6 @@ def _describe_setting(key: str, value: Any, origins: dict[str, str]) -> dict[str
     """Return a setting's entry in ``--keys --json``. ``origins`` says where each changed value comes from."""
     setting = SETTINGS[key]
     return {
-        "documented_key": documented_key(key),
         "value": value,
         "from": origins.get(key, "default"),
         "allowed": allowed(key),
@@ -242,19 +239,15 @@ def _describe_setting(key: str, value: Any, origins: dict[str, str]) -> dict[str
 
 
 def _print_commented_toml(values: dict[str, Any], origins: dict[str, str]) -> None:
-    """Print settings as TOML under their documented keys, with allowed values and origin in a comment.
-
-    Both arguments have stored keys.
-    """
-    stored_keys = {documented_key(key): key for key in SETTINGS}
-    toml = write_toml({documented_key(key): value for key, value in all_as_typed(values).items()})
+    """Print settings as TOML, with allowed values and origin in a comment."""
+    toml = write_toml(all_as_typed(values))
     group = ""
     for line in toml.splitlines():
         if line.startswith("["):
             group = f"{line.strip('[]')}."
         name, equals, _ = line.partition(" = ")
         if equals:
-            key = stored_keys.get(group + name, "")
+            key = group + name
             line = f"{line:<{KEY_WIDTH}} # {allowed(key)}"
             if key in origins:
                 line += f"; from {origins[key]}"

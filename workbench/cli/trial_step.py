@@ -12,7 +12,7 @@ from workbench.utils.environ import child_environment
 from workbench.utils.interpreter import python_command
 
 NAME = "training step"
-MODEL = {"layers": 1, "width": 16, "heads": 2, "kv_heads": 1, "mlp": 32, "context": 16}
+MODEL = {"layers": 1, "width": 16, "heads": 2, "kv_heads": 1, "mlp": 32, "seq_len": 16}
 LEARNING_RATE = 1e-2
 STEP_LIMIT_S = 600.0
 JAX_VARIABLES = ("XLA_FLAGS", "JAX_PLATFORMS")

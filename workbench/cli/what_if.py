@@ -12,7 +12,6 @@ from workbench.cli.options import Parser
 from workbench.cli.output import Row, dim, draw_pairs, draw_table, next_commands, print_result, render_finding
 from workbench.cli.shell import choose_exit_code, print_note
 from workbench.config import from_toml
-from workbench.config.aliases import documented_key
 from workbench.config.keys import as_typed
 from workbench.config.length import is_limit
 from workbench.config.typed_settings import parse_sets
@@ -271,9 +270,7 @@ def _describe_change(answer: WhatIf) -> str:
     """Return the settings that the what-if changes and the faults that it removes or adds; "nothing" without any."""
     clauses = []
     if answer.changes:
-        clauses.append(
-            ", ".join(f"{documented_key(key)} = {as_typed(key, value)}" for key, value in answer.changes.items())
-        )
+        clauses.append(", ".join(f"{key} = {as_typed(key, value)}" for key, value in answer.changes.items()))
     if answer.without:
         clauses.append(f"without {'; '.join(answer.without)}")
     if answer.added:

@@ -9,11 +9,12 @@ from typing import Any
 from workbench.config.data_paths import missing_paths
 from workbench.config.declaration import Setting
 from workbench.config.schema import RunConfig
+from workbench.config.stored_keys import STORED_KEYS, documented_key
 from workbench.errors import ConfigError
 
 
 def _iter_declarations(group: Any, prefix: str = "") -> Iterator[tuple[str, Setting]]:
-    """Yield the stored key and the declaration of each setting in a dataclass, and in its nested groups."""
+    """Yield the key and the declaration of each setting in a dataclass, and in its nested groups."""
     for field in dataclasses.fields(group):
         key = prefix + field.name
         if "setting" in field.metadata:
@@ -27,16 +28,17 @@ _DECLARATIONS = dict(_iter_declarations(RunConfig))
 SLOT_KEYS = frozenset(key for key, setting in _DECLARATIONS.items() if setting.slot and "." not in key)
 """Settings that choose a part, which has options of its own."""
 
+
 ALIASES: Mapping[str, tuple[str, ...]] = {
-    key: names
-    for key, setting in _DECLARATIONS.items()
-    if (names := tuple(filter(None, (setting.name, *setting.aliases))))
+    key: setting.aliases for key, setting in _DECLARATIONS.items() if setting.aliases
 }
 """Names of settings in the paper and in other trainers. Each also works with its key's group, as in ``inner.lr``."""
 
 
 def _iter_alias_spellings() -> Iterator[tuple[str, str]]:
-    """Yield each alias with its stored key: alone, and after its group, as in ``inner_lr``."""
+    """Yield each alias with its key: alone, and after its group, as in ``inner_lr``. A stored key is one too."""
+    for key, stored in STORED_KEYS.items():
+        yield stored.replace(".", "_"), key
     for key, aliases in ALIASES.items():
         group, _, _ = key.rpartition(".")
         for alias in aliases:
@@ -68,39 +70,15 @@ _FREE_TEXT = ("data.validation", "data.text_field", "data.eos_token")
 """Settings whose value may be any text, and names no file that could be looked for."""
 
 
-def documented_key(key: str) -> str:
-    """Return the documented spelling of a stored key; any other text is returned as it is.
-
-    >>> [documented_key(key) for key in ("inner.rate", "snapshot_every", "quorum")]
-    ['inner.learning_rate', 'checkpoint_every', 'quorum']
-    """
-    if key.startswith("outer_rate."):  # an option of its schedule
-        return key.replace("outer_rate", "outer_learning_rate", 1)
-    setting = _DECLARATIONS.get(key)
-    if setting is None or not setting.name:
-        return key
-    group, dot, _ = key.rpartition(".")
-    return group + dot + setting.name
-
-
-def documented_keys(keys: Iterable[str]) -> str:
-    """Return stored keys as a list for a message, in their documented spelling."""
-    return ", ".join(map(documented_key, keys))
-
-
-_SLOT_OF_NAME = {documented_key(key): key for key, setting in _DECLARATIONS.items() if setting.slot and setting.name}
-"""Stored keys of slots by their documented spelling, below which their options are typed: ``model.custom.width``."""
-
-
 def known_key(name: str, keys: Collection[str]) -> str:
     """Return the key for a name, or the name itself if there is none; refuse one that may mean two keys.
 
     A name below a slot, such as ``outer.rate``, may be an option of the slot's part. It is kept until the part is
     known (`workbench.config.keys.resolve_options`).
 
-    >>> known_key("Outer-Rate", ["outer_rate"]), known_key("lr", ["inner.rate"])
-    ('outer_rate', 'inner.rate')
-    >>> known_key("outer.rate", ["outer", "outer_rate"])
+    >>> known_key("Outer-Rate", ["outer_learning_rate"]), known_key("lr", ["inner.learning_rate"])
+    ('outer_learning_rate', 'inner.learning_rate')
+    >>> known_key("outer.rate", ["outer", "outer_learning_rate"])
     'outer.rate'
     """
     if name in keys:
@@ -109,11 +87,11 @@ def known_key(name: str, keys: Collection[str]) -> str:
     if meanings := SEVERAL_MEANINGS.get(normalized):
         raise ConfigError(f"{name} may mean {meanings}; type one of them", code="unknown_key", key=name)
 
-    slot, _, option = name.rpartition(".")
+    slot, _, _option = name.rpartition(".")
     if slot in SLOT_KEYS:
         return name
-    if slot in _SLOT_OF_NAME:
-        return f"{_SLOT_OF_NAME[slot]}.{option}"
+    if documented_key(slot) != slot:  # an option below a stored key
+        return documented_key(name)
 
     without_dots = normalized.replace(".", "_")
     with_group = normalized.replace("_", ".", 1)

@@ -35,7 +35,6 @@ from workbench.config.methods.data_parallel import DATA_PARALLEL, counts_on_each
 from workbench.config.presets import warn_of_unused_preset
 from workbench.config.schema import RunConfig
 from workbench.config.script_limits import refuse_ignored
-from workbench.config.stored_keys import INNER_MAX_GRAD_NORM, MODEL_CUSTOM, SYNC_INTERVAL
 from workbench.config.typed_settings import convert_settings
 
 NO_CHANGES: Mapping[str, Any] = MappingProxyType({})
@@ -93,7 +92,7 @@ class ConfigDraft(NamedTuple):
         return cls(preset_defaults(name), ChosenMethod(), frozenset())
 
     def change(self, changes: Mapping[str, Any], derived: Mapping[str, Any] = NO_CHANGES) -> ConfigDraft:
-        """Return the draft after the ``changes`` and ``derived`` values of `change_config`, both by stored key."""
+        """Return the draft after the ``changes`` and ``derived`` values of `change_config`, both by key."""
         changes = self.resolve_options(changes, changes)
         if is_whole(changes):
             return self._replace_by_stored(changes)
@@ -126,7 +125,7 @@ class ConfigDraft(NamedTuple):
         """Return the configuration; raise `ConfigError` if it cannot work."""
         method = self.method
         if method is not None:
-            is_fixed = method.name == DATA_PARALLEL and SYNC_INTERVAL in self.given_keys
+            is_fixed = method.name == DATA_PARALLEL and "sync_interval" in self.given_keys
             method = replace(method, fixed_period=is_fixed)
 
         config = build_config(self.values, method)
@@ -161,7 +160,7 @@ def _list_given_keys(changes: Mapping[str, Any]) -> set[str]:
     for group in GROUPS:
         members = {key for key in SETTINGS if key.startswith(f"{group}.")}
         if members <= keys:  # an object such as ModelConfig(width=64) also holds the defaults of its other settings
-            keys -= {key for key in members - {INNER_MAX_GRAD_NORM} if changes[key] == SETTINGS[key].default}
+            keys -= {key for key in members - {"inner.max_grad_norm"} if changes[key] == SETTINGS[key].default}
     return keys
 
 
@@ -172,8 +171,8 @@ def _adapt_defaults(
     defaults = following_defaults(values)
 
     # The tensors of a custom model may lower its fragments further, so no refusal could name the value to type.
-    if values[MODEL_CUSTOM]:
-        defaults["fragments"] = min(values["fragments"], values[SYNC_INTERVAL])
+    if values["model.custom"]:
+        defaults["fragments"] = min(values["fragments"], values["sync_interval"])
 
     if not changes.keys().isdisjoint(BUDGET_KEYS):
         if any(values[key] for key in (*BUDGET_KEYS, COMMAND)):
@@ -186,7 +185,7 @@ def _adapt_defaults(
 def _record_sync_interval(given: frozenset[str], changes: Mapping[str, Any]) -> frozenset[str]:
     """Return the given keys of a data-parallel run, whose sync interval a launch lengthens unless it is among them."""
     if counts_on_each_merge(changes):
-        return given | {SYNC_INTERVAL}
+        return given | {"sync_interval"}
     if METHOD in changes:  # an earlier sync interval belonged to the earlier method
-        return given - {SYNC_INTERVAL}
+        return given - {"sync_interval"}
     return given

@@ -8,7 +8,6 @@ from workbench.config.length import is_limit
 from workbench.config.length.conversions import horizon_of
 from workbench.config.presets import PRESETS
 from workbench.config.schema import RunConfig
-from workbench.config.stored_keys import CHECKPOINT_EVERY
 
 SCRIPT_STEPS_MIN = 100
 """Length from which the run of a script saves checkpoints for effects [global steps]."""
@@ -18,12 +17,12 @@ OLDER_MAX = 16
 
 def preset_interval(config: RunConfig) -> int:
     """Return the merges between two checkpoints in the preset of a configuration; 0 if that counts none."""
-    return int(PRESETS.get(config.preset, {}).get(CHECKPOINT_EVERY, 0))
+    return int(PRESETS.get(config.preset, {}).get("checkpoint_every", 0))
 
 
 def has_preset_checkpoints(config: RunConfig) -> bool:
     """Return whether a run counts merges between checkpoints only because its preset does."""
-    return bool(config.checkpoint_every) and CHECKPOINT_EVERY not in given_keys(config)
+    return bool(config.checkpoint_every) and "checkpoint_every" not in given_keys(config)
 
 
 def late_checkpoints(config: RunConfig) -> tuple[int, ...]:

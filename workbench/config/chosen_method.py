@@ -1,6 +1,7 @@
 """The method that a configuration stores; `workbench.config.methods` reads and changes it."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from copy import replace
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -26,3 +27,8 @@ class ChosenMethod:
     overrides: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     counts: Mapping[str, MergeCount] = field(default_factory=dict)  # rounds and intervals, as the user gave them
     fixed_period: bool = False  # data_parallel: the stored form of the sync interval among the keys that the user gave
+
+    def rename_keys(self, rename: Callable[[Mapping[str, Any]], dict[str, Any]]) -> ChosenMethod:
+        """Return a copy with ``rename`` applied to each table of settings."""
+        overrides = {method: rename(values) for method, values in self.overrides.items()}
+        return replace(self, replaced=rename(self.replaced), overrides=overrides, counts=rename(self.counts))

@@ -20,7 +20,6 @@ from workbench.config.requirements import (
     require,
 )
 from workbench.config.requirements import ONE_MODEL as ONE_MODEL
-from workbench.config.stored_keys import DATA_CUSTOM, INNER_BATCH_SIZE
 from workbench.host.cores import DATA, parse_mesh, split_meshes
 
 if TYPE_CHECKING:
@@ -54,12 +53,12 @@ ASSIGNED: Requirements = {"global_batch": ((0,), "both set the learners' batches
 
 def batch_unit(values: Mapping[str, Any]) -> int:
     """Return the number of which every batch is a multiple; 0 for custom data, which has its own size."""
-    if values[DATA_CUSTOM]:
+    if values["data.custom"]:
         return 0
     meshes = [values["inner.mesh"], *split_meshes(values["inner.meshes"])]
     unit = math.lcm(*(parse_mesh(mesh).get(DATA, 1) for mesh in meshes))
     if values["inner.batch_sizes"]:  # each suits its own mesh only; a mesh replicates a batch that it cannot divide
-        return math.gcd(unit, values[INNER_BATCH_SIZE], *values["inner.batch_sizes"])
+        return math.gcd(unit, values["inner.batch_size"], *values["inner.batch_sizes"])
     return unit
 
 

@@ -11,7 +11,7 @@ Three kinds of tool each look in another place, and `workbench.config.keywords` 
 import functools
 import inspect
 from collections.abc import Callable
-from typing import Any, cast, dataclass_transform
+from typing import Any, cast
 
 from workbench.utils.signatures import read_written_signature
 
@@ -69,9 +69,3 @@ class _SignatureWithSettings(inspect.Signature):
     def format(self, **options: Any) -> str:
         """Return the text that ``help()`` prints."""
         return drop_offered_keywords(self).format(**options)
-
-
-@dataclass_transform(kw_only_default=True, frozen_default=True)
-def fields_for_type_checkers[ClassT: type](cls: ClassT) -> ClassT:
-    """Let type checkers read the attributes of a base class as fields of a dataclass; at run time they are none."""
-    return cls

@@ -7,6 +7,8 @@ import dataclasses
 import functools
 from typing import Any
 
+from workbench.config.stored_keys import documented_key
+
 
 class GivenKeysRecord:
     """Base of a configuration class that knows which of its keys the user gave.
@@ -17,14 +19,18 @@ class GivenKeysRecord:
 
     __slots__ = ("_given_keys",)
     _given_keys: frozenset[str] | None
+    _KEY_PREFIX = ""
 
     def __getstate__(self) -> dict[str, Any]:
         return {**vars(self), "_given_keys": self._given_keys}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
-        record_given_keys(self, state.pop("_given_keys", None))
-        if state.pop("_is_clip_given", None):  # in the pickles of earlier releases
-            record_given_keys(self, frozenset({"clip"}))
+        keys = state.pop("_given_keys", None)
+        if state.pop("_is_clip_given", None):  # in the pickles of earlier releases, which also have the stored keys
+            keys = {"max_grad_norm"}
+        if keys is not None:
+            keys = frozenset(documented_key(self._KEY_PREFIX + key).removeprefix(self._KEY_PREFIX) for key in keys)
+        record_given_keys(self, keys)
         vars(self).update(state)
 
 

@@ -4,7 +4,6 @@ import shlex
 from contextlib import suppress
 from typing import Any
 
-from workbench.config.aliases import documented_key
 from workbench.config.chosen_method import DEFAULT_METHOD
 from workbench.config.custom_code.sources import list_custom_names
 from workbench.config.differences import diff
@@ -13,21 +12,20 @@ from workbench.config.hf.pretrained import INHERITED, parent_settings
 from workbench.config.keys import SETTINGS
 from workbench.config.methods import METHODS, method_keys
 from workbench.config.schema import RunConfig
-from workbench.config.stored_keys import DATA_CUSTOM, INNER_DECAY_STEPS, INNER_MAX_GRAD_NORM, SYNC_INTERVAL
 from workbench.config.toml_text import from_toml
 from workbench.errors import ConfigError
 from workbench.utils.files import value_text, write_toml
 
-_CORPUS = frozenset({"data.source", "data.path", DATA_CUSTOM})
+_CORPUS = frozenset({"data.source", "data.path", "data.custom"})
 _DATA = frozenset(key for key in SETTINGS if key.startswith("data.")) - {"data.streams", "data.bos_token"}
 _INNER = frozenset(key for key in SETTINGS if key.startswith("inner."))
 _OF_METHODS = frozenset(key for name in METHODS for key in method_keys(name)) | {
-    SYNC_INTERVAL,
+    "sync_interval",
     "fragments",
     "data.streams",
 }
 _LENGTH_AND_DEVICES = frozenset(
-    {"rounds", INNER_DECAY_STEPS, "inner.mesh", "inner.meshes", "inner.donate", "inner.grad_reduction"}
+    {"rounds", "inner.decay_steps", "inner.mesh", "inner.meshes", "inner.donate", "inner.grad_reduction"}
 )
 _RECIPE = (_DATA | _INNER | _OF_METHODS | {"learners", "global_batch", "model.frozen"}) - _LENGTH_AND_DEVICES
 """Settings that say what is trained, on what and how."""
@@ -70,12 +68,12 @@ def restoring_flags(config: RunConfig, parent: RunConfig) -> list[str]:
             flags += ["--method", parent.method]
     missing = {key: value for key, (_, value) in diff(config, parent).items()}
     if "inner.optimizer" in missing:  # another optimiser brings its own default
-        missing.pop(INNER_MAX_GRAD_NORM, None)
-        if INNER_MAX_GRAD_NORM in given_keys(parent):
-            missing[INNER_MAX_GRAD_NORM] = parent.inner.max_grad_norm
+        missing.pop("inner.max_grad_norm", None)
+        if "inner.max_grad_norm" in given_keys(parent):
+            missing["inner.max_grad_norm"] = parent.inner.max_grad_norm
     for key, value in missing.items():
         if key in _RECIPE and key not in chosen:
-            flags += ["--set", f"{documented_key(key)}={_as_typed(value)}"]
+            flags += ["--set", f"{key}={_as_typed(value)}"]
     return flags
 
 

@@ -1,16 +1,12 @@
 """Declaration of a setting: a field of a dataclass, with its range, its spellings and when it may change."""
 
 import dataclasses
-import functools
 import math
-import operator
 from collections.abc import Mapping
 from copy import replace
 from dataclasses import dataclass, field
 from types import NoneType
 from typing import Any, Literal, get_args
-
-from workbench.errors import ConfigError
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -53,7 +49,7 @@ def holds(condition: tuple[Any, ...], values: Mapping[str, Any]) -> bool:
 
 @dataclass(frozen=True)
 class Setting:
-    """Declaration of a setting, except its stored key."""
+    """Declaration of a setting, except its key."""
 
     default: Any
     help: str  # description in one line, with the unit
@@ -71,9 +67,6 @@ class Setting:
     acts_with: tuple[Any, ...] = ()  # another key, and its values that this one needs for an effect; none: any but 0
     clock: str = ""  # ``real`` or ``virtual`` if it only has an effect with that clock
     per_machine: bool = False  # a standalone learner may have another value than the syncer
-    # Documented spelling within its group, if that is not the field's name, which is what runs store. It is a key,
-    # an argument and an attribute too.
-    name: str = ""
     aliases: tuple[str, ...] = ()  # further keys, from the paper and from other trainers
     in_baseline: bool = True  # the data-parallel baseline of a run keeps its value, and does not take the default
     # The next three let a new setting leave the runs and processes of earlier releases as they are.
@@ -132,38 +125,6 @@ def declared(spec: dataclasses.Field[Any], annotation: Any, of: dataclasses.Fiel
         inherited = {name: value for name, value in of.metadata["shared"].items() if not getattr(declaration, name)}
     kind, *rest = get_args(annotation) or (annotation,)
     return replace(declaration, kind=kind, optional=NoneType in rest, several=Ellipsis in rest, **inherited)
-
-
-def with_documented_names[ConfigT](cls: type[ConfigT]) -> type[ConfigT]:
-    """Make each `Setting.name` of a configuration class an attribute and an argument, beside the field's name."""
-    stored_names: dict[str, str] = {}
-    for spec in dataclasses.fields(cls):  # type: ignore[arg-type]
-        declaration = spec.metadata.get("setting")
-        if declaration is not None and declaration.name:
-            stored_names[declaration.name] = spec.name
-            setattr(cls, declaration.name, property(operator.attrgetter(spec.name), doc=declaration.help))
-    init = cls.__init__
-
-    @functools.wraps(init)
-    def init_with_documented_names(self: ConfigT, /, *args: Any, **values: Any) -> None:
-        for name in stored_names.keys() & values.keys():
-            key = stored_names[name]
-            if key in values:
-                raise ConfigError(f"{key} and {name} are the same setting; give one", code="conflict", key=key)
-            values[key] = values.pop(name)
-        init(self, *args, **values)
-
-    cls.__init__ = init_with_documented_names  # type: ignore[method-assign, assignment]
-    return cls
-
-
-def repr_with_documented_names(group: Any) -> str:
-    """Return the `repr` of a group of settings, as a dataclass has it, but under the names of the manual."""
-    arguments = []
-    for spec in dataclasses.fields(group):
-        name = spec.metadata["setting"].name or spec.name
-        arguments.append(f"{name}={getattr(group, spec.name)!r}")
-    return f"{type(group).__name__}({', '.join(arguments)})"
 
 
 POLICY: dict[str, Any] = {"live": "policy", "what_if": "schedule"}

@@ -7,7 +7,6 @@ from workbench.config.clipping import default_max_grad_norm
 from workbench.config.examples import SPLIT_KEY, count_split_batches
 from workbench.config.keys import SETTINGS
 from workbench.config.presets import PRESETS
-from workbench.config.stored_keys import INNER_MAX_GRAD_NORM
 from workbench.utils.files import dotted
 
 EVAL_BATCHES = "eval_batches"
@@ -26,7 +25,7 @@ def following_defaults(values: Mapping[str, Any]) -> dict[str, Any]:
 
     Clipping follows the inner optimiser, and an evaluation covers all of a validation split in memory.
     """
-    defaults: dict[str, Any] = {INNER_MAX_GRAD_NORM: default_max_grad_norm(values["inner.optimizer"])}
+    defaults: dict[str, Any] = {"inner.max_grad_norm": default_max_grad_norm(values["inner.optimizer"])}
     if split_batches := count_split_batches(values[SPLIT_KEY], values["eval_batch"]):
         defaults[EVAL_BATCHES] = split_batches
     return defaults

@@ -16,14 +16,6 @@ from workbench.config.hf.tokenizer import NO_EOS, pinned_tokenizer, published_bo
 from workbench.config.keys import COMMAND
 from workbench.config.length import NO_LIMIT
 from workbench.config.splits import count_classes
-from workbench.config.stored_keys import (
-    CHECKPOINT_EVERY,
-    DATA_CUSTOM,
-    DATA_IMAGE_SIZE,
-    INNER_LEARNING_RATE,
-    MODEL_CUSTOM,
-    MODEL_SEQ_LEN,
-)
 from workbench.errors import ConfigError
 
 DIGITS_SIDE = 8
@@ -36,13 +28,13 @@ DIGITS_DEFAULTS: dict[str, Any] = {
     "data.source": "digits",
     "data.holdout_every": 5,
     "eval_batches": 45,
-    MODEL_SEQ_LEN: 16,
+    "model.seq_len": 16,
 }
 
 SCRIPT_CHECKPOINTS = "script.checkpoints"
 SCRIPT_DEFAULTS = {
     "start_limit_s": 600.0,
-    INNER_LEARNING_RATE: 1.0,
+    "inner.learning_rate": 1.0,
     "rounds": NO_LIMIT,
     SCRIPT_CHECKPOINTS: 4,
     "model.numerics": CUSTOM_NUMERICS,
@@ -163,11 +155,11 @@ def add_implied_settings(given: Mapping[str, Any]) -> dict[str, Any]:
     architecture and tokenizer.
 
     >>> add_implied_settings({"model.kind": "vit"})
-    {'data.source': 'digits', 'data.holdout_every': 5, 'eval_batches': 45, 'model.context': 16, 'model.kind': 'vit'}
+    {'data.source': 'digits', 'data.holdout_every': 5, 'eval_batches': 45, 'model.seq_len': 16, 'model.kind': 'vit'}
     """
     settings = dict(given)
     if given.get(COMMAND):
-        if CHECKPOINT_EVERY in given:  # also in a stored configuration, which leaves a 0 out
+        if "checkpoint_every" in given:  # also in a stored configuration, which leaves a 0 out
             settings.setdefault(SCRIPT_CHECKPOINTS, 0)
         return SCRIPT_DEFAULTS | settings
 
@@ -177,7 +169,7 @@ def add_implied_settings(given: Mapping[str, Any]) -> dict[str, Any]:
             settings["data.eos_token"] = NO_EOS  # earlier releases accepted a tokenizer without one
     if _has_custom_step(settings):
         settings.setdefault("model.numerics", CUSTOM_NUMERICS)
-    if settings.get("model.kind") == "vit" and not settings.get(DATA_CUSTOM):
+    if settings.get("model.kind") == "vit" and not settings.get("data.custom"):
         return _with_pictures(settings)
     return with_tokenizer(settings)
 
@@ -187,10 +179,10 @@ def _with_pictures(given: dict[str, Any]) -> dict[str, Any]:
     defaults = DIGITS_DEFAULTS
     if path := given.get("data.path"):
         classes = count_classes(path)
-        defaults = {"data.files": "pictures", DATA_IMAGE_SIZE: SCALED, "model.patch": PATCH, "model.classes": classes}
+        defaults = {"data.files": "pictures", "data.image_size": SCALED, "model.patch": PATCH, "model.classes": classes}
     settings = defaults | given
-    patches = settings.get(DATA_IMAGE_SIZE, DIGITS_SIDE) // max(1, settings.get("model.patch", ModelConfig.patch))
-    return defaults | {MODEL_SEQ_LEN: patches**2} | given
+    patches = settings.get("data.image_size", DIGITS_SIDE) // max(1, settings.get("model.patch", ModelConfig.patch))
+    return defaults | {"model.seq_len": patches**2} | given
 
 
 def _with_bos(settings: dict[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
@@ -208,7 +200,7 @@ def _with_bos(settings: dict[str, Any], given: Mapping[str, Any]) -> dict[str, A
 def _imply_numerics(changes: Mapping[str, Any], current: Mapping[str, Any]) -> dict[str, Any]:
     """Return the ``model.numerics`` that another model or inner optimiser brings."""
     values = {**current, **changes}
-    has_new_model = values[MODEL_CUSTOM] != current[MODEL_CUSTOM] and not values["model.pretrained"]
+    has_new_model = values["model.custom"] != current["model.custom"] and not values["model.pretrained"]
     has_new_optimizer = values["inner.optimizer"] != current["inner.optimizer"]
     if "model.numerics" in changes or current["model.numerics"] == 1 or not (has_new_model or has_new_optimizer):
         return {}
@@ -220,4 +212,4 @@ def _imply_numerics(changes: Mapping[str, Any], current: Mapping[str, Any]) -> d
 def _has_custom_step(values: Mapping[str, Any]) -> bool:
     """Return whether some settings name a custom model, or an inner optimiser that is not built in."""
     optimizer = values.get("inner.optimizer", InnerConfig.optimizer)
-    return bool(values.get(MODEL_CUSTOM)) or optimizer not in BUILT_IN_OPTIMIZERS
+    return bool(values.get("model.custom")) or optimizer not in BUILT_IN_OPTIMIZERS

@@ -10,7 +10,6 @@ from workbench.config.defaults import preset_defaults
 from workbench.config.derived import SCRIPT_CHECKPOINTS, SCRIPT_DEFAULTS
 from workbench.config.keys import flatten
 from workbench.config.schema import RunConfig
-from workbench.config.stored_keys import CHECKPOINT_EVERY, INNER_MAX_GRAD_NORM
 
 
 def diff(a: RunConfig, b: RunConfig) -> dict[str, tuple[Any, Any]]:
@@ -27,7 +26,7 @@ def find_preset(config: RunConfig) -> RunConfig:
 def starting_point(config: RunConfig) -> RunConfig:
     """Return the configuration against which a run's choices show: its preset, or the defaults for its trainer."""
     values = preset_defaults(config.preset)
-    values[INNER_MAX_GRAD_NORM] = default_max_grad_norm(config.inner.optimizer)
+    values["inner.max_grad_norm"] = default_max_grad_norm(config.inner.optimizer)
     if config.script.command:
         values |= SCRIPT_DEFAULTS
 
@@ -35,7 +34,7 @@ def starting_point(config: RunConfig) -> RunConfig:
     if config.model.attention == XLA and not depends_on_device(config.model):
         values["model.attention"] = XLA
     if not config.checkpoint_every:
-        values[CHECKPOINT_EVERY] = 0
+        values["checkpoint_every"] = 0
     if config.script.command:
         values["model.numerics"] = config.model.numerics
     if not config.script.checkpoints:

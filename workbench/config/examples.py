@@ -15,7 +15,6 @@ from workbench.config.custom_code.capture import capture_data
 from workbench.config.custom_code.loading import execute, line_about
 from workbench.config.custom_code.recipes import is_instance
 from workbench.config.custom_code.sources import keep_source
-from workbench.config.stored_keys import DATA_CUSTOM
 from workbench.errors import ConfigError
 
 SPLIT_KEY = "data.validation"
@@ -267,5 +266,5 @@ def _read_example(data: Any, index: int) -> Any:
         raise _refusal(f"data[{index}] fails with {line_about(error)}; it must give one example") from error
 
 
-def _refusal(line: str, key: str = DATA_CUSTOM) -> ConfigError:
+def _refusal(line: str, key: str = "data.custom") -> ConfigError:
     return ConfigError(line, code="wrong_type", key=key)

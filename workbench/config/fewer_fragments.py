@@ -9,7 +9,6 @@ from workbench.config.length import is_limit
 from workbench.config.length.conversions import steps_of_rounds
 from workbench.config.methods import COUNTED_KEYS, convert_merges, current_method, user_count
 from workbench.config.schema import RunConfig
-from workbench.config.stored_keys import SYNC_INTERVAL
 
 LAYER_TENSORS_MIN = 9
 """Tensors in a layer of every built-in model: two norms, four matrices of attention and three of the MLP."""
@@ -19,7 +18,7 @@ def may_need_fewer_fragments(config: RunConfig) -> bool:
     """Return whether ``fragments`` is a default that the model might not fill; only the built model can tell."""
     if config.fragments == 1 or config.script.command or "fragments" in given_keys(config):
         return False
-    if config.pace == "any_step" and SYNC_INTERVAL in given_keys(config):  # that pace needs as many fragments
+    if config.pace == "any_step" and "sync_interval" in given_keys(config):  # that pace needs as many fragments
         return False
 
     model = config.model
@@ -39,7 +38,7 @@ def with_fewer_fragments(config: RunConfig, fragments: int) -> RunConfig:
     given = given_keys(config)
     changes = {"fragments": fragments}
     if config.pace == "any_step":
-        changes[SYNC_INTERVAL] = fragments
+        changes["sync_interval"] = fragments
         if "overlap" not in given:
             changes["overlap"] = min(config.overlap, fragments - 1)
 

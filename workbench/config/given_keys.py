@@ -13,13 +13,12 @@ from workbench.config.keys import SETTINGS, flatten
 from workbench.config.methods import current_method, without_method
 from workbench.config.methods.data_parallel import DATA_PARALLEL
 from workbench.config.schema import RunConfig
-from workbench.config.stored_keys import INNER_MAX_GRAD_NORM, SYNC_INTERVAL
 
 TOKENS = "until.tokens"
 
 
 def given_keys(config: RunConfig) -> frozenset[str]:
-    """Return the stored keys to which the user gave a value, even if that is the default.
+    """Return the keys to which the user gave a value, even if that is the default.
 
     >>> sorted(given_keys(RunConfig().set(fragments=12, method="diloco"))), sorted(given_keys(RunConfig(rounds=7)))
     (['fragments'], ['rounds'])
@@ -39,9 +38,9 @@ def infer_given_keys(values: Mapping[str, Any], stored_method: ChosenMethod | No
     keys = {key for key in SETTINGS if user_values[key] != defaults[key]}
     keys.discard(TOKENS)  # a run stores its epochs as tokens
     if method.name == DATA_PARALLEL:
-        keys.discard(SYNC_INTERVAL)
+        keys.discard("sync_interval")
     if method.fixed_period:
-        keys.add(SYNC_INTERVAL)
+        keys.add("sync_interval")
     return frozenset(keys)
 
 
@@ -58,7 +57,7 @@ def list_arguments(config: RunConfig, named_keys: Collection[str], before: Mappi
         All values without any argument: the defaults, or those of the original of a copy.
     """
     values = flatten(config)
-    defaults = {**before, INNER_MAX_GRAD_NORM: default_max_grad_norm(config.inner.optimizer)}
+    defaults = {**before, "inner.max_grad_norm": default_max_grad_norm(config.inner.optimizer)}
     return frozenset(key for key in SETTINGS if key in named_keys or values[key] != defaults[key])
 
 

@@ -6,9 +6,8 @@ from dataclasses import dataclass
 from workbench.config.clipping import BUILT_IN_MAX_GRAD_NORM, default_max_grad_norm
 from workbench.config.clipping import BUILT_IN_OPTIMIZERS as BUILT_IN_OPTIMIZERS
 from workbench.config.constructors import GivenKeysRecord, recording_arguments
-from workbench.config.declaration import LEARNER, Earlier, repr_with_documented_names, setting, with_documented_names
-from workbench.config.keywords import DataConfigNames, InnerConfigNames, ModelConfigNames, VirtualConfigNames
-from workbench.config.stored_keys import INNER_LR_SCHEDULE, MODEL_CUSTOM
+from workbench.config.declaration import LEARNER, Earlier, setting
+from workbench.config.stored_keys import accept_stored_names
 
 DECODER = ("model.kind", "decoder", "moe")
 EXPERTS = ("model.kind", "moe")
@@ -16,8 +15,8 @@ VISION = ("model.kind", "vit")
 LLAMA_BLOCKS = ("model.kind", "decoder", "moe", "vit")
 SCALED_ROPE = ("model.rope_scaling", "llama3")
 CUSTOM_DATA = ("data.source", "path")
-BUILT_IN = (MODEL_CUSTOM, "")
-DECAYS = (INNER_LR_SCHEDULE, "cosine", "wsd")
+BUILT_IN = ("model.custom", "")
+DECAYS = ("inner.lr_schedule", "cosine", "wsd")
 ADAMW = ("inner.optimizer", "adamw", "muon")
 SCRIPTED = ("script.command",)
 EVALUATED = ("eval_every",)
@@ -34,19 +33,17 @@ CUSTOM_NUMERICS = NUMERICS_WITH_SOUND_STATISTICS
 """The ``model.numerics`` that comes with a custom model, a script, or an inner optimiser that is not built in."""
 
 
-@with_documented_names
+@accept_stored_names("model")
 @dataclass(frozen=True)
-class ModelConfig(ModelConfigNames):
+class ModelConfig:
     """Kind of model, and its sizes."""
-
-    __repr__ = repr_with_documented_names
 
     layers: int = setting(2, "transformer blocks", 1, 1024)
     width: int = setting(128, "model dimension", 2, 65536)
     heads: int = setting(4, "query heads", 1, 1024)
     kv_heads: int = setting(2, "key and value heads", 1, 1024)
     mlp: int = setting(352, "hidden size of the gated MLP", 1, 10**6)
-    context: int = setting(64, "tokens per sequence", 2, 10**6, name="seq_len")
+    seq_len: int = setting(64, "tokens per sequence", 2, 10**6, aliases=("seq_len",))
     vocab: int = setting(256, "tokens in the vocabulary; 256 for bytes", 2, 2**24)
     kind: str = setting(
         "decoder",
@@ -55,8 +52,8 @@ class ModelConfig(ModelConfigNames):
         choices=("decoder", "moe", "vit", "gpt2"),
     )
     experts: int = setting(8, "mixture of experts: experts in each layer", 1, 65536, acts_with=EXPERTS)
-    chosen: int = setting(
-        2, "mixture of experts: experts that see a token", 1, 65536, name="moe_top_k", acts_with=EXPERTS
+    moe_top_k: int = setting(
+        2, "mixture of experts: experts that see a token", 1, 65536, aliases=("moe_top_k",), acts_with=EXPERTS
     )
     capacity: float = setting(
         1.25,
@@ -65,12 +62,12 @@ class ModelConfig(ModelConfigNames):
         65536,
         acts_with=EXPERTS,
     )
-    balance: float = setting(
+    aux_loss_weight: float = setting(
         0.01,
         "mixture of experts: weight of the balance loss in the gradient",
         0,
         100,
-        name="aux_loss_weight",
+        aliases=("aux_loss_weight",),
         acts_with=EXPERTS,
     )
     patch: int = setting(2, "vision transformer: side of a patch [pixels]", 1, 4096, acts_with=VISION)
@@ -80,9 +77,7 @@ class ModelConfig(ModelConfigNames):
         "checkpoint whose weights, architecture and tokenizer are taken: a Llama, Mistral, Qwen or GPT-2 as "
         "hf:OWNER/NAME or a folder, a run, or a run's safetensors export",
     )
-    own: str = setting(
-        "", "a custom model, as FILE.py:NAME; the sizes above have no effect then", slot="models", name="custom"
-    )
+    custom: str = setting("", "a custom model, as FILE.py:NAME; the sizes above have no effect then", slot="models")
     rope_base: float = setting(10_000.0, "base of the rotary position embedding (RoPE)", 1, 1e12, acts_with=DECODER)
     norm_eps: float = setting(1e-6, "epsilon of RMSNorm", 0, 1)
     tie_embeddings: bool = setting(False, "the embedding is also the output head", acts_with=DECODER)
@@ -186,12 +181,10 @@ class ModelConfig(ModelConfigNames):
         return self.head_dim or self.width // self.heads
 
 
-@with_documented_names
+@accept_stored_names("data")
 @dataclass(frozen=True)
-class DataConfig(DataConfigNames):
+class DataConfig:
     """Training text or images, and their distribution among learners."""
-
-    __repr__ = repr_with_documented_names
 
     source: str = setting(
         "stdlib",
@@ -223,13 +216,18 @@ class DataConfig(DataConfigNames):
         acts_with=CUSTOM_DATA,
         earlier=Earlier(value="all", beside="data.holdout_every", added_with="data.holdout"),
     )
-    pixels: int = setting(
-        8, "side to which images are scaled [pixels]", 1, 4096, name="image_size", acts_with=("data.files", "pictures")
+    image_size: int = setting(
+        8,
+        "side to which images are scaled [pixels]",
+        1,
+        4096,
+        aliases=("image_size",),
+        acts_with=("data.files", "pictures"),
     )
     streams: int = setting(
         1, "learners whose sequences make up one batch; above 1 for a data-parallel baseline", 1, 4096
     )
-    own: str = setting("", "custom batches, as FILE.py:NAME: a function (seed, learner, n)", slot="data", name="custom")
+    custom: str = setting("", "custom batches, as FILE.py:NAME: a function (seed, learner, n)", slot="data")
     tokenizer: str = setting(
         "", "hf:OWNER/NAME, a tokenizer.json, or a folder with one; empty: text is read as bytes", per_machine=True
     )
@@ -294,13 +292,13 @@ class DataConfig(DataConfigNames):
         return self.sampling == "shuffle" or (self.sampling == "auto" and self.source == "path")
 
 
-@with_documented_names
+@accept_stored_names("inner")
 @recording_arguments
 @dataclass(frozen=True)
-class InnerConfig(GivenKeysRecord, InnerConfigNames):
+class InnerConfig(GivenKeysRecord):
     """Inner optimiser of a learner; its schedule follows the global step, or a budget of tokens."""
 
-    __repr__ = repr_with_documented_names
+    _KEY_PREFIX = "inner."
 
     optimizer: str = setting(
         "adamw",
@@ -310,51 +308,51 @@ class InnerConfig(GivenKeysRecord, InnerConfigNames):
         choices=BUILT_IN_OPTIMIZERS,
         slot="optimizers",
     )
-    rate: float = setting(
+    learning_rate: float = setting(
         3e-3,
         "peak learning rate; for a script the factor learner.rate_scale, 1 by default",
         0,
         1e3,
-        name="learning_rate",
-        aliases=("lr",),
+        aliases=("learning_rate", "lr"),
         **LEARNER,
     )
-    final_fraction: float = setting(
-        0.1, "min LR ratio: final over peak learning rate", 0, 1, name="min_lr_ratio", acts_with=DECAYS
+    min_lr_ratio: float = setting(
+        0.1, "min LR ratio: final over peak learning rate", 0, 1, aliases=("min_lr_ratio",), acts_with=DECAYS
     )
-    schedule: str = setting(
+    lr_schedule: str = setting(
         "cosine",
         "learning rate schedule: cosine with warmup; constant; wsd (warmup-stable-decay); or FILE.py:NAME",
-        name="lr_schedule",
+        aliases=("lr_schedule",),
         choices=("cosine", "constant", "wsd"),
         slot="schedules",
     )
-    warmup: int = setting(30, "warmup [global steps]", 0, 10**9, name="warmup_steps", acts_with=DECAYS)
-    horizon: int = setting(
+    warmup_steps: int = setting(30, "warmup [global steps]", 0, 10**9, aliases=("warmup_steps",), acts_with=DECAYS)
+    decay_steps: int = setting(
         0,
         "length of the schedule [global steps]; 0: the run's own length",
         0,
         10**9,
-        name="decay_steps",
+        aliases=("decay_steps",),
         acts_with=DECAYS,
     )
     beta1: float = setting(0.9, "AdamW: decay of the first moment", 0, 0.9999999, acts_with=ADAMW)
     beta2: float = setting(0.95, "AdamW: decay of the second moment", 0, 0.9999999, acts_with=ADAMW)
     eps: float = setting(1e-8, "AdamW: epsilon", 0, 1, acts_with=ADAMW)
-    decay: float = setting(0.1, "AdamW: weight decay of matrices", 0, 100, name="weight_decay", acts_with=ADAMW)
-    clip: float = setting(
+    weight_decay: float = setting(
+        0.1, "AdamW: weight decay of matrices", 0, 100, aliases=("weight_decay",), acts_with=ADAMW
+    )
+    max_grad_norm: float = setting(
         BUILT_IN_MAX_GRAD_NORM,
         "largest global norm of a gradient; 0: no clipping, the default for a custom optimiser or one of optax",
         0,
         1e9,
-        name="max_grad_norm",
-        aliases=("grad_clip",),
+        aliases=("max_grad_norm", "grad_clip"),
     )
-    batch: int = setting(
-        8, "sequences per micro-batch", 1, 10**6, name="batch_size", aliases=("micro_batch_size",), live="learner"
+    batch_size: int = setting(
+        8, "sequences per micro-batch", 1, 10**6, aliases=("batch_size", "micro_batch_size"), live="learner"
     )
-    accumulation: int = setting(
-        1, "micro-batches per step", 1, 10**6, name="gradient_accumulation_steps", live="learner"
+    gradient_accumulation_steps: int = setting(
+        1, "micro-batches per step", 1, 10**6, aliases=("gradient_accumulation_steps",), live="learner"
     )
     mesh: str = setting(
         "",
@@ -362,7 +360,11 @@ class InnerConfig(GivenKeysRecord, InnerConfigNames):
         "model; empty: one device",
     )
     decay_fraction: float = setting(
-        0.2, "wsd: share of the horizon over which the learning rate decays", 0, 1, acts_with=(INNER_LR_SCHEDULE, "wsd")
+        0.2,
+        "wsd: share of the horizon over which the learning rate decays",
+        0,
+        1,
+        acts_with=("inner.lr_schedule", "wsd"),
     )
     donate: str = setting(
         "auto",
@@ -425,7 +427,7 @@ class InnerConfig(GivenKeysRecord, InnerConfigNames):
         "the params that a custom inner optimiser gets for a custom model: the model's own tree, or a flat dict of "
         "dotted names; auto: the one in which it finds its tensors",
         choices=("auto", "model", "flat"),
-        acts_with=(MODEL_CUSTOM,),
+        acts_with=("model.custom",),
         written_if_set=True,
         unclaimed="auto",
     )
@@ -462,9 +464,9 @@ class InnerConfig(GivenKeysRecord, InnerConfigNames):
 
     def with_default_clipping(self, optimizer: str) -> InnerConfig:
         """Return these settings with the default norm of ``optimizer``, if they were constructed without a norm."""
-        if self._given_keys is None or "clip" in self._given_keys:
+        if self._given_keys is None or "max_grad_norm" in self._given_keys:
             return self
-        return replace(self, clip=default_max_grad_norm(optimizer))
+        return replace(self, max_grad_norm=default_max_grad_norm(optimizer))
 
 
 @dataclass(frozen=True)
@@ -488,12 +490,10 @@ class UntilConfig:
     epochs: float = setting(0.0, "passes over the training set; a run stores them as until.tokens; 0: no limit", 0, 1e6)
 
 
-@with_documented_names
+@accept_stored_names("virtual")
 @dataclass(frozen=True)
-class VirtualConfig(VirtualConfigNames):
+class VirtualConfig:
     """Model of time and network for runs in virtual time."""
-
-    __repr__ = repr_with_documented_names
 
     step_s: float = setting(
         0.1,
@@ -523,7 +523,7 @@ class VirtualConfig(VirtualConfigNames):
     )
     delay_s: float = setting(0.001, "one-way delay of a message [s]", 0, 1e4)
     delay_jitter: float = setting(0.0, "coefficient of variation of the delay", 0, 10, acts_with=("virtual.delay_s",))
-    loss: float = setting(0.0, "share of messages that are lost", 0, 0.9, name="packet_loss")
+    packet_loss: float = setting(0.0, "share of messages that are lost", 0, 0.9, aliases=("packet_loss",))
     bandwidth: float = setting(0.0, "bytes per second of each link and direction; 0: unlimited", 0, 1e15)
     start_s: float = setting(0.5, "time from the start of a process to its first message [s]", 0, 1e5)
     merge_s: float = setting(0.002, "duration of a merge [s]", 0, 1e5)

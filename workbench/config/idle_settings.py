@@ -4,7 +4,6 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from workbench.config.aliases import documented_key, documented_keys
 from workbench.config.custom_limits import find_ignoring_part
 from workbench.config.declaration import holds
 from workbench.config.differences import diff, starting_point
@@ -16,23 +15,17 @@ from workbench.config.methods import is_joint
 from workbench.config.registry import read_part
 from workbench.config.schema import RunConfig
 from workbench.config.script_limits import why_ignored
-from workbench.config.stored_keys import (
-    CHECKPOINT_EVERY,
-    CHECKPOINT_EVERY_S,
-    DATA_CUSTOM,
-    INNER_BATCH_SIZE,
-    INNER_LEARNING_RATE,
-    INNER_LR_SCHEDULE,
-    INNER_MIN_LR_RATIO,
-    INNER_WARMUP_STEPS,
-    OUTER_LEARNING_RATE,
-    VIRTUAL_PACKET_LOSS,
-)
 from workbench.config.validate import SYNCER_BANDWIDTH
 
-SCHEDULE_KEYS = (INNER_LEARNING_RATE, INNER_LR_SCHEDULE, INNER_WARMUP_STEPS, INNER_MIN_LR_RATIO, "inner.decay_fraction")
-OUTER_KEYS = ("outer", OUTER_LEARNING_RATE, "outer_momentum")
-SYNCER_COSTS = ("virtual.delay_jitter", VIRTUAL_PACKET_LOSS, "virtual.merge_s", SYNCER_BANDWIDTH)
+SCHEDULE_KEYS = (
+    "inner.learning_rate",
+    "inner.lr_schedule",
+    "inner.warmup_steps",
+    "inner.min_lr_ratio",
+    "inner.decay_fraction",
+)
+OUTER_KEYS = ("outer", "outer_learning_rate", "outer_momentum")
+SYNCER_COSTS = ("virtual.delay_jitter", "virtual.packet_loss", "virtual.merge_s", SYNCER_BANDWIDTH)
 """Settings that count as 0 for ``data_parallel``, whose all-reduce has no syncer and takes its mean time."""
 
 
@@ -42,7 +35,7 @@ def idle_beside(key: str, values: Mapping[str, Any], clock: str) -> str:
     Parameters
     ----------
     key : str
-        Stored key of the setting.
+        Key of the setting.
     values : mapping
         All current settings, by dotted key.
     clock : str
@@ -62,17 +55,17 @@ def idle_beside(key: str, values: Mapping[str, Any], clock: str) -> str:
         return "inner.payload = gradient"
     if key in SYNCER_COSTS and is_joint(values):
         return "method = data_parallel"
-    if key == INNER_LEARNING_RATE and read_part(values[INNER_LR_SCHEDULE]).digest:
+    if key == "inner.learning_rate" and read_part(values["inner.lr_schedule"]).digest:
         return "a custom inner.lr_schedule"
     if key == "data.holdout_every" and names_split(values.get(SPLIT_KEY, "")):
         return "a validation split"
-    awaits_split = key == SPLIT_KEY and not values[key] and names_examples(values.get(DATA_CUSTOM, ""))
+    awaits_split = key == SPLIT_KEY and not values[key] and names_examples(values.get("data.custom", ""))
     if key == SPLIT_KEY and not names_split(values[key]) and not awaits_split:  # a glob
         if values["data.files"] == "pictures":
             return "a folder of images"
         if values["data.source"] != "path":
             return f"data.source = {values['data.source']}"
-    if key == INNER_BATCH_SIZE and _lists_all_batch_sizes(values):
+    if key == "inner.batch_size" and _lists_all_batch_sizes(values):
         return "inner.batch_sizes for all learners"
     if key == "inner.grad_reduction" and values.get("inner.meshes"):
         return ""
@@ -81,10 +74,10 @@ def idle_beside(key: str, values: Mapping[str, Any], clock: str) -> str:
     other_key = setting.acts_with[0]
     value = values.get(other_key, "none")  # the compared settings of a built-in run lack the keys of a script
     if value == "":
-        return f"an empty {documented_key(other_key)}"
+        return f"an empty {other_key}"
     if isinstance(value, float):
         value = f"{value:g}"
-    return f"{documented_key(other_key)} = {value}"
+    return f"{other_key} = {value}"
 
 
 def _lists_all_batch_sizes(values: Mapping[str, Any]) -> bool:
@@ -126,13 +119,13 @@ def idle_notes(values: Mapping[str, Any], keys: Iterable[str], clock: str) -> li
                 cause += "; for a fixed window, give the duration as grace"
             keys_by_cause[cause].append(key)
     return [
-        f"{documented_keys(idle_keys)} {'has' if len(idle_keys) == 1 else 'have'} no effect with {cause}"
+        f"{', '.join(idle_keys)} {'has' if len(idle_keys) == 1 else 'have'} no effect with {cause}"
         for cause, idle_keys in keys_by_cause.items()
     ]
 
 
 def _recovers_without_checkpoints(values: Mapping[str, Any]) -> bool:
-    return values["recovery"] == "checkpoint" and not (values[CHECKPOINT_EVERY] or values[CHECKPOINT_EVERY_S])
+    return values["recovery"] == "checkpoint" and not (values["checkpoint_every"] or values["checkpoint_every_s"])
 
 
 def idle_in(config: RunConfig, clock: str) -> list[str]:

@@ -4,20 +4,19 @@ from collections.abc import Callable
 from typing import Any
 
 from workbench.config import registry
-from workbench.config.aliases import documented_key, nearest, word_of
+from workbench.config.aliases import nearest, word_of
 from workbench.config.calling import CTX, OPTION_TYPES
 from workbench.config.custom_code.inspection import accepts
 from workbench.config.registry import FINISHED as FINISHED
 from workbench.config.registry import FINISHED_BY as FINISHED_BY
 from workbench.config.registry import PartSpec
-from workbench.config.stored_keys import INNER_LR_SCHEDULE
 from workbench.errors import ConfigError
 from workbench.utils.signatures import read_signature
 
 OPTIMIZER = "inner.optimizer"
 EXAMPLES = {
     OPTIMIZER: "def optimizer(learning_rate): return optax.lion(learning_rate)",
-    INNER_LR_SCHEDULE: "def schedule(step): return 1e-3 / (1 + step)",
+    "inner.lr_schedule": "def schedule(step): return 1e-3 / (1 + step)",
 }
 
 
@@ -62,14 +61,12 @@ def complete(key: str, built_in: tuple[str, ...], value: Any) -> str:
         return str(registry.rebuilt_part(value, FINISHED))
     if callable(value) and (part := _store_function(key, built_in, value)):
         return str(part)
-    raise ConfigError(
-        f"{documented_key(key)} needs a function of one argument, as in {EXAMPLES[key]}", code="wrong_type", key=key
-    )
+    raise ConfigError(f"{key} needs a function of one argument, as in {EXAMPLES[key]}", code="wrong_type", key=key)
 
 
 def _store_function(key: str, built_in: tuple[str, ...], function: Any) -> PartSpec | None:
     """Return the part of a schedule, or of a function that returns an optimiser; None if it takes other arguments."""
-    if key == INNER_LR_SCHEDULE:
+    if key == "inner.lr_schedule":
         if getattr(function, "__module__", "").startswith("optax."):
             return registry.rebuilt_part(function, "optax_schedule")
         if registry.returns_another(function) or accepts(function, 0):
@@ -112,7 +109,7 @@ def _read_text(key: str, built_in: tuple[str, ...], text: str) -> PartSpec:
     if part.name not in factories:
         hint = nearest(part.name, [*built_in, *factories])
         raise ConfigError(
-            f"{documented_key(key)} = {text!r:.100} is unknown{hint}; allowed: {allowed}, a function as FILE.py:NAME",
+            f"{key} = {text!r:.100} is unknown{hint}; allowed: {allowed}, a function as FILE.py:NAME",
             code="unknown_word",
             key=key,
         )

@@ -18,8 +18,6 @@ from workbench.config import examples, inner_optimizers, outer_schedule, registr
 from workbench.config.aliases import (
     ALIASES,
     SLOT_KEYS,
-    documented_key,
-    documented_keys,
     known_key,
     nearest,
     unquoted,
@@ -31,7 +29,7 @@ from workbench.config.declaration import Setting, declared
 from workbench.config.grace_window import GRACE, GRACE_S, is_grace_duration
 from workbench.config.length import NO_LIMIT, is_limit
 from workbench.config.schema import RunConfig
-from workbench.config.stored_keys import DATA_CUSTOM, INNER_LR_SCHEDULE, MODEL_CUSTOM, OUTER_LEARNING_RATE
+from workbench.config.stored_keys import stored_key
 from workbench.config.typed_numbers import is_in_seconds, number_of, unquoted_numbers
 from workbench.errors import ConfigError
 
@@ -87,7 +85,7 @@ def slot_of(key: str) -> str:
 
 
 def resolve_options(values: Mapping[str, Any], present: Callable[[str], str]) -> dict[str, Any]:
-    """Read ``outer.rate`` as the setting ``outer_rate``, and so on, unless the chosen part has an option of that name.
+    """Read ``outer.rate`` as ``outer_learning_rate``, and so on, unless the chosen part has an option of that name.
 
     The chosen part is that of ``values``, or else the ``present`` one of its slot.
     """
@@ -107,7 +105,7 @@ def with_options(values: Mapping[str, Any], present: Callable[[str], str]) -> di
         slot, _, option = key.rpartition(".")
         if _is_constant_rate(slot, merged.get(slot, present(slot))):
             raise ConfigError(
-                f"{documented_key(slot)} is a number, so it has no option {option!r}; give it a schedule with one",
+                f"{slot} is a number, so it has no option {option!r}; give it a schedule with one",
                 code="unknown_key",
                 key=key,
             )
@@ -125,7 +123,7 @@ def options_of(slot: str, value: str | float) -> dict[str, Any]:
 
 def _is_constant_rate(key: str, value: Any) -> bool:
     """Return whether a value is meant as a number for the outer learning rate, whose slot may also hold a schedule."""
-    return key == OUTER_LEARNING_RATE and not outer_schedule.is_schedule(value)
+    return key == "outer_learning_rate" and not outer_schedule.is_schedule(value)
 
 
 def live_keys(*classes: str) -> tuple[str, ...]:
@@ -170,7 +168,7 @@ def setting_of(key: str) -> Setting | None:
             "method stands for several settings, which hold for a whole run; train another run with it", key=key
         )
     group, _, _name = key.partition(".")
-    keys_in_group = documented_keys(known for known in SETTINGS if known.startswith(f"{group}."))
+    keys_in_group = ", ".join(known for known in SETTINGS if known.startswith(f"{group}."))
     if key in GROUPS:
         raise ConfigError(f"{key} is a group of keys, not a key; allowed: {keys_in_group}", code="unknown_key", key=key)
 
@@ -188,12 +186,10 @@ def setting_of(key: str) -> Setting | None:
 
 
 def _find_similar_keys(key: str) -> list[str]:
-    """Return up to three documented keys of which a spelling resembles ``key``, as a whole or by its last word."""
+    """Return up to three keys of which a spelling resembles ``key``, as a whole or by its last word."""
     key = key.lower()
     keys_by_spelling = {
-        spelling: documented_key(stored)
-        for stored in SETTINGS
-        for spelling in (stored, documented_key(stored), *ALIASES.get(stored, ()))
+        spelling: known for known in SETTINGS for spelling in (stored_key(known), known, *ALIASES.get(known, ()))
     }
     last_word = key.split(".")[-1]
     spellings = [spelling for spelling in keys_by_spelling if spelling.split(".")[-1] == last_word]
@@ -290,9 +286,9 @@ def convert(key: str, value: Any) -> Any:
             value = join_paths(value)
         elif key == "model.frozen" and all(isinstance(glob, str) for glob in value):
             value = ",".join(value)
-    if key == MODEL_CUSTOM:
+    if key == "model.custom":
         refuse_bare_model(value)
-    if key == DATA_CUSTOM and examples.is_examples(value):
+    if key == "data.custom" and examples.is_examples(value):
         return examples.complete(value)
     if key == examples.SPLIT_KEY:
         return _convert_validation(value)
@@ -300,11 +296,11 @@ def convert(key: str, value: Any) -> Any:
     value = _as_python(value)
     if isinstance(value, datetime.timedelta) and is_in_seconds(key):
         value = value.total_seconds()
-    if key == OUTER_LEARNING_RATE:
+    if key == "outer_learning_rate":
         if outer_schedule.is_schedule(value):
             return outer_schedule.complete(value)
     elif setting.slot and (callable(value) or isinstance(value, str | tuple) or registry.is_optimizer(value)):
-        if key in (inner_optimizers.OPTIMIZER, INNER_LR_SCHEDULE):
+        if key in (inner_optimizers.OPTIMIZER, "inner.lr_schedule"):
             return inner_optimizers.complete(key, setting.choices, value)
         return registry.complete(setting.slot, key, value)
     return _convert_plain_value(key, setting, value)
@@ -324,7 +320,7 @@ def _convert_plain_value(key: str, setting: Setting, value: Any) -> Any:
 
 
 def _make_value_error(key: str, value: Any, problem: str, code: str = "wrong_type") -> ConfigError:
-    return ConfigError(f"{documented_key(key)} = {quote_value(value)} {problem}", code=code, key=key)
+    return ConfigError(f"{key} = {quote_value(value)} {problem}", code=code, key=key)
 
 
 def expand_grace(values: Mapping[str, Any]) -> dict[str, Any]:
@@ -352,11 +348,11 @@ def require_live(key: str) -> None:
     """Raise `ConfigError`, with the allowed keys, unless ``key`` may change during a run."""
     if (slot_of(key) or key) in _LIVE_KEYS:
         return
-    allowed = f"live settings: {documented_keys(_LIVE_KEYS)}"
+    allowed = f"live settings: {', '.join(_LIVE_KEYS)}"
     if key not in SETTINGS:
-        hint = nearest(str(key), map(documented_key, _LIVE_KEYS))
+        hint = nearest(str(key), _LIVE_KEYS)
         raise ConfigError(f"unknown key {quote_value(key)}{hint}; {allowed}", code="unknown_key", key=key)
-    raise ConfigError(f"{documented_key(key)} cannot change while a run goes on; {allowed}", key=key)
+    raise ConfigError(f"{key} cannot change while a run goes on; {allowed}", key=key)
 
 
 def live_value(key: str, value: Any) -> Any:
@@ -416,7 +412,7 @@ def _check_value(key: str, setting: Setting, value: Any) -> Any:
         problem = f"is not {WORDS[kind]}"
         code = "wrong_type"
         if isinstance(value, list):
-            problem += f" (to compare several values, sweep {{{documented_key(key)!r}: [...]}})"
+            problem += f" (to compare several values, sweep {{{key!r}: [...]}})"
 
     problem += f"; allowed: {allowed(key)}"
     if key == GRACE:

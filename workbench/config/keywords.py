@@ -8,7 +8,7 @@ from datetime import timedelta
 from os import PathLike
 from typing import Any, Literal, SupportsFloat, TypedDict
 
-from workbench.config.completion import collect_keywords, fields_for_type_checkers
+from workbench.config.completion import collect_keywords
 
 type Duration = SupportsFloat | str | timedelta
 """Seconds, or a text with a unit, such as ``"200ms"``."""
@@ -1144,54 +1144,3 @@ def collect_run_settings(
     **others: Any,
 ) -> Any:
     """Return the given settings as a dict."""
-
-
-@fields_for_type_checkers
-class RunConfigNames:
-    """Documented names of `RunConfig`, which `with_documented_names` implements."""
-
-    sync_interval: int = 12
-    outer_learning_rate: float | str = 0.5
-    checkpoint_every: int = 0
-    checkpoint_every_s: float = 0.0
-    checkpoints_kept: int = 3
-
-
-@fields_for_type_checkers
-class ModelConfigNames:
-    """Documented names of `ModelConfig`, which `with_documented_names` implements."""
-
-    seq_len: int = 64
-    moe_top_k: int = 2
-    aux_loss_weight: float = 0.01
-    custom: str = ""
-
-
-@fields_for_type_checkers
-class DataConfigNames:
-    """Documented names of `DataConfig`, which `with_documented_names` implements."""
-
-    image_size: int = 8
-    custom: str = ""
-
-
-@fields_for_type_checkers
-class InnerConfigNames:
-    """Documented names of `InnerConfig`, which `with_documented_names` implements."""
-
-    learning_rate: float = 0.003
-    min_lr_ratio: float = 0.1
-    lr_schedule: str = "cosine"
-    warmup_steps: int = 30
-    decay_steps: int = 0
-    weight_decay: float = 0.1
-    max_grad_norm: float = 1.0
-    batch_size: int = 8
-    gradient_accumulation_steps: int = 1
-
-
-@fields_for_type_checkers
-class VirtualConfigNames:
-    """Documented names of `VirtualConfig`, which `with_documented_names` implements."""
-
-    packet_loss: float = 0.0

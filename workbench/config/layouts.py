@@ -91,7 +91,7 @@ def make_all_like(config: RunConfig, learner: int) -> RunConfig:
     batch_sizes: tuple[int, ...] = ()
     if config.inner.batch_sizes:  # so that no remedy proposes another ``inner.batch_size``, which would not act
         batch_sizes = (batch_size,) * config.learners
-    inner = replace(config.inner, mesh=mesh, meshes="", batch=batch_size, batch_sizes=batch_sizes)
+    inner = replace(config.inner, mesh=mesh, meshes="", batch_size=batch_size, batch_sizes=batch_sizes)
     return replace(config, inner=inner)
 
 

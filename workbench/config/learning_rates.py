@@ -9,15 +9,20 @@ from workbench.config.inner_optimizers import OPTIMIZER, has_own_learning_rate, 
 from workbench.config.keys import SETTINGS, flatten, options_of
 from workbench.config.schema import RunConfig
 from workbench.config.script_limits import LR_SCALE
-from workbench.config.stored_keys import INNER_LEARNING_RATE, INNER_LR_SCHEDULE, OUTER_LEARNING_RATE
 
-OUTER_LEARNING_RATES = (OUTER_LEARNING_RATE, "outer.rate", "outer.learning_rate", "outer.lr", "outer_rate.peak")
+OUTER_LEARNING_RATES = (
+    "outer_learning_rate",
+    "outer.rate",
+    "outer.learning_rate",
+    "outer.lr",
+    "outer_learning_rate.peak",
+)
 """The setting of the built-in outer optimisers, and the usual names of the option of any other one or a schedule."""
 INNER_RATE_OPTIONS = tuple(
-    f"{slot}.{name}" for slot in (OPTIMIZER, INNER_LR_SCHEDULE) for name in ("learning_rate", "lr", "peak")
+    f"{slot}.{name}" for slot in (OPTIMIZER, "inner.lr_schedule") for name in ("learning_rate", "lr", "peak")
 )
 """The usual names of the option by which a function that makes an inner optimiser or a schedule takes its rate."""
-INNER_LEARNING_RATES = (INNER_LEARNING_RATE, *INNER_RATE_OPTIONS, LR_SCALE)
+INNER_LEARNING_RATES = ("inner.learning_rate", *INNER_RATE_OPTIONS, LR_SCALE)
 LEARNING_RATES = (*INNER_LEARNING_RATES, *OUTER_LEARNING_RATES)
 UNKNOWN_OUTER = "outer"
 """Stand-in for the key of an outer learning rate that is none of `OUTER_LEARNING_RATES`."""
@@ -32,7 +37,7 @@ def effective_values(config: RunConfig) -> dict[str, Any]:
             values |= options_of(key, value)
     # Plain averaging, as in data parallel and local SGD.
     if config.outer == "sgd" and config.outer_learning_rate == 1.0:
-        values.pop(OUTER_LEARNING_RATE, None)
+        values.pop("outer_learning_rate", None)
     return values
 
 
@@ -44,8 +49,8 @@ def inner_learning_rate(config: RunConfig) -> str:
     """
     inner = config.inner
     if not replaces_learning_rate(inner.optimizer, inner.lr_schedule):
-        return INNER_LEARNING_RATE
-    options = options_of(INNER_LR_SCHEDULE, inner.lr_schedule)
+        return "inner.learning_rate"
+    options = options_of("inner.lr_schedule", inner.lr_schedule)
     if has_own_learning_rate(inner.optimizer):
         options = options_of(OPTIMIZER, inner.optimizer)
     return next((key for key in INNER_RATE_OPTIONS if isinstance(options.get(key), float)), LR_SCALE)
@@ -63,8 +68,10 @@ def learning_rates(config: RunConfig) -> list[str]:
 def has_unknown_outer_learning_rate(config: RunConfig) -> bool:
     """Return whether a run has an outer optimiser whose learning rate is none of `OUTER_LEARNING_RATES`."""
     values = effective_values(config)
-    is_scheduled = isinstance(values.get(OUTER_LEARNING_RATE), str)
-    if values.get("outer", "sgd") == "sgd" and not is_scheduled:  # it has ``outer_rate``, or no learning rate at all
+    is_scheduled = isinstance(values.get("outer_learning_rate"), str)
+    if (
+        values.get("outer", "sgd") == "sgd" and not is_scheduled
+    ):  # it has ``outer_learning_rate``, or no learning rate at all
         return False
     return set(OUTER_LEARNING_RATES).isdisjoint(learning_rates(config))
 
@@ -82,10 +89,10 @@ def untuned_of(needed: Iterable[str], tuned: Collection[str]) -> str:
 
     Any tuned option of ``outer`` counts for `UNKNOWN_OUTER`, and the factor on the updates for any inner rate.
 
-    >>> untuned_of(["inner.rate", "outer"], ["outer.step_size"])
-    'inner.rate'
+    >>> untuned_of(["inner.learning_rate", "outer"], ["outer.step_size"])
+    'inner.learning_rate'
     """
-    if any(key.startswith(("outer.", OUTER_LEARNING_RATE)) for key in tuned):
+    if any(key.startswith(("outer.", "outer_learning_rate")) for key in tuned):
         tuned = [*tuned, UNKNOWN_OUTER]
     if LR_SCALE in tuned:
         tuned = [*tuned, *INNER_LEARNING_RATES]

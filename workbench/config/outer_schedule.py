@@ -4,7 +4,6 @@ import re
 from typing import Any
 
 from workbench.config import registry
-from workbench.config.stored_keys import OUTER_LEARNING_RATE
 
 FOLDER = "outer_schedules"
 
@@ -22,4 +21,4 @@ def complete(schedule: Any) -> str:
             return str(registry.rebuilt_part(schedule, maker))
     if callable(schedule) and registry.returns_another(schedule):
         return str(registry.custom_part(schedule))
-    return registry.complete(FOLDER, OUTER_LEARNING_RATE, schedule)
+    return registry.complete(FOLDER, "outer_learning_rate", schedule)

@@ -16,18 +16,18 @@ _SCALING_KEYS = ("merge", "outer", "outer_momentum", "correct", "weights")
 _RULES_BY_LENGTH = ("mean", "rda", "rda_all")
 """Merge rules that give ever more tensors the mean of the contributions' norms, which the norm of their mean lacks."""
 _WITH_MOMENTUM = ("nesterov", "heavy_ball")
-"""Outer optimisers whose steps approach ``outer_rate / (1 - outer_momentum)`` times a steady outer gradient."""
+"""Outer optimisers whose steps approach the learning rate over ``1 - outer_momentum`` times a steady outer gradient."""
 
 
 def step_length_change(before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
     """Return what a change does to the outer step, as the predicate of a sentence about that change.
 
-    ``before`` and ``after`` are settings by stored key; those that both lack count as equal. The result is empty if the
+    ``before`` and ``after`` are settings by key; those that both lack count as equal. The result is empty if the
     step keeps its length, or if each side has an outer learning rate of its own. No part is executed.
 
     >>> step_length_change({"merge": "rda"}, {"merge": "mean"})
     'also shortens the outer step, at a learning rate that was not tuned for it'
-    >>> step_length_change({"merge": "rda", "outer_rate": 0.5}, {"merge": "mean", "outer_rate": 0.7})
+    >>> step_length_change({"merge": "rda", "outer_learning_rate": 0.5}, {"merge": "mean", "outer_learning_rate": 0.7})
     ''
     """
     if "gradient" in (before.get("inner.payload"), after.get("inner.payload")):  # there is no outer optimiser

@@ -3,8 +3,6 @@
 import logging
 from typing import Any
 
-from workbench.config.stored_keys import CHECKPOINT_EVERY, CHECKPOINT_EVERY_S, SYNC_INTERVAL
-
 logger = logging.getLogger(__name__)
 
 _LLAMA: dict[str, Any] = {"model.vocab": 49152, "model.tie_embeddings": True, "model.norm_eps": 1e-5}
@@ -18,64 +16,64 @@ LARGE_MODEL_TIMEOUTS = {
 _ACCELERATED: dict[str, Any] = {
     "model.dtype": "bf16",
     "model.remat": True,
-    SYNC_INTERVAL: 24,
+    "sync_interval": 24,
     "fragments": 24,
     "eval_every": 1000,
     "eval_batches": 32,
-    CHECKPOINT_EVERY_S: 1800.0,
+    "checkpoint_every_s": 1800.0,
     **LARGE_MODEL_TIMEOUTS,
 }
 
 PRESETS: dict[str, dict[str, Any]] = {
-    "tiny-4": {"learners": 4, "rounds": 900, CHECKPOINT_EVERY: 120},
-    "small-8": {"learners": 8, "rounds": 600, CHECKPOINT_EVERY: 120},
+    "tiny-4": {"learners": 4, "rounds": 900, "checkpoint_every": 120},
+    "small-8": {"learners": 8, "rounds": 600, "checkpoint_every": 120},
     "lab-4": {
         "learners": 4,
         "rounds": 160,
         "fragments": 4,
-        CHECKPOINT_EVERY: 40,
+        "checkpoint_every": 40,
         "eval_every": 8,
         "eval_batches": 2,
         "eval_batch": 64,
         "data.source": "workbench_manual",
         "machine.min_step_s": 0.1,  # as long as a step in virtual time
-        "inner": {"batch": 4, "rate": 0.01, "warmup": 10},
-        "model": {"layers": 1, "width": 32, "mlp": 64, "context": 32},
+        "inner": {"batch_size": 4, "learning_rate": 0.01, "warmup_steps": 10},
+        "model": {"layers": 1, "width": 32, "mlp": 64, "seq_len": 32},
     },
     "storm": {
         "learners": 8,
         "rounds": 5000,
         "grace_cap_steps": 1.5,
         "eligibility": "paced",
-        CHECKPOINT_EVERY_S: 60.0,
+        "checkpoint_every_s": 60.0,
         "eval_every": 100,
-        "inner": {"batch": 8, "schedule": "constant"},
-        "model": {"layers": 2, "width": 64, "heads": 2, "kv_heads": 1, "mlp": 128, "context": 64},
+        "inner": {"batch_size": 8, "lr_schedule": "constant"},
+        "model": {"layers": 2, "width": 64, "heads": 2, "kv_heads": 1, "mlp": 128, "seq_len": 64},
     },
     "llama-20m": {
         **_LLAMA,
         "learners": 2,
         "rounds": 2000,
-        CHECKPOINT_EVERY: 600,
+        "checkpoint_every": 600,
         "eval_every": 100,
         "eval_batches": 8,
-        "inner": {"batch": 4, "rate": 2e-3},
-        "model": {"layers": 8, "width": 256, "heads": 4, "kv_heads": 2, "mlp": 1024, "context": 256},
+        "inner": {"batch_size": 4, "learning_rate": 2e-3},
+        "model": {"layers": 8, "width": 256, "heads": 4, "kv_heads": 2, "mlp": 1024, "seq_len": 256},
     },
     "llama-150m": {
         **_LLAMA,
         **_ACCELERATED,
         "rounds": 24_000,
-        "inner": {"batch": 8, "accumulation": 4, "rate": 6e-4, "warmup": 1000},
-        "model": {"layers": 12, "width": 896, "heads": 14, "kv_heads": 14, "mlp": 2176, "context": 1024},
+        "inner": {"batch_size": 8, "gradient_accumulation_steps": 4, "learning_rate": 6e-4, "warmup_steps": 1000},
+        "model": {"layers": 12, "width": 896, "heads": 14, "kv_heads": 14, "mlp": 2176, "seq_len": 1024},
     },
     "llama-1b": {
         **_LLAMA,
         **_ACCELERATED,
         "rounds": 40_000,
         "model.remat_policy": "keep_matmuls",
-        "inner": {"batch": 4, "accumulation": 16, "rate": 3e-4, "warmup": 2000},
-        "model": {"layers": 16, "width": 2048, "heads": 32, "kv_heads": 8, "mlp": 8192, "context": 2048},
+        "inner": {"batch_size": 4, "gradient_accumulation_steps": 16, "learning_rate": 3e-4, "warmup_steps": 2000},
+        "model": {"layers": 16, "width": 2048, "heads": 32, "kv_heads": 8, "mlp": 8192, "seq_len": 2048},
     },
 }
 """Keys that differ from `RunConfig`'s defaults, by preset."""

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from workbench.config import examples
-from workbench.config.aliases import documented_key, nearest, word_of
+from workbench.config.aliases import nearest, word_of
 from workbench.config.calling import ARGUMENTS, CTX, OPTION_TYPES, can_call, is_state_or_context
 from workbench.config.custom_code.array_files import ARRAYS as ARRAYS
 from workbench.config.custom_code.array_files import array_folders as array_folders
@@ -221,16 +221,14 @@ def complete(folder: str, key: str, value: Any) -> str:
             return str(PartSpec(name, built_in[name]).changed(part.options))
         hint = nearest(name, built_in)
     allowed = ", ".join([*built_in, "a custom function as FILE.py:NAME"])
-    raise ConfigError(
-        f"{documented_key(key)} = {value!r:.100} is unknown{hint}; allowed: {allowed}", code="unknown_word", key=key
-    )
+    raise ConfigError(f"{key} = {value!r:.100} is unknown{hint}; allowed: {allowed}", code="unknown_word", key=key)
 
 
 def refuse_file_name(key: str, value: Any) -> None:
     """Refuse ``FILE.py:NAME`` where no file is run, since the text may come from a tape or a message."""
     if names_code(value):
         raise ConfigError(
-            f"{documented_key(key)} = {value!r:.100} names a file, which is not run here; in Python, import the "
+            f"{key} = {value!r:.100} names a file, which is not run here; in Python, import the "
             "function and pass the function itself (FILE.py:NAME is for --set and --config)",
             code="unknown_word",
             key=key,

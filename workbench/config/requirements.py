@@ -3,7 +3,6 @@
 from collections.abc import Mapping
 from typing import Any
 
-from workbench.config.aliases import documented_key
 from workbench.config.registry import read_part
 from workbench.errors import ConfigError
 
@@ -42,7 +41,7 @@ def refusal(values: Mapping[str, Any], slot: str, key: str, needed: str, why: st
     Parameters
     ----------
     values
-        All settings, by stored key.
+        All settings, by key.
     slot, key
         The setting that chooses the part, and the one that it cannot work with.
     needed
@@ -52,7 +51,7 @@ def refusal(values: Mapping[str, Any], slot: str, key: str, needed: str, why: st
     """
     value = str(values[key]).partition("(")[0].lower()
     part = read_part(values[slot]).name
-    line = f"{slot} = {part} cannot work with {documented_key(key)} = {value}: {why} (try {needed})"
+    line = f"{slot} = {part} cannot work with {key} = {value}: {why} (try {needed})"
     return conflict(key, line)
 
 
@@ -67,7 +66,7 @@ def require(values: Mapping[str, Any], slot: str, needs: Requirements) -> None:
     Parameters
     ----------
     values
-        All settings, by stored key.
+        All settings, by key.
     slot
         The setting that chooses the part.
     needs
@@ -76,7 +75,7 @@ def require(values: Mapping[str, Any], slot: str, needs: Requirements) -> None:
     for key, (allowed, why) in needs.items():
         if values[key] in allowed:
             continue
-        needed = f"{documented_key(key)}={allowed[0]}"
+        needed = f"{key}={allowed[0]}"
         if allowed[0] == "":  # only ``data.custom`` must be empty for some parts
             needed = "built-in data"
         raise refusal(values, slot, key, needed, why)

@@ -22,7 +22,6 @@ from workbench.config.declaration import (
     Earlier,
     setting,
     shared,
-    with_documented_names,
 )
 from workbench.config.groups import (
     EVALUATED,
@@ -34,10 +33,10 @@ from workbench.config.groups import (
     UntilConfig,
     VirtualConfig,
 )
-from workbench.config.keywords import RunConfigNames, RunKeywords, collect_run_settings
+from workbench.config.keywords import RunKeywords, collect_run_settings
 from workbench.config.length import NO_LIMIT, RunLength
 from workbench.config.presets import warn_of_unused_preset
-from workbench.config.stored_keys import INNER_BATCH_SIZE
+from workbench.config.stored_keys import accept_stored_names, with_documented_keys
 from workbench.errors import ConfigError
 
 WITH_MOMENTUM = ("nesterov", "momentum_lookahead", "heavy_ball")
@@ -47,10 +46,10 @@ ADAPTIVE = ("grace", "adaptive")
 """Setting with which those of the adaptive grace have an effect (`Setting.acts_with`)."""
 
 
-@with_documented_names
+@accept_stored_names()
 @recording_arguments
 @dataclass(frozen=True)
-class RunConfig(GivenKeysRecord, RunConfigNames):
+class RunConfig(GivenKeysRecord):
     """Everything that defines a run; ``workbench train --keys`` lists the settings with their allowed values.
 
     A configuration is immutable, and is checked when it is built. Each setting is an attribute, such as
@@ -79,12 +78,11 @@ class RunConfig(GivenKeysRecord, RunConfigNames):
         aliases=("merges",),
         what_if="schedule",
     )
-    period: int = setting(
+    sync_interval: int = setting(
         12,
         "steps between two rounds of the same fragment (H)",
         1,
         10**6,
-        name="sync_interval",
         aliases=("h", "sync_every"),
         why_not="the rounds of the tape would be due at other steps",
     )
@@ -163,12 +161,11 @@ class RunConfig(GivenKeysRecord, RunConfigNames):
         **MERGE,
     )
     outer: str = setting("nesterov", "outer optimiser", slot="outer", **MERGE)
-    outer_rate: float | str = setting(
+    outer_learning_rate: float | str = setting(
         0.5,
         "learning rate of the outer optimiser, or an optax schedule over the run's rounds",
         0,
         100,
-        name="outer_learning_rate",
         aliases=("outer_lr",),
         slot="outer_schedules",
         acts_with=("outer", *WITH_MOMENTUM, "sgd"),
@@ -271,13 +268,9 @@ class RunConfig(GivenKeysRecord, RunConfigNames):
         0.1,
         86400,
     )
-    snapshot_every: int = setting(
-        0, "merges between two checkpoints; 0: none by count", 0, 10**9, name="checkpoint_every"
-    )
-    snapshot_every_s: float = setting(
-        0.0, "time between two checkpoints [s]; 0: none by time", 0, 10**7, name="checkpoint_every_s"
-    )
-    snapshots_kept: int = setting(3, "newest checkpoints that are kept; 0: all", 0, 10**9, name="checkpoints_kept")
+    checkpoint_every: int = setting(0, "merges between two checkpoints; 0: none by count", 0, 10**9)
+    checkpoint_every_s: float = setting(0.0, "time between two checkpoints [s]; 0: none by time", 0, 10**7)
+    checkpoints_kept: int = setting(3, "newest checkpoints that are kept; 0: all", 0, 10**9)
     eval_every: int = setting(
         50, "merges between two evaluations, fewer where the loss falls fast; 0: never", 0, 10**9, per_machine=True
     )
@@ -296,7 +289,7 @@ class RunConfig(GivenKeysRecord, RunConfigNames):
         10**6,
         acts_with=EVALUATED,
         per_machine=True,
-        earlier=Earlier(same_as=INNER_BATCH_SIZE, beside="eval_batches"),
+        earlier=Earlier(same_as="inner.batch_size", beside="eval_batches"),
     )
     audit_every: int = setting(
         0,
@@ -454,7 +447,11 @@ class RunConfig(GivenKeysRecord, RunConfigNames):
                 object.__setattr__(self, "rounds", NO_LIMIT)
 
     def __setstate__(self, state: dict[str, Any]) -> None:
-        super().__setstate__({"chosen_method": None, "script": ScriptConfig(), **state})  # earlier releases had neither
+        # Earlier releases had no method and no script, and pickled the stored keys.
+        state = {"chosen_method": None, "script": ScriptConfig(), **with_documented_keys(state)}
+        if state["chosen_method"] is not None:
+            state["chosen_method"] = state["chosen_method"].rename_keys(with_documented_keys)
+        super().__setstate__(state)
 
     @property
     def method(self) -> str:

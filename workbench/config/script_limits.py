@@ -8,7 +8,6 @@ the factor ``learner.rate_scale``, if it reads that. A batch size and a length r
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
-from workbench.config.aliases import documented_key
 from workbench.config.attention import XLA
 from workbench.config.keys import SETTINGS, flatten, value_of
 from workbench.config.methods import METHODS
@@ -23,7 +22,6 @@ from workbench.config.placeholders import (
 )
 from workbench.config.registry import read_part
 from workbench.config.schema import RunConfig
-from workbench.config.stored_keys import INNER_LEARNING_RATE
 from workbench.errors import ConfigError
 
 LR_SCALE = "inner.lr_scale"
@@ -47,7 +45,7 @@ _TIMING_POLICIES = ("fixed", "pipeline")
 
 def why_ignored(key: str) -> str:
     """Return why a setting has no effect on any script; "" if it has one."""
-    if key in (INNER_LEARNING_RATE, LR_SCALE, NUMERICS):
+    if key in ("inner.learning_rate", LR_SCALE, NUMERICS):
         return ""
     return next((reason for start, reason in OWNED_BY_SCRIPT.items() if key.startswith(start)), "")
 
@@ -56,7 +54,7 @@ def refuse_ignored(keys: Iterable[str]) -> None:
     """Raise `ConfigError` for the first of some keys that has no effect on a script."""
     for key in keys:
         if reason := why_ignored(key):
-            raise _conflict(key, f"{documented_key(key)} has no effect on a training script: {reason}")
+            raise _conflict(key, f"{key} has no effect on a training script: {reason}")
 
 
 def check_script(config: RunConfig) -> None:
@@ -122,14 +120,14 @@ def check_abilities(config: RunConfig, *, evaluates: bool, reads_rate_scale: boo
 
 def find_scaling_key(config: RunConfig) -> str | None:
     """Return a setting that scales a script's learning rate; None if both factors are 1."""
-    return next((key for key in (INNER_LEARNING_RATE, LR_SCALE) if value_of(config, key) != 1.0), None)
+    return next((key for key in ("inner.learning_rate", LR_SCALE) if value_of(config, key) != 1.0), None)
 
 
 def check_script_rate(learning_rate: float) -> None:
     """Refuse an ``inner.learning_rate`` for a script that seems to be meant as a learning rate, and not as a factor."""
     if 0 < learning_rate < RATE_SCALE_MIN:
         raise _conflict(
-            INNER_LEARNING_RATE,
+            "inner.learning_rate",
             f"inner.learning_rate = {learning_rate:g} looks like a learning rate, "
             "but for a script it is a factor on the script's own; "
             f"allowed: 1 (no change; script=[...] sets it), 0, or at least {RATE_SCALE_MIN:g}; "
@@ -142,15 +140,15 @@ def check_changes(header: Mapping[str, Any], keys: Collection[str]) -> None:
     if not header.get("script"):
         return
     refuse_ignored(keys)
-    for key in (INNER_LEARNING_RATE, LR_SCALE):
+    for key in ("inner.learning_rate", LR_SCALE):
         if key in keys and not header["script"]["reads_rate_scale"]:
             raise rate_is_ignored(key)
 
 
-def rate_is_ignored(key: str = INNER_LEARNING_RATE) -> ConfigError:
+def rate_is_ignored(key: str = "inner.learning_rate") -> ConfigError:
     return _conflict(
         key,
-        f"{documented_key(key)} has no effect on this script: it is the factor learner.rate_scale (1 by default), "
+        f"{key} has no effect on this script: it is the factor learner.rate_scale (1 by default), "
         "which the script does not apply; multiply its learning rate by that, or neither set nor tune it (--no-tune)",
     )
 

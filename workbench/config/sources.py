@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from workbench.config.aliases import documented_key, nearest
+from workbench.config.aliases import nearest
 from workbench.config.changes import NO_CHANGES, ConfigDraft
 from workbench.config.derived import SOURCES, add_implied_settings
 from workbench.config.keys import METHOD, flatten, quote_value
@@ -21,7 +21,6 @@ from workbench.config.methods import (
 )
 from workbench.config.presets import PRESETS
 from workbench.config.schema import RunConfig
-from workbench.config.stored_keys import INNER_DECAY_STEPS
 from workbench.config.typed_settings import parse_sets, read_settings, read_settings_file
 from workbench.errors import ConfigError
 from workbench.utils.files import dotted
@@ -51,7 +50,7 @@ class ConfigSources:
         self._preset = self._named.get("preset", "")
         _check_preset(self._preset)
         base = ConfigDraft.of_preset(self._preset)
-        # Source by source, so that a later `outer_rate` overrides an earlier `outer.rate`.
+        # Source by source, so that a later `outer_learning_rate` overrides an earlier `outer.rate`.
         self._file, flags, keywords = (base.resolve_options(source, self._named) for source in (file, flags, keywords))
         self._typed = flags | keywords
 
@@ -121,7 +120,7 @@ class ConfigSources:
                 f"the name {name} in it changes none, but --method {name} does"
             )
         # Baselines and earlier releases store a derived length, and the file does not tell it from a chosen one.
-        if config.inner.decay_steps and INNER_DECAY_STEPS not in self._changes and RunLength.of(config).has_budget:
+        if config.inner.decay_steps and "inner.decay_steps" not in self._changes and RunLength.of(config).has_budget:
             yield (
                 f"the learning rate schedule keeps inner.decay_steps = {config.inner.decay_steps} of {self._toml}; "
                 "with inner.decay_steps=0 it follows the budget"
@@ -136,4 +135,4 @@ def _check_preset(name: str) -> None:
 
 def _list_values(keys: Iterable[str], values: Mapping[str, Any]) -> str:
     """Return some settings as ``KEY = VALUE``, with parts by their name alone."""
-    return ", ".join(f"{documented_key(key)} = {str(values[key]).partition('(')[0]}" for key in keys)
+    return ", ".join(f"{key} = {str(values[key]).partition('(')[0]}" for key in keys)

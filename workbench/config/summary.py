@@ -1,8 +1,7 @@
-"""A configuration in short: its preset, and what differs from it under the documented names."""
+"""A configuration in short: its preset, and what differs from it."""
 
 from typing import Any
 
-from workbench.config.aliases import documented_key
 from workbench.config.differences import diff, find_preset
 from workbench.config.keys import METHOD, as_typed, flatten
 from workbench.config.schema import RunConfig
@@ -10,7 +9,7 @@ from workbench.utils.keys.redactor import KeyRedactor
 
 
 def list_changed_keys(base: RunConfig, config: RunConfig) -> list[str]:
-    """Return the stored keys in which ``config`` differs from ``base``, after ``method`` if that differs."""
+    """Return the keys in which ``config`` differs from ``base``, after ``method`` if that differs."""
     keys = list(diff(base, config))
     if config.method != base.method:
         keys.insert(0, METHOD)
@@ -18,7 +17,7 @@ def list_changed_keys(base: RunConfig, config: RunConfig) -> list[str]:
 
 
 def format_values(config: RunConfig) -> dict[str, str]:
-    """Return the method and all settings as Python literals, by stored key.
+    """Return the method and all settings as Python literals, by key.
 
     Access keys, as in a script's command, are hidden, because a notebook stores its outputs.
     """
@@ -38,7 +37,7 @@ def summarize_config(config: RunConfig) -> str:
     """
     base = find_preset(config)
     values = format_values(config)
-    changes = ", ".join(f"{documented_key(key)}={values[key]}" for key in list_changed_keys(base, config))
+    changes = ", ".join(f"{key}={values[key]}" for key in list_changed_keys(base, config))
     name = base.preset or "defaults"
     if not changes:
         return f"<RunConfig {name}>"

@@ -11,7 +11,6 @@ from workbench.config.length.conversions import horizon_of
 from workbench.config.methods import METHODS, resolved
 from workbench.config.methods.data_parallel import DATA_PARALLEL
 from workbench.config.schema import RunConfig
-from workbench.config.stored_keys import SYNC_INTERVAL
 
 SYNC_INTERVAL_MAX = 50
 """Most steps between two hand-overs, and so the most that a killed process loses."""
@@ -62,4 +61,4 @@ def _allows_rare_hand_overs(config: RunConfig) -> bool:
     is_data_parallel = resolved(METHODS[DATA_PARALLEL].values, values).items() <= values.items()
     # Any other codec or correction changes the params at each merge.
     copies_params = config.codec == config.update_codec == "f32" and config.correct == "none"
-    return is_data_parallel and copies_params and SYNC_INTERVAL not in given_keys(config)
+    return is_data_parallel and copies_params and "sync_interval" not in given_keys(config)

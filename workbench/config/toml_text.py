@@ -12,6 +12,7 @@ from workbench.config.methods import chosen_method_toml, complete_stored, curren
 from workbench.config.newer_settings import naming_newer_settings
 from workbench.config.placeholders import AS_TEXT, PLACEHOLDERS, placeholder_keys
 from workbench.config.schema import RunConfig
+from workbench.config.stored_keys import with_stored_keys
 from workbench.config.typed_settings import SCRIPT, convert_values
 from workbench.utils.files import read_toml, write_toml
 
@@ -33,6 +34,7 @@ def settings_toml(config: RunConfig) -> str:
         if (setting.written_if_set or key in unused_placeholders) and values[key] == setting.default:
             del values[key]
 
+    values = with_stored_keys(values)
     script = {key: values.pop(key) for key in list(values) if key.startswith(f"{SCRIPT}.")}
     if config.script == ScriptConfig():  # digests and cache keys of runs without a script are older than the table
         return write_toml(values)

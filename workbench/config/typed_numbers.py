@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
-from workbench.config.aliases import documented_key, strip_comment, unquoted
+from workbench.config.aliases import strip_comment, unquoted
 from workbench.errors import ConfigError
 from workbench.utils.decimals import scale_decimal
 
@@ -35,7 +35,7 @@ def number_of(key: str, text: str, kind: type) -> float | int:
     Parameters
     ----------
     key
-        The setting's stored key. A duration accepts units of time, and any other number the `SUFFIX_FACTORS`.
+        The setting's key. A duration accepts units of time, and any other number the `SUFFIX_FACTORS`.
     text
         The value as typed, perhaps with quotes or a comment.
     kind
@@ -57,7 +57,7 @@ def number_of(key: str, text: str, kind: type) -> float | int:
 
     if _THOUSANDS.fullmatch(text) or _AMBIGUOUS_COMMA_WITH_UNIT.fullmatch(text):
         readings = f"{text.replace(',', '.', 1)} or {text.replace(',', '')}"
-        line = f"{documented_key(key)} = {text!r} may mean {readings}; type it without a comma"
+        line = f"{key} = {text!r} may mean {readings}; type it without a comma"
         raise ConfigError(line, code="wrong_type", key=key)
     text = re.sub(r"^([+-]?\d+),(\d+)", r"\1.\2", text)  # a decimal comma
     with suppress(ValueError):

@@ -1,4 +1,4 @@
-"""Settings as a user types them, read into values of the right type under their stored keys."""
+"""Settings as a user types them, read into values of the right type under their keys."""
 
 import os
 import re
@@ -20,7 +20,7 @@ from workbench.config.methods import is_stored_key, method_name
 from workbench.config.newer_settings import naming_newer_settings
 from workbench.config.registry import from_file, is_optimizer
 from workbench.config.script_trust import trust_command
-from workbench.config.stored_keys import DATA_CUSTOM
+from workbench.config.stored_keys import stored_key
 from workbench.errors import ConfigError
 from workbench.utils.files import dotted, read_text, read_toml
 from workbench.utils.paths import local_path
@@ -67,7 +67,7 @@ def parse_sets(texts: Iterable[str]) -> dict[str, Any]:
 
 
 def parse_set(text: str) -> tuple[str, Any]:
-    """Return the stored key and the value of one ``KEY=VALUE``."""
+    """Return the key and the value of one ``KEY=VALUE``."""
     key, equals, value_text = text.partition("=")
     if not equals:
         raise ConfigError(f"--set {text} has no value; type --set KEY=VALUE, for example --set learners=4")
@@ -93,7 +93,7 @@ def find_group_key(group: str, value: Any) -> str:
     if isinstance(value, Path):
         return "model.pretrained"
     if not isinstance(value, str) or re.search(r"\.py:\w+$|@[0-9a-f]{16}$", value):
-        return f"{group}.own"
+        return f"{group}.custom"
 
     words = CHOICES[word_key]
     if word_of(value, words) in words:
@@ -112,12 +112,12 @@ def find_group_key(group: str, value: Any) -> str:
 
 
 def convert_settings(values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return values by stored key and in the types of their keys.
+    """Return values by key and in the types of their keys.
 
     ``model=``, ``data=`` and ``script=`` move to the keys that they stand for.
 
     >>> convert_settings({"sync_interval": "8", "model": "moe"})
-    {'period': 8, 'model.kind': 'moe'}
+    {'sync_interval': 8, 'model.kind': 'moe'}
     """
     by_key = {}
     for key, value in _with_typed_command(values).items():
@@ -159,7 +159,7 @@ def _store_examples(key: str, value: Any) -> Any:
             return {name: _store_examples(f"data.{name}", member) for name, member in value.items()}
         if known_key(key, TYPED) == examples.SPLIT_KEY:
             return examples.complete_split(value)
-    if key in ("data", "data.custom", DATA_CUSTOM) and examples.is_examples(value):
+    if key in ("data", "data.custom", stored_key("data.custom")) and examples.is_examples(value):
         return examples.complete(value)
     return value
 

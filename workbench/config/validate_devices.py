@@ -2,7 +2,6 @@
 
 import math
 
-from workbench.config.aliases import documented_key
 from workbench.config.examples import names_examples
 from workbench.config.keys import value_of
 from workbench.config.layouts import (
@@ -17,7 +16,6 @@ from workbench.config.layouts import (
 from workbench.config.registry import read_part
 from workbench.config.requirements import FIXED, conflict
 from workbench.config.schema import RunConfig
-from workbench.config.stored_keys import INNER_BATCH_SIZE
 from workbench.errors import ConfigError
 from workbench.host.cores import DATA, MODEL, parse_cores, parse_mesh, split_meshes
 
@@ -94,7 +92,7 @@ def _check_layout(config: RunConfig, layout: LearnerLayout, learner: int | None)
     if mesh and config.inner.has_stages:
         raise conflict(key, f"inner.delay_per = stage works on one device; leave out {key}")
 
-    batch_key = INNER_BATCH_SIZE
+    batch_key = "inner.batch_size"
     if learner is not None and learner < len(config.inner.batch_sizes):
         batch_key = BATCH_SIZES
     sizes = {DATA: {batch_key: layout.batch_size}, MODEL: {}}
@@ -103,7 +101,7 @@ def _check_layout(config: RunConfig, layout: LearnerLayout, learner: int | None)
     fitting_axes = {axis: math.gcd(count, *sizes[axis].values()) for axis, count in axes.items()}
     for axis, count in axes.items():
         if fitting_axes[axis] != count:
-            sizes_text = ", ".join(f"{documented_key(name)} = {size}" for name, size in sizes[axis].items())
+            sizes_text = ", ".join(f"{name} = {size}" for name, size in sizes[axis].items())
             advice = ",".join(f"{name}={devices}" for name, devices in fitting_axes.items())
             if learner is None:
                 advice = f"--mesh {advice}"

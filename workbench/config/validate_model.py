@@ -4,7 +4,6 @@ from workbench.config.derived import DIGITS_SIDE
 from workbench.config.groups import ModelConfig
 from workbench.config.requirements import conflict
 from workbench.config.schema import RunConfig
-from workbench.config.stored_keys import DATA_IMAGE_SIZE, MODEL_MOE_TOP_K, MODEL_SEQ_LEN
 
 
 def check_model(config: RunConfig) -> None:
@@ -14,7 +13,7 @@ def check_model(config: RunConfig) -> None:
     _check_attention(model)
     if model.kind == "moe" and model.moe_top_k > model.experts:
         raise conflict(
-            MODEL_MOE_TOP_K,
+            "model.moe_top_k",
             f"model.moe_top_k = {model.moe_top_k} is more than model.experts = {model.experts}; "
             f"allowed: 1 to {model.experts}",
         )
@@ -73,11 +72,11 @@ def _check_task(config: RunConfig) -> None:
             advice = "pictures; try --model vit"
         raise conflict("model.kind", f"model.kind = {model.kind!r} cannot learn from {advice}")
     if data.source == "digits" and data.image_size != DIGITS_SIDE:
-        raise conflict(DATA_IMAGE_SIZE, f"data.image_size = {data.image_size}, but digits have {DIGITS_SIDE}")
+        raise conflict("data.image_size", f"data.image_size = {data.image_size}, but digits have {DIGITS_SIDE}")
     patches = (data.image_size // model.patch) ** 2
     if has_images and (data.image_size % model.patch or model.seq_len != patches):
         raise conflict(
-            MODEL_SEQ_LEN,
+            "model.seq_len",
             f"model.seq_len = {model.seq_len} patches of {model.patch} pixels (model.patch) do not fill images of "
             f"{data.image_size} (data.image_size); allowed: a patch that divides the side, and as many as fill it (try "
             f"--set model.seq_len={patches})",

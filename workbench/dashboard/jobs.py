@@ -9,7 +9,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from workbench.config.aliases import documented_key
 from workbench.config.length import RunProgress
 from workbench.config.length import text as length_text
 from workbench.host.priority import BACKGROUND
@@ -50,7 +49,7 @@ class WhatIfRequest(NamedTuple):
 
     @property
     def name(self) -> str:
-        changes = [f"{documented_key(key)} = {value}" for key, value in self.changes]
+        changes = [f"{key} = {value}" for key, value in self.changes]
         return ", ".join([*changes, *(f"without {fault}" for fault in self.without)]) or "nothing changed"
 
     def arguments(self) -> list[str]:

@@ -12,7 +12,6 @@ from workbench.config.inner_optimizers import has_own_learning_rate
 from workbench.config.length import RunLength
 from workbench.config.length.conversions import horizon_of
 from workbench.config.registry import read_part
-from workbench.config.stored_keys import INNER_DECAY_STEPS
 from workbench.effects.codes import BETTER, WORSE
 from workbench.effects.comparison import PairedComparison
 from workbench.effects.design import CALIBRATION_PREFIX, Design
@@ -100,7 +99,7 @@ def shorten_settings(config: RunConfig) -> dict[str, float]:
     # A schedule that follows a budget shrinks with it.
     has_fixed_schedule = bool(inner.decay_steps or length.rounds) and not follows_budget(config)
     if has_fixed_schedule and (schedule_steps := horizon_of(config)):
-        settings[INNER_DECAY_STEPS] = round(LENGTH_SHARE * schedule_steps)
+        settings["inner.decay_steps"] = round(LENGTH_SHARE * schedule_steps)
     if length.rounds:
         settings["rounds"] = round(LENGTH_SHARE * length.rounds)
     if length.tokens:

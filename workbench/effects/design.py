@@ -6,6 +6,7 @@ from dataclasses import fields
 from typing import NamedTuple
 
 from workbench.algorithms.digest import digest
+from workbench.config.stored_keys import with_stored_keys
 from workbench.effects.codes import AT_HORIZON
 from workbench.effects.spans import find_span_end
 from workbench.effects.subjects import name_subject
@@ -259,7 +260,7 @@ def _choose_eval_every(plan: WhatIfPlan, arm_merges: int) -> int:
 def _make_key(plan: WhatIfPlan, epoch: int, end: _ArmEnd, while_it_lasted: bool) -> str:
     """Return the name of the folder of a question's pairs: a digest of the run, the change, the fork and the end."""
     # The repr of these values is a format. Another order, or a list for a tuple, would orphan all stored pairs.
-    settings = sorted(plan.changes.values.items())
+    settings = sorted(with_stored_keys(plan.changes.values).items())
     added_faults = [_list_given_fields(fault) for fault in plan.incidents.added_faults]
     change = (settings, plan.incidents.removed_names, added_faults)
     identity = (REVISION, plan.parent.header["run_id"], epoch, change, plan.fork_ns, end.last_merge, end.to_the_end)

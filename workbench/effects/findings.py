@@ -13,7 +13,6 @@ from typing import Any, NamedTuple
 import msgspec
 
 from workbench.analysis.run_sets.sweep_files import is_outdated
-from workbench.config.aliases import documented_key
 from workbench.effects.codes import LEVEL, NO_CHANGE
 from workbench.effects.grammar import state_claim
 from workbench.effects.store import FORMAT_WITH_OWN_DRAWS, SHARED_DRAWS
@@ -133,8 +132,8 @@ def identify_change(revision: int, time_ns: int) -> str:
 
 
 def identify_new_settings(values: Mapping[str, Any], from_round: int | None) -> str:
-    """Return the `EffectFinding.incident` of a question that only changes settings, given by their stored keys."""
-    settings = ", ".join(f"{documented_key(key)} = {value}" for key, value in values.items())
+    """Return the `EffectFinding.incident` of a question that only changes settings."""
+    settings = ", ".join(f"{key} = {value}" for key, value in values.items())
     if from_round:
         return f"setting {settings} from round {from_round} on"
     return f"setting {settings}"

@@ -6,12 +6,11 @@ from typing import Any, NamedTuple, Unpack
 from workbench.config import RunConfig, preset
 from workbench.config.keys import quote_value
 from workbench.config.keywords import RunKeywords
-from workbench.config.stored_keys import INNER_LR_SCHEDULE
 from workbench.errors import ConfigError
 from workbench.faults.scenario import format_scenario
 
 PRESET = "lab-4"
-CONSTANT_RATE = {INNER_LR_SCHEDULE: "constant"}
+CONSTANT_RATE = {"inner.lr_schedule": "constant"}
 """A constant learning rate, so that a late change can matter as much as an early one."""
 CALM = "calm"
 

@@ -12,7 +12,6 @@ from typing import Any, NamedTuple
 from workbench.config.methods import is_joint
 from workbench.config.registry import read_part
 from workbench.config.requirements import ALWAYS, STAR
-from workbench.config.stored_keys import SYNC_INTERVAL
 from workbench.health.changes import Changes, allowed, longer_interval
 from workbench.health.links import MeasuredLink
 
@@ -79,7 +78,7 @@ class LinkLoad(NamedTuple):
 
     @property
     def _interval_s(self) -> float:
-        return int(self.values[SYNC_INTERVAL]) * self.step_s
+        return int(self.values["sync_interval"]) * self.step_s
 
     def under(self, changes: Changes) -> LinkLoad:
         return self._replace(values={**self.values, **changes})
@@ -116,12 +115,12 @@ def changes_that_fit(load: LinkLoad) -> Changes:
             return changes
     growth = max(compressed.utilisation / LOAD_MAX, compressed.exchange_share / EXCHANGE_SHARE_MAX)
     if growth > GROWTH_MIN:
-        changes |= longer_interval(load.values, math.ceil(growth * load.values[SYNC_INTERVAL]))
-    if SYNC_INTERVAL not in changes:
+        changes |= longer_interval(load.values, math.ceil(growth * load.values["sync_interval"]))
+    if "sync_interval" not in changes:
         return changes
     syncs = min(
         changes.get("rounds", math.inf) / load.values["fragments"],
-        count_budget_steps(load.values, load.step_s, load.step_tokens) / changes[SYNC_INTERVAL],
+        count_budget_steps(load.values, load.step_s, load.step_tokens) / changes["sync_interval"],
     )
     return changes if syncs >= SYNCS_MIN else {}
 

@@ -4,11 +4,9 @@ import math
 from collections.abc import Mapping
 from typing import Any
 
-from workbench.config.aliases import documented_key
 from workbench.config.combinations import check_combinations
 from workbench.config.keys import convert
 from workbench.config.length import is_limit
-from workbench.config.stored_keys import SYNC_INTERVAL
 from workbench.config.validate import check_gradient_payload, check_staleness
 from workbench.errors import ConfigError
 
@@ -32,18 +30,18 @@ def allowed(values: Mapping[str, Any], changes: Changes) -> Changes:
 def longer_interval(values: Mapping[str, Any], sync_interval: int) -> Changes:
     """Return a longer sync interval, with the number of merges that keeps the run's steps."""
     is_fixed_by_method = values["inner.payload"] == "gradient" or values["pace"] == "any_step"
-    if sync_interval <= values[SYNC_INTERVAL] or is_fixed_by_method:
+    if sync_interval <= values["sync_interval"] or is_fixed_by_method:
         return {}
-    changes = {SYNC_INTERVAL: sync_interval}
+    changes = {"sync_interval": sync_interval}
     if is_limit(values["rounds"]) and not values["script.command"]:  # a script's loop has its own length
-        changes["rounds"] = math.ceil(values["rounds"] * values[SYNC_INTERVAL] / sync_interval)
+        changes["rounds"] = math.ceil(values["rounds"] * values["sync_interval"] / sync_interval)
     return allowed(values, changes)
 
 
 def changes_text(changes: Mapping[str, Any]) -> str:
     """Return changes as ``--set`` takes them.
 
-    >>> changes_text({"period": 24, "early_pull": True, "lead": None})
+    >>> changes_text({"sync_interval": 24, "early_pull": True, "lead": None})
     'sync_interval=24 early_pull=true lead=none'
     """
-    return " ".join(f"{documented_key(key)}={str(value).lower()}" for key, value in changes.items())
+    return " ".join(f"{key}={str(value).lower()}" for key, value in changes.items())

@@ -20,7 +20,6 @@ from workbench.config.length import RunLength
 from workbench.config.length.conversions import horizon_of
 from workbench.config.registry import list_custom_names
 from workbench.config.requirements import ALWAYS
-from workbench.config.stored_keys import SYNC_INTERVAL
 from workbench.health.bandwidth import EXCHANGE_SHARE_MAX, LinkLoad, changes_that_fit, has_regular_traffic
 from workbench.health.changes import Changes, allowed, longer_interval
 from workbench.health.window import LearnerWork, MeasuredWindow
@@ -132,7 +131,7 @@ def unreachable(learner: int, values: Mapping[str, Any]) -> LostWork:
 
 
 def _cause(work: LearnerWork, load: LinkLoad, round_trip_steps: float, slowdown: float) -> str:
-    sync_interval = load.values[SYNC_INTERVAL]
+    sync_interval = load.values["sync_interval"]
     transfer_steps = load.exchange_share * sync_interval
     misses_merges = work.missed_share > MISSED_SHARE_MAX
     if work.missed_because in (*BAD_CONTENT_REASONS, "quarantined") and misses_merges:
@@ -170,10 +169,10 @@ def _changes_that_admit(window: MeasuredWindow, work: LearnerWork, cause: str, l
     values = load.values
     slowdown = work.step_s / window.step_s
     round_trip_steps = work.link.round_trip_s / window.step_s
-    link_steps = round_trip_steps + load.exchange_share * values[SYNC_INTERVAL]
+    link_steps = round_trip_steps + load.exchange_share * values["sync_interval"]
     # An update waits for the end of a step, and the learner must make another one before it has anything to send.
     exchange_steps = link_steps + window.merge_s / window.step_s + slowdown
-    staleness = math.floor((exchange_steps + slowdown) / values[SYNC_INTERVAL])
+    staleness = math.floor((exchange_steps + slowdown) / values["sync_interval"])
     changes: Changes = {}
     if cause == MISSED_WINDOW or (cause == SLOW_STEPS and values["eligibility"] == "step"):
         changes |= changes_for_late(values)
@@ -186,7 +185,7 @@ def _changes_that_admit(window: MeasuredWindow, work: LearnerWork, cause: str, l
     # Keeping the steps of an exchange pays for a far learner, but not where all lose alike (docs/results/findings.md).
     if cause == OVERWRITTEN:
         changes |= longer_interval(values, round(work.exchange_s / window.step_s / EXCHANGE_SHARE_MAX))
-    elif round_trip_steps > EXCHANGE_SHARE_MAX * values[SYNC_INTERVAL] and not list_custom_names(values["fold"]):
+    elif round_trip_steps > EXCHANGE_SHARE_MAX * values["sync_interval"] and not list_custom_names(values["fold"]):
         changes |= allowed(values, {"fold": "delay_corrected"})
     return changes
 
@@ -196,7 +195,7 @@ def long_rounds(window: MeasuredWindow, values: Mapping[str, Any], params: int, 
 
     ``clock`` is ``real`` or ``virtual``; see `lost_work` for the other arguments.
     """
-    sync_interval = values[SYNC_INTERVAL]
+    sync_interval = values["sync_interval"]
     fragments = values["fragments"]
     if values["pace"] != "steps" or values["trigger"] != ALWAYS or window.interval_steps < STRETCH_MIN * sync_interval:
         return None
@@ -217,7 +216,7 @@ def long_rounds(window: MeasuredWindow, values: Mapping[str, Any], params: int, 
         changes = {"overlap": overlap}
     return {
         "round_steps": round_steps,
-        "period": sync_interval,
+        "sync_interval": sync_interval,
         "interval_steps": window.interval_steps,
         "run_steps": None,
         "schedule_steps": None,

@@ -12,6 +12,7 @@ from workbench.health import diagnosis
 from workbench.health.changes import changes_text
 from workbench.health.injected_limits import FAULT_RECORDS, InjectedLimits
 from workbench.health.window import TIMING_KEYS, WINDOW_INTERVALS, WINDOW_INTERVALS_MIN, WINDOW_KINDS, measure
+from workbench.protocol.details import changed_values
 from workbench.protocol.records import Kind, Record, learner_of
 from workbench.protocol.settings import values_in_force
 from workbench.protocol.syncer.state import SyncerState
@@ -107,4 +108,4 @@ class HealthMonitor:
 
 
 def _changed_keys(record: Record) -> list[str]:
-    return list(record.detail.get("values", ())) if record.kind == Kind.SETTING_CHANGED else []
+    return list(changed_values(record.detail)) if record.kind == Kind.SETTING_CHANGED else []

@@ -110,7 +110,7 @@ def _note_of(rows: Sequence[LostWork]) -> HealthNote:
 
 def long_rounds_note(stretch: LongRounds) -> HealthNote:
     problem = (
-        f"rounds of {stretch['round_steps']:.1f} steps stretch the sync interval from {stretch['period']:,} to "
+        f"rounds of {stretch['round_steps']:.1f} steps stretch the sync interval from {stretch['sync_interval']:,} to "
         f"{stretch['interval_steps']:,.0f} steps"
     )
     if stretch["run_steps"] is not None:

@@ -6,7 +6,6 @@ from itertools import pairwise
 from statistics import fmean, median
 from typing import Any, NamedTuple
 
-from workbench.config.stored_keys import INNER_BATCH_SIZE, INNER_GRADIENT_ACCUMULATION_STEPS
 from workbench.health.bottleneck import SyncerBottleneck, find_syncer_bottleneck
 from workbench.health.injected_limits import InjectedLimits
 from workbench.health.links import ARRIVALS, LinkMeter, MeasuredLink
@@ -29,7 +28,9 @@ WINDOW_INTERVALS = 4
 """Length of a window [sync intervals]."""
 WINDOW_INTERVALS_MIN = 3
 """Length of the shortest window that is judged [sync intervals]."""
-TIMING_KEYS = frozenset({*POLICY_KEYS, "fold", "lead", "codec", INNER_BATCH_SIZE, INNER_GRADIENT_ACCUMULATION_STEPS})
+TIMING_KEYS = frozenset(
+    {*POLICY_KEYS, "fold", "lead", "codec", "inner.batch_size", "inner.gradient_accumulation_steps"}
+)
 """Live settings whose change ends a window."""
 WINDOW_KINDS = frozenset(
     {

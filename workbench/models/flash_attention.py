@@ -43,7 +43,7 @@ def flash_attention(query: jax.Array, key: jax.Array, value: jax.Array, kernel: 
     XLA cannot divide a kernel among devices. So under an abstract mesh each device gets its sequences and its heads,
     which need nothing of the others.
     """
-    if kernel == SPLASH and query.shape[1] % SPLASH_TILE:  # custom batches need not keep to model.context
+    if kernel == SPLASH and query.shape[1] % SPLASH_TILE:  # custom batches need not keep to model.seq_len
         _warn_of_length(query.shape[1])
         return jax.nn.dot_product_attention(query, key, value, is_causal=causal, implementation="xla")
     on_device = partial(_splash if kernel == SPLASH else _cudnn, causal=causal)

@@ -221,7 +221,7 @@ class Attention(nnx.Module):
         batch, length, _ = x.shape
         positions = jnp.arange(length)
         config = self.config
-        if 0 < config.sliding_window < length:  # custom batches need not keep to model.context
+        if 0 < config.sliding_window < length:  # custom batches need not keep to model.seq_len
             line = f"sequences of {length} tokens are longer than model.sliding_window = {config.sliding_window}"
             raise ConfigError(line, code="conflict", key="model.sliding_window")
         query, key, value = (

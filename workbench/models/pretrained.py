@@ -11,7 +11,6 @@ from workbench.config import ModelConfig, RunConfig
 from workbench.config.hf.hub import SETTINGS_FILES, WEIGHTS, file_of, open_safetensors, optional_file, read_json
 from workbench.config.hf.pretrained import checkpoint_settings, facts_of, is_export, is_run
 from workbench.config.hf.tokenizer import load_tokenizer, tokenizer_file
-from workbench.config.stored_keys import MODEL_CUSTOM, MODEL_SEQ_LEN
 from workbench.errors import ConfigError
 from workbench.models.hf_layout import BUFFERS, EMBEDDINGS, HEAD, PREFIXES, hf_name, is_transposed
 
@@ -110,7 +109,7 @@ def check_pretrained(run: RunConfig, names: Iterable[str]) -> None:
     positions = facts_of(config.pretrained)["n_positions"] if config.kind == "gpt2" else config.seq_len
     if config.seq_len > positions and not run.data.custom:
         line = f"model.seq_len = {config.seq_len} is more than the {positions} positions of {config.pretrained}"
-        raise ConfigError(line, code="conflict", key=MODEL_SEQ_LEN)
+        raise ConfigError(line, code="conflict", key="model.seq_len")
     if config.from_scratch:
         return
     for field in ("kind",) if config.kind == "gpt2" else FIXED:
@@ -123,7 +122,7 @@ def check_pretrained(run: RunConfig, names: Iterable[str]) -> None:
                 code="conflict",
                 key=key,
             )
-    if config.custom and not settings.get(MODEL_CUSTOM):
+    if config.custom and not settings.get("model.custom"):
         raise ConfigError(f"{config.pretrained} is not a custom model; load its weights in the init of model.custom")
     _check_tokenizer(run.data.tokenizer, settings.get("data.tokenizer", ""))
     if not config.custom:

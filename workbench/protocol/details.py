@@ -4,7 +4,10 @@ Any key may be absent: imported tapes and those of earlier releases have fewer. 
 Times are on the run's clock.
 """
 
+from collections.abc import Mapping
 from typing import Any, NotRequired, TypedDict
+
+from workbench.config.stored_keys import with_documented_keys
 
 
 class StepDetail(TypedDict, total=False):
@@ -248,12 +251,12 @@ class MembershipDetail(TypedDict, total=False):
 class SettingDetail(TypedDict, total=False):
     """Detail of the SETTING kinds."""
 
-    values: dict[str, Any]  # by the key of the setting
+    values: dict[str, Any]  # by stored key; see `changed_values`
     who: str
     shares: list[list[int]]  # learner and its micro-batches of a constant global batch
     in_turn: bool  # the learners take turns at that batch
     assignments: list[list[Any]]  # of the work policy: learner, then the fields of its `Assignment`
-    steers: list[str]  # keys that the work policy has returned for the first time, changed or not
+    steers: list[str]  # stored keys that the work policy has returned for the first time, changed or not
     line: str  # error of the work policy
     schedule_offset: int  # under earlier rules: steps by which a schedule by tokens is ahead of the global step
 
@@ -335,3 +338,8 @@ class Detail(
 
     Two stored keys have a second type, which this lacks: ``progress`` of `MergeDetail`, ``fault`` of `AbandonedDetail`.
     """
+
+
+def changed_values(detail: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings of a SETTING_CHANGED or SETTING_REFUSED record, by key."""
+    return with_documented_keys(detail.get("values") or {})

@@ -4,6 +4,7 @@ from typing import Any
 
 import msgspec
 
+from workbench.config.stored_keys import with_documented_keys, with_stored_keys
 from workbench.protocol.details import Detail
 from workbench.protocol.messages import Message
 from workbench.protocol.records import Record
@@ -166,9 +167,16 @@ class SettingsRequested(msgspec.Struct, tag="settings_asked", gc=False):
     rule which crashes the syncer is not called again.
     """
 
-    values: dict[str, Any]
+    stored_values: dict[str, Any] = msgspec.field(name="values")  # the journal holds each input
     who: str
     abort_rounds: bool = False
+
+    def __post_init__(self) -> None:
+        self.stored_values = with_stored_keys(self.stored_values)
+
+    @property
+    def values(self) -> dict[str, Any]:
+        return with_documented_keys(self.stored_values)
 
 
 class QuarantineRequested(msgspec.Struct, tag="quarantine_asked", gc=False):

@@ -9,7 +9,6 @@ import msgspec
 
 from workbench.algorithms.fragments import due_fragment, next_due, offsets
 from workbench.config import RunConfig, flatten
-from workbench.config.aliases import documented_key
 from workbench.config.capabilities import plans_tokens, sets_lr_schedule, steps_in_process
 from workbench.config.checkpoint_schedule import late_checkpoints
 from workbench.config.combinations import ALWAYS, FIXED, STAR, WHOLE, batch_unit, check_combinations
@@ -28,14 +27,7 @@ from workbench.config.length.conversions import joint_sequences, steps_of_rounds
 from workbench.config.methods import merges_per_fragment
 from workbench.config.registry import read_part, without_options
 from workbench.config.script_limits import LR_SCALE, check_script_rate, refuse_ignored
-from workbench.config.stored_keys import (
-    DATA_CUSTOM,
-    INNER_BATCH_SIZE,
-    INNER_GRADIENT_ACCUMULATION_STEPS,
-    INNER_LEARNING_RATE,
-    OUTER_LEARNING_RATE,
-    SYNC_INTERVAL,
-)
+from workbench.config.stored_keys import stored_key
 from workbench.config.validate import check_chunks, check_gradient_payload, check_merge, check_staleness
 from workbench.errors import ConfigError
 
@@ -66,7 +58,11 @@ else:
     """Settings with an immediate effect, also on waiting rounds."""
 
     MergeSettings = msgspec.defstruct(
-        "MergeSettings", [(key, SETTINGS[key].stored_type) for key in MERGE_KEYS], gc=False, frozen=True
+        "MergeSettings",
+        [(key, SETTINGS[key].stored_type) for key in MERGE_KEYS],
+        gc=False,
+        frozen=True,
+        rename=stored_key,
     )
     """Settings with an effect on rounds opened later."""
 
@@ -191,7 +187,7 @@ class FixedSettings(msgspec.Struct, gc=False, frozen=True):
         return min(self.heartbeat_limit_ns, self.state_limit_ns) // PROGRESS_REPORTS
 
 
-_LEARNER_FIELD = {INNER_BATCH_SIZE: "batch", INNER_GRADIENT_ACCUMULATION_STEPS: "accumulation"}
+_LEARNER_FIELD = {"inner.batch_size": "batch", "inner.gradient_accumulation_steps": "accumulation"}
 
 
 def _values(settings: Any, keys: tuple[str, ...]) -> dict[str, Any]:
@@ -203,9 +199,9 @@ def _combined(fixed: FixedSettings) -> dict[str, Any]:
     values = _values(fixed, ("topology", "trigger", "work", "pace", "anchor"))
     payload = "gradient" if fixed.sends_gradients else "params"
     return values | {
-        SYNC_INTERVAL: fixed.sync_interval,
+        "sync_interval": fixed.sync_interval,
         "inner.payload": payload,
-        DATA_CUSTOM: "",
+        "data.custom": "",
         "update_codec": WHOLE,
     }
 
@@ -322,9 +318,9 @@ class VersionedSettings(msgspec.Struct):
         """
         checked = {key: check_live(key, value, fixed, learners) for key, value in values.items()}
         checked = with_options(checked, self._part)
-        if INNER_LEARNING_RATE in checked and not self.base_rate > 0:
+        if "inner.learning_rate" in checked and not self.base_rate > 0:
             line = "inner.learning_rate cannot change in a run that began with 0; start another run"
-            raise ConfigError(line, code="conflict", key=INNER_LEARNING_RATE)
+            raise ConfigError(line, code="conflict", key="inner.learning_rate")
         if checked.keys() & {"merge", "quorum"}:
             num_learners = fixed.learners if learners is None else learners
             check_merge(checked.get("merge", self.merge.merge), checked.get("quorum", self.policy.quorum), num_learners)
@@ -349,7 +345,7 @@ class VersionedSettings(msgspec.Struct):
                 setattr(self.policy, key, value)
             elif key in MERGE_KEYS:
                 merge[key] = value
-            elif key == INNER_LEARNING_RATE:
+            elif key == "inner.learning_rate":
                 _, lr_scale = self.get_rate_factors()
                 self.set_rate_factors(value / self.base_rate, lr_scale)
             elif key == LR_SCALE:
@@ -367,12 +363,12 @@ class VersionedSettings(msgspec.Struct):
     def in_force(self) -> dict[str, Any]:
         """Return all live settings by key, for `apply`."""
         rate_ratio, lr_scale = self.get_rate_factors()
-        learner_keys = [key for key in LEARNER_KEYS if key not in (INNER_LEARNING_RATE, LR_SCALE)]
+        learner_keys = [key for key in LEARNER_KEYS if key not in ("inner.learning_rate", LR_SCALE)]
         return {
             **_values(self.policy, POLICY_KEYS),
             **_values(self.merge, MERGE_KEYS),
             **{key: getattr(self.learner, _LEARNER_FIELD.get(key, key)) for key in learner_keys},
-            INNER_LEARNING_RATE: rate_ratio * self.base_rate,
+            "inner.learning_rate": rate_ratio * self.base_rate,
             LR_SCALE: lr_scale,
             **{name: v for slot in SLOTS for name, v in options_of(slot, self._part(slot)).items()},
         }
@@ -406,24 +402,24 @@ def check_live_rate(
     ``outer`` is the outer optimiser in force. Whoever asks for a change checks it too, with the run's ``header``: only
     a trace shows that an inner optimiser ignores the learning rate that it takes.
     """
-    changes_rate_alone = OUTER_LEARNING_RATE in values and "outer" not in values
-    if changes_rate_alone and not holds(SETTINGS[OUTER_LEARNING_RATE].acts_with, {"outer": outer}):
+    changes_rate_alone = "outer_learning_rate" in values and "outer" not in values
+    if changes_rate_alone and not holds(SETTINGS["outer_learning_rate"].acts_with, {"outer": outer}):
         line = (
             "outer_learning_rate cannot change, because this run's outer optimiser does not use it; change an option "
             "of the function that makes the optimiser, as in outer.learning_rate=0.1"
         )
-        raise ConfigError(line, code="conflict", key=OUTER_LEARNING_RATE)
+        raise ConfigError(line, code="conflict", key="outer_learning_rate")
 
-    if INNER_LEARNING_RATE not in values:
+    if "inner.learning_rate" not in values:
         return
     if fixed.scripted:
-        check_script_rate(live_value(INNER_LEARNING_RATE, values[INNER_LEARNING_RATE]))
+        check_script_rate(live_value("inner.learning_rate", values["inner.learning_rate"]))
     elif fixed.has_own_rate or (header or {}).get("ignores_learning_rate"):
         line = (
             "inner.learning_rate cannot change, because this run's optimiser or custom schedule has its own learning "
             "rate; set a factor on that, as in inner.lr_scale=0.1"
         )
-        raise ConfigError(line, code="conflict", key=INNER_LEARNING_RATE)
+        raise ConfigError(line, code="conflict", key="inner.learning_rate")
 
 
 def settings_book_of(config: RunConfig) -> VersionedSettings:
@@ -443,9 +439,9 @@ def check_live(key: str, value: Any, fixed: FixedSettings, learners: int | None 
     if key == "quorum" and value > num_learners:
         line = f"quorum = {value} with {num_learners} learners; allowed: 1 to {num_learners}"
         raise ConfigError(line, code="conflict", key=key)
-    if fixed.batch_sizes is not msgspec.UNSET and key in (INNER_BATCH_SIZE, "global_batch") and value:
+    if fixed.batch_sizes is not msgspec.UNSET and key in ("inner.batch_size", "global_batch") and value:
         line = (
-            f"{documented_key(key)} cannot change, because the learners have sizes of their own (inner.batch_sizes); "
+            f"{key} cannot change, because the learners have sizes of their own (inner.batch_sizes); "
             "change inner.gradient_accumulation_steps instead"
         )
         raise ConfigError(line, code="conflict", key=key)

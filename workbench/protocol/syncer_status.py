@@ -52,7 +52,7 @@ class LongRounds(TypedDict):
     """Rounds that stretch the sync interval."""
 
     round_steps: float  # duration of a round [steps]
-    period: int  # sync interval as it was set [steps]
+    sync_interval: int  # as it was set [steps]
     interval_steps: float  # sync interval as it is [steps]
     run_steps: int | None  # length of the run, if that outlasts the learning rate schedule
     schedule_steps: int | None  # length of that schedule

@@ -461,7 +461,7 @@ def _read_merge_settings(record: Record, config: RunConfig) -> MergeSettings:
     return MergeSettings(
         merge=record.reason,
         outer=detail["outer"],
-        outer_rate=detail["outer_rate"],
+        outer_learning_rate=detail["outer_rate"],
         outer_momentum=detail["outer_momentum"],
         anchor=detail.get("anchor", config.anchor),
         correct=detail.get("correct", "none"),

@@ -16,7 +16,7 @@ from workbench.sweeps.verdict_result import Verdict
 from workbench.sweeps.verdicts import findings, verdict, verdicts, verdicts_along
 
 type ValuePair = tuple[str, tuple[Any, Any]]
-"""Stored key of a setting, and the labels of two of its values."""
+"""Key of a setting, and the labels of two of its values."""
 
 
 def check_deciding_metric(plan: SweepPlan, metric: str, has_pairs: bool) -> None:

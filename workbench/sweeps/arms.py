@@ -8,7 +8,6 @@ from workbench.config.aliases import with_known_keys
 from workbench.config.capabilities import steps_in_process
 from workbench.config.keys import SETTINGS, convert, expand_grace, options_of, slot_of
 from workbench.config.placeholders import BATCH_ADVICE, BATCH_SCALE, takes_batch
-from workbench.config.stored_keys import INNER_BATCH_SIZE, INNER_GRADIENT_ACCUMULATION_STEPS
 from workbench.config.typed_numbers import unquoted_numbers
 from workbench.config.typed_settings import TYPED, read_settings, without_trust
 from workbench.errors import ConfigError
@@ -19,7 +18,7 @@ PAPER = "paper"
 """Key of a published figure, which is shown beside the measured ones; also the coordinate that holds it."""
 ALL_LEARNERS = "learners"
 """Value of an arm's ``quorum`` that stands for its number of learners."""
-BATCH_KEYS = (INNER_BATCH_SIZE, "inner.batch_sizes", INNER_GRADIENT_ACCUMULATION_STEPS, "global_batch", BATCH_SCALE)
+BATCH_KEYS = ("inner.batch_size", "inner.batch_sizes", "inner.gradient_accumulation_steps", "global_batch", BATCH_SCALE)
 
 type ArmsSpec = Mapping[str, Mapping[str, Any]] | Sequence[str] | None
 
@@ -120,4 +119,4 @@ def _batch_shares(base: RunConfig, learners: Any) -> dict[str, int]:
         )
     sequences = global_batch // learners
     micro_batch = next(size for size in range(min(sequences, base.inner.batch_size), 0, -1) if not sequences % size)
-    return {INNER_BATCH_SIZE: micro_batch, INNER_GRADIENT_ACCUMULATION_STEPS: sequences // micro_batch}
+    return {"inner.batch_size": micro_batch, "inner.gradient_accumulation_steps": sequences // micro_batch}

@@ -14,7 +14,6 @@ from workbench.config.length import NO_LIMIT
 from workbench.config.length.conversions import estimate_steps
 from workbench.config.placeholders import STEPS, takes_steps
 from workbench.config.sizes import PARAM_BYTES, parameters_of
-from workbench.config.stored_keys import INNER_DECAY_STEPS, INNER_WARMUP_STEPS
 from workbench.errors import ConfigError
 from workbench.faults.counts import check_fault_counts
 from workbench.faults.kinds import NO_FAULTS, FaultPlan
@@ -152,9 +151,9 @@ def with_length(
     changes = _budget(config, conditions, counter) | _schedule(steps, conditions.fitted)
     if tokens is not None and conditions.budget == TOKENS:
         changes["until.tokens"] = tokens  # whole steps would give arms with other batches other budgets
-    if sets_lr_schedule(config) and INNER_DECAY_STEPS not in given:
+    if sets_lr_schedule(config) and "inner.decay_steps" not in given:
         # A base config may have one for its own length; this schedule follows the budget.
-        changes[INNER_DECAY_STEPS] = 0
+        changes["inner.decay_steps"] = 0
     return change_config(config, derived=changes), conditions
 
 
@@ -175,7 +174,7 @@ def _count_tokens_for_model(conditions: Conditions, given: Collection[str], para
 def _schedule_keys(config: RunConfig, conditions: Conditions) -> tuple[str, ...]:
     if not sets_lr_schedule(config):
         return (STEPS,) if takes_steps(config.script) else ()
-    return (INNER_WARMUP_STEPS,) if conditions.total_steps else ()
+    return ("inner.warmup_steps",) if conditions.total_steps else ()
 
 
 def ignores_transfer_steps(config: RunConfig, conditions: Conditions) -> bool:
@@ -220,7 +219,7 @@ def _budget(config: RunConfig, conditions: Conditions, counter: TokenCounter) ->
 
 
 def _schedule(global_steps: int, fitted: Collection[str]) -> dict[str, Any]:
-    values = {INNER_WARMUP_STEPS: global_steps // WARMUP_PARTS, STEPS: max(1, global_steps)}
+    values = {"inner.warmup_steps": global_steps // WARMUP_PARTS, STEPS: max(1, global_steps)}
     return {key: values[key] for key in fitted}
 
 

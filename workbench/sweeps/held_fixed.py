@@ -18,13 +18,6 @@ from workbench.analysis.run_sets.sweep_files import CHAOS, FINISHED
 from workbench.config.combinations import FIXED
 from workbench.config.keys import COMMAND
 from workbench.config.placeholders import BATCH_SCALE
-from workbench.config.stored_keys import (
-    DATA_CUSTOM,
-    INNER_BATCH_SIZE,
-    INNER_GRADIENT_ACCUMULATION_STEPS,
-    MODEL_CUSTOM,
-    MODEL_SEQ_LEN,
-)
 from workbench.reporting.caveat import Caveat
 from workbench.sweeps.varied_settings import FAULT_KEYS, SAME_AMOUNT
 from workbench.utils import formatting
@@ -32,13 +25,13 @@ from workbench.utils import formatting
 _DIVISION_KEYS = (
     "learners",
     "data.streams",
-    INNER_BATCH_SIZE,
+    "inner.batch_size",
     "inner.batch_sizes",
-    INNER_GRADIENT_ACCUMULATION_STEPS,
+    "inner.gradient_accumulation_steps",
     BATCH_SCALE,
 )
 """Settings that divide a global batch. If all are equal, only a condition such as ``scavenged`` can change it."""
-_EXAMPLE_KEYS = (MODEL_SEQ_LEN, MODEL_CUSTOM, DATA_CUSTOM, "data.path", "data.tokenizer", COMMAND, SCRIPT_FILES)
+_EXAMPLE_KEYS = ("model.seq_len", "model.custom", "data.custom", "data.path", "data.tokenizer", COMMAND, SCRIPT_FILES)
 """Settings with which a user asks for other tokens in an example, or in a batch that custom code makes."""
 
 
@@ -122,7 +115,7 @@ def _factor_global_batch(settings: Mapping[str, Any]) -> list[float] | None:
     elif settings.get("global_batch"):
         factors = [settings["global_batch"]]
     else:
-        factors = [settings["learners"], settings[INNER_BATCH_SIZE], settings[INNER_GRADIENT_ACCUMULATION_STEPS]]
+        factors = [settings["learners"], settings["inner.batch_size"], settings["inner.gradient_accumulation_steps"]]
     if not all(isinstance(factor, int | float) for factor in factors):  # a live change leaves a history
         return None
     return factors
@@ -133,7 +126,7 @@ def _may_resize_by_faults(settings: Mapping[str, Any]) -> bool:
     if any(settings.get(key) for key in FAULT_KEYS):
         return True
     has_outages = settings.get(CHAOS) or settings.get("faults.under")
-    keeps_batches = (settings.get(DATA_CUSTOM) or settings.get(COMMAND)) and not settings.get("global_batch")
+    keeps_batches = (settings.get("data.custom") or settings.get(COMMAND)) and not settings.get("global_batch")
     return bool(has_outages and not keeps_batches)
 
 

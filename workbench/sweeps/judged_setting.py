@@ -14,7 +14,6 @@ from workbench.analysis.compare.findings import report_ranking
 from workbench.analysis.compare.judge import Criterion, Judge
 from workbench.analysis.compare.sides import Side
 from workbench.analysis.run_sets.logged import LOGGED_AS, STANDS_FOR
-from workbench.config.aliases import documented_keys
 from workbench.reporting.caveat import Caveat
 from workbench.reporting.finding import Finding
 from workbench.reporting.result_table import TextTable
@@ -123,7 +122,7 @@ class JudgedSetting:
             unit = ""
         remark = ""
         if self._averaged_keys:
-            remark = f"Results are averaged over {documented_keys(self._averaged_keys)}."
+            remark = f"Results are averaged over {', '.join(self._averaged_keys)}."
         setting = name_setting(inputs.runs, self._key)
         return Wording(figure=_name_variable(inputs.column), unit=unit, setting=setting or "", remark=remark)
 

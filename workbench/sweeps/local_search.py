@@ -84,8 +84,10 @@ class LocalSearch:
 def _moved(key: str, start: float, moves: int, is_momentum: bool = False) -> float:
     """Return the value some moves from the start; for a momentum, its distance to 1 is scaled.
 
-    >>> _moved("inner.rate", 0.02, -1), _moved("outer_rate", 0.5, 1), _moved("outer_momentum", 0.5, 1, True)
-    (0.01, 0.707, 0.75)
+    >>> _moved("inner.learning_rate", 0.02, -1), _moved("outer_learning_rate", 0.5, 1)
+    (0.01, 0.707)
+    >>> _moved("outer_momentum", 0.5, 1, True)
+    0.75
     """
     if not moves:
         return start

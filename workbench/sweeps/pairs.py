@@ -18,7 +18,10 @@ def find_dimension(name: str, column: xr.DataArray) -> str:
     """Return the dimension of ``column`` that any spelling of a setting's key means; `ConfigError` if it has none."""
     dims = list_settings(column)
     name = str(name)  # a list or a dict gets the message below
-    for spelling in (name, name.replace(".", "_")):  # outer.rate is outer_rate unless the optimiser has such an option
+    for spelling in (
+        name,
+        name.replace(".", "_"),
+    ):  # outer.rate is outer_learning_rate unless the optimiser has such an option
         key = known_key(spelling, dims)
         if key in dims:
             return key

@@ -9,11 +9,9 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from workbench.config import RunConfig, flatten
-from workbench.config.aliases import documented_key
 from workbench.config.capabilities import follows_batch_size
 from workbench.config.custom_limits import CUSTOM_MODEL, DATA_FUNCTION, EXAMPLES, find_ignoring_part
 from workbench.config.keys import SETTINGS, value_of
-from workbench.config.stored_keys import DATA_CUSTOM, INNER_BATCH_SIZE, MODEL_CUSTOM
 from workbench.errors import ConfigError
 from workbench.faults.chaos import parse_chaos_spec
 from workbench.faults.kinds import Fault
@@ -52,7 +50,7 @@ def check_cells(cells: Sequence[SweepCell], axes: Sequence[SweepAxis], arms: Ite
 def _check_global_batch(configs: Sequence[RunConfig]) -> None:
     """Refuse runs that were given smaller batches to keep their global batch, if a data function makes them."""
     unresizable = [config for config in configs if not follows_batch_size(config)]
-    if not _differs_within_part(INNER_BATCH_SIZE, unresizable, part_key=DATA_CUSTOM):
+    if not _differs_within_part("inner.batch_size", unresizable, part_key="data.custom"):
         return
     learners = math.lcm(*(config.learners * config.data.streams for config in unresizable))
     raise ConfigError(
@@ -77,9 +75,9 @@ def _check_varied_key(key: str, configs: Sequence[RunConfig]) -> None:
     part = parts[0]
     if part is None or None in parts:
         return
-    part_key = MODEL_CUSTOM if part == CUSTOM_MODEL else DATA_CUSTOM
+    part_key = "model.custom" if part == CUSTOM_MODEL else "data.custom"
     if _differs_within_part(key, configs, part_key):
-        line = f"{documented_key(key)} has no effect with {part}, so a sweep cannot vary it; {_ADVICE[part]}"
+        line = f"{key} has no effect with {part}, so a sweep cannot vary it; {_ADVICE[part]}"
         raise ConfigError(line, code="conflict", key=key)
 
 
@@ -88,7 +86,7 @@ def _differs_within_part(key: str, configs: Sequence[RunConfig], part_key: str) 
     values_by_part = defaultdict[str, set[Any]](set)
     for config in configs:
         value = value_of(config, key)
-        if key == INNER_BATCH_SIZE:  # a data-parallel run has the batches of all its streams
+        if key == "inner.batch_size":  # a data-parallel run has the batches of all its streams
             value /= config.data.streams
         values_by_part[value_of(config, part_key)].add(value)
     return any(len(values) > 1 for values in values_by_part.values())

@@ -13,7 +13,6 @@ from workbench.config.idle_settings import idle_in_all
 from workbench.config.learning_rates import has_unknown_outer_learning_rate
 from workbench.config.length.conversions import merges_per_sync_interval
 from workbench.config.placeholders import UNFITTED_SCHEDULE, takes_batch, takes_steps
-from workbench.config.stored_keys import INNER_MAX_GRAD_NORM, SYNC_INTERVAL
 from workbench.datasets.prepare import data_warnings
 from workbench.faults.default_durations import describe_default_durations
 from workbench.sweeps.conditions import ignores_transfer_steps
@@ -66,7 +65,7 @@ def list_setting_warnings(cells: Sequence[SweepCell], axes: list[SweepAxis], tun
         token_warning = _describe_unequal_tokens(compared_cells)
         if token_warning is not None and token_warning not in warnings:
             warnings.append(token_warning)
-    if len({config.inner.max_grad_norm for config in configs if INNER_MAX_GRAD_NORM not in given_keys(config)}) > 1:
+    if len({config.inner.max_grad_norm for config in configs if "inner.max_grad_norm" not in given_keys(config)}) > 1:
         warnings.append(UNEQUAL_CLIPPING)
     if fragment_counts := _fragments_along_sync_interval(cells, axes):
         warnings.append(FRAGMENTS_FOLLOW_SYNC_INTERVAL.format(min(fragment_counts)))
@@ -134,10 +133,10 @@ def _estimate_work(config: RunConfig, step_size: StepSize) -> int:
 def _fragments_along_sync_interval(cells: Sequence[SweepCell], axes: list[SweepAxis]) -> set[int]:
     """Return the numbers of fragments of those runs in which they change with a swept sync interval."""
     keys = [axis.key for axis in axes]
-    if SYNC_INTERVAL not in keys:
+    if "sync_interval" not in keys:
         return set()
 
-    position = keys.index(SYNC_INTERVAL)
+    position = keys.index("sync_interval")
     fragments_by_line = defaultdict[tuple[int, ...], set[int]](set)
     for cell in cells:
         other_indices = (*cell.place[:position], *cell.place[position + 1 :])

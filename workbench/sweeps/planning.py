@@ -18,6 +18,7 @@ from workbench.config.custom_code.named_files import announce_code, names_code
 from workbench.config.keys import METHOD, options_of, resolve_options, slot_of
 from workbench.config.methods import is_whole
 from workbench.config.script_trust import trust_command
+from workbench.config.stored_keys import with_documented_keys
 from workbench.config.typed_numbers import unquoted_numbers
 from workbench.config.typed_settings import SCRIPT, TYPED
 from workbench.errors import ConfigError
@@ -168,7 +169,7 @@ def _override_fixed(fixed: dict[str, Any], settings: dict[str, Any]) -> dict[str
     changes = {key: value for key, value in settings.items() if not slot_of(key)}
     as_typed = {key: value for key, value in (fixed | settings).items() if slot_of(key) or names_code(value)}
     stored = read_toml(to_toml(resolve_config(fixed, changes)))
-    return stored | as_typed
+    return with_documented_keys(stored) | as_typed
 
 
 def _override_options(spec: SweepSpec, arms: ArmsSpec, **options: Any) -> SweepSpec:
@@ -224,7 +225,7 @@ def _label_by_size(axis: SweepAxis, cells_by_point: Sequence[Sequence[SweepCell]
 
 
 def _resolve_axis_key(axis: SweepAxis, axes: Sequence[SweepAxis], base: RunConfig) -> SweepAxis:
-    """Return an axis such as ``outer.rate`` as ``outer_rate``, if it means that setting in every run.
+    """Return an axis such as ``outer.rate`` as ``outer_learning_rate``, if it means that setting in every run.
 
     Such a key means an option of the part in its slot (here ``outer``) if the part has it, and otherwise the setting.
     """

@@ -6,7 +6,6 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.run_sets.points import TRIAL, with_axis
-from workbench.config.aliases import documented_key
 from workbench.sweeps.search_space import TuningResult
 from workbench.sweeps.training import SweepCell
 from workbench.sweeps.tuning import Side
@@ -51,6 +50,6 @@ def _tabulate_trials(losses: xr.DataArray, tuned: Mapping[Side, TuningResult]) -
         for trial_index, trial in enumerate(tuning.trials):
             numbers = {"val_loss": trial.loss, **trial.values}
             for key, value in numbers.items():
-                column = columns.setdefault(f"{TRIAL} {documented_key(key)}", np.full(shape, np.nan))
+                column = columns.setdefault(f"{TRIAL} {key}", np.full(shape, np.nan))
                 column[(*side, trial_index)] = value
     return {name: xr.Variable(dims, column) for name, column in columns.items()}

@@ -23,10 +23,8 @@ from workbench.config.length import NO_LIMIT
 from workbench.config.length.conversions import step_tokens
 from workbench.sweeps.run_result import SweepRunResult
 from workbench.sweeps.search_space import TuningResult
-from workbench.sweeps.spec import SweepSpec
 from workbench.sweeps.training import RunSpec, SweepAxis, SweepCell
-from workbench.sweeps.tuning import Side, typed_keys
-from workbench.tape.selection import stored_name
+from workbench.sweeps.tuning import Side
 from workbench.utils.keys.redactor import KeyRedactor
 
 type TrainedCells = dict[SweepCell, tuple[RunSpec, SweepRunResult | None]]
@@ -156,11 +154,3 @@ def list_no_effect_notes(config: RunConfig, axes: Sequence[SweepAxis]) -> list[s
         if is_single_setting and len(axis.values) > 1:
             notes += idle_notes(settings, [axis.key], "virtual")
     return notes
-
-
-def has_other_names(spec: SweepSpec, results: xr.Dataset) -> bool:
-    """Return whether the results have a dimension or a tuned value under another name than the user typed."""
-    names = [*spec.settings, *(TUNED + name for name in typed_keys(spec.tune))]
-    if spec.along is not None:
-        names.append(spec.along.name)
-    return any(stored_name(name, results.variables) != name for name in names)

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from workbench.analysis.run_sets.sweep_files import ALONG
-from workbench.config.aliases import documented_key, known_key
+from workbench.config.aliases import known_key
 from workbench.config.custom_code.named_files import named_code
 from workbench.config.typed_numbers import unquoted_numbers
 from workbench.config.typed_settings import TYPED, without_trust
@@ -112,9 +112,7 @@ def is_file_of_study(path: Path) -> bool:
 
 def _lines(values: Mapping[str, Any], paper: str = "") -> list[str]:
     published = {PAPER: paper} if paper else {}
-    return [
-        f"{_key_text(documented_key(key), values)} = {_toml(value)}" for key, value in {**published, **values}.items()
-    ]
+    return [f"{_key_text(key, values)} = {_toml(value)}" for key, value in {**published, **values}.items()]
 
 
 def _key_text(key: str, beside: Mapping[str, Any]) -> str:

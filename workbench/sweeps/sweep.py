@@ -14,11 +14,9 @@ from workbench.sweeps.along import AlongSpec
 from workbench.sweeps.arms import ArmsSpec
 from workbench.sweeps.plan import FOLDER
 from workbench.sweeps.planning import plan_sweep
-from workbench.sweeps.results import has_other_names
 from workbench.sweeps.tuning import (
     TuneSpec,
 )
-from workbench.tape.labelled import with_row_selection
 from workbench.utils.progress import ProgressCallback
 
 
@@ -91,8 +89,7 @@ def sweep(
     xarray.Dataset
         ``val_loss`` and other numbers, the ``outcome`` and the folder of each ``run``; dimensions are the settings and
         ``seed``. Numbers of a failed run are NaN, also those of a run that Ctrl-C left out (then the attribute
-        ``interrupted`` is 1). ``wb.open_runs(results)`` adds the curves of the loss. A dimension has the stored key
-        of its setting, such as ``period`` for ``sync_interval``. ``sel`` also takes the name that you typed.
+        ``interrupted`` is 1). ``wb.open_runs(results)`` adds the curves of the loss.
 
     Raises
     ------
@@ -155,5 +152,4 @@ def sweep(
         along=along,
         **fixed,
     )
-    results = plan.run(out, progress=progress, on=on)
-    return with_row_selection(results) if has_other_names(plan.spec, results) else results
+    return plan.run(out, progress=progress, on=on)

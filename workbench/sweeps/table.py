@@ -9,7 +9,6 @@ import xarray as xr
 from workbench.analysis.run_sets.logged import logged_variables
 from workbench.analysis.run_sets.sweep_files import FINISHED, TUNED
 from workbench.analysis.statistics import mean_interval
-from workbench.config.aliases import documented_key
 from workbench.sweeps.arms import PAPER
 from workbench.sweeps.published import PAPER_HEAD
 from workbench.sweeps.verdict_inputs import list_settings
@@ -75,8 +74,7 @@ def _choose_columns(sweep: xr.Dataset, by: str) -> dict[str, tuple[str, str]]:
 
     for variable in map(str, sweep.data_vars):
         if variable.startswith(TUNED):
-            stored_key = variable.removeprefix(TUNED)
-            columns[variable] = (TUNED + documented_key(stored_key), "g")
+            columns[variable] = (variable, "g")
     return columns
 
 

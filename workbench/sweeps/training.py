@@ -36,7 +36,7 @@ from workbench.analysis.run_sets.sweep_files import (
     write_versioned,
 )
 from workbench.config import RunConfig, flatten, from_toml, registry
-from workbench.config.aliases import documented_key, known_key
+from workbench.config.aliases import known_key
 from workbench.config.arguments import ConfigLike, resolve_config
 from workbench.config.capabilities import opens_corpus, plans_tokens, steps_in_process
 from workbench.config.changes import change_config
@@ -51,7 +51,6 @@ from workbench.config.length.budgets import check_length
 from workbench.config.methods import COUNTED_KEYS, METHODS, is_whole, method_of
 from workbench.config.script_trust import command_digest
 from workbench.config.sizes import ModelSizes
-from workbench.config.stored_keys import CHECKPOINT_EVERY
 from workbench.config.toml_text import settings_toml
 from workbench.config.typed_settings import TYPED, read_settings
 from workbench.errors import ConfigError
@@ -148,7 +147,7 @@ def full_key(name: str) -> str:
 def axis_of(key: str, values: Any) -> SweepAxis:
     """Return a setting with its values, of which it must take each."""
     key = full_key(key)
-    name = documented_key(key)
+    name = key
     if key in ("seed", "preset"):
         instead = "give seeds=5" if key == "seed" else "give one preset beside the sweep"
         raise ConfigError(f"{key} is not a setting to vary; {instead}", key=key)
@@ -187,8 +186,8 @@ def base_of(
     base = resolve_config(config, shared)
     if base.script.checkpoints and SCRIPT_CHECKPOINTS not in read_settings(shared):
         base = change_config(base, derived={SCRIPT_CHECKPOINTS: 0})
-    if has_preset_checkpoints(base) and CHECKPOINT_EVERY not in read_settings(shared):
-        return change_config(base, derived={CHECKPOINT_EVERY: 0})  # they would take many times the space of the tapes
+    if has_preset_checkpoints(base) and "checkpoint_every" not in read_settings(shared):
+        return change_config(base, derived={"checkpoint_every": 0})  # they would take many times the space of the tapes
     return base
 
 
@@ -320,7 +319,7 @@ def _noting_error(errors: dict[str, ConfigError], labels: Mapping[str, Any]) -> 
     try:
         yield
     except ConfigError as error:
-        where = ", ".join(f"{documented_key(key)} = {label}" for key, label in labels.items())
+        where = ", ".join(f"{key} = {label}" for key, label in labels.items())
         errors.setdefault(labels.get(ARM, ""), ConfigError(f"{where}: {error}", code=error.code, key=error.key))
 
 
@@ -334,16 +333,14 @@ def _remaining_arms(names: Sequence[str]) -> list[str]:
 def _refuse_overlaps(arms: Mapping[str, SweepArm], axes: Sequence[SweepAxis]) -> None:
     swept = [axis.key for axis in axes]
     if twice := [key for key in swept if swept.count(key) > 1]:
-        raise ConfigError(f"{documented_key(twice[0])} is swept twice; keep one", key=twice[0])
+        raise ConfigError(f"{twice[0]} is swept twice; keep one", key=twice[0])
     along = find_along(axes)
     if along is not None:
         _refuse_overlaps_of_points(along, arms, swept)
     for name, arm in arms.items():
         for key in arm.settings:
             if key in swept or key in ("seed", "preset"):
-                raise ConfigError(
-                    f"arm = {name}: an arm cannot set {documented_key(key)}, which the sweep gives", key=key
-                )
+                raise ConfigError(f"arm = {name}: an arm cannot set {key}, which the sweep gives", key=key)
 
 
 def _refuse_overlaps_of_points(along: SweepAxis, arms: Mapping[str, SweepArm], swept: Collection[str]) -> None:
@@ -354,7 +351,7 @@ def _refuse_overlaps_of_points(along: SweepAxis, arms: Mapping[str, SweepArm], s
     for point in along.points:
         for key in (*point.settings, *point.conditions):
             if key in owners:
-                text = f"a point of {along.key} cannot set {documented_key(key)}, which {owners[key]} gives"
+                text = f"a point of {along.key} cannot set {key}, which {owners[key]} gives"
                 raise ConfigError(text, code="conflict", key=key)
 
 
@@ -363,7 +360,7 @@ def file_name(cell: SweepCell) -> str:
 
     Examples
     --------
-    >>> file_name(SweepCell((0, 1), "merge = rda, inner.rate = 0.001", RunConfig(seed=1)))
+    >>> file_name(SweepCell((0, 1), "merge = rda, inner.learning_rate = 0.001", RunConfig(seed=1)))
     'merge-rda_inner.rate-0.001_seed-1'
     """
     text = cell.name.replace(", ", "_").replace(" = ", "-")

@@ -10,7 +10,6 @@ from workbench.analysis.compare.judge import Criterion
 from workbench.analysis.compare.side_tables import count_failed_seeds
 from workbench.analysis.compare.task_scores import RESCORE, describe_mixed_setups
 from workbench.analysis.run_sets.labels import are_numbers
-from workbench.config.aliases import documented_key
 from workbench.errors import ConfigError
 from workbench.reporting.caveat import Caveat
 from workbench.sweeps.held_fixed import check_held_fixed
@@ -57,7 +56,7 @@ def judge_along(
 
     first_point = next(iter(points.values()))
     axis = JudgedAxis(
-        name=documented_key(along),
+        name=along,
         judges={label: point.judge for label, point in points.items()},
         findings={label: point.make_finding(between) for label, point in points.items()},
         varied=find_varied_settings(compared_runs, along),

@@ -9,7 +9,6 @@ from statistics import fmean
 from typing import Any
 
 from workbench.analysis.run_sets.labels import are_numbers
-from workbench.config.aliases import documented_key
 from workbench.config.capabilities import can_scale_batch
 from workbench.config.learning_rates import (
     INNER_LEARNING_RATES,
@@ -18,7 +17,6 @@ from workbench.config.learning_rates import (
     learning_rates,
 )
 from workbench.config.script_limits import LR_SCALE
-from workbench.config.stored_keys import INNER_LEARNING_RATE
 from workbench.config.typed_settings import without_trust
 from workbench.errors import ConfigError
 from workbench.sweeps.local_search import LocalSearch
@@ -108,7 +106,7 @@ type HyperparameterSearch = GridSearch | LocalSearch
 def _extrapolate(key: str, edge: float, neighbour: float, is_momentum: bool = False) -> float:
     """Return the next value of a geometric grid, within the range of the setting.
 
-    >>> _extrapolate("inner.rate", 0.01, 0.001), _extrapolate("outer_momentum", 0.9, 0.8, is_momentum=True)
+    >>> _extrapolate("inner.learning_rate", 0.01, 0.001), _extrapolate("outer_momentum", 0.9, 0.8, is_momentum=True)
     (0.1, 0.95)
     """
     if is_momentum:
@@ -119,7 +117,7 @@ def _extrapolate(key: str, edge: float, neighbour: float, is_momentum: bool = Fa
 def _cut_around(key: str, grid: Sequence[float], value: float, is_momentum: bool = False) -> list[float]:
     """Return the value of a grid that is nearest to ``value``, with its neighbours. The grid is extended as needed.
 
-    >>> _cut_around("inner.rate", [0.001, 0.01], 0.01)
+    >>> _cut_around("inner.learning_rate", [0.001, 0.01], 0.01)
     [0.001, 0.01, 0.1]
     """
     wider = list(grid)
@@ -208,7 +206,7 @@ def _grid_searches(
         side_grids = {}
         for key, grid in wanted.items():
             side_key = key if grid else _key_in_run(key, cell, asked)
-            is_implied = side_key in INNER_LEARNING_RATES and side_key not in (INNER_LEARNING_RATE, *asked)
+            is_implied = side_key in INNER_LEARNING_RATES and side_key not in ("inner.learning_rate", *asked)
             if side_key in values and side_key not in swept and not (as_released and is_implied):
                 side_grids[side_key] = grid
                 reached.add(key)
@@ -224,7 +222,7 @@ def _grid_searches(
 
 def _key_in_run(key: str, cell: SweepCell, asked: Mapping[str, Any]) -> str:
     """Return the key that tunes ``key`` in a run: for the inner learning rate, the one that this run has."""
-    if key != INNER_LEARNING_RATE:
+    if key != "inner.learning_rate":
         return key
     own_key = inner_learning_rate(cell.config)
     if own_key in asked or LR_SCALE in asked:  # it is tuned under that name already
@@ -252,7 +250,7 @@ def _start_search(
 def used_keys(keys: Sequence[str], cells: Sequence[SweepCell]) -> list[str]:
     """Return the keys that have an effect in some of these runs."""
     used = {key for cell in cells if cell.place[-1] == 0 for key in effective_values(cell.config)}
-    used.add(INNER_LEARNING_RATE)  # `_key_in_run` finds it in every run
+    used.add("inner.learning_rate")  # `_key_in_run` finds it in every run
     return [key for key in keys if full_key(key) in used]
 
 
@@ -276,12 +274,12 @@ def _asked_grids(tune: Any) -> dict[str, tuple[Any, ...]]:
 
 
 def _refuse_values(key: str) -> ConfigError:
-    name = documented_key(key)
+    name = key
     return ConfigError(f"{name} cannot be tuned: that needs real numbers from 0; sweep it instead", key=key)
 
 
 def _first_grid(key: str, values: Sequence[float], is_momentum: bool) -> list[float]:
-    name = documented_key(key)
+    name = key
     below = 1 if is_momentum else math.inf
     if not all(0 <= value < below for value in values):
         raise _refuse_values(key)

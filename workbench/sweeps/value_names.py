@@ -9,7 +9,6 @@ from workbench.analysis.compare.conditions import name_sides_by_faults, split_fa
 from workbench.analysis.compare.findings import as_subject
 from workbench.analysis.compare.injected_faults import ADDED, WITHOUT
 from workbench.analysis.run_sets.sweep_files import ARM, CHAOS
-from workbench.config.aliases import documented_key
 
 MTBF = re.compile(r"mtb[if]=([^,]+),kinds=kill")
 """A value of ``chaos`` that only kills learners; the group is the mean time between the failures of each."""
@@ -22,7 +21,7 @@ def name_setting(runs: xr.Dataset, key: str) -> str | None:
         return None
     if all(_is_clear_alone(label) for label in runs[key].values.tolist()):
         return None
-    return TITLES.get(key, documented_key(key))
+    return TITLES.get(key, key)
 
 
 def _is_clear_alone(label: Any) -> bool:

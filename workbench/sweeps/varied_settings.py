@@ -11,11 +11,10 @@ from workbench.analysis.compare.injected_faults import ADDED
 from workbench.analysis.compare.settings import NAMES_ONLY, SEEDS, find_differing_settings
 from workbench.analysis.run_sets.figures import RUN_RECORD, number
 from workbench.analysis.run_sets.grid import SEED
-from workbench.analysis.run_sets.labels import labels_of, renamed_settings
+from workbench.analysis.run_sets.labels import labels_of
 from workbench.analysis.run_sets.points import PARAMETER_COUNT
 from workbench.analysis.run_sets.records import RunRecord
 from workbench.analysis.run_sets.run_entries import decode_entry
-from workbench.config.aliases import documented_key
 from workbench.sweeps.along import MODEL_SIZE
 from workbench.utils import formatting
 
@@ -29,7 +28,7 @@ FAULT_KEYS = ("faults.scenario", ADDED)
 class VariedSetting(NamedTuple):
     """A setting that changes along an axis, or an amount that follows from settings, such as the tokens in a step.
 
-    name: the documented key of a setting, or the amount in words
+    name: the key of a setting, or the amount in words
     values: for each arm in which it changes, its value at each point; None where it is unknown
     is_in_all: whether it changes in every arm
     """
@@ -55,7 +54,7 @@ def find_varied_settings(runs: xr.Dataset, key: str) -> tuple[VariedSetting, ...
         for name, values in _read_changes(arm, key):
             values_by_name.setdefault(name, {})[arm_name] = tuple(values)
 
-    values_by_name.pop(documented_key(renamed_settings(runs).get(key, key)), None)
+    values_by_name.pop(key, None)
     return tuple(
         VariedSetting(name=name, values=values, is_in_all=len(values) == len(arm_indices))
         for name, values in values_by_name.items()
@@ -70,7 +69,7 @@ def _read_changes(arm: xr.Dataset, key: str) -> Iterator[tuple[str, Sequence[Any
             yield "faults", values
         elif setting not in (*SEEDS, *NAMES_ONLY):
             labels = iter(labels_of(setting, [value for value in values if value is not None]))
-            yield documented_key(setting), [None if value is None else next(labels) for value in values]
+            yield setting, [None if value is None else next(labels) for value in values]
 
     validation_sets = [record.inputs.get("validation set") for record in records]
     if len(set(validation_sets) - {None}) > 1:

@@ -193,7 +193,7 @@ class RowDataset(OwnName, xr.Dataset, _HoloViewsTable):
         return selection.select(self, indexers, method, tolerance, drop)  # type: ignore[return-value]
 
     def __getitem__(self, key: Any) -> Any:
-        return with_row_selection(super().__getitem__(selection.stored_name(key, self.variables)))
+        return with_row_selection(super().__getitem__(key))
 
 
 class RowDatasetView(OwnName, DatasetView, _HoloViewsTable):

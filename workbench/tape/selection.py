@@ -4,15 +4,13 @@ A pandas index refuses lists for repeated labels and slices for unsorted ones, a
 dimension in a call. Rows of a tape need all three.
 """
 
-from collections.abc import Container, Hashable, Iterable, Mapping
+from collections.abc import Hashable, Iterable, Mapping
 from typing import Any
 
 import numpy as np
 import pandas as pd
 import xarray as xr
 
-from workbench.config.aliases import SEVERAL_MEANINGS, known_key
-from workbench.config.keys import SETTINGS
 from workbench.tape.row_numbers import NUMBERED, count_from_end, has_row_numbers, with_row_numbers
 from workbench.tape.step_index import aligned_by_step
 from workbench.utils.array_type import Array
@@ -36,31 +34,6 @@ def choose_indexers(positional: Indexers | None, keywords: Indexers, method_name
     if len(positional) and keywords:
         raise ValueError(f"{method_name} takes a mapping or keywords, but not both")
     return keywords or positional
-
-
-def stored_name(name: Any, variables: Container[Hashable]) -> Any:
-    """Return the variable that any spelling of a setting means, also after a word like ``tuned``; else ``name``.
-
-    A second coordinate would need no lookup. But it would break ``rename(period="sync_interval")`` and ``concat`` with
-    saved results, and add a column in pandas, all of which released programs rely on.
-
-    >>> [stored_name(name, ["period", "tuned inner.rate"]) for name in ("sync_interval", "tuned lr", "lr")]
-    ['period', 'tuned inner.rate', 'lr']
-    """
-    if not isinstance(name, str) or name in variables:
-        return name
-    prefix, space, spelling = name.rpartition(" ")
-    if spelling.lower() in SEVERAL_MEANINGS:
-        return name
-    stored = prefix + space + known_key(spelling, SETTINGS)
-    return stored if stored in variables else name
-
-
-def _by_stored_name(indexers: Indexers, table: xr.Dataset) -> Indexers:
-    labels = {stored_name(name, table.variables): label for name, label in indexers.items()}
-    if len(labels) < len(indexers):
-        raise ValueError(f"two of {', '.join(map(str, indexers))} are the same setting; give one")
-    return labels
 
 
 def with_counted_labels(table: xr.Dataset, indexers: Indexers) -> Indexers:
@@ -160,7 +133,7 @@ def select(table: xr.Dataset, indexers: Indexers, method: str | None, tolerance:
     As in xarray, a scalar takes the dimension away if its column has no value twice, and a list keeps its order then.
     """
     table = with_row_numbers(table, indexers.keys() & table.sizes.keys())
-    indexers = with_counted_labels(table, _by_stored_name(indexers, table))
+    indexers = with_counted_labels(table, indexers)
     by_column = {name: label for name, label in indexers.items() if selects_rows(table, name, label)}
     for name, label in by_column.items():
         if not is_inexact(name, method):

@@ -23,7 +23,6 @@ from workbench.algorithms.topology import TopologyContext, plan_exchange
 from workbench.algorithms.trigger import DriftContext, decision_of, reads_drift, summary_of
 from workbench.config.custom_code.loading import discard_instances
 from workbench.config.length import is_limit
-from workbench.config.stored_keys import OUTER_LEARNING_RATE
 from workbench.testing.inputs import STALENESS_MAX, PartUnderTest, TrialRound
 from workbench.training.learner.part_contexts import encode_context, find_protected_spans
 
@@ -168,13 +167,13 @@ class MergeCaller(Caller):
     def _make_settings(self) -> MergeSettings:
         values = self.part.values
         ctx = self._make_context()
-        learning_rate = values[OUTER_LEARNING_RATE]
+        learning_rate = values["outer_learning_rate"]
         if isinstance(learning_rate, str):
             learning_rate = scheduled_rate(learning_rate, self.rounds_done, ctx)
         return MergeSettings(
             merge=values["merge"],
             outer=values["outer"],
-            outer_rate=learning_rate,
+            outer_learning_rate=learning_rate,
             outer_momentum=values["outer_momentum"],
             anchor="base",
             correct=values["correct"],
@@ -404,9 +403,9 @@ CALLERS: dict[str, type[Caller]] = {
     "correct": MergeCaller,
     "merge": MergeCaller,
     "outer": MergeCaller,
-    OUTER_LEARNING_RATE: ScheduleCaller,
+    "outer_learning_rate": ScheduleCaller,
     "update_codec": MergeCaller,
     "work": WorkCaller,
     "fold": FoldCaller,
 }
-"""The caller of each kind of part, by the stored key of its setting, in the order of a round."""
+"""The caller of each kind of part, by the key of its setting, in the order of a round."""

@@ -45,7 +45,7 @@ class TrialRound(NamedTuple):
 class PartUnderTest:
     """A part, and the fragment on which it is called.
 
-    ``values`` are all settings by stored key, with the part under ``key``. ``config`` lacks the part, so that the other
+    ``values`` are all settings by key, with the part under ``key``. ``config`` lacks the part, so that the other
     settings need not suit it.
     """
 
@@ -115,4 +115,4 @@ class PartUnderTest:
 
     @property
     def tokens_per_step(self) -> int:
-        return self.config.inner.batch_size * self.config.model.context
+        return self.config.inner.batch_size * self.config.model.seq_len

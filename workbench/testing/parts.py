@@ -8,14 +8,14 @@ from workbench.algorithms.codecs import load_codec
 from workbench.algorithms.fragments import Fragmentation
 from workbench.algorithms.logged.collector import LogCollector
 from workbench.config import RunConfig
-from workbench.config.aliases import documented_key, documented_keys, known_key, nearest
+from workbench.config.aliases import known_key, nearest
 from workbench.config.arguments import ConfigLike
 from workbench.config.capabilities import builds_model
 from workbench.config.custom_code.loading import discard_instances
 from workbench.config.given_keys import given_keys
 from workbench.config.keys import SETTINGS, flatten, with_options
 from workbench.config.registry import min_contributions
-from workbench.config.stored_keys import OUTER_LEARNING_RATE
+from workbench.config.stored_keys import stored_key
 from workbench.config.typed_settings import read_settings
 from workbench.errors import ConfigError
 from workbench.testing import input_checks, result_checks
@@ -34,14 +34,14 @@ LARGE_SHAPE = (315, 315)
 
 
 class Check(NamedTuple):
-    """A check, and the stored keys of the settings whose parts it is for."""
+    """A check, and the keys of the settings whose parts it is for."""
 
     run: Callable[[Trial], None]
     keys: Collection[str]
 
 
 _ALL = tuple(CALLERS)
-_WITH_LEARNERS = tuple(key for key in CALLERS if key != OUTER_LEARNING_RATE)
+_WITH_LEARNERS = tuple(key for key in CALLERS if key != "outer_learning_rate")
 _WITH_STATE = tuple(key for key in _WITH_LEARNERS if key != "update_codec")
 _WITH_ARRAYS = ("trigger", "codec", "correct", "merge", "outer", "update_codec", "work", "fold")
 
@@ -134,14 +134,14 @@ def check_part(
 
 
 def _read_kind(setting: object) -> str:
-    """Return the stored key of the setting that takes a kind of part; `ConfigError` for anything else."""
+    """Return the key of the setting that takes a kind of part; `ConfigError` for anything else."""
     if not isinstance(setting, str):
         line = f"the first argument is the kind of part, as in check_part('merge', rule), not {setting!r:.60}"
         raise ConfigError(line, code="wrong_type")
     key = known_key(setting, SETTINGS)
     if key not in CALLERS:
         raise ConfigError(
-            f"{setting!r:.60} is no kind of part{nearest(setting, CALLERS)}; allowed: {documented_keys(CALLERS)}; "
+            f"{setting!r:.60} is no kind of part{nearest(setting, CALLERS)}; allowed: {', '.join(CALLERS)}; "
             "test a model or an inner optimiser with train_tiny",
             code="unknown_key",
         )
@@ -162,7 +162,7 @@ def _list_subjects(
     key: str, part: Any, config: ConfigLike | None, settings: Mapping[str, Any]
 ) -> Iterator[PartUnderTest]:
     """Yield the part with each fragment on which it is checked."""
-    prefixes = (f"{key}.", f"{documented_key(key)}.")
+    prefixes = (f"{key}.", f"{stored_key(key)}.")
     options = {name: value for name, value in settings.items() if name.startswith(prefixes)}
     others = {name: value for name, value in settings.items() if name not in options}
     run_config = build_tiny_config(config, others)
@@ -188,12 +188,12 @@ def _list_subjects(
 
 
 def _choose_values(key: str, part: Any, options: Mapping[str, Any], config: RunConfig) -> dict[str, Any]:
-    """Return all settings by stored key, with the part and its options, and with enough learners for the merge rule."""
+    """Return all settings by key, with the part and its options, and with enough learners for the merge rule."""
     values = flatten(config)
     changes = {key: part} | {f"{key}.{name.partition('.')[2]}": value for name, value in options.items()}
     values |= with_options(read_settings(changes), values.__getitem__)
     if not isinstance(values[key], str):
-        raise ConfigError(f"{documented_key(key)} = {part!r:.60} is no schedule", code="wrong_type", key=key)
+        raise ConfigError(f"{key} = {part!r:.60} is no schedule", code="wrong_type", key=key)
 
     fewest_rows = min_contributions(values["merge"])
     if "learners" not in given_keys(config):

@@ -4,7 +4,6 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from workbench.algorithms.custom_parts import RuleFailed
-from workbench.config.stored_keys import OUTER_LEARNING_RATE
 from workbench.testing.callers import CALLERS, Caller, RoundOutcome
 from workbench.testing.failures import CheckFailed
 from workbench.testing.inputs import PartUnderTest, TrialRound
@@ -44,7 +43,7 @@ class Trial(NamedTuple):
     def describe(self, rounds: Sequence[TrialRound], index: int) -> str:
         """Return the input of one round in words."""
         place = f"round {index + 1} of {len(rounds)}"
-        if self.part.key == OUTER_LEARNING_RATE:
+        if self.part.key == "outer_learning_rate":
             return f"call {index + 1} of {len(rounds)}, which are spread over the run"
         if index and rounds[index - 1].learners != rounds[index].learners:
             place += f", after one with learners {list(rounds[index - 1].learners)}"

@@ -26,7 +26,6 @@ from workbench.analysis.metrics.faults import fault_effects
 from workbench.analysis.run_summary import FINISHED, RUNNING, RunFacts, facts, processes_started, step_times
 from workbench.analysis.tables import tables_of
 from workbench.config import flatten
-from workbench.config.aliases import documented_key
 from workbench.config.emulation import emulated
 from workbench.config.keys import as_typed
 from workbench.config.length import RunProgress
@@ -243,7 +242,7 @@ def _list_what_if_facts(answer: WhatIf) -> Iterator[LabelledLine]:
     if answer.route:
         yield "route", f"{answer.route}, because {answer.reason}"
 
-    changes = [f"{documented_key(key)} = {as_typed(key, value)}" for key, value in answer.changes.items()]
+    changes = [f"{key} = {as_typed(key, value)}" for key, value in answer.changes.items()]
     changes += [f"without {fault}" for fault in answer.without]
     changes += [f"with {fault}" for fault in answer.added]
     yield "changed", ", ".join(changes) or "nothing"
@@ -452,7 +451,7 @@ def _name_by_settings(varied: VariedSettings, index: int, as_data: bool) -> str 
         if key in (WITHOUT, ADDED):
             faults.append(text)
         elif _is_name(varied[key][index]):  # in a phrase, even a name needs its key
-            settings.append(f"{documented_key(key)} {text}")
+            settings.append(f"{key} {text}")
         else:
             settings.append(text)
     return " ".join([" with ".join(settings), *faults]).strip()
@@ -472,7 +471,7 @@ def _describe_setting(key: str, values: Sequence[Any], index: int) -> str:
         return ""
     if _is_name(value):
         return value
-    return f"{documented_key(key)} {as_typed(key, value)}"
+    return f"{key} {as_typed(key, value)}"
 
 
 def _is_name(value: Any) -> bool:

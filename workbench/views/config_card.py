@@ -3,7 +3,6 @@
 from collections.abc import Iterator, Mapping
 
 from workbench.config import RunConfig
-from workbench.config.aliases import documented_key
 from workbench.config.differences import find_preset
 from workbench.config.idle_settings import idle_in
 from workbench.config.keys import GROUPS, METHOD, SETTINGS
@@ -19,7 +18,7 @@ def config_card(config: RunConfig) -> str:
     base_values = format_values(base)
 
     rows = [
-        (documented_key(key), _render_value(values[key]), _render_value(base_values[key]), _render_meaning(key))
+        (key, _render_value(values[key]), _render_value(base_values[key]), _render_meaning(key))
         for key in list_changed_keys(base, config)
     ]
     if rows:
@@ -35,7 +34,7 @@ def _render_groups(values: Mapping[str, str]) -> Iterator[str]:
     """Yield a folded section with all settings of each group, beginning with those that are in no group."""
     for group in ("", *GROUPS):
         keys = [key for key in SETTINGS if key.rpartition(".")[0] == group]
-        rows = [(documented_key(key), _render_value(values[key]), _render_meaning(key)) for key in keys]
+        rows = [(key, _render_value(values[key]), _render_meaning(key)) for key in keys]
         table = markup.table(("setting", "value", "meaning"), rows)
         yield markup.details(f"{group or 'run'} ({plural(len(keys), 'setting')})", table)
 

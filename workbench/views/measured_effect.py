@@ -16,6 +16,7 @@ from workbench.analysis.compare.injected_faults import ADDED
 from workbench.analysis.compare.sides import Side
 from workbench.analysis.compare.standings import make_named_judge, report_comparison
 from workbench.analysis.tables import tables_of
+from workbench.config.stored_keys import with_documented_keys
 from workbench.effects.findings import EffectFinding, IncidentId, identify_new_settings
 from workbench.faults.incident_name import IncidentName
 from workbench.reporting.finding import Finding
@@ -108,7 +109,9 @@ def _is_same_question(effect: EffectFinding, lineage: Lineage, parent_tape: xr.D
     """Return whether an effect answers a what-if's question: new settings alone, or one incident left out."""
     removed = lineage["without"]
     if not removed:
-        return effect.incident == identify_new_settings(lineage["changes"] or {}, lineage["from_round"])
+        return effect.incident == identify_new_settings(
+            with_documented_keys(lineage["changes"] or {}), lineage["from_round"]
+        )
     if lineage["changes"] or len(removed) > 1:
         return False
     name = IncidentName.read(removed[0])

@@ -17,7 +17,6 @@ from workbench.analysis.run_sets.points import without_axis
 from workbench.analysis.run_sets.released_studies import update_study
 from workbench.analysis.run_sets.saved import is_saved, load_saved, refuse_repeated_runs
 from workbench.analysis.statistics import mean_interval
-from workbench.config.aliases import documented_key
 from workbench.config.learning_rates import LEARNING_RATES
 from workbench.errors import ConfigError
 from workbench.sweeps.pairs import find_dimension
@@ -99,7 +98,7 @@ def by_setting(
             elif dim == RUN:
                 labels.append(str(cell[RUN].item()).rpartition("/")[2])
             else:
-                labels.append(f"{documented_key(dim)}={cell[dim].item()}")
+                labels.append(f"{dim}={cell[dim].item()}")
         yield plain_name(", ".join(labels)), cell
 
 
@@ -266,7 +265,7 @@ def effect(
     key = max(settings, key=column.sizes.__getitem__)
     if over:
         key = find_dimension(over, column)
-    title = f"Effect of {plain_name(documented_key(key))} (95 % intervals)"
+    title = f"Effect of {plain_name(key)} (95 % intervals)"
     return _draw_over_setting(runs, variable, key, FigureStyle.of(width, height, theme), title)
 
 
@@ -381,7 +380,7 @@ def _estimate_interval(seeds: Array, paired_level: float | None) -> tuple[float,
 
 def _build_setting_axis(key: str, values: list[Any]) -> tuple[AxisSpec, Array, dict[str, Any]]:
     """Return the axis of a setting, the position of each value on it, and the options that the figure needs for it."""
-    label = plain_name(documented_key(key))
+    label = plain_name(key)
     if are_numbers(values):
         positions = np.array(values, float)
         is_log = key in LEARNING_RATES and bool(positions.min() > 0)

@@ -7,7 +7,6 @@ from workbench.analysis.run_sets.figures import RUN_RECORD
 from workbench.analysis.run_sets.grid import SEED
 from workbench.analysis.run_sets.run_entries import decode_entry, list_texts
 from workbench.analysis.run_sets.sweep_files import CHAOS
-from workbench.config.aliases import documented_key
 from workbench.utils.array_type import Array
 from workbench.utils.formatting import quote_labels
 from workbench.views.fault_text import describe_faults
@@ -18,8 +17,8 @@ GROUPS_MAX = 4
 
 
 def name_setting(key: str) -> str:
-    """Return the name of a setting for use in a sentence, given its stored key."""
-    return PLAIN_NAMES.get(key) or documented_key(key).replace("_", " ")
+    """Return the name of a setting for use in a sentence, given its key."""
+    return PLAIN_NAMES.get(key) or key.replace("_", " ")
 
 
 def list_remarks(runs: xr.Dataset) -> list[str]:

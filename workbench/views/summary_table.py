@@ -3,7 +3,6 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from workbench.config.aliases import documented_key
 from workbench.config.length import RunProgress
 from workbench.config.requirements import STAR
 from workbench.config.settings_text import describe_settings
@@ -498,7 +497,7 @@ def _summarize_steered_settings(rows: Sequence[Report]) -> SummaryRow:
             value = f"{value:.4g}"
         last_values[row["key"]] = value
         if row["idle_with"]:
-            idle_notes.append(f"{documented_key(row['key'])} has no effect with {row['idle_with']}")
+            idle_notes.append(f"{row['key']} has no effect with {row['idle_with']}")
     return SummaryRow(
         key="policy",
         value=plural(sum(row["times"] for row in rows), "change"),

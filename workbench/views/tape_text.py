@@ -3,12 +3,12 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from workbench.config.aliases import documented_key
 from workbench.config.keys import as_typed
 from workbench.config.length import RunLength, RunProgress
 from workbench.config.length.text import end_text, merges_and_progress_text
 from workbench.config.script_trust import value_as_text
 from workbench.config.settings_text import describe_settings
+from workbench.protocol.details import changed_values
 from workbench.utils.formatting import figure_text
 
 type LabelledLine = tuple[str, str]
@@ -139,7 +139,7 @@ def setting_text(key: str, value: Any, sign: str = " = ") -> str:
     Parameters
     ----------
     key
-        The stored key, which is shown under its documented name.
+        Key of the setting.
     value
         The stored value.
     sign
@@ -147,11 +147,11 @@ def setting_text(key: str, value: Any, sign: str = " = ") -> str:
 
     Examples
     --------
-    >>> setting_text("rounds", 86), setting_text("period", 6, " ")
+    >>> setting_text("rounds", 86), setting_text("sync_interval", 6, " ")
     ('rounds = 86 merges', 'sync_interval 6')
     """
     value = as_typed(key, value)
-    text = f"{documented_key(key)}{sign}{value_as_text(value)}"
+    text = f"{key}{sign}{value_as_text(value)}"
     if key == "rounds" and value != "none":
         text += " merges"
     return text
@@ -179,7 +179,7 @@ def describe_change(detail: Mapping[str, Any]) -> str:
     if "schedule_offset" in detail:
         return f"the learning rate schedule to {detail['schedule_offset']:+,} steps from the global step"
     if detail.get("values") and "assignments" in detail:
-        return f"{describe_settings(detail['values'])} by the work policy"
+        return f"{describe_settings(changed_values(detail))} by the work policy"
     # The author "work" is the work policy.
     if detail.get("who") == "work" or "assignments" in detail:
         learners = [learner for learner, *_ in detail.get("assignments", ())]
@@ -190,7 +190,7 @@ def describe_change(detail: Mapping[str, Any]) -> str:
         return f"{sum(micro_batches.values())} micro-batches, assigned round-robin to {labels(sorted(micro_batches))}"
     if micro_batches:
         return "micro-batches " + ", ".join(f"{label(learner)} {count}" for learner, count in micro_batches.items())
-    return describe_settings(detail.get("values") or {}) or "no shares of the global batch"
+    return describe_settings(changed_values(detail)) or "no shares of the global batch"
 
 
 def describe_progress(run: Mapping[str, Any]) -> str:

@@ -15,8 +15,6 @@ from docs.make.findings import fashion_mnist
 from docs.make.findings.results import Result, Results, run_key
 from docs.make.findings.sides import CURVE_POINTS, STUDY, TUNING_SEED, Hyperparameters, Side
 
-STORED_KEYS = {"inner.learning_rate": "inner.rate", "outer_learning_rate": "outer_rate"}
-"""Keys under which a sweep returns tuned values."""
 CURVE_EVAL_EVERY = 8
 """Merges between the evaluations of a side whose curve is shown, which is every 24 steps."""
 
@@ -90,7 +88,7 @@ def _tune(results: Results, arms: Arms, out: Path, on: str) -> tuple[Arms, dict[
     first = arms[0][0]
     seeds = [TUNING_SEED] if first.faults == "kills" else first.seeds
     runs = _swept(out, on, **sweep_arguments(results, arms, seeds) | {"tune": list(first.tuned)}).isel(seed=0)
-    best = {key: runs[f"tuned {STORED_KEYS.get(key, key)}"] for key in first.tuned}
+    best = {key: runs[f"tuned {key}"] for key in first.tuned}
     tuned = [(side, {**start, **{key: best[key].sel(arm=side.name).item() for key in best}}) for side, start in arms]
     return tuned, {side.name: runs["tuning_error"].sel(arm=side.name).item() for side, _ in arms}
 

@@ -12,6 +12,7 @@ import workbench_loop
 from docs.make.reference.markdown import DEMO, MADE, sentence, signature
 from workbench.analysis.accessor import FURTHER
 from workbench.cluster_sim.sweeps import simulate
+from workbench.config.stored_keys import STORED_KEYS
 from workbench.effects.result import Effect
 from workbench.utils.completion import list_all_names
 from workbench.utils.signatures import read_signature
@@ -131,7 +132,7 @@ A name is [public](compatibility.md#what-is-public) if this page or [Tables](tab
     further = [name for name in list_all_names(wb.Run) if name not in (*dir(wb.Run), "await_control", "give_up")]
     yield from (_member_row("run", name, getattr(wb.Run, name)) for name in further)
     yield "\n## A configuration\n\n| `config = wb.preset(...)` | |\n|---|---|"
-    yield from _members("config", wb.RunConfig, hidden=tuple(vars(wb.RunConfig())))
+    yield from _members("config", wb.RunConfig, hidden=(*vars(wb.RunConfig()), *STORED_KEYS.values()))
     yield "\n## An effect\n\n| `effect = wb.effect(...)`, an `xarray.Dataset` | |\n|---|---|"
     yield from _members("effect", Effect, hidden=tuple(dir(xr.Dataset)))
     yield "\n## Figures\n\n| `wb.views` | |\n|---|---|"

@@ -8,7 +8,6 @@ from typing import Any
 from docs.make.reference.declarations import paragraphs
 from docs.make.reference.markdown import MADE, inline, listed, table
 from workbench.config import RunConfig, capabilities, examples, flatten, load
-from workbench.config.aliases import documented_key
 from workbench.config.combinations import needs_simulation
 from workbench.config.emulation import emulated
 from workbench.config.idle_settings import idle_beside
@@ -20,9 +19,9 @@ from workbench.config.validate import source_of_staleness
 CUSTOM = f"custom@{'0' * 16}"
 """A custom function as a stored run names it. Nothing executes it here."""
 TRAINERS: dict[str, dict[str, Any]] = {
-    "custom model": {"model.own": CUSTOM},
-    "examples in memory": {"data.own": CUSTOM.replace("custom", examples.NAME)},
-    "data function": {"data.own": CUSTOM},
+    "custom model": {"model.custom": CUSTOM},
+    "examples in memory": {"data.custom": CUSTOM.replace("custom", examples.NAME)},
+    "data function": {"data.custom": CUSTOM},
     "script": {"script.command": ["python", "train.py"]},
     "script with `{batch:N}`": {"script.command": ["python", "train.py", "{batch:8}"]},
 }
@@ -112,7 +111,7 @@ def _idle(config: RunConfig) -> set[str]:
 def _keys(keys: set[str]) -> str:
     """Return some keys in the order of the settings, with a whole group as ``virtual.*``."""
     whole = [group for group in GROUPS if keys >= {key for key in SETTINGS if key.startswith(f"{group}.")}]
-    single = [documented_key(key) for key in SETTINGS if key in keys and key.rpartition(".")[0] not in whole]
+    single = [key for key in SETTINGS if key in keys and key.rpartition(".")[0] not in whole]
     return listed([*single, *(f"{group}.*" for group in whole)])
 
 

@@ -6,10 +6,11 @@ import textwrap
 from collections.abc import Iterable, Iterator, Sequence
 
 from docs.make.reference.markdown import DOCS
-from workbench.config import PRESETS, RunConfig
-from workbench.config.aliases import ALIASES, SEVERAL_MEANINGS, documented_key, known_key
+from workbench.config import PRESETS
+from workbench.config.aliases import ALIASES, SEVERAL_MEANINGS, known_key
 from workbench.config.keys import CHOICES, GROUPS, METHOD, SETTINGS, live_keys
 from workbench.config.methods import METHODS
+from workbench.config.stored_keys import stored_key
 from workbench.config.typed_numbers import is_in_seconds
 from workbench.config.typed_settings import TYPED
 from workbench.replay.what_if.changes import ARITHMETIC_KEYS, SCHEDULE_KEYS, TWIN_KEYS
@@ -27,7 +28,7 @@ from datetime import timedelta
 from os import PathLike
 from typing import Any, Literal, SupportsFloat, TypedDict
 
-from workbench.config.completion import collect_keywords, fields_for_type_checkers
+from workbench.config.completion import collect_keywords
 
 type Duration = SupportsFloat | str | timedelta
 """Seconds, or a text with a unit, such as ``"200ms"``."""
@@ -40,10 +41,10 @@ WIDER_TYPES = {
     "preset": "PresetName | str",
     "rounds": "SupportsFloat | str | None",
     "until.tokens": "SupportsFloat | str",
-    "outer_rate": "SupportsFloat | Part",
-    "model.own": "Any",
+    "outer_learning_rate": "SupportsFloat | Part",
+    "model.custom": "Any",
     "model.frozen": "str | Sequence[str]",
-    "data.own": "Any",
+    "data.custom": "Any",
     "data.path": "Text | Sequence[Text]",
     "data.validation": "Any",
     "script.command": "Sequence[Text]",
@@ -64,22 +65,21 @@ def make_module() -> str:
         keys = [key for key in TYPED if key in members]
         lines += _typed_dict(class_name, f"Settings {which}.", keys)
         lines += _collector(function_name, keys)
-    lines += _documented_fields()
 
     command = [sys.executable, "-m", "ruff", "format", "--stdin-filename", str(MODULE)]
     return subprocess.run(command, input="\n".join(lines), capture_output=True, encoding="utf-8", check=True).stdout
 
 
 def keyword_of(key: str) -> str:
-    """Return the documented spelling of a key as a keyword: ``inner_learning_rate`` for ``inner.rate``."""
-    return documented_key(key).replace(".", "_")
+    """Return a key as a keyword: ``inner_learning_rate`` for ``inner.learning_rate``."""
+    return key.replace(".", "_")
 
 
 def _other_keywords(key: str) -> list[str]:
     """Return the stored key and the aliases of a setting as keywords; the paper's symbols also as capitals."""
     group = key.rpartition(".")[0]
     aliases = ALIASES.get(key, ())
-    names = [key.replace(".", "_"), *aliases]
+    names = [stored_key(key).replace(".", "_"), *aliases]
     names += [alias.upper() for alias in aliases if len(alias) == 1]
     names += [f"{group}_{alias}" for alias in aliases if group]
     accepted = [name for name in names if name not in SEVERAL_MEANINGS and known_key(name, TYPED) == key]
@@ -136,17 +136,3 @@ def _collector(name: str, keys: Sequence[str]) -> Iterator[str]:
     keywords = ", ".join(f"{keyword}: Any = ..." for keyword in [*map(keyword_of, keys), *_groups_of(keys)])
     yield f"@collect_keywords\ndef {name}(*, {keywords}, **others: Any) -> Any:"
     yield '    """Return the given settings as a dict."""'
-
-
-def _documented_fields() -> Iterator[str]:
-    """Yield a base class for each class of the configuration that stores some settings under other names."""
-    for group, config_class in {"": RunConfig, **GROUPS}.items():
-        renamed = [setting for key, setting in SETTINGS.items() if setting.name and key.rpartition(".")[0] == group]
-        if not renamed:
-            continue
-        yield f"@fields_for_type_checkers\nclass {config_class.__name__}Names:"
-        yield f'    """Documented names of `{config_class.__name__}`, which `with_documented_names` implements."""\n'
-        for setting in renamed:
-            is_number_or_part = setting.slot and setting.kind is not str
-            hint = f"{setting.kind.__name__} | str" if is_number_or_part else setting.kind.__name__
-            yield f"    {setting.name}: {hint} = {setting.default!r}"

@@ -4,7 +4,6 @@ from collections.abc import Iterator
 from typing import Any
 
 from docs.make.reference.markdown import MADE
-from workbench.config.aliases import documented_key
 from workbench.config.methods import COORDINATION, METHODS, Fidelity, SameAs
 
 BASE_METHODS = ("elastic_data_parallel", "diloco", "decoupled", "fedasync")
@@ -20,7 +19,7 @@ def _method_settings(name: str) -> str:
     for prefix, base in bases.items():
         if base.keys() <= values.keys():
             changed = [key for key, value in values.items() if (key, value) not in base.items()]
-            rows.append(prefix + ", ".join(f"`{documented_key(key)}` {_cell(values[key])}" for key in changed))
+            rows.append(prefix + ", ".join(f"`{key}` {_cell(values[key])}" for key in changed))
     return min(rows, key=len)
 
 

@@ -8,7 +8,6 @@ from typing import Any
 from docs.make.reference.declarations import codes, constants, paragraphs
 from docs.make.reference.markdown import MADE, code_list, inline, listed, table
 from workbench.config import combinations, load, validate
-from workbench.config.aliases import documented_key
 from workbench.config.keys import SETTINGS
 from workbench.config.script_limits import OWNED_BY_SCRIPT, check_abilities, why_ignored
 from workbench.errors import ConfigError
@@ -60,9 +59,10 @@ standalone learner, and on Ray in the learner's log."""
 [Differences](differences.md) has the methods, faults and commands that do not work with a script."""
     yield table(("settings", "reason"), ((_keys(start), reason) for start, reason in OWNED_BY_SCRIPT.items()))
     yield "\nA script without `evaluate=` and `scheduler=`, which ignores `learner.rate_scale`, is refused with:\n"
-    for values in ({"until.loss": 2.0}, {"inner.rate": 0.5}):
+    for values in ({"until.loss": 2.0}, {"inner.learning_rate": 0.5}):
         yield f"- {_message(values, is_able=False)}"
-    yield f"\nA very small factor is refused for any script:\n\n- {_message({'inner.rate': 0.001}, is_able=True)}"
+    yield "\nA very small factor is refused for any script:\n"
+    yield f"- {_message({'inner.learning_rate': 0.001}, is_able=True)}"
     yield "\n## Settings that conflict\n\nThe parts of some methods need more, which their messages say."
     yield table(("with", "the setting", "must be", "because"), _requirements())
 
@@ -80,8 +80,8 @@ def _warning(function: Any) -> tuple[str, str]:
 def _keys(start: str) -> str:
     keys = [key for key in SETTINGS if key.startswith(start)]
     if not start.endswith("."):
-        return listed(map(documented_key, keys))
-    taken = [documented_key(key) for key in keys if not why_ignored(key)]
+        return listed(keys)
+    taken = [key for key in keys if not why_ignored(key)]
     return f"`{start}*` but {listed(taken)}" if taken else f"`{start}*`"
 
 
@@ -103,5 +103,5 @@ def _requirements() -> Iterator[tuple[str, ...]]:
             subject = inline(docstrings[name]).removeprefix("Requirements of ").rstrip(".")
             for key, (allowed, reason) in getattr(module, name).items():
                 values = " or ".join("unset" if value == "" else f"`{value}`" for value in allowed)
-                yield subject, f"`{documented_key(key)}`", values, reason
+                yield subject, f"`{key}`", values, reason
                 subject = ""

@@ -7,8 +7,8 @@ from typing import Any
 from docs.make.reference.markdown import MADE, listed
 from workbench.cli.train import FIRST_SETTINGS
 from workbench.config import RunConfig, flatten, keys
-from workbench.config.aliases import documented_key
 from workbench.config.keys import SETTINGS, allowed
+from workbench.config.stored_keys import STORED_KEYS
 
 LIVE = {"": "no", "policy": "at once", "merge": "from the next round on", "learner": "at each learner's next step"}
 WHAT_IF = {"": "no", "exact": "exact", "schedule": "from the first difference on", "start": "from the start"}
@@ -34,9 +34,8 @@ A preset or a method may replace these defaults. Note that `rounds` counts
 ## How to read the tables
 
 A key is also an attribute of the configuration, as in `config.inner.learning_rate`. An alias works wherever its key
-does. Some settings are *stored* under an older key, which you can type too. `config.toml`, tapes, `--json` and the
-dimensions of a sweep use the stored key. For example, a sweep over `sync_interval` has the dimension `period`, and
-`results.sel` takes either name.
+does. Some settings are *stored* under an older key, which you can type too. Only files have it, such as
+`config.toml` and the tape.
 
 The column *live* says when a change takes effect during a run (`workbench control RUN set KEY=VALUE`, or `run.set`).
 The column *what-if* says how `workbench what-if` evaluates a change. *Exact* means that it keeps the recorded schedule
@@ -67,11 +66,11 @@ def _setting(key: str, value: Any) -> str:
 
 
 def _list_names(key: str) -> str:
-    """Return the documented key of a setting, followed by its stored key and its aliases."""
+    """Return the key of a setting, followed by its stored key and its aliases."""
     setting = SETTINGS[key]
-    names = [f"`{documented_key(key)}`"]
-    if setting.name:
-        names.append(f"stored as `{key}`")
+    names = [f"`{key}`"]
+    if key in STORED_KEYS:
+        names.append(f"stored as `{STORED_KEYS[key]}`")
     if setting.aliases:
         names.append(f"alias {listed(setting.aliases)}")
     return "; ".join(names)
@@ -79,12 +78,11 @@ def _list_names(key: str) -> str:
 
 def _describe_condition(key: str, *values: str | None) -> str:
     """Return the condition that ``key`` has one of these values, or without values that it is set."""
-    name = documented_key(key)
     if values == ("",):
-        return f"without {name}"
+        return f"without {key}"
     if values:
         choices = " or ".join("none" if value is None else value for value in values)
-        return f"with {name} = {choices}"
+        return f"with {key} = {choices}"
     if SETTINGS[key].kind in (int, float):
-        return f"with {name} above 0"
-    return f"with {name}"
+        return f"with {key} above 0"
+    return f"with {key}"

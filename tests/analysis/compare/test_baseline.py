@@ -101,8 +101,8 @@ def test_rates_that_were_not_tuned_and_one_learner_alone_are_named() -> None:
     run = RunConfig()
     [untuned] = cautions_of(run, run.set(merge="mean"))
     assert "(mean: 0.5; rda: 0.5)" in untuned
-    both = [config.set(outer_rate=rate) for config in (run, run.set(merge="mean")) for rate in (0.5, 0.75)]
-    assert cautions_of(*both) == cautions_of(run, run.set(outer_rate=0.7)) == []
+    both = [config.set(outer_learning_rate=rate) for config in (run, run.set(merge="mean")) for rate in (0.5, 0.75)]
+    assert cautions_of(*both) == cautions_of(run, run.set(outer_learning_rate=0.7)) == []
     assert cautions_of(*(config.set(outer="optax") for config in (run, run.set(merge="mean")))) == []
     [alone] = cautions_of(run, run.set(learners=1))
     assert "--baseline" in alone
@@ -112,7 +112,7 @@ def test_rates_that_were_not_tuned_and_one_learner_alone_are_named() -> None:
     "settings", [{"method": "streaming_diloco", "update_codec": "int4"}, {"method": "demo"}], ids=str
 )
 def test_a_baseline_keeps_nothing_of_how_fragments_were_sent(settings: dict[str, str], tmp_path: Path) -> None:
-    config = RunConfig(learners=1).set({"inner.batch": 1, "model.context": 8, **settings})
+    config = RunConfig(learners=1).set({"inner.batch_size": 1, "model.seq_len": 8, **settings})
     baseline = wb.baseline(taped(tmp_path / "run", [joined(0), began(), step(0, 0, 1), ended(1)], config))
     assert (baseline.codec, baseline.update_codec) == ("f32", "f32")
     assert (baseline.capture_at, baseline.inner.scale_at) == ("pull", "syncer")
@@ -122,8 +122,8 @@ def test_a_baseline_keeps_nothing_of_how_fragments_were_sent(settings: dict[str,
     ("inner", "is_fitted"), [({}, True), ({"optimizer": optax.sgd(0.1)}, False), ({"lr_schedule": "constant"}, False)]
 )
 def test_a_baseline_fits_only_a_warmup_that_has_an_effect(inner: dict, is_fitted: bool, tmp_path: Path) -> None:
-    config = RunConfig(learners=2).set({"inner.batch": 1, "model.context": 8, "inner": inner})
+    config = RunConfig(learners=2).set({"inner.batch_size": 1, "model.seq_len": 8, "inner": inner})
     records = [joined(0), joined(1), began(), *(step(0, n - 1, n) for n in range(1, 5)), ended(4)]
     baseline = wb.baseline(taped(tmp_path / "run", records, config))
-    assert (baseline.inner.warmup != config.inner.warmup) == is_fitted
+    assert (baseline.inner.warmup_steps != config.inner.warmup_steps) == is_fitted
     assert idle_in(baseline, "virtual") == []

@@ -24,7 +24,7 @@ LAST = {"rda_all": (3.0, 3.1), "mean": (2.0, 2.1), "rda": (2.1, 2.05)}
 def paths(tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
     root = tmp_path_factory.mktemp("runs")
     return [
-        made(root / f"{merge}-{seed}", [6.0, loss], merge=merge, seed=seed, **{"inner.warmup": 30})
+        made(root / f"{merge}-{seed}", [6.0, loss], merge=merge, seed=seed, **{"inner.warmup_steps": 30})
         for merge, losses in LAST.items()
         for seed, loss in enumerate(losses)
     ]
@@ -79,7 +79,7 @@ def test_only_a_verdict_on_the_loss_is_too_short(paths: list[Path]) -> None:
 @pytest.mark.slow
 def test_a_grid_of_learning_rates_counts_as_tuning_in_a_comparison(tmp_path: Path) -> None:
     losses = {0.1: 3.0, 0.2: 2.0, 0.4: 2.5}
-    runs = [made(tmp_path / f"r{rate}", [6.0, loss], outer_rate=rate) for rate, loss in losses.items()]
+    runs = [made(tmp_path / f"r{rate}", [6.0, loss], outer_learning_rate=rate) for rate, loss in losses.items()]
     for some, codes in ((runs, {"within_seed_noise"}), (runs[:2], {"within_seed_noise", "grid_edge"})):
         assert set(dict(wb.compare(*some).caveats)) == set(dict(wb.verdict(some).caveats)) == {*codes, "coarse_curves"}
 
@@ -89,7 +89,7 @@ def test_a_grid_of_learning_rates_counts_as_tuning_in_a_comparison(tmp_path: Pat
     [
         ({}, 59, 999, True),
         ({}, 60, 999, False),
-        ({"inner.schedule": "constant"}, 20, 999, False),
+        ({"inner.lr_schedule": "constant"}, 20, 999, False),
         ({"fragments": 4}, 999, 39, True),
         ({"fragments": 4}, 999, 40, False),
         ({}, np.nan, np.nan, False),

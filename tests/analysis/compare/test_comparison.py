@@ -131,13 +131,13 @@ def test_a_setting_that_was_changed_on_the_way_has_all_that_was_in_force(tmp_pat
         taped(tmp_path / name, [*made[:4], rounds[0], *changes, rounds[1], *made[4:]], run_id=name)
         return tmp_path / name
 
-    values = {"quorum": 3, "inner.rate": 0.5, "merge": "mean"}
+    values = {"quorum": 3, "inner.learning_rate": 0.5, "merge": "mean"}
     change = rec(Kind.SETTING_CHANGED, 1.2, setting=1, detail={"values": values, "who": "me"})
     comparison = wb.compare(changed("a"), changed("b", change))
     assert comparison.settings == {
         "quorum": [1, "1, 3 from round 6"],
         "merge": ["rda", "rda, mean from round 6"],
-        "inner.rate": [CONFIG.inner.rate, f"{CONFIG.inner.rate}, 0.5 from round 6"],
+        "inner.learning_rate": [CONFIG.inner.learning_rate, f"{CONFIG.inner.learning_rate}, 0.5 from round 6"],
     }
 
 

@@ -59,8 +59,12 @@ CASES = {
     "two steps from the end of a steep decay": ({"late_rate": 0.5}, {"end_rate": 0.5, "late_rate": 0.9}, ()),
     "chosen length of the decay": ({}, {"final_rate_share": 0.5, "has_chosen_decay": 1.0}, ()),
     "the other's chosen length": ({"has_chosen_decay": 1.0}, {"final_rate_share": 0.5}, SCHEDULE),
-    "swept schedule": ({}, {"settings": {"inner.schedule": "constant"}, **CONSTANT}, ()),
-    "live change of the rate": ({}, {"settings": {"inner.rate": "1, 0.1 from round 9"}, "final_rate_share": 0.5}, ()),
+    "swept schedule": ({}, {"settings": {"inner.lr_schedule": "constant"}, **CONSTANT}, ()),
+    "live change of the rate": (
+        {},
+        {"settings": {"inner.learning_rate": "1, 0.1 from round 9"}, "final_rate_share": 0.5},
+        (),
+    ),
     "unknown facts": ({"received": ReceivedTraining()}, {"final_rate_share": 0.5, "unmerged_share": 0.25}, ()),
     "stopped": ({}, {"outcome": "stopped", "end_rate": 0.5, "unmerged_share": 0.25}, ()),
     "unmerged": ({}, {"unmerged_share": 0.25}, ("unmerged_work",)),
@@ -105,9 +109,9 @@ def test_a_set_of_arms_names_those_that_differ():
 STEPS = 48
 TOKENS = STEPS * 4 * 64
 ARMS = {
-    "straggling": {"method": "decoupled", "period": 4, "slow": [1, 3, 3, 3]},
-    "lock step": {"method": "diloco", "period": 2, "slow": [1, 3, 3, 3]},
-    "rare merges": {"method": "diloco", "period": 12, "slow": [1, 3, 3, 3]},
+    "straggling": {"method": "decoupled", "sync_interval": 4, "slow": [1, 3, 3, 3]},
+    "lock step": {"method": "diloco", "sync_interval": 2, "slow": [1, 3, 3, 3]},
+    "rare merges": {"method": "diloco", "sync_interval": 12, "slow": [1, 3, 3, 3]},
 }
 
 
@@ -118,7 +122,13 @@ def runs(tmp_path_factory):
     parts = root / "parts.py"
     parts.write_text(PARTS, encoding="utf-8")
     common = {"model.custom": f"{parts}:linear", "data": f"{parts}:batches", "learners": 4, "fragments": 1}
-    common |= {"inner.batch": 1, "inner.warmup": 2, "eval_batches": 1, "eval_every": 1, "until.tokens": TOKENS}
+    common |= {
+        "inner.batch_size": 1,
+        "inner.warmup_steps": 2,
+        "eval_batches": 1,
+        "eval_every": 1,
+        "until.tokens": TOKENS,
+    }
 
     def train(rule, **values):
         return {
@@ -130,7 +140,7 @@ def runs(tmp_path_factory):
         # Those runs told the learners nothing of a budget, and ended as soon as it was spent.
         patch.setattr(machine.SyncerState, "budget", None)
         patch.setattr(budget, "reached", budget._find_spent_budget)
-        earlier = train("earlier", **{"inner.horizon": STEPS})
+        earlier = train("earlier", **{"inner.decay_steps": STEPS})
     return {"earlier": earlier, "today": train("today")}
 
 

@@ -64,11 +64,11 @@ def test_a_longer_run_does_not_win_against_the_what_if_of_another(header):
 
 @pytest.mark.parametrize("fault", ["chaos", "faults.scenario", "faults.added"])
 def test_tokens_that_a_fault_costs_count_unless_another_setting_changes_them(fault):
-    base = side("base", settings={fault: "", "period": 4})
-    killed = side("kill", 800, settings={fault: "kill", "period": 4})
+    base = side("base", settings={fault: "", "sync_interval": 4})
+    killed = side("kill", 800, settings={fault: "kill", "sync_interval": 4})
     assert judged(base, killed).rule("base", "kill").gap.is_won("lower")
-    assert judged(base, killed, side("as long", settings={fault: "", "period": 8})).point is None
-    assert judged(killed, side("longer", 2000, settings={fault: "", "period": 8})).point.place == 800
+    assert judged(base, killed, side("as long", settings={fault: "", "sync_interval": 8})).point is None
+    assert judged(killed, side("longer", 2000, settings={fault: "", "sync_interval": 8})).point.place == 800
 
 
 def test_a_budget_that_the_rounds_did_not_reach_does_not_count():
@@ -97,7 +97,7 @@ def test_a_parent_that_trained_on_is_cut_where_its_what_if_ends(merges, is_cut):
 @pytest.mark.parametrize(
     ("header", "settings", "refusal"),
     [
-        ({}, {"outer_rate": 0.1}, "unequal_start"),
+        ({}, {"outer_learning_rate": 0.1}, "unequal_start"),
         ({"initial_digest": "1"}, {}, ""),
         ({}, {"model.width": 8}, ""),
         ({"manifest": {"w": {"fragment": 1}}}, {}, ""),

@@ -29,7 +29,15 @@ def batches(seed, learner, n):
 def mean_by_hand(v, w, state):
     return (w / w.sum()) @ v
 """
-SMALL = {"learners": 3, "quorum": 3, "rounds": 8, "period": 3, "fragments": 1, "eval_every": 2, "eval_batches": 1}
+SMALL = {
+    "learners": 3,
+    "quorum": 3,
+    "rounds": 8,
+    "sync_interval": 3,
+    "fragments": 1,
+    "eval_every": 2,
+    "eval_batches": 1,
+}
 SEEDS = (0, 1)
 REFUSALS = {"by_hand": "", "validation_size": "validation_sets", "shifted": "loss_functions", "longer": "before_fork"}
 
@@ -49,7 +57,7 @@ def changes(parts):
         "validation_size": {"eval_batches": 8},
         "shifted": {"model.custom": f"{parts}:shifted"},
         "longer": {"rounds": 12},
-        "slower": {"outer_rate": 0.1},
+        "slower": {"outer_learning_rate": 0.1},
     }
 
 
@@ -57,7 +65,7 @@ def changes(parts):
 def runs(parts, changes):
     """Folders by arm and seed."""
     common = SMALL | {"merge": "mean", "model.custom": f"{parts}:linear", "data": f"{parts}:batches"}
-    common |= {"inner.schedule": "constant", "inner.rate": 0.01}
+    common |= {"inner.lr_schedule": "constant", "inner.learning_rate": 0.01}
     configs = {arm: load(**common | values) for arm, values in changes.items()}
     return {
         arm: [wb.train_virtual(config.set(seed=seed), parts.parent / f"{arm}-{seed}").path for seed in SEEDS]
@@ -104,7 +112,7 @@ def test_a_question_cannot_change_how_the_loss_is_measured(runs, changes, arm, a
 @pytest.mark.usefixtures("one_worker")
 @pytest.mark.parametrize(("first", "second", "sign"), [("base", "slower", 1), ("slower", "base", -1)])
 def test_all_entries_agree_and_swapping_the_arms_flips_the_sign(runs, first, second, sign, tmp_path):
-    rates = {"base": load().outer_rate, "slower": 0.1}
+    rates = {"base": load().outer_learning_rate, "slower": 0.1}
     paths = [*runs[first], *runs[second]]
     answer = wb.verdict(paths, between=(rates[second], rates[first]))
     assert (answer.better, np.sign(answer.difference)) == (rates["base"], sign)
@@ -112,10 +120,10 @@ def test_all_entries_agree_and_swapping_the_arms_flips_the_sign(runs, first, sec
     assert (first, second)[contest.best] == "base"
     assert contest.difference[1:3] == pytest.approx(sorted([-sign * answer.low, -sign * answer.high]))
 
-    what_if = wb.what_if(paths[0], outer_rate=rates[second], out=tmp_path / "answer", trust=True)
+    what_if = wb.what_if(paths[0], outer_learning_rate=rates[second], out=tmp_path / "answer", trust=True)
     assert ("higher" if sign > 0 else "lower") in what_if.finding.claim
     assert wb.verdict([paths[0], what_if]).difference == pytest.approx(wb.verdict(paths[::2]).difference)
-    effect = wb.effect(paths[0], outer_rate=rates[second], pairs=2, trust=True)
+    effect = wb.effect(paths[0], outer_learning_rate=rates[second], pairs=2, trust=True)
     assert effect.verdict == ("worse" if sign > 0 else "better")
     assert effect.interval[0] == pytest.approx(answer.difference, rel=0.1)
 
@@ -124,8 +132,8 @@ def test_all_entries_agree_and_swapping_the_arms_flips_the_sign(runs, first, sec
 def test_a_decaying_learning_rate_wins_nothing_for_a_length_and_is_named_at_any_other_cut(parts, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     config = load(**SMALL | {"model.custom": f"{parts}:linear", "data": f"{parts}:batches", "eval_every": 1})
-    config = config.set({"inner.schedule": "cosine", "inner.warmup": 1, "inner.rate": 0.05})
-    for name, values in {"base": {}, "longer": {"rounds": 12}, "rarer": {"period": 6}}.items():
+    config = config.set({"inner.lr_schedule": "cosine", "inner.warmup_steps": 1, "inner.learning_rate": 0.05})
+    for name, values in {"base": {}, "longer": {"rounds": 12}, "rarer": {"sync_interval": 6}}.items():
         wb.train_virtual(config.set(values), name)
     assert wb.verdict(["base", "longer"]).finding.not_comparable == "other_lengths"
     assert wb.compare("base", "longer").contest is None

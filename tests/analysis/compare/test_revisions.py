@@ -39,7 +39,7 @@ def side(revision, settings=None, exclusions=""):
         (rules.ONE_GATE, {"fold_at": "due"}, True),
         (rules.ONE_GATE, {"model.numerics": 1}, True),
         (rules.ONE_GATE, {"model.numerics": 2}, False),
-        (rules.ONE_GATE, {"model.numerics": 3, "model.own": "mine@3f2a90bc12345678"}, True),
+        (rules.ONE_GATE, {"model.numerics": 3, "model.custom": "mine@3f2a90bc12345678"}, True),
         (rules.ONE_GATE, {"model.numerics": 2, "inner.optimizer": "lion"}, True),
     ],
 )

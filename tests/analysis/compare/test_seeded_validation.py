@@ -10,7 +10,7 @@ from workbench.config import RunConfig, load
 from workbench.training.batches.custom_data import CustomLoader
 from workbench.virtual.train import train_virtual
 
-SMALL = {"learners": 2, "rounds": 30, "period": 3, "fragments": 1, "eval_every": 30, "eval_batches": 2}
+SMALL = {"learners": 2, "rounds": 30, "sync_interval": 3, "fragments": 1, "eval_every": 30, "eval_batches": 2}
 
 
 def linear():
@@ -41,7 +41,9 @@ def runs(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
     """Runs by arm and seed."""
     folder = tmp_path_factory.mktemp("seeded")
     return {
-        f"{arm}{seed}": train_virtual(config_of("seeded", seed).set(outer_rate=rate), folder / f"{arm}{seed}").path
+        f"{arm}{seed}": train_virtual(
+            config_of("seeded", seed).set(outer_learning_rate=rate), folder / f"{arm}{seed}"
+        ).path
         for arm, rate in (("a", 0.5), ("b", 0.2))
         for seed in (0, 1)
     }

@@ -11,7 +11,7 @@ from workbench.protocol.records import Kind, Record
 
 MERGES_APART = 10
 """Merges between two evaluations; each takes one step of 10 tokens."""
-LONG_ENOUGH = CONFIG.set({"fragments": 1, "inner.warmup": 0})
+LONG_ENOUGH = CONFIG.set({"fragments": 1, "inner.warmup_steps": 0})
 
 
 def made(

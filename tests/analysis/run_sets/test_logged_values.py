@@ -98,7 +98,7 @@ def test_open_runs_has_a_number_and_curves_for_each_scalar(parent, probed, tmp_p
 
 @pytest.mark.slow
 def test_a_sweep_names_a_winner_only_with_a_direction(tmp_path, one_worker):
-    results = wb.sweep({"outer_rate": [0.01, 0.7]}, seeds=2, out=tmp_path, correct=probe, **SETTINGS)
+    results = wb.sweep({"outer_learning_rate": [0.01, 0.7]}, seeds=2, out=tmp_path, correct=probe, **SETTINGS)
     runs = wb.open_runs(results)
     xr.testing.assert_identical(results["norm"], runs["norm"])
     pair = {"between": (0.01, 0.7), "level": 0.5}
@@ -109,7 +109,7 @@ def test_a_sweep_names_a_winner_only_with_a_direction(tmp_path, one_worker):
     assert wb.verdict(results, "validation_total", better="lower", **pair).better == of_loss.better == 0.7
     assert wb.verdict(results, "validation_total", better="higher", **pair).better == 0.01
     assert "norm" in summary_rows(results, "norm")[0]
-    figures = study_figures(runs, FigureChoice(wb.verdict(runs, ODD_NAME).variable, "outer_rate"))
+    figures = study_figures(runs, FigureChoice(wb.verdict(runs, ODD_NAME).variable, "outer_learning_rate"))
     assert not any("$$" in figure.yaxis[0].axis_label for figure in figures.values())
     shutil.rmtree(results["run"].values[0, 0])
     xr.testing.assert_equal(wb.open_runs(results)["norm"], results["norm"])
@@ -117,7 +117,7 @@ def test_a_sweep_names_a_winner_only_with_a_direction(tmp_path, one_worker):
 
 @pytest.mark.slow
 def test_a_longer_run_is_cut_as_for_the_loss(parent, tmp_path):
-    changes = {"rounds": 12, "outer_rate": 0.05}
+    changes = {"rounds": 12, "outer_learning_rate": 0.05}
     shorter = wb.train_virtual(out=tmp_path / "shorter", **SETTINGS | changes)
     runs = xr.Dataset({"run": (("arm", "seed"), [[str(parent.path)], [str(shorter.path)]])}, {"arm": ["a", "b"]})
     runs = wb.open_runs(runs)

@@ -40,7 +40,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     root = tmp_path_factory.mktemp("runs")
     for (merge, seed), losses in LOSSES.items():
         rate = {"rda": 0.5, "mean": 0.9}[merge]
-        made(root / f"{merge}-{seed}", losses, step_s=STEP_S[merge], merge=merge, seed=seed, outer_rate=rate)
+        made(root / f"{merge}-{seed}", losses, step_s=STEP_S[merge], merge=merge, seed=seed, outer_learning_rate=rate)
     return root
 
 
@@ -51,7 +51,7 @@ def runs(folder: Path) -> xr.Dataset:
 
 def test_settings_that_differ_and_the_seed_are_dimensions(folder: Path, runs: xr.Dataset) -> None:
     assert runs["val_loss"].dims == ("merge", "seed")
-    assert runs["outer_rate"].to_series().to_dict() == {"mean": 0.9, "rda": 0.5}
+    assert runs["outer_learning_rate"].to_series().to_dict() == {"mean": 0.9, "rda": 0.5}
     for (merge, seed), losses in LOSSES.items():
         run = runs.sel(merge=merge, seed=seed)
         assert (run["run"], run["outcome"]) == (str(folder / f"{merge}-{seed}"), "finished")
@@ -97,7 +97,7 @@ def test_tables_of_runs_of_unequal_length_equal_their_raw_rows(folder: Path, tab
 
 
 def test_missing_and_diverged_runs_are_nan_with_their_reason(folder: Path, tmp_path: Path) -> None:
-    risen = made(tmp_path / "risen", [6.0, 2.0, 40.0], merge="rda", seed=2, outer_rate=0.5)
+    risen = made(tmp_path / "risen", [6.0, 2.0, 40.0], merge="rda", seed=2, outer_learning_rate=0.5)
     runs = wb.open_runs([folder, risen])
     third = runs.sel(seed=2)
     assert third["outcome"].to_series().to_dict() == {"mean": "missing", "rda": "diverged"}
@@ -138,8 +138,8 @@ def test_runs_without_a_grid_lie_along_run_and_a_selection_has_a_verdict(folder:
         ([{"rounds": 9 * n, "learners": n, "seed": 0} for n in (2, 4)], ("learners", "seed")),
         ([{"quorum": n // 4, "learners": n, "seed": 0} for n in (2, 3, 4, 8)], ("learners", "seed")),
         (
-            [{"inner.rate": a / b, "lead": a, "period": b, "seed": 0} for a in (1, 2) for b in (3, 5)],
-            ("lead", "period", "seed"),
+            [{"inner.learning_rate": a / b, "lead": a, "sync_interval": b, "seed": 0} for a in (1, 2) for b in (3, 5)],
+            ("lead", "sync_interval", "seed"),
         ),
         ([{"machine.threads": seed + 1, "seed": seed} for seed in (0, 1)], ("seed",)),
     ],

@@ -44,7 +44,7 @@ def has_taken_over(host):
 def story(store, tmp_path_factory):
     place = tmp_path_factory.mktemp("failover")
     url = store.url("twice")
-    with MirroredRun(place, url, LEASE_S, snapshot_every=CHECKPOINT_EVERY, heartbeat_limit_s=60.0) as run:
+    with MirroredRun(place, url, LEASE_S, checkpoint_every=CHECKPOINT_EVERY, heartbeat_limit_s=60.0) as run:
         run.start_learners()
         until_checkpoint(run.primary)
         standbys = [run.standby("a"), run.standby("b")]
@@ -160,7 +160,7 @@ def test_a_url_that_holds_a_run_is_refused_before_training(story, tmp_path, caps
 @pytest.mark.skipif(MINIO is None, reason=WITHOUT_MINIO)
 def test_a_store_that_is_down_for_a_minute_stops_no_training_and_causes_no_failover(store, tmp_path):
     url = store.url("outage")
-    with MirroredRun(tmp_path, url, LEASE_S, snapshot_every_s=10.0) as run:
+    with MirroredRun(tmp_path, url, LEASE_S, checkpoint_every_s=10.0) as run:
         run.start_learners()
         until_checkpoint(run.primary)
         standby = run.standby("standby")

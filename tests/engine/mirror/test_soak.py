@@ -155,7 +155,7 @@ class Soak:
 @pytest.mark.skipif(MINIO is None, reason=WITHOUT_MINIO)
 def test_an_hour_of_faults_balances_replays_and_keeps_its_memory(real_processes, tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(multihost_helpers, "STEP_S", str(STEP_S))
-    settings = {"learners": LEARNERS, "quorum": 1, "period": 12, "snapshot_every_s": 45.0}
+    settings = {"learners": LEARNERS, "quorum": 1, "sync_interval": 12, "checkpoint_every_s": 45.0}
     with (
         object_store(tmp_path) as store,
         busy_store(store.port, BUSY_SHARE, seed=0) as proxy,

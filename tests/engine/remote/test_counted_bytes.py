@@ -54,7 +54,7 @@ def train(namespaces, folder, config, start_learners):
     ids=lambda settings: settings["method"],
 )
 def test_the_kernel_counts_the_bytes_of_a_star(settings, hosts, tmp_path):  # noqa: F811
-    config = tiny(2, rounds=24, period=12, **MODEL).set(settings)
+    config = tiny(2, rounds=24, sync_interval=12, **MODEL).set(settings)
 
     def start_learners(hand, here, there):
         return [hand.learner(number, f"far-{number}", within=there) for number in range(2)]
@@ -63,7 +63,9 @@ def test_the_kernel_counts_the_bytes_of_a_star(settings, hosts, tmp_path):  # no
 
 
 def test_data_parallel_over_two_hosts_sends_its_all_reduce_and_gathers_its_params(hosts, tmp_path):  # noqa: F811
-    config = tiny(2, **MODEL).set(method="data_parallel").set({"inner.mesh": "data=2", "period": 100, "rounds": 1})
+    config = (
+        tiny(2, **MODEL).set(method="data_parallel").set({"inner.mesh": "data=2", "sync_interval": 100, "rounds": 1})
+    )
 
     def start_learners(hand, here, there):
         over = ("--coordinator", f"tcp://{NEAR}:5700", "--host")

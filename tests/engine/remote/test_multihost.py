@@ -118,7 +118,7 @@ def strangers(hand: ByHand) -> dict[str, Command]:
     text = hand.place / "text.txt"
     text.write_text("quite another text " * 500)
     return {
-        "rate": hand.learner(0, "rate", "--set", "inner.rate=0.5"),
+        "rate": hand.learner(0, "rate", "--set", "inner.learning_rate=0.5"),
         "data": hand.learner(0, "data", "--data", str(text)),
     }
 

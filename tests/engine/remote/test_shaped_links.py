@@ -93,7 +93,7 @@ def transfer_of(records, learners):
 
 
 def test_a_state_outlasts_its_limit_on_the_way_up_and_on_the_way_down(hosts, tmp_path):  # noqa: F811
-    values = SMALL | {"state_limit_s": 6.0, "start_limit_s": 0.0, "machine.min_step_s": 0.5, "period": 12}
+    values = SMALL | {"state_limit_s": 6.0, "start_limit_s": 0.0, "machine.min_step_s": 0.5, "sync_interval": 12}
     records = join_over_a_narrow_link(hosts, tmp_path, 8, [True], values)
     up_s, down_s, merges = transfer_of(records, learners=2)
     assert min(up_s, down_s) > values["state_limit_s"] and merges

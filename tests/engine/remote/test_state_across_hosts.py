@@ -89,7 +89,7 @@ def test_two_hosts_start_a_learner_over_a_link_on_which_its_params_take_a_minute
 @pytest.mark.slow
 def test_a_learner_over_two_hosts_goes_on_from_its_checkpoint_after_a_failover(port, tmp_path):
     url = FolderStore(tmp_path).url("mirror")
-    settings = {"learners": 1, "quorum": 1, "snapshot_every": 6, "inner.mesh": "data=2", "inner.donate": "always"}
+    settings = {"learners": 1, "quorum": 1, "checkpoint_every": 6, "inner.mesh": "data=2", "inner.donate": "always"}
     with MirroredRun(tmp_path, url, 8.0, **settings) as run:
         until(lambda: bool(run.primary.status().get("address")), "the syncer listens")
         words = ("learner", "--learner", "0", "--connect", url, "--config", str(run.config))

@@ -8,7 +8,7 @@ import pytest
 from tests.engine.real_runs import tiny
 from tests.messages import assert_mentions
 from workbench.config import ConfigError
-from workbench.config.aliases import documented_key
+from workbench.config.stored_keys import stored_key
 from workbench.datasets import open_text
 from workbench.engine.remote import handshake
 from workbench.engine.remote.handshake import (
@@ -170,9 +170,9 @@ def test_version_differences_and_a_replaced_learner_are_reported(
         ("learners", 2),
         ("seed", 5),
         ("fragments", 2),
-        ("period", 8),
+        ("sync_interval", 8),
         ("overlap", 1),
-        ("inner.rate", 0.5),
+        ("inner.learning_rate", 0.5),
         ("lead", 3),
         ("rounds", 7),
         ("data.shards", "file"),
@@ -182,8 +182,8 @@ def test_a_mismatched_setting_is_named_with_both_values_and_a_remedy(key: str, v
     here = claims_of(tiny())
     there = claims_of(tiny().set({key: value}))
     line = first_difference(here, there)
-    assert line.startswith(f"{documented_key(key)} = {value} at the learner, {here[key]} at the syncer")
-    assert line.endswith(f"--set {documented_key(key)}={here[key]}")
+    assert line.startswith(f"{key} = {value} at the learner, {here[stored_key(key)]} at the syncer")
+    assert line.endswith(f"--set {key}={here[stored_key(key)]}")
 
 
 @pytest.mark.parametrize(
@@ -196,7 +196,7 @@ def test_syncer_only_settings_may_differ(key: str, value: object) -> None:
 
 def test_a_learner_without_a_command_is_told_that_the_run_trains_a_script() -> None:
     built_in = claims_of(tiny())
-    of_script = built_in | {"inner.rate": "1.0", handshake.FROZEN: ""}
+    of_script = built_in | {"inner.learning_rate": "1.0", handshake.FROZEN: ""}
     assert_mentions(first_difference(of_script, built_in), "-- COMMAND", "--set inner.learning_rate=1.0")
 
 

@@ -131,7 +131,7 @@ def test_the_error_of_a_check_reaches_the_syncer(merger: MergeThread, monkeypatc
 @pytest.mark.usefixtures("real_processes")
 def test_a_run_with_large_fragments_replays_bit_for_bit(tmp_path: Path) -> None:
     config = tiny(2, rounds=9, codec="bf16", **{"model.mlp": mergers.THREADED_FROM // TINY["model.width"]})
-    config = config.set({"model.context": 4, "inner.batch": 1}, period=3)
+    config = config.set({"model.seq_len": 4, "inner.batch_size": 1}, sync_interval=3)
     assert min(fragmentation_of(config).sizes) >= mergers.THREADED_FROM
     with wb.launch(config, tmp_path / "run") as run:
         run.wait(timeout_s=GUARD_S)

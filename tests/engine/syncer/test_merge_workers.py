@@ -28,7 +28,7 @@ from workbench.protocol.messages import Fragment
 SIZE = 2000
 FRAGMENTS = 3
 LEARNERS = 2
-SETTINGS = {"merge": "rda", "outer": "nesterov", "outer_rate": 0.5, "outer_momentum": 0.5, "anchor": "current"}
+SETTINGS = {"merge": "rda", "outer": "nesterov", "outer_learning_rate": 0.5, "outer_momentum": 0.5, "anchor": "current"}
 
 
 class Wire:

@@ -54,7 +54,7 @@ class FakeWire:
 
 
 def made(tmp_path: Path, messages: list[str]) -> tuple[SyncerDriver, FakeWire]:
-    config = RunConfig(learners=1, period=1, fragments=1, overlap=0)
+    config = RunConfig(learners=1, sync_interval=1, fragments=1, overlap=0)
     fixed = fixed_settings_of(config)
     wire = FakeWire(tmp_path / "journal")
     arithmetic = SyncerArithmetic(Fragmentation(TENSORS, (0,), 1), [np.zeros(8, np.float32)])

@@ -85,7 +85,7 @@ def test_a_starved_learner_is_reported_until_a_merge_takes_it() -> None:
 
     world.run(until_ns=6 * SECOND)
     assert starved()[:2] == [None, None]
-    assert starved()[2]["remedy"].startswith("overlap = ") and starved()[2]["rounds"] == 2 * world.config.period
+    assert starved()[2]["remedy"].startswith("overlap = ") and starved()[2]["rounds"] == 2 * world.config.sync_interval
     world.run(until_ns=12 * SECOND)
     assert starved() == [None, None, None]
 

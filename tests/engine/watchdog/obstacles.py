@@ -18,7 +18,7 @@ LONG_S = 5 * GUARD_S
 
 
 def obstacle_settings(**values: Any) -> dict[str, Any]:
-    sizes = {"learners": 2, "rounds": 10**6, "period": 6, "fragments": 3, "eval_every": 0}
+    sizes = {"learners": 2, "rounds": 10**6, "sync_interval": 6, "fragments": 3, "eval_every": 0}
     parts = {"model": f"{MODEL}:net", "data": f"{MODEL}:batches"}
     return {**sizes, **parts, **PATIENT, "machine.min_step_s": 0.1, "machine.threads": 1, **values}
 

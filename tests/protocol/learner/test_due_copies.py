@@ -12,7 +12,7 @@ from workbench.protocol import events as ev
 from workbench.virtual.fuzz import fuzzer
 from workbench.virtual.fuzz.random_schedules import draw_schedule
 
-SHAPE = {"period": 4, "fragments": 1, "overlap": 2, "capture_at": "due"}
+SHAPE = {"sync_interval": 4, "fragments": 1, "overlap": 2, "capture_at": "due"}
 
 
 def at_step(n, **keys):

@@ -8,7 +8,7 @@ from workbench.protocol.records import Kind
 
 
 def test_a_fold_sets_the_base_the_counters_and_the_host_copy() -> None:
-    alone = Alone(period=2, fragments=2).healed(steps=3)
+    alone = Alone(sync_interval=2, fragments=2).healed(steps=3)
     alone.hears(alone.update(1, p=1, t=1))
     assert alone.state.base == [0, 0], "it lies unfolded until the boundary"
     done = alone.step()
@@ -37,7 +37,7 @@ def test_the_fold_is_recorded_with_the_interval_that_it_ends() -> None:
 
 
 def test_g_is_the_round_of_an_update_that_was_received_folded_then_or_not() -> None:
-    alone = Alone(period=4, fragments=4, overlap=2, fold_at="due").healed()
+    alone = Alone(sync_interval=4, fragments=4, overlap=2, fold_at="due").healed()
     alone.hears(alone.update(1, p=3, t=11))
     assert alone.state.g == 2
     alone.step()
@@ -54,7 +54,7 @@ def test_an_older_round_does_not_set_g_back() -> None:
 
 
 def test_updates_are_folded_in_the_order_of_their_arrival() -> None:
-    alone = Alone(period=4, fragments=4).healed()
+    alone = Alone(sync_interval=4, fragments=4).healed()
     for p in (2, 0, 3):
         alone.hears(alone.update(1, p=p, t=4))
     alone.hears(alone.update(2, p=2, t=8))
@@ -94,8 +94,8 @@ def test_base_never_falls() -> None:
 
 
 def test_receipt_folds_at_the_next_boundary_due_at_t_plus_tau() -> None:
-    receipt = Alone(period=4, fragments=4, overlap=2).healed()
-    due = Alone(period=4, fragments=4, overlap=2, fold_at="due").healed()
+    receipt = Alone(sync_interval=4, fragments=4, overlap=2).healed()
+    due = Alone(sync_interval=4, fragments=4, overlap=2, fold_at="due").healed()
     for alone in (receipt, due):
         assert alone.state.g == 2
         alone.hears(alone.update(1, p=2, t=2))
@@ -106,7 +106,7 @@ def test_receipt_folds_at_the_next_boundary_due_at_t_plus_tau() -> None:
 
 
 def test_due_folds_at_once_what_it_does_not_hold() -> None:
-    alone = Alone(period=4, fragments=4, overlap=2, fold_at="due").live()
+    alone = Alone(sync_interval=4, fragments=4, overlap=2, fold_at="due").live()
     alone.hears(alone.update(6, p=2, t=90))
     alone.step()
     assert alone.state.base[2] == 6

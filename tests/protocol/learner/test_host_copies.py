@@ -12,7 +12,7 @@ from workbench.protocol.learner.machine import LearnerMachine
 from workbench.protocol.records import Kind
 
 SCRIPT = ScriptConfig(("never-started",))
-SHAPE = {"period": 6, "fragments": 6, "overlap": 1}
+SHAPE = {"sync_interval": 6, "fragments": 6, "overlap": 1}
 
 
 def copied(alone):
@@ -60,7 +60,7 @@ def test_the_built_in_trainer_gets_no_copies():
 
 
 def test_long_rounds_at_a_step_copy_nothing_until_one_pulls_earlier():
-    alone = Alone(script=SCRIPT, period=50, fragments=1, overlap=0, eligibility="step").healed(steps=3)
+    alone = Alone(script=SCRIPT, sync_interval=50, fragments=1, overlap=0, eligibility="step").healed(steps=3)
     assert not alone.did(act.CopyToHost)
     alone.hears(alone.pull(50))
     alone.step()
@@ -73,7 +73,7 @@ def test_long_rounds_at_a_step_copy_nothing_until_one_pulls_earlier():
 
 def test_a_method_that_waits_for_all_reads_a_script_once_in_a_period(reads):
     diloco = {"learners": 3, "quorum": 3, "fragments": 1, "overlap": 0, "lead": 0, "grace": "none"}
-    config = config_of({"slow": (1.0, 1.3, 1.6)}, period=6, rounds=4, script=SCRIPT, **diloco)
+    config = config_of({"slow": (1.0, 1.3, 1.6)}, sync_interval=6, rounds=4, script=SCRIPT, **diloco)
     assert [len(learners) for learners in contributors(finished(world_of(config)))] == [3] * 4
     assert sorted(step for (learner, step), read in reads.items() if learner == 2 and read) == [6, 12, 18, 24]
 

@@ -102,7 +102,7 @@ def test_records_made_before_a_state_are_none() -> None:
 
 
 def test_the_boundary_has_its_order() -> None:
-    alone = Alone(period=2, fragments=2).healed()
+    alone = Alone(sync_interval=2, fragments=2).healed()
     n = alone.contribute(2).step
     alone.hears(alone.update(1, t=2, last_merged=1, last_merged_step=n))
     alone.hears(changed(alone, fold_alpha=0.9))
@@ -118,7 +118,7 @@ def test_the_boundary_has_its_order() -> None:
 
 
 def test_a_step_counts_for_every_fragment() -> None:
-    alone = Alone(period=2, fragments=2).healed(steps=2)
+    alone = Alone(sync_interval=2, fragments=2).healed(steps=2)
     alone.step(tokens=7, loss=1.5)
     state = alone.state
     assert (state.n, state.g, state.c_steps, state.c_tokens) == (4, 4, [3, 3], [2 * TOKENS + 7] * 2)
@@ -128,7 +128,7 @@ def test_a_step_counts_for_every_fragment() -> None:
 
 
 def test_metadata_after_every_step_with_everything_that_the_syncer_decides_by() -> None:
-    alone = Alone(period=2, fragments=2).healed(steps=2)
+    alone = Alone(sync_interval=2, fragments=2).healed(steps=2)
     metadata = alone.of(msg.Metadata)[-1]
     assert (metadata.n, metadata.g, metadata.c_steps, metadata.base) == (3, 3, [2, 2], [0, 0])
     assert (metadata.healed, metadata.waiting, metadata.origin, metadata.incarnation) == (
@@ -141,7 +141,7 @@ def test_metadata_after_every_step_with_everything_that_the_syncer_decides_by() 
 
 
 def test_healed_is_every_base_and_a_step_made() -> None:
-    alone = Alone(period=2, fragments=2).live()
+    alone = Alone(sync_interval=2, fragments=2).live()
     alone.step()
     assert not alone.state.healed
     alone.hears(alone.update(0, 0))

@@ -128,7 +128,7 @@ def test_a_fragment_that_fits_is_used() -> None:
 def test_an_invalid_fragment_is_dropped_with_the_reason(
     changes: dict[str, Any], seen: dict[str, Any], reason: str
 ) -> None:
-    talk = pulled(period=4, fragments=2)
+    talk = pulled(sync_interval=4, fragments=2)
     puppet = talk.puppets[0]
     fragment = puppet.fragment(T, p=1, **changes) if "fragment" not in changes else puppet.fragment(T, p=0)
     talk.says(0, fragment, **seen)

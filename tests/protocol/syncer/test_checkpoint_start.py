@@ -23,7 +23,7 @@ def test_a_checkpoint_that_is_asked_for_waits_for_a_learner() -> None:
 
 
 def test_a_checkpoint_that_is_due_by_the_clock_waits_too() -> None:
-    talk = left_alone(snapshot_every_s=1.0)
+    talk = left_alone(checkpoint_every_s=1.0)
     began = talk.machine.wake_at
     talk.pass_time(5.0)
     assert not talk.of(Kind.CHECKPOINT_RECORDED) and talk.machine.wake_at > began

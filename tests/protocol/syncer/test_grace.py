@@ -23,7 +23,7 @@ def test_adaptive_window_of_the_published_rule(
 
 
 def test_adaptive_window_reads_the_averages_and_the_policy() -> None:
-    talk = begun(period=4, fragments=4, overlap=2, grace="adaptive", grace_gamma=0.8, grace_cap_steps=1.0)
+    talk = begun(sync_interval=4, fragments=4, overlap=2, grace="adaptive", grace_gamma=0.8, grace_cap_steps=1.0)
     state = talk.state
     for member in state.members.values():
         member.step_ema = float(SECOND)

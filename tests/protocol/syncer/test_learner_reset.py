@@ -17,7 +17,7 @@ from workbench.protocol.records import RENEWED, Kind, process_of
 
 def spoilt(**keys: Any) -> Alone:
     """A healed learner with two fragments whose last step had a loss that is not finite."""
-    alone = Alone(fragments=2, period=2, **keys).healed()
+    alone = Alone(fragments=2, sync_interval=2, **keys).healed()
     alone.step(loss=math.nan)
     return alone
 
@@ -182,7 +182,7 @@ def test_a_quarantined_learner_comes_back_by_itself_once_it_has_replaced_its_sta
 
 
 def test_after_each_relapse_it_makes_more_steps_before_it_comes_back() -> None:
-    talk = guarded(quarantine_after=3, recovery="fresh", period=2)
+    talk = guarded(quarantine_after=3, recovery="fresh", sync_interval=2)
     waited = []
     for turn in range(4):
         while not talk.member(2).quarantined:

@@ -24,7 +24,7 @@ def joins(talk: Talk, learner: int) -> list[tuple[str, int, int]]:
 
 
 def test_a_joiner_gets_incarnation_stamp_settings_and_its_first_step() -> None:
-    talk = Talk(period=4, fragments=2).start()
+    talk = Talk(sync_interval=4, fragments=2).start()
     talk.state.versions = [3, 5]
     talk.join(1)
     (welcome,) = talk.to(1, msg.Welcome)

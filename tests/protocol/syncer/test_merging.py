@@ -96,23 +96,23 @@ def test_a_merge_that_is_not_finite_closes_the_round_without_a_version() -> None
 
 
 def test_a_round_keeps_the_arithmetic_of_its_opening() -> None:
-    talk = begun(merge="rda", outer_rate=0.5)
-    talk.give(ev.SettingsRequested({"merge": "mean", "outer_rate": 0.25}, "test"))
+    talk = begun(merge="rda", outer_learning_rate=0.5)
+    talk.give(ev.SettingsRequested({"merge": "mean", "outer_learning_rate": 0.25}, "test"))
     talk.step(0, MS, g=2)
     talk.answer(0, T)
     order = talk.merged()
     talk.committed()
-    assert (order.settings["merge"], order.settings["outer_rate"]) == ("rda", 0.5)
+    assert (order.settings["merge"], order.settings["outer_learning_rate"]) == ("rda", 0.5)
     talk.fold(0)
     talk.step(0, MS, g=4)
     talk.answer(0, 4)
     order = talk.merged()
-    assert (order.settings["merge"], order.settings["outer_rate"]) == ("mean", 0.25)
+    assert (order.settings["merge"], order.settings["outer_learning_rate"]) == ("mean", 0.25)
     assert [r.setting for r in talk.of(Kind.MERGED)] == [0, 1]
 
 
 def test_a_run_that_is_stopped_gives_up_what_gathers_and_ends_what_merges() -> None:
-    talk = begun(period=4, fragments=4, overlap=2)
+    talk = begun(sync_interval=4, fragments=4, overlap=2)
     talk.step(0, MS, g=1)
     talk.answer(0, 1, p=1)
     assert {t: talk.state_of(t) for t in talk.state.rounds} == {1: "MERGING", 2: "OPEN"}

@@ -16,7 +16,7 @@ def merge_round(talk: Talk, t: int, p: int, g: int | None = None, learner: int =
 
 
 def test_rounds_follow_the_offsets() -> None:
-    talk = begun(period=6, fragments=3)
+    talk = begun(sync_interval=6, fragments=3)
     seen = [(r.t, r.p) for r in talk.state.rounds.values()]
     for _ in range(6):
         t, p = seen[-1]
@@ -54,7 +54,7 @@ def test_only_the_quorum_paces_the_rounds() -> None:
 @pytest.mark.parametrize(("ahead", "opened"), [(7, 8), (8, 8), (11, 8), (12, 12), (15, 12), (16, 16), (51, 48)])
 def test_a_backlog_is_passed_over_by_the_most_whole_periods(ahead: int, opened: int) -> None:
     """H = 4, one fragment; the next round to open is 8, and is itself taken unless g >= 8 + H."""
-    talk = begun(period=4, fragments=1)
+    talk = begun(sync_interval=4, fragments=1)
     merge_round(talk, 4, 0, g=ahead)
     assert sorted(talk.state.rounds) == [opened]
     skipped = talk.of(Kind.ROUND_SKIPPED)
@@ -69,7 +69,7 @@ def test_a_backlog_is_passed_over_by_the_most_whole_periods(ahead: int, opened: 
 
 
 def test_the_order_of_fragments_is_kept_over_a_backlog() -> None:
-    talk = begun(period=4, fragments=4, overlap=2)
+    talk = begun(sync_interval=4, fragments=4, overlap=2)
     merge_round(talk, 1, 1, g=23)
     assert [(r.t, r.p) for r in talk.state.rounds.values()] == [(2, 2), (23, 3)], "rounds in flight stay"
     assert talk.of(Kind.ROUND_SKIPPED)[0].steps == 5 * 4
@@ -81,7 +81,7 @@ def test_the_order_of_fragments_is_kept_over_a_backlog() -> None:
 
 
 def test_a_lasting_overload_merges_no_fragment_twice_in_a_row() -> None:
-    talk = begun(period=4, fragments=2)
+    talk = begun(sync_interval=4, fragments=2)
     merged = []
     for i in range(8):
         ((t, round_),) = talk.state.rounds.items()
@@ -92,7 +92,7 @@ def test_a_lasting_overload_merges_no_fragment_twice_in_a_row() -> None:
 
 
 def test_a_slow_learner_is_no_backlog() -> None:
-    talk = begun(period=4, fragments=1, quorum=2)
+    talk = begun(sync_interval=4, fragments=1, quorum=2)
     talk.step(0, MS, g=100)
     talk.step(1, MS, g=4)
     talk.answer(0, 4)
@@ -102,7 +102,7 @@ def test_a_slow_learner_is_no_backlog() -> None:
 
 
 def test_no_more_rounds_are_open_than_merges_are_left() -> None:
-    talk = begun(period=4, fragments=4, overlap=3, rounds=2)
+    talk = begun(sync_interval=4, fragments=4, overlap=3, rounds=2)
     assert sorted(talk.state.rounds) == [1, 2]
     talk.step(0, MS, g=2)
     talk.answer(0, 1, 1, finite=False)
@@ -110,15 +110,15 @@ def test_no_more_rounds_are_open_than_merges_are_left() -> None:
 
 
 def test_closed_below_is_the_oldest_round_in_flight_or_the_next() -> None:
-    talk = Talk(period=4, fragments=2).start()
+    talk = Talk(sync_interval=4, fragments=2).start()
     assert talk.state.closed_below == 2
-    talk = begun(period=4, fragments=2)
+    talk = begun(sync_interval=4, fragments=2)
     merge_round(talk, 2, 1)
     assert talk.state.closed_below == 4
 
 
 def test_a_stopped_run_opens_nothing() -> None:
-    talk = begun(period=4, fragments=4, overlap=2)
+    talk = begun(sync_interval=4, fragments=4, overlap=2)
     talk.give(ev.StopRequested("asked"))
     assert not talk.state.rounds
     talk.step(0, MS, g=9)

@@ -18,7 +18,7 @@ from workbench.protocol.syncer.revisions import refusal_of
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.world import World
 
-CONFIG = RunConfig(learners=3, rounds=30, period=4, fragments=4, eval_every=0)
+CONFIG = RunConfig(learners=3, rounds=30, sync_interval=4, fragments=4, eval_every=0)
 
 
 def run(faults=(), request=None, **settings):
@@ -41,7 +41,7 @@ def decay(ctx):
 
 
 def test_a_person_takes_a_key_from_the_policy_also_beyond_a_restart():
-    records = run([{"kind": "kill_syncer", "at_s": 2.5, "down_s": 0.1}], {"outer_rate": 2.0}, work=decay)
+    records = run([{"kind": "kill_syncer", "at_s": 2.5, "down_s": 0.1}], {"outer_learning_rate": 2.0}, work=decay)
     rates = details(records, "outer_rate")
     assert rates[0] == 1.0
     assert set(rates[rates.index(2.0) :]) == {2.0}
@@ -111,10 +111,10 @@ def test_a_schedule_from_a_file_has_options_and_counts_overlapping_merges(tmp_pa
     (tmp_path / "rates.py").write_text("def fall(count, *, peak=1.0):\n    return peak / (1 + count)\n")
     config = load(sets=[f"outer_lr={tmp_path}/rates.py:fall", "outer_learning_rate.peak=2"])
     assert from_toml(to_toml(config)) == config
-    assert needed_tuning(config) == ["inner.rate", "outer_rate.peak"]
-    records = run(outer_lr=config.outer_rate, **{"virtual.merge_s": 0.3})
+    assert needed_tuning(config) == ["inner.learning_rate", "outer_learning_rate.peak"]
+    records = run(outer_lr=config.outer_learning_rate, **{"virtual.merge_s": 0.3})
     assert details(records, "outer_rate") == [2 / (1 + count) for count in range(CONFIG.rounds)]
-    live = details(run(request={"outer_rate": config.outer_rate}), "outer_rate")
+    live = details(run(request={"outer_learning_rate": config.outer_learning_rate}), "outer_rate")
     assert (live[0], live[-1]) == (0.5, 2 / CONFIG.rounds)
 
 
@@ -122,7 +122,7 @@ def test_a_schedule_from_a_file_has_options_and_counts_overlapping_merges(tmp_pa
 def test_a_schedule_without_a_legal_rate_is_refused(value):
     with pytest.raises(ConfigError) as refusal:
         try_coordination(flatten(CONFIG.set(outer_lr=lambda count: value)))
-    assert refusal.value.key == "outer_rate"
+    assert refusal.value.key == "outer_learning_rate"
 
 
 def test_parts_that_act_otherwise_than_they_seem_are_noted():

@@ -70,7 +70,7 @@ def test_the_fragment_after_a_fold_has_no_steps() -> None:
 
 
 def test_an_unfolded_update_of_another_fragment_is_no_reason() -> None:
-    alone = Alone(period=2, fragments=2).healed()
+    alone = Alone(sync_interval=2, fragments=2).healed()
     alone.hears(alone.update(1, p=1, t=1))
     alone.hears(alone.pull(2, p=0))
     assert len(alone.did(Capture)) == 1

@@ -120,7 +120,7 @@ def test_missing_updates_are_sent_when_learners_rejoin() -> None:
 
 
 def test_a_backlog_that_grew_meanwhile_is_limited() -> None:
-    before = begun(period=2, fragments=2)
+    before = begun(sync_interval=2, fragments=2)
     before.puppets[0].g = 40
     talk = before.restarted()
     talk.puppets[0].count_step()
@@ -133,7 +133,7 @@ def test_a_backlog_that_grew_meanwhile_is_limited() -> None:
 
 
 def test_a_backlog_is_where_the_journal_says() -> None:
-    before = begun(period=4, fragments=1)
+    before = begun(sync_interval=4, fragments=1)
     before.step(0, MS, g=30)
     before.answer(0, 4)
     before.finish_round()
@@ -170,7 +170,7 @@ def test_settings_are_applied_again_and_a_round_keeps_those_of_its_opening() -> 
 
 def test_adaptive_grace_works_at_once() -> None:
     """Steps of the journal are steps of the learners; timings of its merges stand for the averages."""
-    before = begun(quorum=2, grace="adaptive", period=4, fragments=4, overlap=2)
+    before = begun(quorum=2, grace="adaptive", sync_interval=4, fragments=4, overlap=2)
     for t, p in ((1, 1), (2, 2), (3, 3)):
         before.step(0, 40 * MS, g=t)
         before.step(1, 30 * MS, g=t)

@@ -185,16 +185,16 @@ def test_a_refusal_ends_the_wait_for_that_learner() -> None:
 
 def test_at_most_max_1_tau_rounds_of_distinct_fragments_in_order_of_t() -> None:
     for tau, expected in ((0, [1]), (1, [1]), (2, [1, 2]), (3, [1, 2, 3])):
-        talk = begun(period=4, fragments=4, overlap=tau)
+        talk = begun(sync_interval=4, fragments=4, overlap=tau)
         assert sorted(talk.state.rounds) == expected
         assert len({r.p for r in talk.state.rounds.values()}) == len(expected)
-    talk = begun(period=4, fragments=2, overlap=3)
+    talk = begun(sync_interval=4, fragments=2, overlap=3)
     assert [(r.round, r.fragment) for r in talk.of(Kind.ROUND_OPENED)] == [(2, 1), (4, 0)]
     assert len(talk.state.rounds) == 2, "P = 2 <= tau: a third round would be of a fragment in flight"
 
 
 def test_rounds_are_open_ahead_of_being_due_and_later_ones_may_close_first() -> None:
-    talk = begun(period=4, fragments=4, overlap=2)
+    talk = begun(sync_interval=4, fragments=4, overlap=2)
     talk.step(0, MS, g=2)
     assert {t: talk.state_of(t) for t in talk.state.rounds} == {1: "PULLING", 2: "PULLING"}
     talk.answer(0, 2, p=2)

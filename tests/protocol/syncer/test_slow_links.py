@@ -51,7 +51,7 @@ def test_a_learner_that_is_usually_late_is_not_waited_for() -> None:
 
 def test_the_others_get_the_room_that_the_overlap_leaves() -> None:
     """With tau = 6 and steps of 100 ms a fragment that takes 400 ms is waited for."""
-    talk = begun(learners=3, quorum=2, period=12, fragments=12, overlap=6, grace="adaptive")
+    talk = begun(learners=3, quorum=2, sync_interval=12, fragments=12, overlap=6, grace="adaptive")
     t = min(talk.state.rounds)
     for member in talk.state.members.values():
         member.pull_ema = 10.0 * MS

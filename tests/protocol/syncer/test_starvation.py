@@ -45,7 +45,7 @@ def beside(talk: Talk, cause: str) -> None:
 
 @pytest.mark.parametrize("cause", ["no_steps", "base_behind", "not_fresh", "not_ready", "pull_limit"])
 def test_each_cause_is_counted_and_has_a_remedy(cause: str) -> None:
-    talk = begun(period=PERIOD, early_pull=False, eligibility="step" if cause == "not_ready" else "fresh")
+    talk = begun(sync_interval=PERIOD, early_pull=False, eligibility="step" if cause == "not_ready" else "fresh")
     for i in range(LIMIT):
         assert not talk.of(Kind.LEARNER_STARVED), i
         beside(talk, cause)
@@ -56,7 +56,7 @@ def test_each_cause_is_counted_and_has_a_remedy(cause: str) -> None:
 
 
 def test_the_cause_that_applied_most_often_is_named() -> None:
-    talk = begun(period=PERIOD, early_pull=False)
+    talk = begun(sync_interval=PERIOD, early_pull=False)
     for cause in ("no_steps", "base_behind", "base_behind", "no_steps"):
         beside(talk, cause)
     (starved,) = talk.of(Kind.LEARNER_STARVED)
@@ -65,7 +65,7 @@ def test_the_cause_that_applied_most_often_is_named() -> None:
 
 
 def test_a_merge_ends_the_count() -> None:
-    talk = begun(period=PERIOD)
+    talk = begun(sync_interval=PERIOD)
     for _ in range(LIMIT - 1):
         beside(talk, "no_steps")
     ((t, _),) = talk.state.rounds.items()
@@ -73,7 +73,7 @@ def test_a_merge_ends_the_count() -> None:
     talk.step(1, 0, g=t)
     talk.give(ev.SettingsRequested({"quorum": 1}, "test"))
     assert talk.member(1).rounds_missed == LIMIT - 1
-    talk = begun(period=PERIOD, quorum=2)
+    talk = begun(sync_interval=PERIOD, quorum=2)
     talk.member(1).rounds_missed = LIMIT - 1
     talk.member(1).missed_why = {"no_steps": LIMIT - 1}
     round_with(talk, (0, 1))
@@ -81,7 +81,7 @@ def test_a_merge_ends_the_count() -> None:
 
 
 def test_a_lost_healing_or_quarantined_learner_is_not_starved() -> None:
-    talk = begun(learners=4, period=PERIOD)
+    talk = begun(learners=4, sync_interval=PERIOD)
     talk.exits(1)
     talk.member(2).healed = False
     talk.give(ev.QuarantineRequested(3, True, "page"))
@@ -98,7 +98,7 @@ def test_a_lost_healing_or_quarantined_learner_is_not_starved() -> None:
     ("reason", "cause"), [("base_differs", "base_behind"), ("update_unfolded", "base_behind"), ("no_steps", "no_steps")]
 )
 def test_a_refusal_counts_under_its_cause(reason: str, cause: str) -> None:
-    talk = begun(period=PERIOD, quorum=1)
+    talk = begun(sync_interval=PERIOD, quorum=1)
     for _ in range(LIMIT):
         ((t, round_),) = talk.state.rounds.items()
         talk.says(1, talk.puppets[1].metadata(c_steps=[1], base=list(talk.state.versions)), MS)
@@ -113,7 +113,7 @@ def test_a_refusal_counts_under_its_cause(reason: str, cause: str) -> None:
 
 
 def test_a_round_that_merged_nobody_is_missed_by_all() -> None:
-    talk = begun(period=PERIOD)
+    talk = begun(sync_interval=PERIOD)
     for i in range(LIMIT):
         ((t, _),) = talk.state.rounds.items()
         talk.step(0, MS, g=2 * (i + 1))
@@ -122,7 +122,7 @@ def test_a_round_that_merged_nobody_is_missed_by_all() -> None:
 
 
 def test_starvation_is_reported_again_after_as_many_rounds() -> None:
-    talk = begun(period=PERIOD)
+    talk = begun(sync_interval=PERIOD)
     for _ in range(2 * LIMIT):
         beside(talk, "no_steps")
     assert [r.steps for r in talk.of(Kind.LEARNER_STARVED)] == [LIMIT, LIMIT]

@@ -89,7 +89,7 @@ def test_the_same_inputs_give_the_same_actions() -> None:
 
 
 def test_syncer_state_is_plain_data() -> None:
-    talk = begun(quorum=2, period=4, fragments=4, overlap=2)
+    talk = begun(quorum=2, sync_interval=4, fragments=4, overlap=2)
     talk.step(0, MS, g=2)
     talk.step(1, MS, g=2)
     talk.answer(0, 1, 1)

@@ -25,7 +25,7 @@ def merged_once(talk: Talk) -> Talk:
 
 
 def test_a_joiner_is_sent_every_fragment() -> None:
-    talk = Talk(period=4, fragments=3).start()
+    talk = Talk(sync_interval=4, fragments=3).start()
     talk.state.versions = [2, 0, 7]
     talk.join(0)
     assert updates_to(talk, 0) == [(0, 2), (1, 0), (2, 7)]
@@ -81,7 +81,7 @@ def test_another_connection_has_nothing_on_its_way() -> None:
 
 
 def test_a_stopped_learner_gets_only_the_newest_that_waits() -> None:
-    talk = begun(period=2, fragments=2, overlap=1)
+    talk = begun(sync_interval=2, fragments=2, overlap=1)
     talk.hand = False
     for _ in (1, 2, 3):
         for p in (1, 0):

@@ -23,7 +23,7 @@ def has_adopted(records: list[Record]) -> bool:
 def train(folder: Path, corpus: Path) -> None:
     """Train three learners, one of them killed on the way; it comes back with the state of a peer."""
     data = {"data.source": "path", "data.path": str(corpus), "data.files": "all"}
-    config = tiny(quorum=2, eligibility="paced", eval_every=30, recovery="peer", snapshot_every=20).set(data)
+    config = tiny(quorum=2, eligibility="paced", eval_every=30, recovery="peer", checkpoint_every=20).set(data)
     with launch(config, folder, faults=FaultPlan((Fault("kill", 0, learner=1, at_merge=30, for_ns=10**8),))) as run:
         run.wait(rounds=20)
         journal = Journal(folder)

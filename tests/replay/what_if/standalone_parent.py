@@ -24,7 +24,7 @@ def train(place: Path) -> Path:
         "quorum": 1,
         "eligibility": "paced",
         "lead": 12,
-        "snapshot_every_s": 0.0,
+        "checkpoint_every_s": 0.0,
         "heartbeat_limit_s": 60.0,  # tests count the joins, so a pause of a busy machine must not cause one
     }
     hand = ByHand(place, **values)

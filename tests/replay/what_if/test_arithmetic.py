@@ -16,7 +16,7 @@ from workbench.tape import open_tape, read_journal
 
 CHANGES: list[dict[str, Any]] = [
     {"weights": "uniform", "fold": "delay_corrected"},
-    {"outer": "sgd", "outer_rate": 0.8, "fold": "blend", "inner.rate": 5e-3},
+    {"outer": "sgd", "outer_learning_rate": 0.8, "fold": "blend", "inner.learning_rate": 5e-3},
 ]
 
 
@@ -158,8 +158,8 @@ SCHEDULE = (
 )
 FROM: dict[str, dict[str, Any]] = {
     "merge": {"merge": "mean"},
-    "outer": {"outer": "sgd", "outer_rate": 0.8},
-    "learners": {"fold": "delay_corrected", "inner.rate": 2e-3},
+    "outer": {"outer": "sgd", "outer_learning_rate": 0.8},
+    "learners": {"fold": "delay_corrected", "inner.learning_rate": 2e-3},
     "blend": {"fold": "blend", "weights": "uniform"},
 }
 
@@ -227,7 +227,7 @@ def test_a_decision_that_arithmetic_from_a_round_on_takes_otherwise_changes_the_
     quiet: ParentRun, tmp_path: Path
 ) -> None:
     """Outer steps that make a model diverge give updates that are not finite: refused, where nothing was before."""
-    too_fast = {"outer_rate": 100.0, "inner.rate": 1000.0}
+    too_fast = {"outer_learning_rate": 100.0, "inner.learning_rate": 1000.0}
     with pytest.warns(wb.NonFiniteLossWarning):
         result = wb.what_if(quiet.tape, too_fast, from_round=12, out=tmp_path / "child")
     assert (result.asked, result.kind) == ("arithmetic", "schedule")

@@ -29,7 +29,7 @@ FAULTS = [
     Fault("flip", 19 * SECOND // 2, learner=1),
     Fault("kill_syncer", 10 * SECOND, for_ns=SECOND // 4),
 ]
-LIVE_CHANGES = [(0.7, {"inner.rate": 0.003}), (9.2, {"grace": "none"})]
+LIVE_CHANGES = [(0.7, {"inner.learning_rate": 0.003}), (9.2, {"grace": "none"})]
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -42,7 +42,7 @@ def short_lead():
 def eventful(corpus_path, tmp_path_factory):
     """Faults, live changes and a rollback before the stored states, and more of them after the last checkpoint."""
     folder = tmp_path_factory.mktemp("eventful")
-    config = config_of(corpus_path, rounds=80, eval_every=6, max_staleness=2, codec="topk", snapshots_kept=0)
+    config = config_of(corpus_path, rounds=80, eval_every=6, max_staleness=2, codec="topk", checkpoints_kept=0)
     config = config.set(checkpoint_every=10)
     checkpoints = folder / "files" / "snapshots"
     tape_of(live(config, FAULTS, LIVE_CHANGES, checkpoints, losses=[(2.8, 0.2, True)]), folder / "run")
@@ -51,7 +51,7 @@ def eventful(corpus_path, tmp_path_factory):
 
 
 QUESTIONS = {
-    "arithmetic": {"outer_rate": 0.3, "from_round": 72},
+    "arithmetic": {"outer_learning_rate": 0.3, "from_round": 72},
     "schedule": {"quorum": 2, "from_round": 72, "seeds": 2},
     "without a kill": {"without": "kill:0"},
     "without a numeric fault": {"without": "flip"},

@@ -9,7 +9,6 @@ import pytest
 import workbench as wb
 from tests.replay.what_if.conftest import ParentRun
 from workbench.config import ConfigError, RunConfig
-from workbench.config.aliases import documented_key
 from workbench.faults.kinds import Fault
 from workbench.replay.what_if.changes import resolve_changes
 
@@ -17,11 +16,11 @@ REFUSED: dict[str, Any] = {
     "model.width": 32,
     "data.holdout_every": 10,
     "seed": 1,
-    "inner.batch": 4,
+    "inner.batch_size": 4,
     "inner.optimizer": "sgd",
     "fragments": 2,
     "fragmentation": "layer",
-    "period": 8,
+    "sync_interval": 8,
     "overlap": 1,
     "virtual.step_s": 0.2,
     "eval_every": 3,
@@ -39,7 +38,7 @@ def test_settings_that_a_what_if_cannot_change_are_refused_in_one_line(
     with pytest.raises(ConfigError) as refused:
         wb.what_if(quiet.tape, {key: REFUSED[key]}, out=tmp_path / "child")
     assert "\n" not in str(refused.value)
-    assert documented_key(key) in str(refused.value)
+    assert key in str(refused.value)
     assert not (tmp_path / "child").exists()
 
 
@@ -89,7 +88,7 @@ def test_changes_are_classed_as_arithmetic_or_schedule() -> None:
         key: resolve_changes(config, {key: value})
         for key, value in (
             ("merge", "mean"),
-            ("outer_rate", 0.1),
+            ("outer_learning_rate", 0.1),
             ("quorum", 2),
             ("lead", 3),
             ("codec", "bf16"),
@@ -98,7 +97,7 @@ def test_changes_are_classed_as_arithmetic_or_schedule() -> None:
     }
     assert {key: made.kind for key, made in kinds.items()} == {
         "merge": "arithmetic",
-        "outer_rate": "arithmetic",
+        "outer_learning_rate": "arithmetic",
         "quorum": "schedule",
         "lead": "schedule",
         "codec": "schedule",
@@ -109,4 +108,4 @@ def test_changes_are_classed_as_arithmetic_or_schedule() -> None:
     assert new_share / recorded_share == 0.5
     assert resolve_changes(config, {"merge": "mean", "quorum": 2}).kind == "schedule"
     assert resolve_changes(config, {"merge": config.merge}).values == {}
-    assert kinds["rounds"].config.inner.horizon == 200, "the learning rates of the tape"
+    assert kinds["rounds"].config.inner.decay_steps == 200, "the learning rates of the tape"

@@ -29,7 +29,7 @@ def both(run: Path, folder: Path, **question) -> WhatIf:
 
 
 QUESTIONS = {
-    "arithmetic": ("resumed_run", {"outer_rate": 0.3, "from_round": 27}),
+    "arithmetic": ("resumed_run", {"outer_learning_rate": 0.3, "from_round": 27}),
     "schedule": ("late_run", {"quorum": 3, "from_round": 26, "seeds": 2}),
     "schedule after a resume": ("resumed_run", {"quorum": 3, "from_round": 28}),
     "without a kill": ("late_run", {"without": ["kill"]}),
@@ -49,7 +49,7 @@ def test_the_answer_from_a_checkpoint_is_the_answer_from_the_start(name, request
 
 @pytest.mark.slow
 def test_a_change_that_acts_from_the_first_merge_on_uses_no_checkpoint(late_run, tmp_path):
-    assert wb.what_if(late_run, outer_rate=0.3, out=tmp_path / "answer").start.checkpoint == 0
+    assert wb.what_if(late_run, outer_learning_rate=0.3, out=tmp_path / "answer").start.checkpoint == 0
 
 
 @pytest.mark.slow
@@ -57,7 +57,7 @@ def test_only_what_has_the_recorded_digests_is_used(late_run, tmp_path):
     run = shutil.copytree(late_run, tmp_path / "run")
     checkpointed.change_a_weight(run, 3, 2)
     checkpointed.change_counters(run, 2)
-    start = both(run, tmp_path, outer_rate=0.3, from_round=31).start
+    start = both(run, tmp_path, outer_learning_rate=0.3, from_round=31).start
     assert (start.checkpoint, [(passed.checkpoint, passed.code) for passed in start.passed_over]) == (
         2,
         [(3, "mismatch")],

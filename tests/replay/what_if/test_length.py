@@ -30,7 +30,7 @@ def test_a_budget_joins_the_rounds_of_a_preset():
     parent = stored()
     config = resolve_changes(parent, {"until.tokens": 5000}).config
     assert RunLength.of(config) == RunLength(rounds=parent.rounds, tokens=5000)
-    assert config.inner.horizon == 0
+    assert config.inner.decay_steps == 0
     twin = resolve_changes(parent, {"method": "diloco", "until.tokens": 5000}).config
     assert twin.rounds == parent.set(method="diloco").rounds
 
@@ -38,8 +38,8 @@ def test_a_budget_joins_the_rounds_of_a_preset():
 def test_other_rounds_refit_a_schedule_only_if_it_follows_a_budget():
     parent = stored(rounds=100, until_tokens=5000)
     refitted = resolve_changes(parent, {"rounds": 10})
-    assert (refitted.config.inner.horizon, refitted.from_start) == (0, True)
-    assert resolve_changes(stored(until_tokens=5000), {"rounds": 10, "until.tokens": 0}).config.inner.horizon == 0
+    assert (refitted.config.inner.decay_steps, refitted.from_start) == (0, True)
+    assert resolve_changes(stored(until_tokens=5000), {"rounds": 10, "until.tokens": 0}).config.inner.decay_steps == 0
 
 
 def test_an_answer_without_any_length_is_refused():
@@ -59,7 +59,9 @@ def test_a_schedule_by_tokens_keeps_the_recorded_schedule():
 def test_an_answer_has_the_bits_of_a_fresh_run(method, route, corpus_path, tmp_path):
     config = budget_config(corpus_path, method)
     quorum = 3 if config.quorum < 3 else 2
-    change = {"recompute": {"inner.rate": 0.02}, "branch": {"quorum": quorum}, "simulate": {"rounds": 6}}[route]
+    change = {"recompute": {"inner.learning_rate": 0.02}, "branch": {"quorum": quorum}, "simulate": {"rounds": 6}}[
+        route
+    ]
     parent = wb.train_virtual(config, tmp_path / "parent")
     answer = wb.what_if(parent, change, out=tmp_path / "answer")
     assert answer.route == route and "kept_lr_schedule" not in dict(answer.caveats)
@@ -102,7 +104,7 @@ def test_an_added_kill_leaves_the_tokens_and_the_schedule(corpus_path, tmp_path)
 
 @pytest.mark.slow
 def test_a_schedule_that_the_user_set_stays_under_another_budget(corpus_path, tmp_path):
-    config = config_of(corpus_path).set({"inner.horizon": 30}).ending_at(tokens=TOKENS)
+    config = config_of(corpus_path).set({"inner.decay_steps": 30}).ending_at(tokens=TOKENS)
     answer = wb.what_if(wb.train_virtual(config, tmp_path / "parent"), until_tokens=TOKENS // 2, out=tmp_path / "half")
     assert "kept_lr_schedule" in dict(answer.caveats)
     assert merge_digests(answer.tape.wb.records()) == merge_digests(live(config.ending_at(tokens=TOKENS // 2)).records)

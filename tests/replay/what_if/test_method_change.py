@@ -46,7 +46,7 @@ def test_a_twin_merges_when_the_method_itself_does(parent, method, tmp_path):
         {"method": "data_parallel"},
         {"method": "diloco", "seed": 1},
         {"method": "diloco", "from_round": 3},
-        {"period": 24},
+        {"sync_interval": 24},
     ],
 )
 def test_a_method_change_that_the_tape_cannot_support_is_refused(parent, question, tmp_path):

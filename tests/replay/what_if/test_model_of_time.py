@@ -68,9 +68,9 @@ def test_all_drawn_pairs_agree_with_fresh_runs(oracle, drawn_pairs):
     assert meets_bound([oracle.check(pair) for pair in drawn_pairs])
 
 
-@pytest.mark.slow_except("period-noisy")
+@pytest.mark.slow_except("sync_interval-noisy")
 @pytest.mark.parametrize(
-    ("subject", "parent"), [("update_codec", "compressed"), ("period", "noisy"), ("cut", "compressed")]
+    ("subject", "parent"), [("update_codec", "compressed"), ("sync_interval", "noisy"), ("cut", "compressed")]
 )
 def test_a_drawn_pair_agrees_with_a_fresh_run(oracle, subject, parent):
     pairs = draw_pairs(len(SUBJECTS) + 2 * len(REPEATED), seed=0)  # a new setting or fault then displaces none of these
@@ -120,7 +120,7 @@ def test_steps_are_measured_without_their_work_and_faults(corpus_path, tmp_path)
         Fault("slow", SECOND, learner=2, for_ns=SECOND // 2, factor=2.0),
     ]
     keys = {"rounds": 12, "eval_every": 0, "lead": 1, "virtual": VirtualConfig(step_model="fixed")}
-    parent = train_parent(corpus_path, tmp_path / "run", faults, [(1.0, {"inner.batch": 1})], **keys)
+    parent = train_parent(corpus_path, tmp_path / "run", faults, [(1.0, {"inner.batch_size": 1})], **keys)
     last_step = [r for r in parent.run.records if r.kind == Kind.STEP_ENDED][-1]
     assert last_step.time_ns - last_step.detail["start_ns"] - last_step.detail["injected_ns"] == SECOND // 20
     assert set(measure_run(read_parent(parent.tape)).by_epoch[0].tables["step"].values()) == {SECOND // 10}
@@ -199,7 +199,7 @@ def test_a_longer_answer_says_that_it_keeps_the_learning_rate_schedule(compresse
     assert "kept_lr_schedule" in dict(answer.caveats)
     assert codes(compressed, None, {"rounds": 24}) == ["kept_lr_schedule"]
     assert codes(compressed, None, {"method": "diloco"}) == []
-    constant = replace(compressed, config=compressed.config.set({"inner.schedule": "constant"}))
+    constant = replace(compressed, config=compressed.config.set({"inner.lr_schedule": "constant"}))
     assert codes(constant, None, {"rounds": 96}) == []
 
 
@@ -208,7 +208,7 @@ def test_what_a_virtual_tape_cannot_tell_is_named(compressed, oracle):
     measured = measure_run(compressed)
     assert codes(compressed, measured, {"codec": "f32", "global_batch": 18}, [KILL], time_s=100.0) == []
     assert codes(compressed, measured, added=[Fault("add", SECOND)]) == ["assumed_learner"]
-    lossy = replace(compressed, config=compressed.config.set({"virtual.loss": 0.1}))
+    lossy = replace(compressed, config=compressed.config.set({"virtual.packet_loss": 0.1}))
     assert codes(lossy, measured, {"quorum": 2}) == ["assumed_packet_loss"]
     noisy = read_parent(oracle.parent("noisy").tape)
     assert codes(noisy, measure_run(noisy), {"method": "diloco"}) == ["assumed_bandwidth"]

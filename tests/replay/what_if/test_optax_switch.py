@@ -35,7 +35,7 @@ def merges_of(tape):
     ],
 )
 def test_only_another_name_renews_the_state(change, is_fresh, restarts):
-    talk = begun(period=1, fragments=1, outer="optax")
+    talk = begun(sync_interval=1, fragments=1, outer="optax")
     talk.give(ev.SettingsRequested(change, "page"))
     assert talk.state.book.revision == 1
     state = talk.restarted().state if restarts else talk.state

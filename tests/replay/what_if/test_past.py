@@ -35,7 +35,7 @@ def shift_loss(monkeypatch):
 
 @pytest.fixture(scope="module")
 def checkpointed(corpus_path, tmp_path_factory):
-    config = config_of(corpus_path, rounds=24, snapshot_every=8, snapshots_kept=4)
+    config = config_of(corpus_path, rounds=24, checkpoint_every=8, checkpoints_kept=4)
     return wb.train_virtual(config, out=tmp_path_factory.mktemp("past") / "run")
 
 
@@ -84,14 +84,14 @@ def test_a_merge_that_differs_is_named(killed, tmp_path, monkeypatch):
 
     monkeypatch.setattr(SyncerArithmetic, "merge", damped)
     with pytest.raises(ReplayDiffers, match="place: merge"):
-        wb.what_if(killed.path, outer_rate=0.1, from_round=30, out=tmp_path / "answer")
+        wb.what_if(killed.path, outer_learning_rate=0.1, from_round=30, out=tmp_path / "answer")
 
 
 @pytest.mark.slow
 def test_another_processor_explains_rounding_but_no_jump(checkpointed, tmp_path, monkeypatch, shift_loss):
     here = environment.fingerprint()
     monkeypatch.setattr(environment, "fingerprint", lambda: here | {"cpu_features": "other"})
-    question = {"outer_rate": 0.1, "from_round": 24}
+    question = {"outer_learning_rate": 0.1, "from_round": 24}
     shift_loss(3, 1.1)
     with pytest.raises(ReplayDiffers):
         wb.what_if(checkpointed.path, out=tmp_path / "answer", **question)
@@ -125,9 +125,9 @@ def test_a_script_must_not_load_its_last_state_or_be_edited(tmp_path, monkeypatc
     run = wb.train_virtual(script=[sys.executable, "train.py"], method="diloco", learners=1, sync_interval=2, out="run")
     shutil.rmtree(run.path / "script-start")  # as in a run of an earlier release
     with pytest.raises(ReplayDiffers, match="local step 2 "):
-        wb.effect(run.path, outer_rate=0.1, pairs=1)
+        wb.effect(run.path, outer_learning_rate=0.1, pairs=1)
     (tmp_path / "last.npy").unlink()
-    assert wb.what_if(run.path, outer_rate=0.1, out="answer").exact
+    assert wb.what_if(run.path, outer_learning_rate=0.1, out="answer").exact
     script.write_text(RELOADING.replace("0.1 *", "(0.1 if step < 9 else 0.2) *"))
     with pytest.raises(ReplayDiffers):
-        wb.what_if(run.path, outer_rate=0.1, out="edited")
+        wb.what_if(run.path, outer_learning_rate=0.1, out="edited")

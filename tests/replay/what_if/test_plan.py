@@ -32,7 +32,7 @@ def test_the_route_is_known_before_anything_is_computed(killed, question, route)
 
 @pytest.mark.slow
 def test_without_a_live_change_is_the_run_that_never_had_it(corpus_path, tmp_path):
-    changes = [(0.8, {"outer_rate": 0.1}), (1.5, {"merge": "mean"})]
+    changes = [(0.8, {"outer_learning_rate": 0.1}), (1.5, {"merge": "mean"})]
     parent = train_parent(corpus_path, tmp_path / "both", changes=changes)
     fresh = train_parent(corpus_path, tmp_path / "second", changes=changes[1:])
     for name in ("outer_learning_rate", "change:1"):
@@ -50,14 +50,14 @@ def test_a_fault_after_the_end_is_refused(quiet, tmp_path):
 
 @pytest.mark.slow
 def test_on_another_device_the_answer_is_set_against_a_recomputed_parent(quiet, tmp_path, monkeypatch):
-    assert wb.what_if(quiet.path, outer_rate=0.500001, out=tmp_path / "here").exact
+    assert wb.what_if(quiet.path, outer_learning_rate=0.500001, out=tmp_path / "here").exact
     here = environment.fingerprint()
     dispatch = JaxTrainer._dispatch
     monkeypatch.setattr(environment, "fingerprint", lambda: here | {"device_kind": "NVIDIA H100"})
     monkeypatch.setattr(
         JaxTrainer, "_dispatch", lambda self, n, g, scale, *rest: dispatch(self, n, g, 1.01 * scale, *rest)
     )
-    answer = wb.what_if(quiet.path, outer_rate=0.500001, out=tmp_path / "there")
+    answer = wb.what_if(quiet.path, outer_learning_rate=0.500001, out=tmp_path / "there")
     loss = answer.children[0]["val_loss_last"]
     assert abs(loss - quiet.tape.wb.summary()["val_loss_last"]) > 1e-3
     assert loss == pytest.approx(answer.parent["val_loss_last"], abs=1e-4)

@@ -37,7 +37,7 @@ def peers(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Parent
 @pytest.fixture(scope="module")
 def kept(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> ParentRun:
     """The same with checkpoints."""
-    return train_parent(corpus_path, tmp_path_factory.mktemp("kept"), snapshot_every=7)
+    return train_parent(corpus_path, tmp_path_factory.mktemp("kept"), checkpoint_every=7)
 
 
 def kinds(parent: ParentRun) -> set[int]:
@@ -52,7 +52,7 @@ def test_without_a_change_the_parent_comes_out_bit_for_bit(kept: ParentRun, tmp_
     assert result.tape.wb.inputs() == kept.tape.wb.inputs()
 
 
-CHANGE = {"merge": "mean", "fold": "delay_corrected", "inner.rate": 5e-3}
+CHANGE = {"merge": "mean", "fold": "delay_corrected", "inner.learning_rate": 5e-3}
 
 
 def test_an_arithmetic_change_is_exact_through_states_that_were_handed_on(kept: ParentRun, tmp_path: Path) -> None:
@@ -179,7 +179,7 @@ def test_durations_of_states_that_the_tape_does_not_have_are_drawn_and_reported(
 @pytest.fixture(scope="module")
 def returned(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> ParentRun:
     """The same, lost with all its processes and gone back to a checkpoint."""
-    return train_parent(corpus_path, tmp_path_factory.mktemp("returned"), losses=[(2.6, 0.2, True)], snapshot_every=7)
+    return train_parent(corpus_path, tmp_path_factory.mktemp("returned"), losses=[(2.6, 0.2, True)], checkpoint_every=7)
 
 
 def went_back(parent: ParentRun) -> int:

@@ -46,7 +46,7 @@ def test_a_trial_shows_which_parts_have_a_state(key, without_state, with_state):
         ({"outer": "sgd"}, SHORTER, LONGER),
         ({"outer": plain_step}, UNKNOWN, UNKNOWN),
         ({"merge": "mean", "outer_momentum": 0.95}, UNKNOWN, UNKNOWN),
-        ({"merge": "mean", "outer_rate": 0.9}, "", ""),
+        ({"merge": "mean", "outer_learning_rate": 0.9}, "", ""),
         ({"outer": "heavy_ball"}, "", ""),
         ({"grace": "none"}, "", ""),
     ],

@@ -38,7 +38,7 @@ def test_kills_a_restart_a_resume_and_error_feedback_replay_exactly(
         Fault("kill_syncer", 4 * SECOND, for_ns=SECOND // 3),
         Fault("kill", 10 * SECOND, learner=2, for_ns=SECOND // 2),
     ]
-    run = live(config.set(snapshot_every=10), faults, checkpoints=tmp_path, losses=[(8.0, 0.2, True)])
+    run = live(config.set(checkpoint_every=10), faults, checkpoints=tmp_path, losses=[(8.0, 0.2, True)])
     discounted = [r for r in run.records if r.kind == Kind.MERGED and r.detail.get("scale", 1.0) < 1.0]
     assert len(discounted) > 5 and run.records[-1].epoch == 1
     tape = tape_of(run, tmp_path / "run")

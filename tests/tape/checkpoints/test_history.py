@@ -124,7 +124,9 @@ def test_checkpoint_and_tail_restore_what_the_whole_journal_does(schedules: int,
     """It plays so many schedules with checkpoints and a loss of the run, and more until all of `COVERED` occurred."""
     covered = Counter[str]()
     seeds = (
-        seed for seed in range(20_000) if (schedule := draw_schedule(seed)).config["snapshot_every"] and schedule.losses
+        seed
+        for seed in range(20_000)
+        if (schedule := draw_schedule(seed)).config["checkpoint_every"] and schedule.losses
     )
     for played, seed in enumerate(islice(seeds, schedules + 50), 1):
         covered += check_schedule(seed, tmp_path / str(seed))
@@ -138,7 +140,7 @@ def test_checkpoint_and_tail_restore_what_the_whole_journal_does(schedules: int,
 def finished(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A run with several checkpoints and no return to one."""
     for seed in range(100):
-        if draw_schedule(seed).config["snapshot_every"] and not draw_schedule(seed).losses:
+        if draw_schedule(seed).config["checkpoint_every"] and not draw_schedule(seed).losses:
             folder, _ = run_schedule(seed, tmp_path_factory.mktemp("history") / "run")
             if len(list_checkpoints(folder.checkpoints)) >= 3:
                 return folder.path

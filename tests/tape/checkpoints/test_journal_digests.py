@@ -40,7 +40,7 @@ from workbench.training.checkpoints.checkpoint_thinning import remove_oldest
 from workbench.training.checkpoints.state_files import StateFile
 from workbench.training.checkpoints.states import SyncerArrays, syncer_part
 
-CONFIG = {"rounds": 15, "snapshot_every": 6}
+CONFIG = {"rounds": 15, "checkpoint_every": 6}
 
 
 @pytest.fixture
@@ -173,7 +173,7 @@ def test_a_checkpoint_of_other_weights_than_were_merged_is_abandoned(tmp_path, m
         return arrays(part) | ({"theta/0": np.zeros_like(part.thetas[0])} if list_checkpoints(folder) else {})
 
     monkeypatch.setattr(SyncerArrays, "arrays", with_zeros_after_the_first)
-    wb.train_virtual(tiny(2, snapshots_kept=1, **CONFIG), folder.parent)
+    wb.train_virtual(tiny(2, checkpoints_kept=1, **CONFIG), folder.parent)
     assert list_checkpoints(folder) == [1]
     (abandoned,) = of_kind(records_of(folder.parent), Kind.CHECKPOINT_ABANDONED)
     assert abandoned.value == 2 and abandoned.reason != "run_ended"

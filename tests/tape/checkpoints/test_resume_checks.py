@@ -27,7 +27,7 @@ from workbench.virtual.resume import resume_virtual
 from workbench.virtual.train import train_virtual
 
 ROUNDS = 60
-RELEASED = ModelConfig(layers=1, width=8, heads=2, kv_heads=1, mlp=8, context=8)
+RELEASED = ModelConfig(layers=1, width=8, heads=2, kv_heads=1, mlp=8, seq_len=8)
 """That of the stored runs in `tests/released`, so that it is compiled once."""
 Damage = Callable[[Path, Path], None]
 
@@ -41,7 +41,7 @@ def interrupted(corpus_path: Path, out: Path, **keys: Any) -> Path:
             pressed.append(progress.merges)
             signal.raise_signal(signal.SIGINT)
 
-    config = config_of(corpus_path, rounds=ROUNDS, snapshot_every=10, snapshots_kept=2, **keys)
+    config = config_of(corpus_path, rounds=ROUNDS, checkpoint_every=10, checkpoints_kept=2, **keys)
     with pytest.raises(KeyboardInterrupt):
         train_virtual(config, out, progress=press)
     journal = RunFolder(out).journal
@@ -116,7 +116,7 @@ def another_configuration(run: Path, _: Path) -> None:
 
 def other_settings(run: Path, _: Path) -> None:
     """Two that a run keeps, and one that may change while it goes on."""
-    changed = replace(resumable(run).config, period=5, seed=9, outer_rate=0.25)
+    changed = replace(resumable(run).config, sync_interval=5, seed=9, outer_learning_rate=0.25)
     (run / "config.toml").write_text(to_toml(changed), encoding="utf-8")
 
 
@@ -145,7 +145,10 @@ REFUSED: dict[str, tuple[Damage, str]] = {
     ),
     "a damaged part": (no_slots_and_damaged_parts, r"cannot go back to checkpoint .* L1 .*; there is no other"),
     "another configuration": (another_configuration, "rounds = 'many'"),
-    "other settings": (other_settings, r"config.toml: period is 5, but .* made with 4 .* \(also changed: seed\)"),
+    "other settings": (
+        other_settings,
+        r"config.toml: sync_interval is 5, but .* made with 4 .* \(also changed: seed\)",
+    ),
     "another text": (another_corpus, "the text is not that which"),
     "all merges done": (all_merges_done, "nothing is left to do"),
 }

@@ -17,7 +17,7 @@ from workbench.training.batches.custom_data import CustomLoader
 
 IDS = np.arange(400)
 X = np.random.default_rng(0).standard_normal((400, 4), np.float32)
-SETTINGS = {"learners": 2, "inner.batch": 5, "eval_batches": 4, "eval_batch": 5, "fragments": 1}
+SETTINGS = {"learners": 2, "inner.batch_size": 5, "eval_batches": 4, "eval_batch": 5, "fragments": 1}
 DATA_SET = """
 class Rows:
     def __len__(self):
@@ -50,7 +50,9 @@ def test_an_epoch_has_each_example_once_and_none_of_the_validation_set():
 
 
 def test_a_data_parallel_arm_trains_on_the_rows_of_all_learners():
-    apart, joint = (loader_of(IDS, **{"inner.accumulation": 2}, method=name) for name in ("diloco", "data_parallel"))
+    apart, joint = (
+        loader_of(IDS, **{"inner.gradient_accumulation_steps": 2}, method=name) for name in ("diloco", "data_parallel")
+    )
     assert joint.batch(0, 3).shape == (2, 10)
     assert joint.batch(0, 3).tolist() == np.concatenate([apart.batch(0, 3), apart.batch(1, 3)], axis=1).tolist()
 
@@ -110,7 +112,7 @@ def test_a_built_in_model_takes_rows_of_token_ids_within_its_vocabulary():
     ids = np.zeros(65 * 40 + 3, np.uint16)
     ids[70] = 300
     rows = ids[: len(ids) // 65 * 65].reshape(-1, 65)
-    for data, key in ((ids, "data.own"), (rows, "model.vocab")):
+    for data, key in ((ids, "data.custom"), (rows, "model.vocab")):
         with pytest.raises(wb.ConfigError) as refusal:
             CustomLoader(load(data=data)).validation_batches()
         assert refusal.value.key == key
@@ -119,7 +121,7 @@ def test_a_built_in_model_takes_rows_of_token_ids_within_its_vocabulary():
 
 def test_a_file_names_the_same_examples_for_a_standalone_learner(tmp_path):
     (tmp_path / "rows.py").write_text("import numpy as np\nDATA = {'id': np.arange(400)}\n")
-    assert load(sets=[f"data={tmp_path}/rows.py:DATA"]).data.own == load(data={"id": IDS}).data.own
+    assert load(sets=[f"data={tmp_path}/rows.py:DATA"]).data.custom == load(data={"id": IDS}).data.custom
 
 
 def test_a_stored_config_trains_its_own_parts_again_only_with_trust(tmp_path, monkeypatch):

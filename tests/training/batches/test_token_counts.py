@@ -21,7 +21,14 @@ from workbench.sweeps.training import faults_of
 from workbench.training.batches.example_batches import ExampleBatches
 from workbench.training.batches.token_counts import counting_tokens, estimate_seconds, resolve_epochs
 
-SMALL = {"learners": 2, "fragments": 1, "period": 4, "inner.batch": 4, "inner.warmup": 2, "eval_batches": 1}
+SMALL = {
+    "learners": 2,
+    "fragments": 1,
+    "sync_interval": 4,
+    "inner.batch_size": 4,
+    "inner.warmup_steps": 2,
+    "eval_batches": 1,
+}
 X = np.random.default_rng(0).standard_normal((100, 4), np.float32)
 MASK = np.arange(4) <= np.random.default_rng(1).integers(0, 4, (100, 1))
 PADDED = {"x": X, "loss_mask": MASK}
@@ -115,7 +122,7 @@ def test_an_epoch_has_the_tokens_of_all_training_examples(model, data, tokens_by
     rows = training_rows(config)
     assert len(set(rows)) == len(rows) == 100 - 100 // config.data.holdout_every
     resolved = resolve_epochs(config.ending_at(epochs=3))
-    assert (resolved.until.tokens, resolved.inner.horizon) == (3 * tokens_by_example[rows].sum(), 0)
+    assert (resolved.until.tokens, resolved.inner.decay_steps) == (3 * tokens_by_example[rows].sum(), 0)
 
 
 @pytest.mark.parametrize(("tokens", "warnings"), [(50, 1), (5000, 0), (0, 0)])
@@ -134,7 +141,7 @@ def test_a_data_function_has_no_epochs():
 @pytest.mark.parametrize(
     "settings",
     [
-        {"model": line, "data": unequal_batches, "inner.accumulation": 2},
+        {"model": line, "data": unequal_batches, "inner.gradient_accumulation_steps": 2},
         {"model": half_of_each_sequence},
         {"data": np.ones((100, 17), np.int32), "model.width": 16, "model.layers": 1},
         {"model": "vit"},
@@ -177,8 +184,8 @@ def test_a_baseline_has_the_tokens_and_the_schedule_of_its_run(settings, tmp_pat
     global_batches = wb.compare(run, baseline).held["joint_batch"]["values"]
     assert global_batches == pytest.approx([float(baseline["steps"]["tokens"].mean())] * 2, abs=1)
 
-    rates = baseline["steps"]["learning_rate"].values / config.inner.rate
-    floor = config.inner.final_fraction
+    rates = baseline["steps"]["learning_rate"].values / config.inner.learning_rate
+    floor = config.inner.min_lr_ratio
     assert rates[-1] == pytest.approx(floor, abs=0.01) and rates[int(0.85 * len(rates))] > floor + 0.01
     if config.until.epochs:
         assert run.wb.summary()["epochs"] == pytest.approx(8, abs=0.2)
@@ -239,7 +246,7 @@ def test_the_tokens_that_are_advised_in_place_of_epochs_give_a_merge(tmp_path):
 
 
 def test_stored_code_is_not_executed_without_trust():
-    config = custom().set({"data.own": "examples_in_memory@0123456789abcdef"})
+    config = custom().set({"data.custom": "examples_in_memory@0123456789abcdef"})
     with pytest.raises(ConfigError, match="trust"):
         count_step(config)
 

@@ -58,7 +58,7 @@ def test_older_ones_give_way_when_the_disk_fills(tmp_path, monkeypatch, free, ol
 
 
 def test_a_run_in_virtual_time_keeps_older_checkpoints(tmp_path):
-    config = tiny(2, rounds=24, snapshot_every=4, snapshots_kept=1)
+    config = tiny(2, rounds=24, checkpoint_every=4, checkpoints_kept=1)
     wb.train_virtual(config, out=tmp_path / "thinned")
     wb.train_virtual(config.set({"machine.checkpoint_budget_gb": 0}), out=tmp_path / "newest")
     *older, newest = list_checkpoints(tmp_path / "thinned" / "snapshots")
@@ -95,7 +95,7 @@ def test_a_journal_without_room_takes_that_of_the_oldest_checkpoint(tmp_path, mo
 
     monkeypatch.setattr(checkpoint_thinning, "has_room", has_room)
     monkeypatch.setattr(JournalWriter, "append", append_if_there_is_room)
-    assert wb.train_virtual(tiny(2, rounds=19, snapshot_every=4), folder.parent).merges == 19
+    assert wb.train_virtual(tiny(2, rounds=19, checkpoint_every=4), folder.parent).merges == 19
     assert list_checkpoints(folder) == [3, 4]
 
 

@@ -56,7 +56,7 @@ def test_a_trainer_that_has_lent_its_state_can_be_forked(learner):
     held = learner.state.hold()
     program = learner.program
     twin = copy.deepcopy(learner.trainer, {id(program): program})
-    twin.step(2, 2, 1.0, program.config.inner.batch, 1, lambda: None)
+    twin.step(2, 2, 1.0, program.config.inner.batch_size, 1, lambda: None)
     assert [
         int(np.asarray(leaves[0])) for leaves in (held.opt_state, learner.state.read_opt_state(), twin.opt_state())
     ] == [

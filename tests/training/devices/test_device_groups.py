@@ -31,7 +31,7 @@ def compare(folder, mesh):
     devices = jax.devices()
     size = size_of(mesh)
     (folder / "text.bin").write_bytes(np.arange(20_000).astype(np.uint8).tobytes())
-    settings = {"inner.mesh": mesh, "inner.donate": "always", "rounds": 40, "snapshot_every": 7}
+    settings = {"inner.mesh": mesh, "inner.donate": "always", "rounds": 40, "checkpoint_every": 7}
     config = config_of(folder / "text.bin").set(settings)
     faults = FaultPlan((*FAULTS, Fault("scale", SECOND // 2, learner=1, factor=1.5, part="gradient")))
     places = set()
@@ -45,7 +45,7 @@ def compare(folder, mesh):
 
     def digests(out):
         run = wb.train_virtual(config, out / "run", faults)
-        wb.what_if(run.path, outer_rate=0.1, from_round=20, out=out / "child")
+        wb.what_if(run.path, outer_learning_rate=0.1, from_round=20, out=out / "child")
         return run.digest, wb.open_tape(out / "child")["merges"]["digest"].values.tolist()
 
     with mock.patch.object(TrainingProgram, "device_groups", [devices[:size]]):

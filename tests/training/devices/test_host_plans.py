@@ -70,7 +70,7 @@ def test_the_plan_for_llama_1b_on_eight_devices(machine, kind, mode, advice, lea
 def test_advice_for_a_target_fits_a_host_of_it(machine, target):
     machine("cpu", 0)
     full = DeviceHost.for_target(target)
-    config = tiny(6, quorum=6, **{"inner.batch": 8})
+    config = tiny(6, quorum=6, **{"inner.batch_size": 8})
     remedy = full.fit_step(config, lambda changed: changed.inner.mesh == "data=4")
     assert remedy == {"inner.mesh": "data=4", "learners": full.devices // 4, "quorum": full.devices // 4}
     assert diagnose_host(config.set(remedy), full).note == ""
@@ -84,10 +84,12 @@ def test_advice_for_the_target_that_is_here_counts_its_devices(machine):
 
 
 @pytest.mark.parametrize("kind", ["tpu", "cuda"])
-@pytest.mark.parametrize("settings", [{}, {"inner.mesh": "data=2"}, {"inner.batch": 3}, {"machine.devices": "0 1"}])
+@pytest.mark.parametrize(
+    "settings", [{}, {"inner.mesh": "data=2"}, {"inner.batch_size": 3}, {"machine.devices": "0 1"}]
+)
 def test_advice_for_idle_devices_uses_more_of_them(machine, kind, settings):
     machine(kind, 8)
-    config = tiny(2, **{"inner.batch": 4} | settings)
+    config = tiny(2, **{"inner.batch_size": 4} | settings)
     taken = len(learner_devices(config))
     advice = list(larger_runs(config, available(config), taken))
     assert advice
@@ -116,7 +118,7 @@ def test_only_a_small_model_or_the_users_word_leaves_accelerators_idle(machine, 
 def test_the_advice_for_too_large_a_mesh_does_not_lead_to_the_cpu(machine):
     machine("tpu", 4)
     with pytest.raises(ConfigError, match=r"--set inner\.mesh=data=4 --set learners=1"):
-        placement_line(tiny(2, **{"inner.mesh": "data=8", "inner.batch": 8}))
+        placement_line(tiny(2, **{"inner.mesh": "data=8", "inner.batch_size": 8}))
 
 
 @pytest.mark.parametrize(

@@ -43,7 +43,7 @@ def explicit(rngs):
 
 
 def losses_of(model, mesh=""):
-    config = config_of(model, data=masked, fragments=1, **{"inner.mesh": mesh, "inner.accumulation": 2})
+    config = config_of(model, data=masked, fragments=1, **{"inner.mesh": mesh, "inner.gradient_accumulation_steps": 2})
     learner, program = learner_of(config)
     return [*(learner.step(n, n).loss for n in (1, 2)), program.scores(learner.params.read_fragments()).loss]
 

@@ -23,7 +23,7 @@ from workbench.training.tensors.initial_weights import initial_weights
 from workbench.training.program import TrainingProgram
 
 small = {"model.layers": 1, "model.width": 16, "model.heads": 2, "model.kv_heads": 2, "model.mlp": 32,
-         "model.context": 16, "inner.batch": 4, "fragments": 2, "period": 4, "learners": 2, "rounds": 6,
+         "model.seq_len": 16, "inner.batch_size": 4, "fragments": 2, "sync_interval": 4, "learners": 2, "rounds": 6,
          "eval_every": 0}
 report = {}
 compilations = []
@@ -54,7 +54,7 @@ report["replay"] = wb.replay(sys.argv[1]).bit_exact
 from tests.training.test_custom_models import config_of, learner_of, points
 report["custom"] = []
 for mesh in ("", "data=4"):
-    settings = {"inner.mesh": mesh, "inner.accumulation": 2, "inner.donate": "always"}
+    settings = {"inner.mesh": mesh, "inner.gradient_accumulation_steps": 2, "inner.donate": "always"}
     learner, program = learner_of(config_of("with_nnx", data=points, **settings))
     shard = program.train_step.put_batch(program.batch(0, 1)).data["x"].addressable_shards[0].data.shape
     report["custom"].append({"shard": shard, "losses": [learner.step(n, n).loss for n in range(1, 4)]})

@@ -126,7 +126,7 @@ def test_standalone_learners_take_vacant_gpus_first(host):
 
 def test_a_mesh_gets_its_share_of_each_host(host):
     host("cuda", 2)
-    config = tiny(1).set({"inner.mesh": "data=4", "inner.batch": 4, "machine.devices": "0,1"})
+    config = tiny(1).set({"inner.mesh": "data=4", "inner.batch_size": 4, "machine.devices": "0,1"})
     assert process_variables(config, "learner", remote=True, hosts=2)["CUDA_VISIBLE_DEVICES"] == "GPU-0abc,GPU-1abc"
 
 
@@ -175,7 +175,7 @@ def test_a_learner_over_two_hosts_must_be_a_whole_slice(host, monkeypatch, varia
     host("tpu", 4)
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
-    config = tiny(2).set({"inner.mesh": "data=8", "inner.batch": 8})
+    config = tiny(2).set({"inner.mesh": "data=8", "inner.batch_size": 8})
     if is_refused:
         with pytest.raises(ConfigError, match=next(iter(variables))):
             process_variables(config, "learner", remote=True, hosts=2)
@@ -419,7 +419,7 @@ def test_an_accelerator_that_cannot_be_listed_is_named_and_left_alone(host, monk
 @pytest.mark.parametrize(
     ("kind", "changes", "key"),
     [
-        ("cuda", {"inner.mesh": "data=4", "inner.batch": 4}, "inner.mesh"),
+        ("cuda", {"inner.mesh": "data=4", "inner.batch_size": 4}, "inner.mesh"),
         ("mig", {"inner.mesh": "data=2"}, "inner.mesh"),
         ("cuda", {"machine.devices": "0 1 7"}, "machine.devices"),
         ("cuda", {"machine.accelerator": "tpu"}, "machine.accelerator"),

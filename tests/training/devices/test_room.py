@@ -69,7 +69,7 @@ def test_work_is_refused_below_the_certain_and_warned_below_the_estimate(work, m
 
 @pytest.mark.parametrize(
     ("learners", "limits", "key"),
-    [(16, {"memory": 40 * GB}, "learners"), (1, {"disk": 8 * GB}, "snapshot_every")],
+    [(16, {"memory": 40 * GB}, "learners"), (1, {"disk": 8 * GB}, "checkpoint_every")],
 )
 def test_proposed_settings_fit(learners, limits, key, machine, tmp_path):
     config = LARGE.set(learners=learners, checkpoint_every=100)

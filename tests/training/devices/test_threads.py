@@ -16,7 +16,7 @@ REPOSITORY = Path(__file__).parents[3]
 SMALL = (
     "learners=2",
     "rounds=6",
-    "period=6",
+    "sync_interval=6",
     "fragments=3",
     "eval_every=0",
     "model.layers=1",
@@ -24,8 +24,8 @@ SMALL = (
     "model.heads=2",
     "model.kv_heads=1",
     "model.mlp=32",
-    "model.context=16",
-    "inner.batch=2",
+    "model.seq_len=16",
+    "inner.batch_size=2",
 )
 
 

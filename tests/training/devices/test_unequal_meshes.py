@@ -12,7 +12,7 @@ from workbench.supervisor.events import REMOVED
 from workbench.training.devices.placement import explain_refusal, group_of, placement_line
 from workbench.training.devices.scheduler import preview_run
 
-CONFIG = tiny(**{"inner.meshes": "data=1 data=2 data=4", "inner.batch": 4})
+CONFIG = tiny(**{"inner.meshes": "data=1 data=2 data=4", "inner.batch_size": 4})
 
 
 def list_groups(config):

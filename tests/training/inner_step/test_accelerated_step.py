@@ -71,7 +71,7 @@ def test_the_chunked_loss_is_that_of_optax(monkeypatch):
 def test_a_run_with_everything_on_replays_bit_for_bit_through_faults(monkeypatch):
     monkeypatch.setattr(fragments, "SPLIT_SIZE_MIN", 0)
     model = DECODER | {"dtype": "bf16", "remat": True, "scan": "always", "tie_embeddings": True}
-    config = config_of(model, rounds=24, fold="delay_corrected", snapshot_every=6, **{"inner.donate": "always"})
+    config = config_of(model, rounds=24, fold="delay_corrected", checkpoint_every=6, **{"inner.donate": "always"})
     faults = [Fault("kill", 10**9, learner=1, for_ns=10**8)]
     faults += [Fault("bits", 2 * 10**9, learner=0, part=part) for part in ("moments", "gradient")]
     run = live(config, faults)

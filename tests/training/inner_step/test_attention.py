@@ -18,7 +18,7 @@ from workbench.training.programs import new_program
 
 TPU = "TPU v6 lite"
 MODEL = DECODER | {"layers": 1, "heads": 1, "head_dim": 64, "context": 128}
-SHORT = {"rounds": 2, "fragments": 1, "period": 1, "overlap": 0, "eval_every": 0, "inner.batch": 1}
+SHORT = {"rounds": 2, "fragments": 1, "sync_interval": 1, "overlap": 0, "eval_every": 0, "inner.batch_size": 1}
 
 
 def forget_kernels():

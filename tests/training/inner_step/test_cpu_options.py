@@ -52,7 +52,7 @@ def test_the_order_changes_no_bit(monkeypatch):
 
 @pytest.mark.slow
 def test_a_step_with_remat_keeps_the_order_that_takes_less_memory(monkeypatch):
-    sizes = {"model.layers": 4, "model.context": 256, "model.remat": True}
+    sizes = {"model.layers": 4, "model.seq_len": 256, "model.remat": True}
     config = config_of(DECODER, **{"inner.donate": "always"}).set(sizes)
 
     def memory():

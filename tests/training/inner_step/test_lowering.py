@@ -19,7 +19,9 @@ from workbench.training.tensors.initial_weights import fragmentation_of
 def lowered(config, *platforms):
     step = get_train_step(config.model, config.inner, fragmentation_of(config).tensors)
     inner = config.inner
-    shape = (inner.accumulation, inner.batch, config.model.context + 1)[inner.accumulation == 1 :]
+    shape = (inner.gradient_accumulation_steps, inner.batch_size, config.model.seq_len + 1)[
+        inner.gradient_accumulation_steps == 1 :
+    ]
     arguments = (*step.shapes, jax.ShapeDtypeStruct(shape, np.int32), ZERO_INPUTS)
     return jax.jit(step.function).trace(*arguments).lower(lowering_platforms=platforms)
 
@@ -57,5 +59,5 @@ def test_the_sorted_scatter_adds_what_numpy_does(shape, vocab):
 @pytest.mark.slow
 def test_model_flops_are_those_that_the_compiler_counts():
     config = wb.preset("tiny-4")
-    counted = lowered(config, "cpu").cost_analysis()["flops"] / (config.inner.batch * config.model.context)
+    counted = lowered(config, "cpu").cost_analysis()["flops"] / (config.inner.batch_size * config.model.seq_len)
     assert 0.9 * counted < flops_per_token(config.model) < counted, "the compiler adds norms, softmax and optimiser"

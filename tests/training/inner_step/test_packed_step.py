@@ -9,8 +9,15 @@ from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram
 
 VARIANTS = (
-    {"model.layers": 2, "model.kv_heads": 1, "inner.accumulation": 2, "inner.batch": 3},
-    {"model.width": 24, "model.heads": 2, "model.context": 7, "model.remat": True, "inner.clip": 0.0, "inner.batch": 1},
+    {"model.layers": 2, "model.kv_heads": 1, "inner.gradient_accumulation_steps": 2, "inner.batch_size": 3},
+    {
+        "model.width": 24,
+        "model.heads": 2,
+        "model.seq_len": 7,
+        "model.remat": True,
+        "inner.max_grad_norm": 0.0,
+        "inner.batch_size": 1,
+    },
     {"model.layers": 2, "model.scan": "always", "model.tie_embeddings": True, "model.numerics": 1},
     {"model.qkv_bias": True, "model.qk_norm": True, "model.tie_embeddings": True},
 )

@@ -26,7 +26,7 @@ REPOSITORY = Path(__file__).parents[3]
 
 
 def test_sgd_step_is_parameters_minus_rate_times_gradient(config: RunConfig, program: TrainingProgram) -> None:
-    inner = InnerConfig(optimizer="sgd", clip=0.0)
+    inner = InnerConfig(optimizer="sgd", max_grad_norm=0.0)
     parameters = all_tensors(initial_weights(config), program.fragmentation)
     batch = program.batch(0, 1)
     gradients = jax.jit(jax.grad(measured_loss(config.model), has_aux=True))(parameters, batch)[0]
@@ -37,7 +37,7 @@ def test_sgd_step_is_parameters_minus_rate_times_gradient(config: RunConfig, pro
 
 
 def test_accumulated_step_equals_one_with_the_joint_batch(config: RunConfig, program: TrainingProgram) -> None:
-    inner = InnerConfig(optimizer="sgd", clip=0.0)
+    inner = InnerConfig(optimizer="sgd", max_grad_norm=0.0)
     parameters = all_tensors(initial_weights(config), program.fragmentation)
     micro = np.stack([program.batch(0, n) for n in (1, 2, 3)])
     split, split_loss = take_first_step(config.model, inner, parameters, micro, 1.0)
@@ -48,7 +48,14 @@ def test_accumulated_step_equals_one_with_the_joint_batch(config: RunConfig, pro
 
 
 def test_programs_that_differ_in_schedule_and_rate_share_one_compiled_step(config: RunConfig) -> None:
-    other = replace(config.inner, rate=1.0, warmup=99, schedule="constant", horizon=5, accumulation=4)
+    other = replace(
+        config.inner,
+        learning_rate=1.0,
+        warmup_steps=99,
+        lr_schedule="constant",
+        decay_steps=5,
+        gradient_accumulation_steps=4,
+    )
     assert get_train_step(config.model, other) is get_train_step(config.model, config.inner)
     assert get_train_step(config.model, replace(other, beta1=0.5)) is not get_train_step(config.model, other)
 
@@ -97,7 +104,7 @@ def test_a_fresh_process_gives_the_same_bits(arithmetic: LearnerArithmetic, conf
 
 
 def test_loss_falls_on_text_whose_next_byte_follows(config: RunConfig, corpus: Corpus) -> None:
-    quick = replace(config, inner=replace(config.inner, rate=2e-2, schedule="constant"))
+    quick = replace(config, inner=replace(config.inner, learning_rate=2e-2, lr_schedule="constant"))
     program = TrainingProgram(quick, corpus)
     learner = LearnerArithmetic(quick, 0, program, program.fragmentation)
     learner.state.load(initial_weights(quick))

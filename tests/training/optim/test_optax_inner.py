@@ -52,7 +52,7 @@ def test_steps_and_gradient_norms_are_those_of_a_plain_loop(inner, optimizer):
 
 
 def test_warmup_stable_decay():
-    inner = InnerConfig(schedule="wsd", warmup=10, decay_fraction=0.2, final_fraction=0.1)
+    inner = InnerConfig(lr_schedule="wsd", warmup_steps=10, decay_fraction=0.2, min_lr_ratio=0.1)
     assert [learning_rate_factor(inner, 100, g) for g in (5, 10, 80, 90, 100, 200)] == pytest.approx(
         [0.5, 1, 1, 0.55, 0.1, 0.1]
     )

@@ -24,7 +24,9 @@ from workbench.training.tensors.initial_weights import fragmentation_of
 
 
 def config_with(optimizer, model=pure, **settings):
-    return config_of(model, data=dense, **{"fragments": 1, "inner.optimizer": optimizer, "inner.clip": 0, **settings})
+    return config_of(
+        model, data=dense, **{"fragments": 1, "inner.optimizer": optimizer, "inner.max_grad_norm": 0, **settings}
+    )
 
 
 def traits(config):

@@ -5,8 +5,8 @@ from workbench.training.preflight.memory import _activations_at_most
 
 
 def estimate(head_dim):
-    sizes = {"model.width": 32, "model.heads": 2, "model.kv_heads": 2, "model.layers": 3, "model.context": 16}
-    return _activations_at_most(preset("tiny-4").set({**sizes, "inner.batch": 4, "model.head_dim": head_dim}))
+    sizes = {"model.width": 32, "model.heads": 2, "model.kv_heads": 2, "model.layers": 3, "model.seq_len": 16}
+    return _activations_at_most(preset("tiny-4").set({**sizes, "inner.batch_size": 4, "model.head_dim": head_dim}))
 
 
 def test_head_dim_of_width_over_heads_changes_nothing():

@@ -46,11 +46,11 @@ def proposed(config):
 
 @pytest.mark.slow
 def test_activations_that_do_not_fit_the_device_get_a_smaller_micro_batch(monkeypatch):
-    config = config_of(DECODER | {"layers": 1, "context": 512, "remat": True}, **{"inner.batch": 2})
+    config = config_of(DECODER | {"layers": 1, "context": 512, "remat": True}, **{"inner.batch_size": 2})
     program = program_of(config)
     needed = program.train_step.measure_memory(program.batch(0, 1))
     monkeypatch.setattr(memory, "device_memory", lambda: needed - 1)
-    assert proposed(config) == {"inner.batch": 1, "inner.accumulation": 2}
+    assert proposed(config) == {"inner.batch_size": 1, "inner.gradient_accumulation_steps": 2}
 
 
 def test_virtual_learners_fit_if_each_has_a_device(monkeypatch):
@@ -91,7 +91,7 @@ def test_a_learner_checks_its_own_device(like_a_tpu):
 
 @pytest.mark.parametrize("device_limit", [None, GB], ids=["cpu", "accelerator"])
 def test_the_host_is_refused_only_for_what_it_certainly_holds(device_limit, monkeypatch):
-    config = config_of(DECODER | {"width": 256, "mlp": 1024}, learners=16, snapshot_every=5)
+    config = config_of(DECODER | {"width": 256, "mlp": 1024}, learners=16, checkpoint_every=5)
     program = program_of(config)
     params = 4 * sum(program.fragmentation.sizes)
     state = memory.nbytes_of(program.train_step.shapes)
@@ -171,8 +171,14 @@ def test_learners_that_wait_hold_their_params_on_every_device_of_the_axis_data(m
 
 
 def test_smaller_steps_keep_the_sequences_of_a_step_and_suit_the_mesh():
-    config = config_of(DECODER, global_batch=48, **{"inner.batch": 12, "inner.accumulation": 2, "inner.mesh": "data=2"})
+    config = config_of(
+        DECODER,
+        global_batch=48,
+        **{"inner.batch_size": 12, "inner.gradient_accumulation_steps": 2, "inner.mesh": "data=2"},
+    )
     changed = [config.set(changes) for changes in smaller_steps(config)]
     assert all(other.model.remat for other in changed)
-    sizes = [(other.inner.batch, other.inner.accumulation, other.accumulation_max) for other in changed]
+    sizes = [
+        (other.inner.batch_size, other.inner.gradient_accumulation_steps, other.accumulation_max) for other in changed
+    ]
     assert sizes == [(12, 2, 4), (6, 4, 8), (4, 6, 12), (2, 12, 24)]

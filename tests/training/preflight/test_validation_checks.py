@@ -17,7 +17,7 @@ from workbench.training.program import TrainingProgram
 
 X = np.random.default_rng(0).standard_normal((41, 4), np.float32)
 Y = np.arange(41) % 3
-SETTINGS = {"learners": 1, "inner.batch": 4, "eval_batch": 4, "fragments": 1, "sync_interval": 3, "rounds": 3}
+SETTINGS = {"learners": 1, "inner.batch_size": 4, "eval_batch": 4, "fragments": 1, "sync_interval": 3, "rounds": 3}
 
 
 def classifier(*, form="plain"):

@@ -69,8 +69,8 @@ def test_a_stored_run_keeps_its_fragments():
 
 
 def test_too_many_fragments_train_with_a_note_whose_advice_ends_it():
-    assert "fragments=4" in trial_note(codebook, data=one_code_each, learners=2, period=6, fragments=6)
-    assert trial_note(codebook, data=one_code_each, learners=2, period=6, fragments=4) is None
+    assert "fragments=4" in trial_note(codebook, data=one_code_each, learners=2, sync_interval=6, fragments=6)
+    assert trial_note(codebook, data=one_code_each, learners=2, sync_interval=6, fragments=4) is None
 
 
 class Centred(nnx.Module):

@@ -30,7 +30,7 @@ from workbench.training.tensors.initial_weights import all_tensors, frozen_value
 from workbench.training.tensors.run_tensors import frozen_tensors
 
 FROZEN = ["embedding", "layers.0.mlp.down", "layers.0.mlp.gate", "layers.0.mlp.up"]
-SETTINGS = {"model.frozen": "embedding,*.mlp.*", "data": "workbench_manual", "eval_every": 6, "snapshot_every": 6}
+SETTINGS = {"model.frozen": "embedding,*.mlp.*", "data": "workbench_manual", "eval_every": 6, "checkpoint_every": 6}
 KILL = [{"kind": "kill", "learner": 1, "at_merge": 3, "down_s": 0.1}]
 
 
@@ -87,9 +87,10 @@ def test_a_step_equals_optax_with_frozen_tensors_masked(config):
     def decays(tree):
         return jax.tree.map(lambda tensor: tensor.ndim > 1, tree)
 
-    adamw = optax.adamw(0.01, inner.beta1, inner.beta2, inner.eps, weight_decay=inner.decay, mask=decays)
+    adamw = optax.adamw(0.01, inner.beta1, inner.beta2, inner.eps, weight_decay=inner.weight_decay, mask=decays)
     reference = optax.selective_transform(
-        optax.chain(optax.clip_by_global_norm(inner.clip), adamw), freeze_mask={name: name in FROZEN for name in params}
+        optax.chain(optax.clip_by_global_norm(inner.max_grad_norm), adamw),
+        freeze_mask={name: name in FROZEN for name in params},
     )
 
     @jax.jit
@@ -130,7 +131,14 @@ def test_every_reader_has_the_whole_model(config, run, tmp_path):
 
 @pytest.mark.slow
 def test_a_run_that_starts_from_it_begins_at_its_validation_loss_and_trains_everything(config, run, tmp_path):
-    settings = {"learners": 2, "rounds": 3, "period": 6, "fragments": 3, "eval_batches": 2, "inner.batch": 2}
+    settings = {
+        "learners": 2,
+        "rounds": 3,
+        "sync_interval": 6,
+        "fragments": 3,
+        "eval_batches": 2,
+        "inner.batch_size": 2,
+    }
     wb.train_virtual(out=tmp_path / "next", model=run, data="workbench_manual", **settings)
     parent_losses, losses = (wb.open_tape(path)["evals"]["loss"].values for path in (run, tmp_path / "next"))
     assert losses[0] == pytest.approx(parent_losses[-1], rel=1e-6)
@@ -138,7 +146,7 @@ def test_a_run_that_starts_from_it_begins_at_its_validation_loss_and_trains_ever
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("changes", [{"outer_rate": 0.9}, {"learners": 1}], ids=str)
+@pytest.mark.parametrize("changes", [{"outer_learning_rate": 0.9}, {"learners": 1}], ids=str)
 def test_what_if_keeps_the_frozen_tensors(config, run, changes, tmp_path):
     wb.what_if(run, changes, out=tmp_path / "fork")
     params = wb.load_weights(tmp_path / "fork", recompute=True).params
@@ -175,7 +183,7 @@ def test_a_published_model_is_stored_whole_and_a_replay_notices_changed_frozen_t
     source = tiny_llama.make(tmp_path / "llama")
     run = tmp_path / "run"
     (tmp_path / "text.txt").write_text("the quick brown fox jumps over the lazy dog " * 200)
-    settings = {"learners": 1, "rounds": 2, "period": 4, "fragments": 2, "eval_every": 0, "model.context": 16}
+    settings = {"learners": 1, "rounds": 2, "sync_interval": 4, "fragments": 2, "eval_every": 0, "model.seq_len": 16}
     wb.train_virtual(out=run, model=source, data=tmp_path / "text.txt", **settings, **{"model.frozen": "*,!layers.1.*"})
     published = tiny_llama.weights()
     exported = load_file(wb.export(run, "hf", tmp_path / "hf") / "model.safetensors")
@@ -186,7 +194,7 @@ def test_a_published_model_is_stored_whole_and_a_replay_notices_changed_frozen_t
     tiny_llama.make(source, published | {"model.norm.weight": published["model.norm.weight"] * 2})
     assert "initial weights" in wb.replay(run).first_difference
     with pytest.raises(ConfigError, match="frozen tensors"):
-        wb.what_if(run, outer_rate=0.9, out=tmp_path / "fork")
+        wb.what_if(run, outer_learning_rate=0.9, out=tmp_path / "fork")
     assert unchanged_names(wb.load_weights(run).params, params) == list(params)
 
 
@@ -212,9 +220,9 @@ def normed(rngs):
 @pytest.mark.slow
 @pytest.mark.parametrize("payload", ["params", "gradient"])
 def test_a_custom_model_declares_frozen_tensors_and_its_constants_are_stored(payload, tmp_path):
-    settings = {"model.frozen": "!norm.var", "model.context": 16, "inner.payload": payload, "inner.warmup": 0}
+    settings = {"model.frozen": "!norm.var", "model.seq_len": 16, "inner.payload": payload, "inner.warmup_steps": 0}
     config = load(
-        model=normed, learners=2, rounds=3, period=1, overlap=0, lead=0, fragments=1, eval_every=0, **settings
+        model=normed, learners=2, rounds=3, sync_interval=1, overlap=0, lead=0, fragments=1, eval_every=0, **settings
     )
     wb.train_virtual(config, tmp_path / "run", data="workbench_manual")
     params = wb.load_weights(tmp_path / "run").params

@@ -64,7 +64,7 @@ RIGHT |= {
     "nnx": (kinds.decayed_kernels, router, {}),
     "frozen": (kinds.rates_by_module, pure, {"model.frozen": "top.*"}),
     "clipped and delayed": (kinds.adam, pure, {"inner.max_grad_norm": 0.1, "inner.gradient_delay": 1}),
-    "in the syncer": (kinds.polyak, router, {"method": "elastic_data_parallel", "period": 1}),
+    "in the syncer": (kinds.polyak, router, {"method": "elastic_data_parallel", "sync_interval": 1}),
 }
 
 

@@ -11,7 +11,7 @@ from tests.training.test_custom_models import config_of, learner_of
 from tests.training.trial.trials import trial_note
 from workbench.config import ConfigError
 
-ACCUMULATING = {"inner.accumulation": 2}
+ACCUMULATING = {"inner.gradient_accumulation_steps": 2}
 VALIDATING = {"eval_every": 5}
 
 

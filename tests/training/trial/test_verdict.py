@@ -100,7 +100,7 @@ def test_a_run_logs_the_note_once_and_has_the_same_bits_and_batches_without_a_tr
         calls.append(n)
         return dense(0, 0, len(calls))
 
-    settings = SHORT | {"model": pure, "data": next_batch, "inner.accumulation": 2}
+    settings = SHORT | {"model": pure, "data": next_batch, "inner.gradient_accumulation_steps": 2}
     with caplog.at_level(logging.WARNING):
         with_trial = wb.train_virtual(out=tmp_path / "with", **settings)
     assert sum("random key" in message for message in caplog.messages) == 1

@@ -81,7 +81,7 @@ def test_schedules_are_as_wide_as_promised() -> None:
     assert {schedule.config["learners"] for schedule in drawn} == {2, 3, 4, 5, 6}
     assert {schedule.config["quorum"] for schedule in drawn} >= {1, 2, 3, 4, 5, 6}
     assert {schedule.config["fragments"] for schedule in drawn} >= {1, 2, 3, 4, 5}
-    assert {schedule.config["period"] for schedule in drawn} >= {1, 2, 3, 4, 5}
+    assert {schedule.config["sync_interval"] for schedule in drawn} >= {1, 2, 3, 4, 5}
     assert {schedule.config["overlap"] for schedule in drawn} >= {0, 1, 2, 3}
 
 

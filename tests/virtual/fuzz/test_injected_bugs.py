@@ -95,10 +95,10 @@ BUGS: dict[str, tuple[ModuleType, str, str]] = {
     ),
     "setting read at merge instead of at OPEN": (
         merging,
-        '        "outer_rate": outer_rate.learning_rate(round_),\n'
+        '        "outer_learning_rate": outer_learning_rate.learning_rate(round_),\n'
         '        "outer_momentum": round_.settings.outer_momentum,\n'
         '        "anchor"',
-        '        "outer_rate": state.book.merge.outer_rate,\n'
+        '        "outer_learning_rate": state.book.merge.outer_learning_rate,\n'
         '        "outer_momentum": round_.settings.outer_momentum,\n'
         '        "anchor"',
     ),

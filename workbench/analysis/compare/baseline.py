@@ -16,7 +16,6 @@ from workbench.config.derived import SCRIPT_CHECKPOINTS
 from workbench.config.keys import SETTINGS, flatten
 from workbench.config.methods import METHODS, joint_settings, merges_per_fragment
 from workbench.config.placeholders import BATCH_ADVICE
-from workbench.config.stored_keys import CHECKPOINT_EVERY, SYNC_INTERVAL
 from workbench.errors import ConfigError
 
 
@@ -71,11 +70,11 @@ def baseline(run: RunLike) -> RunConfig:
     changes.update(joint_settings(flatten(config)))
     changes.update(_match_length(tape))
     changes["eval_every"] = _convert_eval_interval(config)
-    changes[CHECKPOINT_EVERY] = config.checkpoint_every
+    changes["checkpoint_every"] = config.checkpoint_every
     if has_preset_checkpoints(config):  # the user did not ask for them, and a baseline has no preset
-        changes[CHECKPOINT_EVERY] = 0
+        changes["checkpoint_every"] = 0
     changes[SCRIPT_CHECKPOINTS] = 0
-    return change_config(config, {SYNC_INTERVAL: 1}, derived=changes)
+    return change_config(config, {"sync_interval": 1}, derived=changes)
 
 
 def _match_length(tape: xr.DataTree) -> Settings:

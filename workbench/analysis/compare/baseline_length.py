@@ -12,7 +12,6 @@ from workbench.config.idle_settings import idle_beside
 from workbench.config.keys import flatten
 from workbench.config.length import NO_LIMIT, RunLength
 from workbench.config.length.conversions import has_guessed_horizon, horizon_of, joint_sequences
-from workbench.config.stored_keys import INNER_DECAY_STEPS, INNER_WARMUP_STEPS
 from workbench.utils.array_type import Array
 
 LAST_STEPS = 4
@@ -91,12 +90,12 @@ def plan_baseline_length(tables: Tables, tokens: float, step_tokens: float) -> S
     config = tables.config
     steps = round(tokens / step_tokens)
     if not sets_lr_schedule(config):
-        return {"rounds": steps, INNER_DECAY_STEPS: 0}
+        return {"rounds": steps, "inner.decay_steps": 0}
 
     decay_steps, warmup_steps = _fit_schedule(tables, steps, step_tokens)
     run_settings = flatten(config)
     changes = {"rounds": steps}
-    for key, value in ((INNER_DECAY_STEPS, decay_steps), (INNER_WARMUP_STEPS, warmup_steps)):
+    for key, value in (("inner.decay_steps", decay_steps), ("inner.warmup_steps", warmup_steps)):
         # A setting without effect stays as it is, or the baseline would get a note about it.
         if not idle_beside(key, run_settings, ""):
             changes[key] = value
@@ -107,7 +106,9 @@ def plan_baseline_length(tables: Tables, tokens: float, step_tokens: float) -> S
     if needs_budget and covers_whole_schedule:
         changes["rounds"] = NO_LIMIT
         changes["until.tokens"] = round(tokens)
-        changes[INNER_DECAY_STEPS] = decay_steps if config.inner.decay_steps else 0  # 0 fits the schedule to the budget
+        changes["inner.decay_steps"] = (
+            decay_steps if config.inner.decay_steps else 0
+        )  # 0 fits the schedule to the budget
     return changes
 
 

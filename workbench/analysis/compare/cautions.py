@@ -9,7 +9,6 @@ from workbench.analysis.compare.setting_history import Settings, list_values
 from workbench.analysis.run_summary import facts
 from workbench.config.emulation import emulated
 from workbench.config.idle_settings import idle_beside
-from workbench.config.stored_keys import OUTER_LEARNING_RATE
 from workbench.protocol.divergence import FAILED
 
 NOT_DATA_PARALLEL = (
@@ -48,9 +47,9 @@ def _warn_of_untuned_merge_rules(runs: Sequence[Settings]) -> str | None:
     for run in runs:
         if run["learners"] <= 1:
             continue  # its outer gradient is the same under every rule
-        if idle_beside(OUTER_LEARNING_RATE, run, ""):
+        if idle_beside("outer_learning_rate", run, ""):
             continue  # another optimiser, with its own learning rate
-        rates_by_rule.setdefault(str(run["merge"]), set()).add(str(run[OUTER_LEARNING_RATE]))
+        rates_by_rule.setdefault(str(run["merge"]), set()).add(str(run["outer_learning_rate"]))
     if len(rates_by_rule) < 2 or all(len(rates) > 1 for rates in rates_by_rule.values()):
         return None
     tried = "; ".join(f"{rule}: {', '.join(sorted(rates))}" for rule, rates in sorted(rates_by_rule.items()))

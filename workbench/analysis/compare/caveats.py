@@ -12,18 +12,15 @@ from workbench.analysis.compare.settings import SCRIPT_FILES, SEEDS
 from workbench.analysis.compare.side_tables import OF_LOSS, SideTables, measures_quality, read_lines
 from workbench.analysis.compare.tuning_caveats import check_swept_edge, check_tuning
 from workbench.analysis.run_sets.grid import DERIVED, INCIDENTAL, SWEPT
-from workbench.analysis.run_sets.labels import renamed_settings
 from workbench.analysis.run_sets.records import MISSING
 from workbench.analysis.run_sets.sweep_files import CHAOS
 from workbench.analysis.run_sets.task_scores import RESOLUTION
 from workbench.analysis.statistics import ConfidenceInterval
-from workbench.config.aliases import documented_key, documented_keys
 from workbench.config.exchanges import all_reduces_in_practice
 from workbench.config.keys import METHOD, SETTINGS
 from workbench.config.learning_rates import LEARNING_RATES
 from workbench.config.methods import METHODS
 from workbench.config.placeholders import BATCH_SCALE
-from workbench.config.stored_keys import INNER_BATCH_SIZE
 from workbench.reporting.caveat import CODES, Caveat
 from workbench.utils.formatting import plus_minus
 
@@ -65,9 +62,6 @@ def check_varied_setting(sweep: xr.Dataset, variable: str, key: str, values: Map
     values : mapping
         The two compared values of the setting, by the names of their sides.
     """
-    if stored_keys := renamed_settings(sweep):
-        sweep = sweep.rename(stored_keys)
-        key = stored_keys.get(key, key)
     sides = {name: sweep.sel({key: value}) for name, value in values.items()}
 
     caveats = list(check_no_effect(sides, variable, key))
@@ -82,7 +76,7 @@ def check_varied_setting(sweep: xr.Dataset, variable: str, key: str, values: Map
 
 
 def _is_chosen_per_side(sweep: xr.Dataset, rate_key: str, varied_key: str) -> bool:
-    """Return whether a swept learning rate was chosen for each side, as by ``sweep.sel(outer_rate=best)``."""
+    """Return whether a swept learning rate was chosen for each side, as by ``sweep.sel(outer_learning_rate=best)``."""
     if rate_key not in sweep.coords:
         return False
     rates = sweep[rate_key]
@@ -105,25 +99,22 @@ def check_seed_noise(variable: str, difference: ConfidenceInterval, seeds: int) 
 def check_no_effect(sides: SideTables, variable: str, key: str) -> Iterator[Caveat]:
     """Yield a caveat if the setting ``key`` is switched off by another, or if two sides have equal values."""
     first, second = sides.values()
-    setting = documented_key(key)
     notes = sorted(_read_idle_notes(first, key) | _read_idle_notes(second, key))
     if notes:
         yield Caveat.from_clauses("no_effect", *notes)
     elif RESOLUTION in first[variable].attrs:  # different models often answer equally many documents correctly
         return
     elif np.array_equal(first[variable].values, second[variable].values):
-        text = f"{setting} had no effect: {variable} is the same in both configurations for every seed"
+        text = f"{key} had no effect: {variable} is the same in both configurations for every seed"
         yield Caveat("no_effect", text)
 
 
 def _read_idle_notes(table: xr.Dataset, key: str) -> set[str]:
     """Return the stored notes that say why the setting ``key`` has no effect in some runs.
 
-    The variable ``no_effect`` has a line for each idle setting, which begins with its documented key and a space.
-    Earlier releases wrote the stored key there.
+    The variable ``no_effect`` has a line for each idle setting, which begins with its key and a space.
     """
-    openings = (f"{documented_key(key)} ", f"{key} ")
-    return {note for note in read_lines(table, "no_effect") if note.startswith(openings)}
+    return {note for note in read_lines(table, "no_effect") if note.startswith(f"{key} ")}
 
 
 def _check_confounders(sides: SideTables, key: str) -> Iterator[Caveat]:
@@ -143,8 +134,8 @@ def _check_confounders(sides: SideTables, key: str) -> Iterator[Caveat]:
             confounders.append(name)
 
     if confounders:
-        others = documented_keys(confounders)
-        text = f"the configurations also differ in {others}, so {documented_key(key)} may not be the cause"
+        others = ", ".join(confounders)
+        text = f"the configurations also differ in {others}, so {key} may not be the cause"
         yield Caveat("confounded", text)
 
 
@@ -161,7 +152,7 @@ def _list_accompanying_keys(sides: SideTables, key: str) -> set[str]:
             if all_reduces_in_practice(method):
                 keys.add("topology")
         if "data_parallel" in sides:  # its one process has the batches of all learners
-            keys.update(("data.streams", INNER_BATCH_SIZE, "inner.batch_sizes", "inner.meshes", BATCH_SCALE))
+            keys.update(("data.streams", "inner.batch_size", "inner.batch_sizes", "inner.meshes", BATCH_SCALE))
     return keys
 
 

@@ -27,7 +27,6 @@ from workbench.analysis.run_sets.records import RunRecord, differences_of_inputs
 from workbench.analysis.run_sets.sweep_files import CHAOS, SweepPlace, read_place
 from workbench.analysis.statistics import ConfidenceInterval
 from workbench.analysis.tables import unit_of
-from workbench.config.aliases import documented_key
 from workbench.config.keys import SETTINGS, as_typed
 from workbench.config.learning_rates import LEARNING_RATES
 from workbench.reporting.caveat import Caveat
@@ -130,7 +129,7 @@ def _label_conditions(answer: WhatIf) -> tuple[str, str]:
     """Return the labels of a what-if and of its parent, such as "with merge = mean" and "in the original run"."""
     changes = []
     for key, value in answer.changes.items():
-        change = f"{documented_key(key)} = {as_typed(key, value)}"
+        change = f"{key} = {as_typed(key, value)}"
         if answer.from_round is not None:
             change += f" from round {answer.from_round}"
         changes.append(change)

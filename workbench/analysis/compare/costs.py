@@ -10,7 +10,6 @@ from workbench.config.exchanges import all_reduces_in_practice, count_ring_learn
 from workbench.config.keys import SETTINGS
 from workbench.config.methods import method_of
 from workbench.config.requirements import STAR, has_rows
-from workbench.config.stored_keys import OUTER_LEARNING_RATE
 from workbench.protocol.rules import TRUE_COSTS
 from workbench.reporting.caveat import Caveat
 from workbench.utils.formatting import listed
@@ -106,7 +105,7 @@ def _is_lone_process(run: SideRun) -> bool:
     """Return whether a run is plain training: one learner, whose merges change nothing."""
     settings = run.settings
     has_one_learner = settings.get("learners") == 1 and not count_ring_learners(settings)
-    return bool(has_one_learner and settings.get("outer") == "sgd" and settings.get(OUTER_LEARNING_RATE) == 1)
+    return bool(has_one_learner and settings.get("outer") == "sgd" and settings.get("outer_learning_rate") == 1)
 
 
 def _has_narrow_links(run: SideRun) -> bool:

@@ -8,7 +8,6 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.tables import NS, tables_of
-from workbench.config.aliases import documented_key
 from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, Record, label_of, same
 from workbench.replay.program import COLUMNS_READ
 from workbench.utils.array_type import Array
@@ -88,7 +87,7 @@ _MERGE_COLUMNS = ("digest", "round", "fragment", "version")
 
 
 def setting_title(key: str) -> str:
-    return TITLES.get(key, documented_key(key))
+    return TITLES.get(key, key)
 
 
 class Divergence(NamedTuple):

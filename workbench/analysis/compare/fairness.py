@@ -29,14 +29,6 @@ from workbench.analysis.run_sets.sweep_files import FINISHED
 from workbench.config.keys import COMMAND
 from workbench.config.length import BUDGET_KEYS
 from workbench.config.placeholders import BATCH_SCALE, STEPS, UNFITTED_SCHEDULE_CLAUSES
-from workbench.config.stored_keys import (
-    CHECKPOINT_EVERY,
-    INNER_DECAY_STEPS,
-    INNER_LEARNING_RATE,
-    INNER_LR_SCHEDULE,
-    INNER_MIN_LR_RATIO,
-    INNER_WARMUP_STEPS,
-)
 from workbench.reporting.caveat import Caveat
 from workbench.utils.formatting import listed
 
@@ -52,14 +44,14 @@ UNKNOWN_STEP_SHARE = 0.05
 FAIRNESS_CODES = ("unequal_tokens", "schedule_stages", "unmerged_work")
 """Codes of the caveats that `judge_fairness` words for any number of sides."""
 
-_LENGTH_KEYS = {*LENGTHS, INNER_DECAY_STEPS}
+_LENGTH_KEYS = {*LENGTHS, "inner.decay_steps"}
 """Settings with which a user asks for another length, of a run or of its schedule."""
-_FITTED_KEYS = {INNER_WARMUP_STEPS, STEPS, CHECKPOINT_EVERY}
+_FITTED_KEYS = {"inner.warmup_steps", STEPS, "checkpoint_every"}
 """Further settings that sweeps and budgets fit to a run's length."""
 _SCHEDULE_KEYS = {
-    INNER_LR_SCHEDULE,
+    "inner.lr_schedule",
     "inner.schedule_by",
-    INNER_MIN_LR_RATIO,
+    "inner.min_lr_ratio",
     "inner.decay_fraction",
     COMMAND,
     SCRIPT_FILES,
@@ -255,7 +247,7 @@ def _has_decayed(run: SideRun) -> bool:
     """Return whether a run's learning rate fell; if its steps record none, whether its settings let it fall."""
     end_rate = ReceivedTraining.from_figures(run.record.figures).end_rate  # as a share of the peak
     if math.isnan(end_rate):
-        return bool(run.settings.get(INNER_LR_SCHEDULE, "constant") != "constant")
+        return bool(run.settings.get("inner.lr_schedule", "constant") != "constant")
     return end_rate < 1 - SAME_RATE
 
 
@@ -264,7 +256,7 @@ def _is_schedule_asked_for(arm: _FinishedArm, other: _FinishedArm) -> bool:
     # has_chosen_decay is the share of the arm's runs in which the user set the schedule's length; NaN if unknown.
     if arm.received.has_chosen_decay > 0 or _is_length_compared(arm, other):
         return True
-    learning_rates = [arm.settings.get(INNER_LEARNING_RATE), other.settings.get(INNER_LEARNING_RATE)]
+    learning_rates = [arm.settings.get("inner.learning_rate"), other.settings.get("inner.learning_rate")]
     if any(isinstance(rate, str) for rate in learning_rates):  # the history of a live change
         return True
     return bool(find_varied_keys([arm.runs, other.runs]) & _SCHEDULE_KEYS)

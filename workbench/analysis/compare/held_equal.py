@@ -17,7 +17,6 @@ from workbench.config.combinations import FIXED
 from workbench.config.keys import COMMAND
 from workbench.config.layouts import get_batch_size
 from workbench.config.length.conversions import step_tokens
-from workbench.config.stored_keys import INNER_BATCH_SIZE, INNER_GRADIENT_ACCUMULATION_STEPS, MODEL_SEQ_LEN
 
 STEPS_WITHIN = 2
 """Steps by which the tokens and the steps of runs may always differ, however short they are."""
@@ -100,9 +99,9 @@ def _measure_global_batch(tape: xr.DataTree, settings: Settings | None) -> int |
             return None
         return step_sizes[0] * settings["learners"]
 
-    factor_keys = ["learners", INNER_BATCH_SIZE, INNER_GRADIENT_ACCUMULATION_STEPS, MODEL_SEQ_LEN]
+    factor_keys = ["learners", "inner.batch_size", "inner.gradient_accumulation_steps", "model.seq_len"]
     if settings.get("global_batch"):
-        factor_keys = ["global_batch", MODEL_SEQ_LEN]
+        factor_keys = ["global_batch", "model.seq_len"]
     factors = [settings[key] for key in factor_keys]
     if not all(isinstance(factor, int) for factor in factors):
         return None

@@ -6,7 +6,6 @@ from workbench.analysis.compare.caveats import has_caveat
 from workbench.analysis.compare.judge import Judge
 from workbench.analysis.compare.side_tables import OF_LOSS, read_keys
 from workbench.analysis.compare.sides import Side
-from workbench.config.aliases import documented_key
 from workbench.config.learning_rates import OUTER_LEARNING_RATES, UNKNOWN_OUTER
 from workbench.config.outer_step import step_length_change
 from workbench.reporting.caveat import Caveat
@@ -68,4 +67,4 @@ def _has_untuned_outer_rate(side: Side) -> bool:
     """Return whether a side has an outer learning rate that was neither tuned nor swept."""
     untuned_keys = read_keys(side.table, "untuned") & {*OUTER_LEARNING_RATES, UNKNOWN_OUTER}
     swept_keys = set(side.table.coords)
-    return any(key not in swept_keys and documented_key(key) not in swept_keys for key in untuned_keys)
+    return any(key not in swept_keys for key in untuned_keys)

@@ -14,7 +14,6 @@ from workbench.config.groups import BUILT_IN_OPTIMIZERS, CUSTOM_NUMERICS, NUMERI
 from workbench.config.keys import COMMAND, SETTINGS
 from workbench.config.registry import min_contributions
 from workbench.config.script_limits import NUMERICS
-from workbench.config.stored_keys import INNER_LEARNING_RATE, MODEL_CUSTOM, OUTER_LEARNING_RATE
 from workbench.protocol import rules
 from workbench.reporting.caveat import Caveat
 
@@ -78,7 +77,7 @@ def _can_numerics_matter(run: SideRun, newest: int) -> bool:
         return numerics < NUMERICS_WITH_SOUND_STATISTICS <= newest
     if numerics == 1:
         return True
-    return bool(run.settings.get(MODEL_CUSTOM)) or run.settings.get("inner.optimizer") not in BUILT_IN_OPTIMIZERS
+    return bool(run.settings.get("model.custom")) or run.settings.get("inner.optimizer") not in BUILT_IN_OPTIMIZERS
 
 
 def can_fail(run: SideRun) -> bool:
@@ -108,7 +107,7 @@ def _has_negative_loss(run: SideRun) -> bool:
 
 def _can_change_rates(run: SideRun) -> bool:
     has_changed = any(
-        isinstance(run.settings.get(key), SettingHistory) for key in (INNER_LEARNING_RATE, OUTER_LEARNING_RATE)
+        isinstance(run.settings.get(key), SettingHistory) for key in ("inner.learning_rate", "outer_learning_rate")
     )
     return has_changed or run.settings.get("work", FIXED) != FIXED
 

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Any, Self
 
 type Settings = dict[str, Any]
-"""The settings of a run by stored key. One that changed during the run has a `SettingHistory`."""
+"""The settings of a run by key. One that changed during the run has a `SettingHistory`."""
 type SettingChanges = Sequence[tuple[Any, int | None]]
 """Each later value of a setting with the round from which it acted; None if no round followed."""
 

@@ -19,7 +19,7 @@ from workbench.config.methods import METHODS, method_of
 from workbench.config.placeholders import PLACEHOLDERS, placeholder_keys
 from workbench.config.script_limits import NUMERICS, why_ignored
 from workbench.config.script_trust import value_as_text
-from workbench.config.stored_keys import CHECKPOINT_EVERY, INNER_LEARNING_RATE
+from workbench.config.stored_keys import documented_key
 from workbench.protocol.records import POLICY_AUTHOR, Kind
 from workbench.tape.causality.rollbacks import is_undone
 from workbench.utils.keys.redactor import KeyRedactor
@@ -129,7 +129,7 @@ def _read_live_changes(tape: xr.DataTree, has_work_policy: bool) -> Mapping[str,
         if key == "quarantined":  # the state of a learner, which the tape keeps among the settings
             continue
         if not is_undone(event, rollbacks):
-            changes.setdefault(key, []).append((json.loads(value_json), find_next_round(event)))
+            changes.setdefault(documented_key(key), []).append((json.loads(value_json), find_next_round(event)))
     return KeyRedactor(is_tagged=True).data(changes)
 
 
@@ -172,8 +172,8 @@ def drop_ignored(settings: Sequence[Settings | None]) -> Sequence[Settings | Non
     ignored_keys = {key for run in (*script_runs, *built_in_runs) for key in run if why_ignored(key)}
     ignored_keys.add(NUMERICS)  # a script brings its own, as a custom model does
     # For a script it is a factor on its own learning rate.
-    if all(run.get(INNER_LEARNING_RATE) == 1.0 for run in script_runs):
-        ignored_keys.add(INNER_LEARNING_RATE)
+    if all(run.get("inner.learning_rate") == 1.0 for run in script_runs):
+        ignored_keys.add("inner.learning_rate")
     keys_equal_in_built_ins = ignored_keys - find_differing_settings(built_in_runs).keys()
 
     def reduce_run(run: Settings | None) -> Settings | None:
@@ -214,9 +214,9 @@ def choose_naming_settings(varied: Mapping[str, list[Any]], methods: Sequence[st
 
     ``varied`` has each run's value by key, and ``methods`` each run's method.
 
-    >>> varied = {"quorum": [1, 4], "fragments": [12, 1], "seed": [0, 1], "period": [6, 8]}
+    >>> varied = {"quorum": [1, 4], "fragments": [12, 1], "seed": [0, 1], "sync_interval": [6, 8]}
     >>> choose_naming_settings(varied, ["decoupled", "diloco"])
-    {'method': ['decoupled', 'diloco'], 'period': [6, 8]}
+    {'method': ['decoupled', 'diloco'], 'sync_interval': [6, 8]}
     >>> varied = {"max_staleness": [1, 2, 0], "early_pull": [True, True, False]}
     >>> choose_naming_settings(varied, ["decoupled", "decoupled", "decoupled_paper"])
     {'method': ['decoupled', 'decoupled', 'decoupled_paper'], 'max_staleness': [1, 2, 0]}
@@ -231,7 +231,7 @@ def choose_naming_settings(varied: Mapping[str, list[Any]], methods: Sequence[st
         return candidates
 
     # A sweep converts the settings that count merges, because methods merge at different intervals.
-    implied_keys = {"rounds", "eval_every", "first_round", CHECKPOINT_EVERY}
+    implied_keys = {"rounds", "eval_every", "first_round", "checkpoint_every"}
     for method in methods:
         implied_keys.update(METHODS[method].values)
     chosen = {"method": list(methods), **drop_keys(candidates, implied_keys)}

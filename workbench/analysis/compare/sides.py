@@ -39,7 +39,7 @@ class SideRun:
 
     @property
     def settings(self) -> dict[str, Any]:
-        """Its settings by stored key; empty if they are unknown."""
+        """Its settings by key; empty if they are unknown."""
         return self.record.settings or {}
 
     @cached_property

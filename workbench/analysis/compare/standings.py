@@ -19,7 +19,6 @@ from workbench.analysis.compare.injected_faults import ADDED, WITHOUT
 from workbench.analysis.compare.judge import Judge
 from workbench.analysis.compare.setting_history import describe_new_value
 from workbench.analysis.compare.settings import NEUTRAL_KEYS, drop_keys
-from workbench.config.aliases import documented_key
 from workbench.config.keys import as_typed
 from workbench.reporting.caveat import NOT_COMPARABLE
 from workbench.reporting.finding import Finding
@@ -117,7 +116,7 @@ def _label_single_what_if(comparison: Comparison) -> tuple[str, str] | None:
             new_value = describe_new_value(parent_value, as_typed(key, value))
             if new_value is None:
                 return None
-            changes.append(f"{documented_key(key)} = {new_value}")
+            changes.append(f"{key} = {new_value}")
 
     removed = new_faults[WITHOUT]
     added = new_faults[ADDED]

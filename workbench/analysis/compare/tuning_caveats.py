@@ -8,7 +8,6 @@ import xarray as xr
 
 from workbench.analysis.compare.side_tables import SideTables, read_keys
 from workbench.analysis.run_sets.tuning_error import TUNING_ERROR
-from workbench.config.aliases import documented_key, documented_keys
 from workbench.config.learning_rates import LEARNING_RATES, UNKNOWN_OUTER
 from workbench.reporting.caveat import Caveat
 from workbench.utils.formatting import listed, two_digits
@@ -38,7 +37,7 @@ def _check_untuned_rates(sides: SideTables, chosen: Collection[str]) -> Iterator
     tunable_keys = sorted(untuned_keys - {*chosen, UNKNOWN_OUTER})
     texts = []
     if tunable_keys:
-        rates = documented_keys(tunable_keys)
+        rates = ", ".join(tunable_keys)
         texts.append(f"not tuned for each configuration: {rates}")
         texts.append("sweep with tune=True (--tune)")
     if UNKNOWN_OUTER in untuned_keys:
@@ -74,7 +73,7 @@ def check_tuned_edges(sides: SideTables) -> Iterator[Caveat]:
         for key in sorted(read_keys(table, "at_edge")):
             names_by_key.setdefault(key, []).append(name)
     for key, names in names_by_key.items():
-        yield Caveat("grid_edge", f"the best {documented_key(key)} of {listed(names)} is at the edge of its grid")
+        yield Caveat("grid_edge", f"the best {key} of {listed(names)} is at the edge of its grid")
 
 
 def check_swept_edge(runs: xr.Dataset, rate_key: str, side_name: str | None = None) -> Iterator[Caveat]:
@@ -107,7 +106,7 @@ def check_swept_edge(runs: xr.Dataset, rate_key: str, side_name: str | None = No
     rates_at_edge = [rate for rate in best_rates.tolist() if rate in edges]
     if len(set(edges)) < 2 or not rates_at_edge:
         return
-    subject = f"the best {documented_key(rate_key)}"
+    subject = f"the best {rate_key}"
     if side_name is not None:
         subject += f" of {side_name}"
     yield Caveat.from_clauses(

@@ -14,6 +14,7 @@ from workbench.config.exchanges import all_reduce_copies, count_ring_learners, n
 from workbench.config.idle_settings import idle_beside
 from workbench.config.keys import SETTINGS
 from workbench.config.sizes import PARAM_BYTES
+from workbench.protocol.details import changed_values
 from workbench.protocol.records import DECLINED, Kind
 from workbench.protocol.traffic import Traffic
 from workbench.tape.causality.rollbacks import is_undone
@@ -186,7 +187,7 @@ def steered_settings(tables: Tables) -> list[SteeredSetting]:
     values_by_key: dict[str, list[Any]] = {}
     for event, detail in tables.details_of(Kind.SETTING_CHANGED).items():
         if "assignments" in detail and not is_undone(event, tables.rollbacks):
-            for key, value in detail["values"].items():
+            for key, value in changed_values(detail).items():
                 values_by_key.setdefault(key, []).append(value)
     return [
         {"key": key, "times": len(values), "last": values[-1], "idle_with": _idle_with(tables, key)}
@@ -197,7 +198,7 @@ def steered_settings(tables: Tables) -> list[SteeredSetting]:
 def _idle_with(tables: Tables, key: str) -> str:
     if key not in SETTINGS:
         return ""
-    changed = {other for _, values in tables.details_with(Kind.SETTING_CHANGED, "values") for other in values}
+    changed = {other for detail in tables.details_of(Kind.SETTING_CHANGED).values() for other in changed_values(detail)}
     if changed.intersection(SETTINGS[key].acts_with[:1]):
         return ""
     return idle_beside(key, flatten(tables.config), SETTINGS[key].clock)

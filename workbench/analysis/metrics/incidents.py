@@ -39,7 +39,7 @@ from workbench.analysis.metrics.rounds import around
 from workbench.analysis.tables import NS, Tables
 from workbench.config.registry import list_custom_names
 from workbench.faults.kinds import ENDING_KINDS
-from workbench.protocol.details import Detail, PassedOverCheckpoint
+from workbench.protocol.details import Detail, PassedOverCheckpoint, changed_values
 from workbench.protocol.failures import LINE_KINDS, STEP_ERRORS, split_error
 from workbench.protocol.records import EVALUATOR, FOLD_ERROR, RENEWED, SYNCER, Kind, label_of, learner_of, process_of
 from workbench.protocol.syncer.checkpoint_notices import fallback_line, why_given_up, why_without
@@ -324,7 +324,7 @@ def _describe_change(tables: Tables, change: _EventRow, previous_ns: int, next_n
         "time_s": change.time_s,
         "revision": change.setting,
         "who": str(change.detail.get("who", "")),
-        "values": dict(change.detail.get("values", {})),
+        "values": changed_values(change.detail),
         **batch_shares,
         **rollback_mark,
         **pace_change,

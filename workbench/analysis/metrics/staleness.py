@@ -194,7 +194,7 @@ class StalenessSummary(TypedDict):
     mean: mean staleness of merged work [versions]
     varies: whether any merged work was stale, or the run's anchor allows that
     behind_all: the spread of a report's ``behind`` over all learners
-    period: the configured sync interval [steps]
+    sync_interval: the configured one [steps]
     """
 
     contributions: int
@@ -205,7 +205,7 @@ class StalenessSummary(TypedDict):
     varies: bool
     all: MetricSpreads
     behind_all: SummaryStatistics
-    period: int
+    sync_interval: int
 
 
 class StalenessReport(StalenessSummary):
@@ -254,7 +254,7 @@ def report(source: TableSource) -> StalenessReport:
         by_fragment=by_fragment,
         behind=behind_by_learner,
         behind_all=spread(behind_while_connected),
-        period=tables.config.sync_interval,
+        sync_interval=tables.config.sync_interval,
         effective_period=_summarize_sync_intervals(tables),
     )
 

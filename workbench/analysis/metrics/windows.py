@@ -10,6 +10,7 @@ import numpy as np
 from workbench.analysis.tables import Tables, once
 from workbench.config import flatten
 from workbench.config.length.conversions import merges_per_sync_interval
+from workbench.config.stored_keys import with_documented_keys
 from workbench.health.injected_limits import BANDWIDTH, FAULT_RECORDS, InjectedLimits
 from workbench.health.window import (
     TIMING_KEYS,
@@ -55,8 +56,9 @@ class MergeSpan(NamedTuple):
 @once
 def _timing_changes(tables: Tables) -> dict[int, dict[str, Any]]:
     """Return the live changes of `TIMING_KEYS`, by event."""
-    changes = tables.details_with(Kind.SETTING_CHANGED, "values")
-    return {event: values for event, values in changes if not TIMING_KEYS.isdisjoint(values)}
+    stored_changes = tables.details_with(Kind.SETTING_CHANGED, "values")
+    changes = {event: with_documented_keys(values) for event, values in stored_changes}
+    return {event: values for event, values in changes.items() if not TIMING_KEYS.isdisjoint(values)}
 
 
 def values_at(tables: Tables, merge: int) -> dict[str, Any]:

@@ -47,12 +47,10 @@ from workbench.analysis.run_sets.sweep_files import (
 from workbench.analysis.run_sets.task_scores import build_task_variables, list_task_variables, read_scores
 from workbench.analysis.run_sets.tuning_error import ABOUT, TUNING_ERROR
 from workbench.analysis.tables import on_one_validation_set, opened
-from workbench.config.aliases import documented_key
 from workbench.config.idle_settings import idle_notes
 from workbench.config.learning_rates import untuned_of
 from workbench.errors import ConfigError
 from workbench.tape import TapeError, run_files
-from workbench.tape.labelled import RowDataset, with_row_selection
 from workbench.tape.validity import inputs_text, mixed_inputs
 from workbench.utils.progress import QUIET_S, reporting
 
@@ -116,7 +114,7 @@ def open_runs(source: Any, *, reach: float | Iterable[float] | None = None, tabl
     A folder gives all runs directly in that folder, of all sweeps that used it, except outdated ones. Runs form a grid
     if no two have the same settings and seed, and if they fill over half of it. Otherwise you can still get a verdict
     on a selection that forms a grid, as in ``wb.verdict(runs.sel(run=runs["learners"] == 4))``. Dimensions are named by
-    a setting's stored key, and ``method`` and ``chaos`` count as settings. If several settings only change together,
+    a setting's key, and ``method`` and ``chaos`` count as settings. If several settings only change together,
     one of them is the dimension, and a verdict names the others in the caveat ``confounded``. A setting that changed
     during a run is labelled with its history, as in ``rda, mean from round 20``. If a column of a ``table`` has the
     same name as a setting that differs between the runs, it is prefixed with the table's name, as in
@@ -144,15 +142,6 @@ def open_runs(source: Any, *, reach: float | Iterable[float] | None = None, tabl
     >>> runs["loss_by_tokens"].dims
     ('merge', 'seed', 'tokens_processed')
     """
-    runs = _collect_runs(source, reach, table)
-    if isinstance(source, xr.Dataset):  # the result has the caller's type, which ``xr.testing`` compares
-        takes_other_names = isinstance(source, RowDataset)
-    else:
-        takes_other_names = any(documented_key(str(name)) != name for name in runs.dims)
-    return with_row_selection(runs) if takes_other_names else runs
-
-
-def _collect_runs(source: Any, reach: float | Iterable[float] | None, table: str | None) -> xr.Dataset:
     targets = _targets(reach)
     if table not in (None, *TABLES):
         raise ConfigError(f"table = {table!r:.60} is unknown; allowed: {', '.join(TABLES)}")

@@ -12,13 +12,6 @@ from workbench.analysis.run_sets.labels import are_numbers, coordinate, labels_o
 from workbench.analysis.run_sets.sweep_files import SweepPlace
 from workbench.config.keys import COMMAND, METHOD
 from workbench.config.placeholders import STEPS
-from workbench.config.stored_keys import (
-    CHECKPOINT_EVERY,
-    INNER_DECAY_STEPS,
-    INNER_LEARNING_RATE,
-    INNER_WARMUP_STEPS,
-    OUTER_LEARNING_RATE,
-)
 from workbench.errors import ConfigError
 from workbench.utils.array_type import Array
 
@@ -30,16 +23,16 @@ DERIVED = (
     "rounds",
     "eval_every",
     "first_round",
-    CHECKPOINT_EVERY,
-    INNER_DECAY_STEPS,
+    "checkpoint_every",
+    "inner.decay_steps",
     STEPS,
-    INNER_LEARNING_RATE,
-    OUTER_LEARNING_RATE,
+    "inner.learning_rate",
+    "outer_learning_rate",
 )
 """Settings that often follow from others, by a budget or by tuning; the others are preferred as dimensions."""
 INCIDENTAL = ("preset", "machine.")
 """Prefixes of settings that become dimensions only if nothing else tells runs apart."""
-FITTED = (INNER_DECAY_STEPS, INNER_WARMUP_STEPS, STEPS, "eval_every")
+FITTED = ("inner.decay_steps", "inner.warmup_steps", STEPS, "eval_every")
 """Settings that a sweep may fit to the outages of each seed, or to the values that it had when a seed was added."""
 BUILT_IN = "built-in trainer"
 """Label of a run without a script, among runs with one."""

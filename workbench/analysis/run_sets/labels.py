@@ -6,7 +6,6 @@ from typing import Any
 
 import xarray as xr
 
-from workbench.config.aliases import documented_key
 from workbench.config.keys import COMMAND, SETTINGS, as_typed
 from workbench.config.learning_rates import LEARNING_RATES
 from workbench.config.registry import without_options
@@ -15,7 +14,6 @@ from workbench.utils.keys.redactor import KeyRedactor
 
 SPELLED_OUT = "spelled_out"
 """Attribute of a coordinate whose labels are short: the label of each value's whole text, as JSON."""
-_STORED_KEYS = {documented_key(key): key for key in SETTINGS if documented_key(key) != key}
 
 
 def are_numbers(values: Sequence[Any]) -> bool:
@@ -61,17 +59,8 @@ def coordinate(key: str, values: Sequence[Any]) -> xr.Variable:
     """Return the dimension of a setting with these values."""
     labels = labels_of(key, values)
     attrs: dict[str, Any] = {}
-    if documented_key(key) != key:
-        attrs["long_name"] = documented_key(key)
     if key in LEARNING_RATES and are_numbers(values):
         attrs["grid_edges"] = [min(values), max(values)]
     if any(str(label) != text_of(value) for label, value in zip(labels, values, strict=True)):
         attrs[SPELLED_OUT] = json.dumps(dict(zip(map(text_of, values), labels, strict=True)))
     return xr.Variable(key, list(labels), attrs)
-
-
-def renamed_settings(runs: xr.Dataset) -> dict[str, str]:
-    """Return the stored key of each coordinate that was renamed, as by ``runs.rename(period="sync_interval")``."""
-    keys = {str(name): _STORED_KEYS.get(labels.attrs.get("long_name", name)) for name, labels in runs.coords.items()}
-    names = {key: name for name, key in keys.items() if key and key not in runs and key not in runs.dims}
-    return {name: key for key, name in names.items()}

@@ -72,7 +72,7 @@ def _kept_by_sweep(folder: Path) -> RunRecord | None:
     content.setdefault("logged", {})
     if content.keys() != set(RunRecord._fields) or (journal.exists() and journal.stat().st_size != journal_bytes):
         return None
-    record = RunRecord(**content)
+    record = RunRecord(**content).with_documented_keys()
     if not RunFolder(folder).tape.exists():
         return record._replace(figures=correct_bytes(record.figures, record.settings))
     if record.figures and not record.figures.keys() >= VARIABLES.keys():
@@ -85,7 +85,7 @@ def _kept_by_sweep(folder: Path) -> RunRecord | None:
 
 def to_keep(record: RunRecord, folder: Path) -> dict[str, Any]:
     """Return the content of a run's `RECORD`."""
-    content = record._asdict()
+    content = record.with_stored_keys()._asdict()
     for name in ("part_failures", "exclusions", "skipped_merges", "logged"):
         if not content[name]:
             del content[name]

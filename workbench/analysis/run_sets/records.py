@@ -2,7 +2,7 @@
 
 import json
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -24,6 +24,7 @@ from workbench.config import RunConfig, flatten
 from workbench.config.capabilities import opens_corpus
 from workbench.config.emulation import emulated
 from workbench.config.learning_rates import needed_tuning
+from workbench.config.stored_keys import documented_key, stored_key
 from workbench.datasets.batches import tokenizes_in_step
 from workbench.health.failure_text import describe_nonfinite_losses, describe_skipped_merges
 from workbench.protocol.divergence import DIVERGED, FAILED
@@ -70,6 +71,18 @@ class RunRecord(NamedTuple):
     logged: Mapping[str, LoggedMetric] = {}
     exclusions: str = ""
     skipped_merges: str = ""
+
+    def with_stored_keys(self) -> RunRecord:
+        """Return the record as a file holds it."""
+        return self._rename_keys(stored_key)
+
+    def with_documented_keys(self) -> RunRecord:
+        """Return a record that was read from a file."""
+        return self._rename_keys(documented_key)
+
+    def _rename_keys(self, rename: Callable[[str], str]) -> RunRecord:
+        settings = self.settings and {rename(key): value for key, value in self.settings.items()}
+        return self._replace(settings=settings, learning_rates=list(map(rename, self.learning_rates)))
 
     def failed(self, outcome: str, failure: str) -> RunRecord:
         """Return the record without its numbers."""

@@ -6,7 +6,6 @@ from typing import Any
 
 from workbench.analysis.run_sets.figures import BYTES_TOTAL
 from workbench.config.exchanges import all_reduce_copies, count_ring_learners
-from workbench.config.stored_keys import SYNC_INTERVAL
 
 
 def correct_bytes(figures: Mapping[str, Any], settings: Mapping[str, Any] | None) -> dict[str, Any]:
@@ -14,7 +13,7 @@ def correct_bytes(figures: Mapping[str, Any], settings: Mapping[str, Any] | None
 
     Figures without `BYTES_TOTAL` count the uploads of its one process instead: the model once in each sync interval.
 
-    >>> correct_bytes({"bytes": 10, "bytes_down": 11}, {"learners": 1, "data.streams": 4, "period": 2})
+    >>> correct_bytes({"bytes": 10, "bytes_down": 11}, {"learners": 1, "data.streams": 4, "sync_interval": 2})
     {'bytes': 120, 'bytes_down': 0, 'bytes_total': 120}
     """
     if BYTES_TOTAL in figures or "bytes" not in figures:
@@ -25,7 +24,7 @@ def correct_bytes(figures: Mapping[str, Any], settings: Mapping[str, Any] | None
     learners = count_ring_learners(settings)
     is_of_uploads = down != 0  # an all-reduce has no bytes down
     if learners and is_of_uploads and sent is not None and math.isfinite(sent):
-        sent = round(learners * all_reduce_copies(learners) * sent * settings[SYNC_INTERVAL])
+        sent = round(learners * all_reduce_copies(learners) * sent * settings["sync_interval"])
         down = 0
     if sent is None or down is None:
         return {**figures, BYTES_TOTAL: None}

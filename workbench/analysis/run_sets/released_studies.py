@@ -1,5 +1,6 @@
 """A study that an earlier release has saved, with the variables that a verdict reads today."""
 
+import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -8,25 +9,56 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.run_sets.figures import BYTES_TOTAL, RUN_RECORD, attributes_of, number
-from workbench.analysis.run_sets.grid import RUN
-from workbench.analysis.run_sets.points import TRIAL
+from workbench.analysis.run_sets.grid import RUN, SWEPT
+from workbench.analysis.run_sets.points import PARAMETER_COUNT, TRIAL
 from workbench.analysis.run_sets.reading import read_record
 from workbench.analysis.run_sets.released_figures import correct_bytes
 from workbench.analysis.run_sets.run_entries import decode_entry, list_texts
-from workbench.analysis.run_sets.sweep_files import TUNED
+from workbench.analysis.run_sets.sweep_files import ALONG, TUNED
 from workbench.analysis.run_sets.tuning_error import ABOUT, TUNING_ERROR, estimate_tuning_error
-from workbench.config.aliases import documented_key
+from workbench.config.stored_keys import documented_key
 
 _TRIAL_LOSS = f"{TRIAL} val_loss"
+_TEXTS_WITH_KEYS = ("untuned", "at_edge", "no_effect")
 
 
 def update_study(study: xr.Dataset) -> xr.Dataset:
-    """Return a study with the bytes of `correct_bytes`, and with the error of tuning if it has its trials."""
+    """Return a study with documented keys, the bytes of `correct_bytes`, and the error of tuning if it has trials."""
+    study = _with_documented_keys(study)
     if _lacks_total_bytes(study):
         study = study.assign(_count_bytes(study))
     if TUNING_ERROR not in study and _has_numbers(study, "val_loss", _TRIAL_LOSS) and TRIAL in study[_TRIAL_LOSS].dims:
         study = study.assign({TUNING_ERROR: _estimate_tuning_errors(study)})
     return study
+
+
+def _with_documented_keys(study: xr.Dataset) -> xr.Dataset:
+    """Rename the stored keys in the names, attributes and texts of a study that was saved before 0.27."""
+    names = {name: documented_key(str(name)) for name in study.coords}
+    for name in map(str, study.data_vars):
+        if name.startswith(TUNED):
+            names[name] = TUNED + documented_key(name.removeprefix(TUNED))
+    study = study.rename({name: new_name for name, new_name in names.items() if new_name not in study.variables})
+
+    if SWEPT in study.attrs:
+        study.attrs[SWEPT] = _translate_keys(study.attrs[SWEPT])
+    if PARAMETER_COUNT in study and ALONG in study[PARAMETER_COUNT].attrs:
+        attrs = study.variables[PARAMETER_COUNT].attrs
+        attrs[ALONG] = _translate_keys(attrs[ALONG])
+    for name in _TEXTS_WITH_KEYS:
+        if name in study.data_vars and study[name].dtype.kind in "UOT":
+            texts = study[name].values
+            translated = [_translate_keys(text) for text in texts.ravel().tolist()]
+            if translated != texts.ravel().tolist():
+                study[name] = study[name].copy(data=np.array(translated, object).reshape(texts.shape))
+    return study
+
+
+def _translate_keys(text: Any) -> Any:
+    """Return a text with each stored key in it replaced. A masked cell is NaN, and stays so."""
+    if not isinstance(text, str):
+        return text
+    return re.sub(r"[\w.]+", lambda word: documented_key(word[0]), text)
 
 
 def _has_numbers(study: xr.Dataset, *names: str) -> bool:
@@ -66,7 +98,7 @@ def _count_bytes(study: xr.Dataset) -> dict[str, xr.Variable]:
 
 def _estimate_tuning_errors(study: xr.Dataset) -> xr.DataArray:
     keys = [str(name).removeprefix(TUNED) for name in study.data_vars if str(name).startswith(TUNED)]
-    keys = [key for key in keys if _has_numbers(study, TUNED + key, f"{TRIAL} {documented_key(key)}")]
+    keys = [key for key in keys if _has_numbers(study, TUNED + key, f"{TRIAL} {key}")]
 
     def estimate(losses: np.ndarray, *columns: np.ndarray) -> float:
         """Take the trials' losses (trial,), the best value of each key, and then the tried ones (trial,) of each."""
@@ -79,7 +111,7 @@ def _estimate_tuning_errors(study: xr.Dataset) -> xr.DataArray:
         estimate,
         study[_TRIAL_LOSS],
         *(study[TUNED + key] for key in keys),
-        *(study[f"{TRIAL} {documented_key(key)}"] for key in keys),
+        *(study[f"{TRIAL} {key}"] for key in keys),
         input_core_dims=[[TRIAL], *[[]] * len(keys), *[[TRIAL]] * len(keys)],
         vectorize=True,
         output_dtypes=[float],

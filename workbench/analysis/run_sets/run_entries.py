@@ -62,7 +62,7 @@ class RunEntry:
     @cached_property
     def key(self) -> str:
         """A name that does not depend on the run's folder or labels."""
-        return _hash_json([self.header.get("run_id"), self.record.settings, self.record.curve])
+        return _hash_json([self.header.get("run_id"), self.record.with_stored_keys().settings, self.record.curve])
 
     def is_continued_by(self, record: RunRecord) -> bool:
         """Return whether the record of a folder is of this run, which may have been evaluated or trained further."""
@@ -90,7 +90,7 @@ def encode_entry(entry: RunEntry) -> str:
     """Return the text of an entry; "" for a run that could not be read."""
     if entry.record.outcome in (MISSING, UNREADABLE):
         return ""
-    record = entry.record._asdict()
+    record = entry.record.with_stored_keys()._asdict()
     skipped_merges = record.pop("skipped_merges")  # apart, since earlier releases refuse a record with further fields
     content = {
         "format": FORMAT,
@@ -119,6 +119,7 @@ def _convert_entry(content: Mapping[str, Any]) -> RunEntry:
     record = RunRecord(**content["record"], skipped_merges=content.get("skipped_merges", ""))
     msgspec.convert(list(record), RunRecord)  # only a check: its result has floats in place of counts
     _list_evaluations(record)  # raises if the columns differ in length
+    record = record.with_documented_keys()
     return RunEntry(
         record=record._replace(figures=correct_bytes(record.figures, record.settings)),
         header=msgspec.convert(content["header"], JudgedHeader),

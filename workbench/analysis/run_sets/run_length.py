@@ -5,7 +5,6 @@ import numpy as np
 from workbench.analysis.interpolation import loss_at
 from workbench.config import RunConfig, flatten
 from workbench.config.idle_settings import idle_beside
-from workbench.config.stored_keys import INNER_WARMUP_STEPS
 from workbench.utils.array_type import Array
 
 WARMUP_SHARE_MAX = 0.5
@@ -22,7 +21,7 @@ def too_few_steps(config: RunConfig, steps: float, merges: float) -> str:
     >>> too_few_steps(RunConfig(), steps=20, merges=20)
     '20 steps, with a warmup of 30'
     """
-    warmup = 0 if idle_beside(INNER_WARMUP_STEPS, flatten(config), "") else config.inner.warmup_steps
+    warmup = 0 if idle_beside("inner.warmup_steps", flatten(config), "") else config.inner.warmup_steps
     if WARMUP_SHARE_MAX * steps < warmup:
         return f"{steps:,.0f} steps, with a warmup of {warmup:,}"
     if merges < FRAGMENT_MERGES_MIN * config.fragments:

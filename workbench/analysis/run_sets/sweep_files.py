@@ -3,13 +3,14 @@
 import itertools
 import json
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
 
 from workbench.analysis.run_sets.tuning_error import TUNING_ERROR
+from workbench.config.stored_keys import documented_key, stored_key
 from workbench.tape.validity import UNKNOWN
 from workbench.utils.files import write_private
 from workbench.utils.run_layout import is_run_file, read_run_file
@@ -59,6 +60,10 @@ class SweepPlace(NamedTuple):
     tuned: list[str]
     at_edge: list[str]
 
+    def rename_keys(self, rename: Callable[[str], str]) -> SweepPlace:
+        values = {rename(key): value for key, value in self.values.items()}
+        return SweepPlace(values, self.seed, list(map(rename, self.tuned)), list(map(rename, self.at_edge)))
+
 
 class SweepPoint(msgspec.Struct, frozen=True):
     """A run in a sweep along the axis ``key``: its index in each swept dimension, and the size of its model."""
@@ -66,6 +71,10 @@ class SweepPoint(msgspec.Struct, frozen=True):
     key: str
     positions: dict[str, int]
     parameter_count: int | None
+
+    def rename_keys(self, rename: Callable[[str], str]) -> SweepPoint:
+        positions = {rename(key): index for key, index in self.positions.items()}
+        return SweepPoint(rename(self.key), positions, self.parameter_count)
 
 
 def read_json(path: Path) -> dict[str, Any] | None:
@@ -104,7 +113,7 @@ def read_place(folder: Path | None) -> SweepPlace | None:
     content = read_versioned(folder / PLACE, TUNED_FORMAT) or {}
     if content.keys() - {ALONG, TUNING_ERROR} != set(SweepPlace._fields):
         return None
-    return SweepPlace(**{name: content[name] for name in SweepPlace._fields})
+    return SweepPlace(**{name: content[name] for name in SweepPlace._fields}).rename_keys(documented_key)
 
 
 def read_point(folder: Path | None) -> SweepPoint | None:
@@ -113,7 +122,7 @@ def read_point(folder: Path | None) -> SweepPoint | None:
         return None
     content = read_versioned(folder / PLACE, TUNED_FORMAT) or {}
     try:
-        return msgspec.convert(content.get(ALONG), SweepPoint)
+        return msgspec.convert(content.get(ALONG), SweepPoint).rename_keys(documented_key)
     except msgspec.ValidationError:
         return None
 
@@ -127,9 +136,9 @@ def read_stored_tuning_error(folder: Path | None) -> float:
 
 
 def write_place(folder: Path, place: SweepPlace, point: SweepPoint | None, tuning_error: float = math.nan) -> None:
-    content = place._asdict()
+    content = place.rename_keys(stored_key)._asdict()
     if point is not None:
-        content |= {"format": POINT_FORMAT, ALONG: msgspec.to_builtins(point)}
+        content |= {"format": POINT_FORMAT, ALONG: msgspec.to_builtins(point.rename_keys(stored_key))}
     if math.isfinite(tuning_error):
         content |= {"format": TUNED_FORMAT, TUNING_ERROR: tuning_error}
     write_versioned(folder / PLACE, content)

@@ -3,7 +3,6 @@
 from typing import Any, NoReturn
 
 from workbench.config.custom_code.inspection import class_of, innermost
-from workbench.config.stored_keys import MODEL_CUSTOM
 from workbench.errors import ConfigError
 
 
@@ -41,5 +40,5 @@ def _refuse(given: str, returned: str) -> NoReturn:
         f"model has {given}, but takes a function that returns the model; pass model=make, with def make(): return "
         f"{returned}",
         code="wrong_type",
-        key=MODEL_CUSTOM,
+        key="model.custom",
     )

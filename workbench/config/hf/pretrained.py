@@ -10,15 +10,15 @@ from workbench.config.groups import CUSTOM_NUMERICS
 from workbench.config.hf.architectures import architecture_settings, gpt2_sizes
 from workbench.config.hf.hub import CONFIG, HUB, TOKENIZER, file_of, open_safetensors, pinned
 from workbench.config.presets import LARGE_MODEL_TIMEOUTS
-from workbench.config.stored_keys import DATA_IMAGE_SIZE, INNER_LEARNING_RATE, MODEL_CUSTOM
+from workbench.config.stored_keys import with_documented_keys
 from workbench.errors import ConfigError
 from workbench.utils.files import read_text, read_toml
 from workbench.utils.keys.redactor import HIDDEN
 from workbench.utils.stored_versions import check_known
 
-FINE_TUNING: Mapping[str, Any] = {INNER_LEARNING_RATE: 5e-5, "eval_batches": 8}
+FINE_TUNING: Mapping[str, Any] = {"inner.learning_rate": 5e-5, "eval_batches": 8}
 """Defaults with published weights: a low learning rate, and short evaluations because these models are large."""
-INHERITED = ("data.tokenizer", "data.eos_token", DATA_IMAGE_SIZE, *FINE_TUNING)
+INHERITED = ("data.tokenizer", "data.eos_token", "data.image_size", *FINE_TUNING)
 """Settings that a run takes from the run whose weights it starts from, beside ``model.*``."""
 NOT_INHERITED = (
     "model.pretrained",
@@ -59,7 +59,7 @@ def parent_settings(name: str) -> dict[str, Any] | None:
             code="conflict",
             key="model.pretrained",
         )
-    return settings
+    return with_documented_keys(settings)
 
 
 def _read_export_settings(name: str) -> dict[str, Any]:
@@ -142,10 +142,10 @@ def with_pretrained(given: Mapping[str, Any]) -> dict[str, Any]:
         settings["data.tokenizer"] = defaults["data.tokenizer"]
     if is_gpt2:
         settings["model.vocab"] = defaults["model.vocab"]
-    if MODEL_CUSTOM in given:
+    if "model.custom" in given:
         return settings
 
-    custom_model = settings.get(MODEL_CUSTOM, "")
+    custom_model = settings.get("model.custom", "")
     if is_export(name) and HIDDEN in custom_model:
         raise ConfigError(f"{name} lacks a key among the options of its model; add --set model.custom=FILE.py:NAME")
     if not registry.has_sources(custom_model):

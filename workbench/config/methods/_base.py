@@ -4,8 +4,6 @@ from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
-from workbench.config.stored_keys import OUTER_LEARNING_RATE, SYNC_INTERVAL
-
 
 class SameAs(str):
     """Reference to another key: the setting has that key's value, also after a change."""
@@ -31,7 +29,7 @@ class Method(NamedTuple):
     paper : str
         arXiv number; may be empty.
     values : mapping
-        Settings that define the method, by stored key; a part is written with all its options. Other settings keep
+        Settings that define the method, by key; a part is written with all its options. Other settings keep
         the user's values.
     usual : tuple of str
         Keys of ``values`` that are only defaults: with other values it is still this method.
@@ -70,9 +68,9 @@ COORDINATION: Settings = {"topology": "star", "trigger": "always", "work": "fixe
 WAIT_FOR_ALL: Settings = {"quorum": SameAs("learners"), "grace": "none"}
 WAIT_FOR_SURVIVORS: Settings = {"quorum": 1, "grace": "all", "eligibility": "step"}
 UNIFORM_MEAN: Settings = {"inner.payload": "params", "merge": "mean", "weights": "uniform"}
-AVERAGE_PARAMS: Settings = {**UNIFORM_MEAN, "outer": "sgd", OUTER_LEARNING_RATE: 1.0}
+AVERAGE_PARAMS: Settings = {**UNIFORM_MEAN, "outer": "sgd", "outer_learning_rate": 1.0}
 BLOCKING: Settings = {"overlap": 0, "lead": 0, "fold": "overwrite", "fold_at": "receipt", "pace": "steps"}
-EVERY_STEP: Settings = {"quorum": 1, "grace": "all", SYNC_INTERVAL: 1, "fragments": 1, **BLOCKING}
+EVERY_STEP: Settings = {"quorum": 1, "grace": "all", "sync_interval": 1, "fragments": 1, **BLOCKING}
 
 LOCAL_SGD: Settings = {**WAIT_FOR_ALL, "fragments": 1, **AVERAGE_PARAMS, **BLOCKING}
 DILOCO: Settings = {**WAIT_FOR_ALL, "fragments": 1, **UNIFORM_MEAN, "outer": "nesterov", **BLOCKING}

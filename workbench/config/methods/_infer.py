@@ -10,7 +10,6 @@ from workbench.config.methods._base import COORDINATION
 from workbench.config.methods._catalog import METHODS, resolved
 from workbench.config.methods.data_parallel import DATA_PARALLEL, is_joint, separate_settings
 from workbench.config.requirements import ONE_MODEL, RING
-from workbench.config.stored_keys import SYNC_INTERVAL
 
 
 def method_of(values: Mapping[str, Any]) -> str:
@@ -71,7 +70,7 @@ def _defining(name: str, values: Mapping[str, Any]) -> list[dict[str, Any]]:
     method = METHODS[name]
     row = resolved(method.values, values)
     if name == DATA_PARALLEL:
-        del row[SYNC_INTERVAL]  # one process trains the same with any
+        del row["sync_interval"]  # one process trains the same with any
     rows = [row, {**row, **method.earlier}]
     if method.all_reduces:
         rows.append({**row, "topology": RING})

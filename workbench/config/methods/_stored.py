@@ -8,6 +8,7 @@ from workbench.config.chosen_method import DEFAULT_METHOD, ChosenMethod, MergeCo
 from workbench.config.keys import CHOSEN_METHOD, SETTINGS, convert, quote_value
 from workbench.config.methods._catalog import method_name
 from workbench.config.methods._switch import COUNTED_KEYS
+from workbench.config.stored_keys import documented_key, with_stored_keys
 from workbench.errors import ConfigError
 from workbench.utils.files import dotted, write_toml
 
@@ -19,7 +20,7 @@ def is_stored_key(key: str) -> bool:
 
 def chosen_method_toml(chosen: ChosenMethod) -> str:
     """Return the table, without its empty entries."""
-    entries = {key: value for key, value in vars(chosen).items() if value}
+    entries = {key: value for key, value in vars(chosen.rename_keys(with_stored_keys)).items() if value}
     # A run stores, and asks its reader to trust, each custom part that its TOML names as NAME@DIGEST. Those in this
     # table are not executed, so they are written with TOML's escape for the at sign.
     return write_toml(dotted({CHOSEN_METHOD: entries})).replace("@", "\\u0040")
@@ -43,11 +44,11 @@ def split_chosen_method(flat: Mapping[str, Any]) -> tuple[dict[str, Any], Chosen
                 name = method_name(value)
             case ["fixed_period"] if isinstance(value, bool):
                 fixed_period = value
-            case ["replaced", *path] if (setting := ".".join(path)) in SETTINGS:
+            case ["replaced", *path] if (setting := documented_key(".".join(path))) in SETTINGS:
                 replaced[setting] = convert(setting, value)
-            case ["overrides", method, *path] if (setting := ".".join(path)) in SETTINGS:
+            case ["overrides", method, *path] if (setting := documented_key(".".join(path))) in SETTINGS:
                 overrides.setdefault(method_name(method), {})[setting] = convert(setting, value)
-            case ["counts", setting] if setting in COUNTED_KEYS and _is_count(value):
+            case ["counts", stored] if (setting := documented_key(stored)) in COUNTED_KEYS and _is_count(value):
                 counts[setting] = MergeCount(*value)
             case _:
                 line = f"{key} = {quote_value(value)} cannot be read; remove the table [{CHOSEN_METHOD}]"

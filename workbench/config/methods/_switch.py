@@ -23,9 +23,8 @@ from workbench.config.methods.data_parallel import (
     joint_settings,
     separate_settings,
 )
-from workbench.config.stored_keys import CHECKPOINT_EVERY, INNER_BATCH_SIZE, SYNC_INTERVAL
 
-COUNTED_KEYS = ("rounds", "eval_every", CHECKPOINT_EVERY)
+COUNTED_KEYS = ("rounds", "eval_every", "checkpoint_every")
 """Keys that count merges; a change of the method adapts them to the same number of steps."""
 
 
@@ -95,7 +94,7 @@ def without_method(values: Mapping[str, Any], chosen: ChosenMethod) -> dict[str,
 def _must_apply_again(name: str, before: Mapping[str, Any], given: Mapping[str, Any]) -> bool:
     """Return whether a setting of the method follows from one that is given, as DiLoCo's quorum from ``learners``."""
     if name == DATA_PARALLEL:
-        return "learners" in given and not {"data.streams", INNER_BATCH_SIZE} & given.keys()
+        return "learners" in given and not {"data.streams", "inner.batch_size"} & given.keys()
     references = {key: value for key, value in METHODS[name].values.items() if isinstance(value, SameAs)}
     return any(other in given and before[key] == before[other] for key, other in references.items())
 
@@ -103,8 +102,8 @@ def _must_apply_again(name: str, before: Mapping[str, Any], given: Mapping[str, 
 def _put_method_on(name: str, user_values: Mapping[str, Any], overrides: Mapping[str, Any]) -> dict[str, Any]:
     """Return all settings: the user's, those of a method over them, and ``overrides`` on top."""
     values = {**user_values, "first_round": 0, **overrides}  # a first round belongs to the method that it was set for
-    values["fragments"] = min(values["fragments"], values[SYNC_INTERVAL])
-    values["overlap"] = min(values["overlap"], values[SYNC_INTERVAL] - 1)
+    values["fragments"] = min(values["fragments"], values["sync_interval"])
+    values["overlap"] = min(values["overlap"], values["sync_interval"] - 1)
     joint = {}
     if name == DATA_PARALLEL:
         joint = joint_settings(values)
@@ -131,7 +130,7 @@ def _outlasts(chosen: ChosenMethod, key: str, value: Any, plain: Any) -> bool:
     """Return whether a value that differs from the method's ``plain`` one also holds under the next method."""
     was_restored = (key, value) in chosen.overrides.get(chosen.name, {}).items()  # older than the user's value
     is_option = bool(SETTINGS[key].slot) and same_part(value, plain)  # tunes a part that the method brought
-    is_hand_over = (chosen.name, key) == (DATA_PARALLEL, SYNC_INTERVAL)  # changes no weights, unlike H
+    is_hand_over = (chosen.name, key) == (DATA_PARALLEL, "sync_interval")  # changes no weights, unlike H
     earlier = METHODS[chosen.name].earlier
     is_earlier = key in earlier and same_part(value, earlier[key])  # the method brought it, in an earlier release
     return not (was_restored or is_option or is_hand_over or is_earlier)
@@ -144,8 +143,8 @@ def user_count(key: str, values: Mapping[str, Any], chosen: ChosenMethod) -> Mer
         return stored
     merges = values[key]
     if key == "rounds" and values["first_round"]:  # its first sync interval is short
-        merges += values["first_round"] / values[SYNC_INTERVAL] - 1
-    return MergeCount(merges, merges_per_sync_interval(values), values[SYNC_INTERVAL])
+        merges += values["first_round"] / values["sync_interval"] - 1
+    return MergeCount(merges, merges_per_sync_interval(values), values["sync_interval"])
 
 
 def convert_merges(key: str, count: MergeCount, values: Mapping[str, Any]) -> int:
@@ -163,7 +162,7 @@ def convert_merges(key: str, count: MergeCount, values: Mapping[str, Any]) -> in
     factor = (
         count.sync_interval
         * merges_per_sync_interval(values)
-        / (count.merges_per_sync_interval * values[SYNC_INTERVAL])
+        / (count.merges_per_sync_interval * values["sync_interval"])
     )
     if key == "rounds":
         return max(1, math.ceil(round(count.merges * factor, 6)))
@@ -173,5 +172,5 @@ def convert_merges(key: str, count: MergeCount, values: Mapping[str, Any]) -> in
 def convert_preset_rounds(rounds: int, values: Mapping[str, Any], stored: ChosenMethod | None) -> int:
     """Return the ``rounds`` of a preset in merges of the method that some settings have."""
     user_values = without_method(values, current_method(values, stored))
-    count = MergeCount(rounds, merges_per_sync_interval(user_values), user_values[SYNC_INTERVAL])
+    count = MergeCount(rounds, merges_per_sync_interval(user_values), user_values["sync_interval"])
     return convert_merges("rounds", count, values)

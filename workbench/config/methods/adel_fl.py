@@ -6,12 +6,11 @@ from typing import Any
 from workbench.config.methods._base import LAYERWISE, Fidelity, Method
 from workbench.config.methods.salf import check_deadlines
 from workbench.config.requirements import is_built_in
-from workbench.config.stored_keys import DATA_CUSTOM
 
 
 def _check(values: Mapping[str, Any], learners: int) -> None:
     if any(is_built_in(values["work"], name) for name in ("equal_depth", "optimal_deadlines")):
-        check_deadlines(values, {DATA_CUSTOM: (("",), "a custom batch has the size that its function gives it")})
+        check_deadlines(values, {"data.custom": (("",), "a custom batch has the size that its function gives it")})
 
 
 METHOD = Method(

@@ -7,13 +7,12 @@ from typing import Any
 from workbench.config.length import is_limit
 from workbench.config.methods._base import AVERAGE_PARAMS, BLOCKING, Fidelity, Method
 from workbench.config.placeholders import BATCH_SCALE
-from workbench.config.stored_keys import CHECKPOINT_EVERY, DATA_CUSTOM, INNER_BATCH_SIZE, SYNC_INTERVAL
 from workbench.errors import ConfigError
 
 DATA_PARALLEL = "data_parallel"
-JOINT_KEYS = frozenset({"learners", "data.streams", INNER_BATCH_SIZE, BATCH_SCALE, "virtual.step_s"})
+JOINT_KEYS = frozenset({"learners", "data.streams", "inner.batch_size", BATCH_SCALE, "virtual.step_s"})
 """Keys that `joint_settings` computes from those of the separate learners."""
-COUNTS = (SYNC_INTERVAL, "rounds", "first_round", "eval_every", CHECKPOINT_EVERY)
+COUNTS = ("sync_interval", "rounds", "first_round", "eval_every", "checkpoint_every")
 """Keys that count in merges. Whoever gives one of them counts on a merge for each step."""
 
 
@@ -30,14 +29,14 @@ def joint_settings(values: Mapping[str, Any]) -> dict[str, Any]:
     if values.get("script.command"):
         return joint | {BATCH_SCALE: learners * values[BATCH_SCALE]}
     listed_sizes = values.get("inner.batch_sizes", ())[:learners]
-    batch = sum(listed_sizes) + (learners - len(listed_sizes)) * values[INNER_BATCH_SIZE]
+    batch = sum(listed_sizes) + (learners - len(listed_sizes)) * values["inner.batch_size"]
     if listed_sizes:
         joint["inner.batch_sizes"] = ()
     if values.get("inner.meshes"):  # the one process has ``inner.mesh``
         joint["inner.meshes"] = ""
-    joint[INNER_BATCH_SIZE] = batch
+    joint["inner.batch_size"] = batch
     if global_batch % batch and global_batch > batch:
-        if values[DATA_CUSTOM]:
+        if values["data.custom"]:
             raise ConfigError(
                 f"data_parallel takes as many batches of data.custom from each learner, "
                 f"but global_batch = {global_batch} leaves a remainder; "
@@ -46,14 +45,14 @@ def joint_settings(values: Mapping[str, Any]) -> dict[str, Any]:
                 key="global_batch",
             )
         # one micro-batch holds the whole global batch, and takes longer in proportion
-        joint |= {INNER_BATCH_SIZE: global_batch, "virtual.step_s": values["virtual.step_s"] * global_batch / batch}
+        joint |= {"inner.batch_size": global_batch, "virtual.step_s": values["virtual.step_s"] * global_batch / batch}
     return joint
 
 
 def separate_settings(values: Mapping[str, Any]) -> dict[str, Any]:
     """Undo `joint_settings`: return settings with a learner for each stream of the joint batch."""
     streams = values["data.streams"]
-    joint_batch = values[INNER_BATCH_SIZE]
+    joint_batch = values["inner.batch_size"]
     global_batch = values["global_batch"]
     step_s = values["virtual.step_s"]
     separate = {"learners": streams, "data.streams": 1}
@@ -63,7 +62,7 @@ def separate_settings(values: Mapping[str, Any]) -> dict[str, Any]:
     batch = max(1, joint_batch // streams)
     while global_batch % batch:  # it must consist of whole micro-batches
         batch -= 1
-    separate |= {INNER_BATCH_SIZE: batch, "virtual.step_s": step_s}
+    separate |= {"inner.batch_size": batch, "virtual.step_s": step_s}
     if global_batch and batch * streams != joint_batch:
         separate["virtual.step_s"] = step_s * batch * streams / joint_batch
         separate["accumulation_max"] = max(values["accumulation_max"], math.ceil(global_batch / (batch * streams)))
@@ -82,7 +81,7 @@ METHOD = Method(
         "learners": 1,
         "quorum": 1,
         "grace": "none",
-        SYNC_INTERVAL: 1,
+        "sync_interval": 1,
         "fragments": 1,
         **AVERAGE_PARAMS,
         **BLOCKING,

@@ -1,7 +1,6 @@
 """FDA: federated dynamic averaging."""
 
 from workbench.config.methods._base import AVERAGE_PARAMS, EVERY_STEP, Fidelity, Method
-from workbench.config.stored_keys import SYNC_INTERVAL
 
 METHOD = Method(
     about="learners average their params whenever their estimated variance reaches a threshold",
@@ -11,7 +10,7 @@ METHOD = Method(
         **AVERAGE_PARAMS,
         "trigger": "variance(threshold=4e-05, estimator='linear', depth=5, width=250)",
     },
-    usual=("trigger", SYNC_INTERVAL),
+    usual=("trigger", "sync_interval"),
     order=170,
     fidelity=Fidelity(
         compared_with="miketheologitis/FedL-Sync-FDA b69536f",

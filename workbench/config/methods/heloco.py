@@ -7,7 +7,6 @@ from workbench.config.methods._base import ASYNCHRONOUS, Fidelity, Method
 from workbench.config.registry import read_part
 from workbench.config.requirements import is_built_in
 from workbench.config.schema import WITH_MOMENTUM
-from workbench.config.stored_keys import OUTER_LEARNING_RATE
 from workbench.errors import ConfigError
 
 
@@ -25,11 +24,11 @@ METHOD = Method(
     values={
         **ASYNCHRONOUS,
         "outer": "momentum_lookahead",
-        OUTER_LEARNING_RATE: 0.3,
+        "outer_learning_rate": 0.3,
         "outer_momentum": 0.9,
         "correct": "heloco(c_ok=0.2, k_s=0.5, k_d=1.0, beta_max=0.5, kappa=3.0, rho=0.5, min_age=0)",
     },
-    usual=("max_staleness", OUTER_LEARNING_RATE, "outer_momentum"),
+    usual=("max_staleness", "outer_learning_rate", "outer_momentum"),
     order=110,
     fidelity=Fidelity(
         compared_with="PanocularAI/torchft 0b0bae4",

@@ -6,7 +6,6 @@ from typing import Any
 from workbench.config.methods._base import GOSSIP, Fidelity, Method
 from workbench.config.registry import read_part
 from workbench.config.requirements import is_built_in
-from workbench.config.stored_keys import OUTER_LEARNING_RATE
 from workbench.errors import ConfigError
 
 
@@ -28,13 +27,13 @@ def check_stable(values: Mapping[str, Any], learners: int) -> None:
         return
     if values["outer"] not in ("heavy_ball", "sgd") or options["size"] != 2 or learners < 2:
         return
-    if isinstance(values[OUTER_LEARNING_RATE], str):  # the range is that of a constant learning rate
+    if isinstance(values["outer_learning_rate"], str):  # the range is that of a constant learning rate
         return
 
     momentum = values["outer_momentum"]
     if values["outer"] == "sgd":
         momentum = 0.0
-    gamma = options["pull"] * values[OUTER_LEARNING_RATE]
+    gamma = options["pull"] * values["outer_learning_rate"]
     limit = pull_limit(momentum, learners)
     if not 0 < gamma < limit:
         raise ConfigError(
@@ -53,10 +52,10 @@ METHOD = Method(
         **GOSSIP,
         "topology": "pairs(size=2, pull=1.0, allow_unstable=False)",
         "outer": "heavy_ball",
-        OUTER_LEARNING_RATE: 0.7,
+        "outer_learning_rate": 0.7,
         "outer_momentum": 0.5,
     },
-    usual=("topology", OUTER_LEARNING_RATE, "outer_momentum"),
+    usual=("topology", "outer_learning_rate", "outer_momentum"),
     order=160,
     fidelity=Fidelity(
         compared_with="gensyn-ai/noloco a1b4a42",

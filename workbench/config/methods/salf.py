@@ -6,7 +6,6 @@ from typing import Any
 from workbench.config.methods._base import LAYERWISE, Fidelity, Method
 from workbench.config.registry import read_part
 from workbench.config.requirements import FIXED, Requirements, is_built_in, refusal, require
-from workbench.config.stored_keys import SYNC_INTERVAL
 
 
 def allows_deadlines(sync_interval: int, merge: str) -> bool:
@@ -18,7 +17,7 @@ def allows_deadlines(sync_interval: int, merge: str) -> bool:
 def check_deadlines(values: Mapping[str, Any], needs: Requirements) -> None:
     """Refuse settings under which a work policy, which also has ``needs``, cannot cut steps off."""
     single_step: Requirements = {
-        SYNC_INTERVAL: ((1,), "a deadline cuts off the backward pass of one step"),
+        "sync_interval": ((1,), "a deadline cuts off the backward pass of one step"),
         "lead": ((0,), "a contribution must be of that one step"),
     }
     require(values, "work", {**single_step, **needs})

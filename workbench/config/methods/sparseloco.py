@@ -1,7 +1,6 @@
 """SparseLoCo."""
 
 from workbench.config.methods._base import LOCAL_SGD, Fidelity, Method
-from workbench.config.stored_keys import OUTER_LEARNING_RATE
 
 METHOD = Method(
     about="learners send the top-k of each chunk in 2 bits; error feedback replaces the outer momentum",
@@ -12,7 +11,7 @@ METHOD = Method(
         "codec": "scaled_topk(k=128, chunk=64, decay=0.95, bits=2)",
         "topology": "all_gather",
     },
-    usual=(OUTER_LEARNING_RATE, "codec", "topology"),
+    usual=("outer_learning_rate", "codec", "topology"),
     order=130,
     fidelity=Fidelity(
         compared_with="the authors' class in QErywan/RobustDiLoCo 276fa59",

@@ -4,7 +4,6 @@ from collections.abc import Callable
 from typing import Any
 
 from workbench.config import PRESETS, RunConfig, diff
-from workbench.config.aliases import documented_key
 from workbench.config.differences import starting_point
 from workbench.config.keys import as_typed
 from workbench.config.script_trust import value_as_text
@@ -183,9 +182,7 @@ def preset_words(config: RunConfig) -> str:
         return f"preset {config.preset}" if config.preset else ""
     changed = diff(starting_point(config), config)
     named = [
-        f"{documented_key(key)} = {value_as_text(as_typed(key, new_value))}"
-        for key, (_, new_value) in changed.items()
-        if key != "seed"
+        f"{key} = {value_as_text(as_typed(key, new_value))}" for key, (_, new_value) in changed.items() if key != "seed"
     ]
     more = [f"{len(named) - NAMED_MAX} more changed"] if len(named) > NAMED_MAX else []
     return ", ".join([f"preset {config.preset}", *named[:NAMED_MAX], *more])

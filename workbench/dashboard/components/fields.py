@@ -5,7 +5,7 @@ from typing import Any
 
 import param
 
-from workbench.config.aliases import ALIASES, documented_key, each_setting, known_key
+from workbench.config.aliases import ALIASES, each_setting, known_key
 from workbench.config.idle_settings import idle_beside
 from workbench.config.keys import CHOICES, SETTINGS, expand_grace, parse, span
 from workbench.config.script_trust import value_as_text
@@ -15,8 +15,6 @@ from workbench.errors import ConfigError
 type FieldTexts = Mapping[str, str]
 
 
-LABELS = {key: documented_key(key) for key in ALIASES if documented_key(key) != key}
-"""Documented keys of the settings that are stored under another one."""
 GROUPS = {
     "Model": ("model.",),
     "Data": ("data.",),
@@ -75,7 +73,7 @@ def field_of(key: str, now: str = "", *, folded: bool = False) -> dict[str, Any]
     choices = ("true", "false") if setting and setting.kind is bool else CHOICES.get(key)
     about = f"{', '.join([key, *ALIASES.get(key, ())])}: {setting.help}" if setting else ""
     group = next(name for name, beginnings in GROUPS.items() if key.startswith(beginnings))
-    field = {"key": key, "label": LABELS.get(key, key), "about": about, "folded": folded, "group": group}
+    field = {"key": key, "label": key, "about": about, "folded": folded, "group": group}
     return field | ({"choices": sorted({*choices, now} - {""})} if choices else {"hint": span(key)})
 
 
@@ -95,7 +93,7 @@ def assignments(text: str) -> dict[str, str]:
     """Return the typed values by key. Raises ConfigError: a key or a value is invalid.
 
     >>> assignments("quorum=3, outer_lr = 0.5")
-    {'quorum': '3', 'outer_rate': '0.5'}
+    {'quorum': '3', 'outer_learning_rate': '0.5'}
     """
     texts = {}
     for item in each_setting([text], SETTINGS) if text.strip() else ():

@@ -18,6 +18,7 @@ from workbench.dashboard.live.merge_log import MergeLog, MergeStats, summarize_m
 from workbench.dashboard.live.spans import FaultSpanTracker
 from workbench.dashboard.live.staleness_log import StalenessLog
 from workbench.effects.findings import identify_change
+from workbench.protocol.details import changed_values
 from workbench.protocol.failures import FailureTally, is_skipped_merge
 from workbench.protocol.records import DECLINED, Kind, Record, learner_of
 from workbench.views.timeline.model import SettingChange
@@ -153,7 +154,7 @@ class RunHistory:
             self._left_out_tokens.clear()
 
     def _on_change(self, record: Record, time_s: float) -> None:
-        values = record.detail.get("values") or {}
+        values = changed_values(record.detail)
         change = SettingChange(t=time_s, name=describe_settings(values), incident="")
         if values:
             change["incident"] = identify_change(record.setting, record.time_ns)

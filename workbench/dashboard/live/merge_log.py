@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from workbench.analysis.merge_reasons import is_early_pull, may_leave_out
 from workbench.dashboard.live.spans import LiveFaultSpan
+from workbench.protocol.details import changed_values
 from workbench.protocol.merged_work import ZERO_WEIGHT, merged_learners, rule_weight_by_learner, weightless_learners
 from workbench.protocol.records import Kind, Record, learner_of
 from workbench.views.timeline.explanation import NOT_CONNECTED, cause_text
@@ -158,7 +159,7 @@ class MergeLog:
             case Kind.LEARNER_LOST:
                 self._on_learner_lost(record, learner)
             case Kind.SETTING_CHANGED if record.detail.get("values"):
-                settings = {**self._revisions[-1].settings, **record.detail["values"]}
+                settings = {**self._revisions[-1].settings, **changed_values(record.detail)}
                 self._revisions.append(_SettingsRevision(number=record.setting, settings=settings))
             case Kind.ROUND_OPENED:
                 self._forget_revisions_after(record.setting)

@@ -6,7 +6,6 @@ import shlex
 from typing import Any, NamedTuple
 
 from workbench.config import PRESETS, RunConfig, diff
-from workbench.config.aliases import documented_key
 from workbench.config.checkpoint_schedule import has_preset_checkpoints, preset_interval
 from workbench.config.differences import starting_point
 from workbench.config.given_keys import TOKENS, given_keys
@@ -26,14 +25,6 @@ from workbench.config.methods import METHODS, method_of
 from workbench.config.placeholders import takes_batch
 from workbench.config.script_limits import takes_script, why_ignored
 from workbench.config.script_trust import value_as_text
-from workbench.config.stored_keys import (
-    CHECKPOINT_EVERY,
-    INNER_LEARNING_RATE,
-    INNER_MAX_GRAD_NORM,
-    OUTER_LEARNING_RATE,
-    SYNC_INTERVAL,
-)
-from workbench.dashboard.components import fields as form_fields
 from workbench.dashboard.components.fields import FieldTexts, assignments, field_of, text_of, typed, without_effect
 from workbench.dashboard.jobs import page_words
 from workbench.errors import ConfigError
@@ -51,12 +42,12 @@ FIRST = (
     "quorum",
     "grace",
     "grace_s",
-    INNER_LEARNING_RATE,
-    OUTER_LEARNING_RATE,
+    "inner.learning_rate",
+    "outer_learning_rate",
     "model.kind",
     "model.width",
     "model.layers",
-    SYNC_INTERVAL,
+    "sync_interval",
     "fragments",
     "data.path",
     "data.tokenizer",
@@ -69,8 +60,8 @@ VARY = {"vary": "sweep parameter", "and vary": "second parameter"}
 """Fields that choose a setting with several values, and their labels."""
 LABELS: dict[str, dict[str, Any]] = {
     "data.path": {"label": "dataset: file or folder", "hint": "built-in text", "wide": True},
-    INNER_LEARNING_RATE: {"wide": True},  # the names of the two learning rates do not fit into one column
-    OUTER_LEARNING_RATE: {"wide": True},
+    "inner.learning_rate": {"wide": True},  # the names of the two learning rates do not fit into one column
+    "outer_learning_rate": {"wide": True},
 }
 OPTIONS = "options of parts"
 MTBF = re.compile(r"mtbi=([^,]+),kinds=kill")
@@ -130,8 +121,8 @@ class Experiment(NamedTuple):
         if typed({"rounds": texts["rounds"]})[0]["rounds"] != self.config.rounds == NO_LIMIT:
             notes["rounds"] = "the budget replaces it; type another number to keep both"
         max_grad_norm = self.config.inner.max_grad_norm
-        if typed({INNER_MAX_GRAD_NORM: texts[INNER_MAX_GRAD_NORM]})[0][INNER_MAX_GRAD_NORM] != max_grad_norm:
-            notes[INNER_MAX_GRAD_NORM] = f"this optimiser's default is {max_grad_norm:g}; type a number to replace it"
+        if typed({"inner.max_grad_norm": texts["inner.max_grad_norm"]})[0]["inner.max_grad_norm"] != max_grad_norm:
+            notes["inner.max_grad_norm"] = f"this optimiser's default is {max_grad_norm:g}; type a number to replace it"
         if method not in METHODS:
             return notes
         shown = typed({key: texts[key] for key in (*METHODS[method].values, "rounds", "eval_every")})[0]
@@ -151,14 +142,14 @@ class Experiment(NamedTuple):
     def changed(self) -> dict[str, Any]:
         """Settings that differ from the preset."""
         # A command must also say that the preset's checkpoints are off, which the description of a run passes over.
-        base = starting_point(self.config).set({CHECKPOINT_EVERY: preset_interval(self.config)})
+        base = starting_point(self.config).set({"checkpoint_every": preset_interval(self.config)})
         changes = diff(base, self.config)
         if self.is_sweep and has_preset_checkpoints(self.config):
-            changes.pop(CHECKPOINT_EVERY, None)  # converted by a method; a sweep would take it as asked for
+            changes.pop("checkpoint_every", None)  # converted by a method; a sweep would take it as asked for
         values = {key: value for key, (_, value) in changes.items() if key != "preset"}
         given = given_keys(self.config)
-        if INNER_MAX_GRAD_NORM in given:  # also the default, which a swept optimiser would change
-            values[INNER_MAX_GRAD_NORM] = self.config.inner.max_grad_norm
+        if "inner.max_grad_norm" in given:  # also the default, which a swept optimiser would change
+            values["inner.max_grad_norm"] = self.config.inner.max_grad_norm
         if "until.epochs" in self.varied and TOKENS not in given:
             values.pop(TOKENS, None)  # they stand for the epochs of a stored run
         length = RunLength.of(self.config)
@@ -222,7 +213,7 @@ class Experiment(NamedTuple):
 
 def _documented(values: dict[str, Any]) -> dict[str, Any]:
     """Return values under the keys that the form shows, for code that the user copies."""
-    return {documented_key(key): value for key, value in values.items()}
+    return dict(values.items())
 
 
 def form_of(base: RunConfig) -> tuple[list[dict[str, Any]], dict[str, str]]:
@@ -239,7 +230,7 @@ def form_of(base: RunConfig) -> tuple[list[dict[str, Any]], dict[str, str]]:
     keys = [key for key in FORM_KEYS if not (base.script.command and why_ignored(key))]
     order = [*(key for key in FIRST if key in keys), *(key for key in keys if key not in (*FIRST, "preset"))]
     methods = [name for name in METHODS if not base.script.command or takes_script(name, takes_batch(base.script))]
-    names = {**form_fields.LABELS, CHAOS: "failure rate (MTBF)"}
+    names = {CHAOS: "failure rate (MTBF)"}
     choices = [NOTHING, METHOD, CHAOS, *(key for key in keys if key not in NOT_VARIED)]
     fields: list[dict[str, Any]] = [
         {"key": "preset", "choices": [CUSTOM, *PRESETS], "about": "base configuration"},

@@ -128,7 +128,7 @@ class _NewExperimentView:
             asked = read_sweep(site.swept(name) / SWEEP)
             if not site.trusts_sweep(site.swept(name)):
                 refuse_code(asked.code)
-            varied = with_known_keys(asked.settings, SETTINGS)  # the form's choices are stored keys
+            varied = with_known_keys(asked.settings, SETTINGS)
             for field, (key, values) in zip(VARY, varied.items(), strict=False):
                 self.begun |= {field: key, f"values of {field}": values_text(key, values)}
             self.begun["seeds"] = str(asked.seeds or 1)

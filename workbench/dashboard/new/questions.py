@@ -5,12 +5,11 @@ from typing import Any, NamedTuple
 from workbench.config import RunConfig, preset
 from workbench.config.given_keys import with_adapting
 from workbench.config.length import NO_LIMIT, RunLength
-from workbench.config.stored_keys import INNER_LEARNING_RATE, OUTER_LEARNING_RATE, SYNC_INTERVAL
 from workbench.faults.situations import CONSTANT_RATE, PRESET
 
 UNTIL_STOPPED: dict[str, Any] = {"rounds": NO_LIMIT, **CONSTANT_RATE, "machine.checkpoint_budget_gb": 0.5}
 """A run without an end: its learning rate does not decay, and its checkpoints thin out within a small budget."""
-FITTED_KEYS = ("rounds", "eval_every", INNER_LEARNING_RATE, OUTER_LEARNING_RATE)
+FITTED_KEYS = ("rounds", "eval_every", "inner.learning_rate", "outer_learning_rate")
 """Settings of a question that suit only `PRESET`."""
 LENGTH = {"rounds": "merges", "seeds": "seeds"}
 
@@ -54,14 +53,14 @@ QUESTIONS = {
     "grace": Question(
         title="Is it worth waiting for stragglers?",
         about="Three of four learners are a little slower. The syncer merges without them, or waits in a grace window.",
-        settings={"rounds": 64, INNER_LEARNING_RATE: 0.02, "grace": "fixed", "virtual.slow": (1.0, 1.25, 1.25, 1.25)},
+        settings={"rounds": 64, "inner.learning_rate": 0.02, "grace": "fixed", "virtual.slow": (1.0, 1.25, 1.25, 1.25)},
         texts={"vary": "grace_s", "values of vary": "0, 0.2", "seeds": "8"},
         shown={"values of vary": "grace windows [s]", "virtual.slow": "relative step time per learner", **LENGTH},
     ),
     "merge": Question(
         title="Which merge rule withstands a corrupt learner?",
         about="One of four learners always sends -2 times its outer gradient, which the guard does not catch.",
-        settings={"rounds": 40, "eval_every": 4, INNER_LEARNING_RATE: 0.04, OUTER_LEARNING_RATE: 0.35, "quorum": 4},
+        settings={"rounds": 40, "eval_every": 4, "inner.learning_rate": 0.04, "outer_learning_rate": 0.35, "quorum": 4},
         texts={"vary": "merge", "values of vary": "mean, rda, median", "seeds": "8"},
         shown={"values of vary": "merge rules", **LENGTH},
         faults=({"kind": "scale", "learner": 3, "at_s": 0.0, "count": 10**6, "factor": -2.0},),
@@ -72,10 +71,10 @@ QUESTIONS = {
         settings={
             "rounds": 30,
             "eval_every": 2,
-            SYNC_INTERVAL: 4,
+            "sync_interval": 4,
             "fragments": 1,
             "overlap": 1,
-            INNER_LEARNING_RATE: 0.06,
+            "inner.learning_rate": 0.06,
             "outer_momentum": 0.0,
             "virtual.far_s": (0.0, 0.2, 0.2, 0.2),
         },

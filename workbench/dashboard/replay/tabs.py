@@ -8,7 +8,6 @@ from typing import Any
 from workbench.analysis.metrics.incidents import settings_changed
 from workbench.analysis.tables import tables_of
 from workbench.config import PRESETS, diff, flatten
-from workbench.config.aliases import documented_key
 from workbench.config.capabilities import steps_in_process
 from workbench.config.differences import starting_point
 from workbench.config.keys import all_as_typed, as_typed
@@ -167,7 +166,7 @@ def settings_html(recording: Recording) -> str:
         text = write_toml({key: value for key, value in all_as_typed(flatten(config)).items() if not why_ignored(key)})
     rows = [
         (
-            documented_key(key),
+            key,
             table_cell(_shortened(key, value), "long"),
             table_cell(text_of(as_typed(key, usual)), "long"),
         )

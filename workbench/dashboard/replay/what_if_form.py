@@ -6,11 +6,9 @@ from functools import partial
 from typing import Any
 
 from workbench.analysis.tables import tables_of
-from workbench.config.aliases import documented_key
 from workbench.config.keys import CHOICES, as_typed, parse, split_values
-from workbench.config.stored_keys import INNER_LEARNING_RATE, OUTER_LEARNING_RATE
 from workbench.dashboard.components import style
-from workbench.dashboard.components.fields import LABELS, Fields, assignments, text_of
+from workbench.dashboard.components.fields import Fields, assignments, text_of
 from workbench.dashboard.jobs import WhatIfJob, WhatIfRequest, page_words
 from workbench.dashboard.replay.recording import Recording
 from workbench.dashboard.session import Session
@@ -30,11 +28,11 @@ KEYS = (
     "merge",
     "weights",
     "outer",
-    OUTER_LEARNING_RATE,
+    "outer_learning_rate",
     "outer_momentum",
     "fold",
     "fold_alpha",
-    INNER_LEARNING_RATE,
+    "inner.learning_rate",
     "inner.lr_scale",
     "lead",
     "codec",
@@ -72,7 +70,7 @@ class ForkForm:
         self.asked: list[WhatIfJob] = []
         self._faults = sorted({self._name(event) for event in recording.places("fault").tolist()})
         self._made: list[dict[str, Any]] = [
-            {"key": "change", "choices": [NOTHING, *KEYS], "names": LABELS, "wide": True, "about": "a setting"},
+            {"key": "change", "choices": [NOTHING, *KEYS], "wide": True, "about": "a setting"},
             {"key": "to", "wide": True, "about": "one value, or several separated by commas"},
             {
                 "key": "with",
@@ -217,7 +215,7 @@ class ForkForm:
             raise ConfigError(self._acts())
         if round_ >= 0 and without:
             raise ConfigError(
-                f"{documented_key(key)} would change from round {round_:,} on, but {without[0]} is left out of the "
+                f"{key} would change from round {round_:,} on, but {without[0]} is left out of the "
                 "whole run; choose one of the two, or apply the change from the start"
             )
         return [WhatIfRequest(((key, text), *further), round_, without) for text in values]

@@ -26,10 +26,9 @@ from workbench.analysis.run_sets.run_entries import read_run_header
 from workbench.analysis.run_summary import SHOWN, facts, measure_progress
 from workbench.analysis.tables import tables_of
 from workbench.config import RunConfig, from_toml
-from workbench.config.aliases import documented_key, known_key
+from workbench.config.aliases import known_key
 from workbench.config.keys import all_as_typed, flatten, parse, quote_value
 from workbench.config.length import RunLength, Spent
-from workbench.config.stored_keys import INNER_BATCH_SIZE, INNER_GRADIENT_ACCUMULATION_STEPS, SYNC_INTERVAL
 from workbench.config.typed_settings import TYPED
 from workbench.dashboard.folders import BoundedCache, changed_s
 from workbench.dashboard.live.run_state import was_lost
@@ -241,11 +240,11 @@ def goodput_of(path: Path, changed_s: float) -> float | None:
 
 PACED = (
     "learners",
-    SYNC_INTERVAL,
+    "sync_interval",
     "fragments",
     "model.",
-    INNER_BATCH_SIZE,
-    INNER_GRADIENT_ACCUMULATION_STEPS,
+    "inner.batch_size",
+    "inner.gradient_accumulation_steps",
     "inner.mesh",
     "inner.meshes",
     "inner.batch_sizes",
@@ -309,7 +308,7 @@ def differing(settings: Sequence[Mapping[str, Any]]) -> list[str]:
         keys = [key for key in order if key in run and run[key] != usual[key]]
         sharing = {key: values[key][run[key]] for key in keys}
         keys.sort(key=lambda key: (key != "without", key != FAULTS or sharing[key] > 1, sharing[key]))
-        rows.append(", ".join(run[key] if key == FAULTS else f"{documented_key(key)} {run[key]}" for key in keys))
+        rows.append(", ".join(run[key] if key == FAULTS else f"{key} {run[key]}" for key in keys))
     return rows
 
 
@@ -325,7 +324,8 @@ def matches(query: str, name: str, run: RunSummary) -> bool:
     >>> run = RunSummary("✓ finished", settings={"merge": SettingHistory("rda", [("mean", 57)]), "seed": 21})
     >>> [matches(query, "first", run) for query in ("merge=mean FIR", "seed=2", "seed=21 finished")]
     [True, False, True]
-    >>> matches("outer_lr=0.50", "first", run._replace(settings={"outer_rate": SettingHistory(1.0, [(0.5, 9)])}))
+    >>> settings = {"outer_learning_rate": SettingHistory(1.0, [(0.5, 9)])}
+    >>> matches("outer_lr=0.50", "first", run._replace(settings=settings))
     True
     """
     text = f"{name} {run.state} {run.note}".lower()

@@ -11,7 +11,6 @@ import panel as pn
 from workbench.analysis.compare.findings import drop_stated_caveats
 from workbench.analysis.run_sets.example_maps import read_question
 from workbench.analysis.run_sets.logged import logged_variables
-from workbench.config.aliases import documented_key
 from workbench.dashboard.components import style
 from workbench.dashboard.components.callbacks import Timer
 from workbench.dashboard.components.curve_grid import CurveGrid
@@ -254,7 +253,7 @@ class StudyView:
             self._curves.show(groups)
         if self._choice.over not in results.settings and results.settings:
             self._choice = self._choice._replace(over=results.settings[0])
-            options = {SETTING_NAMES.get(key, documented_key(key)): key for key in results.settings}
+            options = {SETTING_NAMES.get(key, key): key for key in results.settings}
             self._over.param.update(options=options, value=self._choice.over)
         logged = {f"{name} (logged)": variable for name, variable in logged_variables(results.runs).items()}
         measured = {name: variable for name, variable in VARIABLES.items() if variable in results.runs}

@@ -18,8 +18,8 @@ from workbench.analysis.run_sets.dataset import complete_study, open_runs
 from workbench.analysis.run_sets.grid import RUN, SEED, on_grid, with_seed_dimension
 from workbench.analysis.run_sets.points import find_axis
 from workbench.analysis.run_sets.saved import load_study
-from workbench.config.aliases import documented_key
 from workbench.config.keys import as_typed
+from workbench.config.stored_keys import with_documented_keys
 from workbench.dashboard.site import SWEEP, refuse_code
 from workbench.dashboard.study.finding import Study, lineage_of
 from workbench.dashboard.study.results import SETTING_NOUNS, UNTRAINED
@@ -158,7 +158,7 @@ def _question(folder: Path, settings: list[str]) -> str:
 def _ask_about(settings: list[str]) -> str:
     if not settings:
         return "How much does the validation loss vary between seeds?"
-    names = " and ".join(SETTING_NOUNS.get(key, documented_key(key)) for key in settings)
+    names = " and ".join(SETTING_NOUNS.get(key, key) for key in settings)
     return f"How does the validation loss depend on {names}?"
 
 
@@ -176,7 +176,7 @@ def _what_ifs(study: Study) -> xr.Dataset:
 
 def _change(parent: dict[str, Any]) -> str:
     changes = [
-        f"{documented_key(key)} = {as_typed(key, value)}" for key, value in dict(parent.get("changes") or {}).items()
+        f"{key} = {as_typed(key, value)}" for key, value in with_documented_keys(parent.get("changes") or {}).items()
     ]
     changes += [f"without {name_faults(parent['without'])}"] if parent.get("without") else []
     start = "" if parent.get("from_round") is None else f" from round {parent['from_round']}"

@@ -10,10 +10,7 @@ import xarray as xr
 from workbench.analysis.run_sets.records import MISSING
 from workbench.analysis.run_sets.sweep_files import CHAOS
 from workbench.analysis.statistics import mean_interval
-from workbench.config.aliases import documented_key
-from workbench.config.stored_keys import INNER_LEARNING_RATE, OUTER_LEARNING_RATE
 from workbench.dashboard.components import style
-from workbench.dashboard.components.fields import LABELS
 from workbench.dashboard.new.experiment import MTBF
 from workbench.reporting.finding import Finding, without_repeats
 from workbench.sweeps.arms import PAPER
@@ -26,16 +23,14 @@ from workbench.views.markup import html, join, table_cell
 
 UNTRAINED = ["", MISSING, "running"]
 """Outcomes of a run that has no result yet."""
-SETTING_NOUNS = {**LABELS, CHAOS: "failures", "grace_s": "grace window", "merge": "merge rule"}
+SETTING_NOUNS = {CHAOS: "failures", "grace_s": "grace window", "merge": "merge rule"}
 """Settings as a sentence names them."""
 SETTING_NAMES = {**SETTING_NOUNS, "grace_s": "grace window [s]"}
 """Settings as a column or an axis names them, with their units."""
 KEY_WORDS = {
     "grace_s": "grace window",
-    INNER_LEARNING_RATE: LABELS[INNER_LEARNING_RATE],
-    OUTER_LEARNING_RATE: LABELS[OUTER_LEARNING_RATE],
 }
-"""The words that stand for a stored key before its value."""
+"""The words that stand for a key before its value."""
 POLL_EVERY_MS = 2000
 STRONGEST = 35
 """Strength of the colour of the best cell [percent]."""
@@ -49,7 +44,7 @@ def format_label(label: str) -> str:
     This is the page's one reader of such labels, which are all that a Dataset has of its values. A label is a value,
     or assignments "key = value" with ", " between them.
 
-    >>> format_label("mtbi=40s,kinds=kill"), format_label("chaos = none"), format_label("inner.rate = 0.01")
+    >>> format_label("mtbi=40s,kinds=kill"), format_label("chaos = none"), format_label("inner.learning_rate = 0.01")
     ('MTBF 40s', 'no failures', 'inner.learning_rate = 0.01')
     """
     texts = []
@@ -72,7 +67,7 @@ def name_in_legend(key: str, label: str) -> str:
     """
     if key == CHAOS and (failures := _name_failures(label)):
         return failures
-    setting = KEY_WORDS.get(key, documented_key(key))
+    setting = KEY_WORDS.get(key, key)
     return f"{setting} {format_label(label)}"
 
 

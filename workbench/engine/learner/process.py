@@ -125,7 +125,7 @@ def compiled_arithmetic(
         check_kernel(config.model)
         log_notes(logger, [kernel_note(config.model)], logging.WARNING)
         for size in (batch, *sorted(others)):
-            with compiling(compiled(), (config.model, replace(program.inner, batch=size))):
+            with compiling(compiled(), (config.model, replace(program.inner, batch_size=size))):
                 if size == batch and device_memory() and not isinstance(program, MultiHostProgram):
                     check_learner_memory(program, learner)  # the run's first machine may have had no such device
                 program.warm_up(size, learner)

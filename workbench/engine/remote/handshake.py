@@ -19,13 +19,12 @@ import zmq
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragments import Fragmentation, from_manifest
 from workbench.config import RunConfig, flatten
-from workbench.config.aliases import documented_key
 from workbench.config.attention import AUTO, XLA, depends_on_device
 from workbench.config.examples import names_examples
 from workbench.config.keys import SETTINGS
 from workbench.config.layouts import MESH, get_mesh
 from workbench.config.placeholders import PLACEHOLDERS
-from workbench.config.stored_keys import INNER_LEARNING_RATE, SYNC_INTERVAL
+from workbench.config.stored_keys import with_documented_keys, with_stored_keys
 from workbench.datasets import Corpus
 from workbench.engine.remote.auth import ClientKeys, host_and_port, secure_client
 from workbench.engine.remote.script_comparison import LENGTH_CLAIMS
@@ -286,7 +285,10 @@ def _check_same_rules(revision: int, address: str) -> None:
 
 
 def claims_of(config: RunConfig, learner: int = 0) -> dict[str, str]:
-    """Return the settings that both ends must share, and a learner's mesh, which only its own hosts must share."""
+    """Return the settings that both ends must share, and a learner's mesh, which only its own hosts must share.
+
+    Claims have the stored keys, since the other end may be of another release.
+    """
     is_shuffled = config.data.shuffled or names_examples(config.data.custom)
     free = FREE - {"global_batch"} if is_shuffled else FREE  # it decides each learner's part of an epoch
     values = flatten(config)
@@ -297,7 +299,7 @@ def claims_of(config: RunConfig, learner: int = 0) -> dict[str, str]:
     if not values[MESH]:
         values[GRAD_REDUCTION] = "micro_batch"
     claims = {key: "none" if value is None else str(value) for key, value in values.items() if key not in free}
-    return {key: value for key, value in claims.items() if UNSAID.get(key) != value}
+    return with_stored_keys({key: value for key, value in claims.items() if UNSAID.get(key) != value})
 
 
 def data_claim(corpus: Corpus) -> dict[str, str]:
@@ -339,7 +341,9 @@ def _manifest_digest(rows: Iterable[Mapping[str, Any]]) -> str:
 
 def first_difference(here: Claims, remote: Claims) -> str:
     """Return a line for the first claim of a learner (``remote``) that differs at the syncer (``here``), else ""."""
-    if SYNC_INTERVAL in remote:  # it has all of the learner's settings
+    here = with_documented_keys(here)
+    remote = with_documented_keys(remote)
+    if "sync_interval" in remote:  # it has all of the learner's settings
         here = {**UNSAID, **here}
         remote = {**UNSAID, **remote}
     free = {MESH}  # a learner has its own devices, and the tape records them
@@ -353,11 +357,11 @@ def first_difference(here: Claims, remote: Claims) -> str:
             return f"{key!r:.100} means nothing to the syncer: use the same release on both sides"
         remedy = _remedy(key, local_value)
         # These differ for a learner without a command.
-        if FROZEN in here and key in ("model.numerics", INNER_LEARNING_RATE, DATA):
+        if FROZEN in here and key in ("model.numerics", "inner.learning_rate", DATA):
             remedy = f"the run trains a script, so the learner's line must end with -- COMMAND; if it does, {remedy}"
         if FROZEN in here and key in LENGTH_CLAIMS:
             remedy = f"the script's loop must be as long as the syncer's; if it is, {remedy}"
-        return f"{documented_key(key)} = {value:.200} at the learner, {local_value:.200} at the syncer; {remedy}"
+        return f"{key} = {value:.200} at the learner, {local_value:.200} at the syncer; {remedy}"
     return ""
 
 
@@ -368,4 +372,4 @@ def _remedy(key: str, local_value: str) -> str:
         return "both commands must build the same model"
     if key == WEIGHTS:
         return "both make them from model, seed and software: use the same versions on both machines"
-    return f"start the learner with --set {documented_key(key)}={local_value:.200}"
+    return f"start the learner with --set {key}={local_value:.200}"

@@ -23,7 +23,7 @@ import msgspec
 import zmq
 
 from workbench.config import RunConfig
-from workbench.config.aliases import documented_key
+from workbench.config.stored_keys import documented_key
 from workbench.engine.processes import child
 from workbench.engine.processes.child import NOTICES
 from workbench.engine.remote.auth import (

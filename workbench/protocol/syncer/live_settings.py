@@ -1,5 +1,6 @@
 """Changes of live settings, and what follows from them for waiting rounds and for the learners."""
 
+from workbench.protocol.details import Detail
 from workbench.protocol.events import SettingsRequested
 from workbench.protocol.records import STEERED, Kind
 from workbench.protocol.syncer import guards, merging, policy, revisions, rounds, shares
@@ -9,10 +10,11 @@ from workbench.protocol.syncer.state import Member, RoundState, SyncerCore
 def on_request(core: SyncerCore, event: SettingsRequested, reason: str = "") -> None:
     """Apply or refuse a requested change."""
     state = core.state
+    detail: Detail = {"values": dict(event.stored_values), "who": event.who}
     if error := revisions.refusal_of(state, event.values):
-        core.record(Kind.SETTING_REFUSED, reason=str(error), detail={"values": dict(event.values), "who": event.who})
+        core.record(Kind.SETTING_REFUSED, reason=str(error), detail=detail)
         return
-    revisions.revise(core, {"values": dict(event.values), "who": event.who}, reason)
+    revisions.revise(core, detail, reason)
     if event.abort_rounds:  # otherwise an open round keeps the arithmetic of its opening
         for round_ in list(state.rounds.values()):
             if round_.state < RoundState.MERGING and round_.settings != state.book.merge:

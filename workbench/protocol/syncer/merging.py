@@ -144,7 +144,7 @@ def _build_merge_settings(core: SyncerCore, round_: Round) -> dict[str, Any]:
     return {
         "merge": round_.settings.merge,
         "outer": round_.settings.outer,
-        "outer_rate": outer_rate.learning_rate(round_),
+        "outer_learning_rate": outer_rate.learning_rate(round_),
         "outer_momentum": round_.settings.outer_momentum,
         "anchor": state.fixed.anchor,  # whether outer gradients are taken from the current version or each base
         "weights": round_.weights,  # a number for each contributor, not normalised

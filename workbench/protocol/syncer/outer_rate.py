@@ -11,7 +11,7 @@ from workbench.protocol.syncer.state import Round, RoundState, SyncerCore
 def follow_schedule(core: SyncerCore, round_: Round) -> None:
     """Fix the learning rate of a round that is about to merge; `RuleFailed` if its schedule fails."""
     state = core.state
-    schedule = round_.settings.outer_rate
+    schedule = round_.settings.outer_learning_rate
     if isinstance(schedule, str):
         # Merges of several fragments may be under way, and each has its own place in the schedule.
         count = state.rounds_done + sum(other.state >= RoundState.MERGING for other in state.rounds.values())
@@ -20,7 +20,9 @@ def follow_schedule(core: SyncerCore, round_: Round) -> None:
 
 def learning_rate(round_: Round) -> float:
     """Return the learning rate of a round that is merging."""
-    return float(round_.settings.outer_rate) if round_.scheduled_rate is msgspec.UNSET else round_.scheduled_rate
+    return (
+        float(round_.settings.outer_learning_rate) if round_.scheduled_rate is msgspec.UNSET else round_.scheduled_rate
+    )
 
 
 def log_scheduled(core: SyncerCore, round_: Round) -> None:

@@ -18,9 +18,7 @@ from workbench.algorithms.assignments import (
 from workbench.algorithms.context import PartContext
 from workbench.algorithms.custom_parts import RuleFailed
 from workbench.algorithms.rng import sub_seed
-from workbench.config.aliases import documented_keys
 from workbench.config.combinations import FIXED, allows_deadlines
-from workbench.config.stored_keys import INNER_LEARNING_RATE
 from workbench.errors import ConfigError
 from workbench.protocol.events import MergeDone
 from workbench.protocol.syncer import logged_values, part_contexts, part_states, revisions
@@ -34,7 +32,7 @@ class PolicyDecision:
     """The changes that one call of the policy asks for; after a ``failure`` there are none."""
 
     assignments: dict[int, Assignment] = field(default_factory=dict)  # by learner
-    values: dict[str, Any] = field(default_factory=dict)  # of live settings, by stored key
+    values: dict[str, Any] = field(default_factory=dict)  # of live settings, by key
     new_keys: list[str] = field(default_factory=list)  # that it returns for the first time
     failure: RuleFailed | None = None
 
@@ -82,7 +80,7 @@ def steered_keys(state: SyncerState) -> list[str]:
 def takeover_notes(state: SyncerState, keys: Iterable[str]) -> list[str]:
     """Return a note if somebody sets keys that the policy has been setting."""
     taken = [key for key in keys if overlaps(key, steered_keys(state))]
-    return [f"the work policy no longer sets {documented_keys(taken)} in this run"] if taken else []
+    return [f"the work policy no longer sets {', '.join(taken)} in this run"] if taken else []
 
 
 def _is_asked(state: SyncerState) -> bool:
@@ -137,10 +135,14 @@ def _changed(state: SyncerState, values: dict[str, Any]) -> dict[str, Any]:
     changed = {key for key, value in values.items() if key not in in_force or value != in_force[key]}
     # The inner learning rate is kept as a factor, from which it may come back with another last bit.
     rate_ratio, _ = book.get_rate_factors()
-    if INNER_LEARNING_RATE in changed and book.base_rate and values[INNER_LEARNING_RATE] / book.base_rate == rate_ratio:
-        changed.remove(INNER_LEARNING_RATE)
+    if (
+        "inner.learning_rate" in changed
+        and book.base_rate
+        and values["inner.learning_rate"] / book.base_rate == rate_ratio
+    ):
+        changed.remove("inner.learning_rate")
     if state.fixed.has_own_rate:
-        changed.add(INNER_LEARNING_RATE)  # no value is in force, not even the configured one
+        changed.add("inner.learning_rate")  # no value is in force, not even the configured one
     return {key: value for key, value in values.items() if key in changed}
 
 

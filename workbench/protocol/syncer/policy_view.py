@@ -6,16 +6,28 @@ from collections.abc import Sequence
 import msgspec
 
 from workbench.config.keys import slot_of
+from workbench.config.stored_keys import documented_key
 from workbench.protocol.records import STEERED, Kind, Record, learner_of
 
 
 class PolicyView(msgspec.Struct):
     """The latest losses, and who sets which key."""
 
-    steered: list[str] = []  # keys that the policy has returned
-    taken: list[str] = []  # keys that somebody else has set during the run
+    # A checkpoint's history holds this state, so these two have stored keys.
+    stored_steered: list[str] = msgspec.field(default_factory=list, name="steered")
+    stored_taken: list[str] = msgspec.field(default_factory=list, name="taken")
     losses: dict[int, float] = {}  # of each learner's last step
     validation_loss: float | None = None
+
+    @property
+    def steered(self) -> list[str]:
+        """Keys that the policy has returned."""
+        return list(map(documented_key, self.stored_steered))
+
+    @property
+    def taken(self) -> list[str]:
+        """Keys that somebody else has set during the run."""
+        return list(map(documented_key, self.stored_taken))
 
     def note(self, record: Record) -> None:
         """Take the journal's next record."""
@@ -24,9 +36,9 @@ class PolicyView(msgspec.Struct):
         elif record.kind == Kind.EVALUATED:
             self.validation_loss = record.value
         elif record.kind == Kind.SETTING_CHANGED and record.reason == STEERED:
-            self.steered += record.detail.get("steers", [])
+            self.stored_steered += record.detail.get("steers", [])
         elif record.kind == Kind.SETTING_CHANGED and record.peer < 0:
-            self.taken = sorted({*self.taken, *record.detail["values"]})
+            self.stored_taken = sorted({*self.stored_taken, *record.detail["values"]})
 
     def loss(self, learners: Sequence[int]) -> float:
         """Return the mean loss of the last steps of some learners; NaN before their first."""

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from workbench.protocol.details import CheckpointCut
+from workbench.protocol.details import CheckpointCut, changed_values
 from workbench.protocol.merged_work import weightless_tokens
 from workbench.protocol.records import (
     DECLINED,
@@ -377,7 +377,7 @@ def _joined(state: SyncerState, record: Record) -> None:
 
 
 def _apply_setting(state: SyncerState, record: Record) -> None:
-    values = record.detail["values"]
+    values = changed_values(record.detail)
     if "quarantined" in values:
         member = state.member(learner_of(record.peer))
         guards.set_quarantined(member, values["quarantined"], record.detail["who"])

@@ -3,7 +3,7 @@
 from typing import Any
 
 from workbench.errors import ConfigError
-from workbench.protocol.details import Detail
+from workbench.protocol.details import Detail, changed_values
 from workbench.protocol.records import Kind
 from workbench.protocol.settings import check_live_rate
 from workbench.protocol.syncer import guards, spending
@@ -18,7 +18,7 @@ def revise(core: SyncerCore, detail: Detail, reason: str = "") -> None:
     """
     state = core.state
     was_in_lock_step = state.is_in_lock_step
-    state.book.apply_accepted(detail["values"])
+    state.book.apply_accepted(changed_values(detail))
     if state.is_in_lock_step and not was_in_lock_step:  # the header of the CHANGE already counts from the global step
         spending.update(state)
     state.changed_seq = core.record(

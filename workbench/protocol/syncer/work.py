@@ -3,6 +3,7 @@
 from workbench.algorithms.assignments import Assignment, IllegalSetting
 from workbench.algorithms.custom_parts import RuleFailed
 from workbench.config.combinations import FIXED
+from workbench.config.stored_keys import stored_key, with_stored_keys
 from workbench.protocol.details import Detail
 from workbench.protocol.events import MergeDone
 from workbench.protocol.records import POLICY_AUTHOR, STEERED, Kind, Record
@@ -56,9 +57,9 @@ def _carry_out(core: SyncerCore, decision: policy.PolicyDecision, but: Member | 
     assignments = {learner: _stored(state, learner, assignment) for learner, assignment in decision.assignments.items()}
     state.assignments |= assignments
     rows = [[learner, *assignment] for learner, assignment in assignments.items()]
-    detail: Detail = {"values": decision.values, "who": POLICY_AUTHOR, "assignments": rows}
+    detail: Detail = {"values": with_stored_keys(decision.values), "who": POLICY_AUTHOR, "assignments": rows}
     if decision.new_keys:
-        detail["steers"] = decision.new_keys
+        detail["steers"] = list(map(stored_key, decision.new_keys))
     revisions.revise(core, detail, STEERED if decision.values or decision.new_keys else "")
     if decision.values:
         core.roster.forget()  # its indexes rest on the settings

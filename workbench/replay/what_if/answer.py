@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from workbench.config.capabilities import checkpoints_all_state
+from workbench.config.stored_keys import with_stored_keys
 from workbench.datasets.prepare import inherit_data_files
 from workbench.protocol.records import Kind, Record, label_of
 from workbench.protocol.settings import SECOND
@@ -166,7 +167,7 @@ class _Children:
             "class": self._kind,
             "shared_events": shared_events,
             "recomputed": is_recomputed,
-            "changes": dict(plan.changes.values),
+            "changes": with_stored_keys(plan.changes.values),
             "from_round": plan.question.from_round,
             "without": plan.incidents.removed_names,
             "seed": seed,

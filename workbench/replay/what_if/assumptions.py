@@ -6,7 +6,6 @@ Each private function yields the caveats on one topic, if any apply.
 from collections.abc import Iterator
 
 from workbench.config import RunConfig
-from workbench.config.aliases import documented_keys
 from workbench.config.capabilities import sets_lr_schedule
 from workbench.config.combinations import FIXED
 from workbench.config.length import BUDGET_KEYS, RunLength, is_limit
@@ -85,7 +84,7 @@ def find_policy_caveats(plan: WhatIfPlan) -> Iterator[Caveat]:
 
     There is none if the question also replaces that policy, which is the setting ``work``.
     """
-    keys = documented_keys(select_steered_keys(plan.parent, plan.changes.values))
+    keys = ", ".join(select_steered_keys(plan.parent, plan.changes.values))
     if not keys or "work" in plan.changes.values:
         return
     if plan.change_point is None:
@@ -247,7 +246,7 @@ def _find_hardware_caveats(
     elif any(fault.kind == "shrink" for fault in incidents.changed_faults):
         yield Caveat("assumed_step_time", "a step is assumed to take as long with a shrink as without it")
 
-    computing_keys = documented_keys(key for key in COMPUTING_KEYS if key in keys)
+    computing_keys = ", ".join(key for key in COMPUTING_KEYS if key in keys)
     if computing_keys:
         yield Caveat(
             "assumed_compute_time",

@@ -6,6 +6,7 @@ from itertools import groupby
 from typing import Any, NamedTuple
 
 from workbench.config import RunConfig
+from workbench.protocol.details import changed_values
 from workbench.protocol.records import SYNCER, Kind, Record
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.records import select_records
@@ -90,5 +91,5 @@ def list_setting_changes(records: Sequence[Record], revision: int) -> list[dict[
     for record in select_records(records, Kind.SETTING_CHANGED):
         is_quarantine = record.peer >= 0
         if not is_quarantine and record.setting <= revision:
-            by_revision[record.setting] = record.detail["values"]
+            by_revision[record.setting] = changed_values(record.detail)
     return [values for _revision, values in sorted(by_revision.items()) if values]

@@ -7,7 +7,6 @@ import numpy as np
 
 from workbench.algorithms.codecs import encode
 from workbench.config import RunConfig, diff, to_toml
-from workbench.config.aliases import documented_key, documented_keys
 from workbench.config.capabilities import steps_in_process
 from workbench.config.combinations import WHOLE, needs_simulation
 from workbench.config.keys import METHOD, SETTINGS, live_keys, setting_of, slot_of
@@ -16,7 +15,6 @@ from workbench.config.methods import method_name
 from workbench.config.placeholders import BATCH_SCALE
 from workbench.config.registry import sources_in
 from workbench.config.script_limits import refuse_ignored
-from workbench.config.stored_keys import INNER_BATCH_SIZE, INNER_DECAY_STEPS, SYNC_INTERVAL
 from workbench.errors import ConfigError
 from workbench.replay.what_if.length import (
     apply_changes,
@@ -54,7 +52,7 @@ LIVE_KEYS = tuple(key for key in live_keys() if SETTINGS[key].what_if)
 """Keys that can change from a round on."""
 TWIN_KEYS = (
     METHOD,
-    SYNC_INTERVAL,
+    "sync_interval",
     "fragments",
     "overlap",
     "fragmentation",
@@ -111,7 +109,7 @@ def resolve_changes(parent: RunConfig, requested: Mapping[str, Any]) -> Changes:
     parent : RunConfig
         The configuration that held where the change begins.
     requested : mapping
-        New values by stored key. Those that equal the parent's are no change.
+        New values by key. Those that equal the parent's are no change.
 
     Raises
     ------
@@ -128,7 +126,7 @@ def resolve_changes(parent: RunConfig, requested: Mapping[str, Any]) -> Changes:
     values = {key: new for key, (_old, new) in diff(parent, config).items()}
     if config.until.epochs:
         raise ConfigError("what-if cannot change until.epochs: a run stores them as tokens; allowed: until.tokens")
-    if is_twin and values.keys() & {INNER_BATCH_SIZE, BATCH_SCALE}:
+    if is_twin and values.keys() & {"inner.batch_size", BATCH_SCALE}:
         raise ConfigError(
             "what-if cannot switch to or from data_parallel: the tape has the step times of another batch size, and "
             "one process has no failures of single learners; try elastic_data_parallel",
@@ -140,7 +138,7 @@ def resolve_changes(parent: RunConfig, requested: Mapping[str, Any]) -> Changes:
 
     # The learning rate schedule would follow the new rounds, so it is pinned to the parent's length.
     if "rounds" in requested and "rounds" in values and keeps_parent_schedule(parent, config):
-        config = config.set({INNER_DECAY_STEPS: horizon_of(parent)})
+        config = config.set({"inner.decay_steps": horizon_of(parent)})
     if is_twin:
         values = {METHOD: method_name(requested[METHOD]), **values}
 
@@ -183,8 +181,8 @@ def _check_key(name: str, is_twin: bool) -> None:
     if key in TWIN_KEYS:
         reason += ", unless a method is named too"
     raise ConfigError(
-        f"what-if cannot change {documented_key(key)}: {reason}; allowed: {documented_keys(ARITHMETIC_KEYS)} "
-        f"(exact), {documented_keys(SCHEDULE_KEYS)} (virtual time); for {documented_key(key)} train another run"
+        f"what-if cannot change {key}: {reason}; allowed: {', '.join(ARITHMETIC_KEYS)} "
+        f"(exact), {', '.join(SCHEDULE_KEYS)} (virtual time); for {key} train another run"
     )
 
 
@@ -209,8 +207,8 @@ def check_live_change(values: Mapping[str, Any], from_round: int, last_round: in
     for key in values:
         if key not in LIVE_KEYS:
             raise ConfigError(
-                f"what-if cannot change {documented_key(key)} from a round on: it holds for a whole run; allowed: "
-                f"{documented_keys(LIVE_KEYS)}; leave from_round out"
+                f"what-if cannot change {key} from a round on: it holds for a whole run; allowed: "
+                f"{', '.join(LIVE_KEYS)}; leave from_round out"
             )
 
 

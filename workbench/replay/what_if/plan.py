@@ -10,7 +10,6 @@ from functools import cached_property
 from typing import Any
 
 from workbench.config import RunConfig
-from workbench.config.aliases import documented_keys
 from workbench.config.combinations import needs_simulation
 from workbench.faults.kinds import Fault
 from workbench.replay.stored_checkpoints import RecordedCheckpoint
@@ -185,7 +184,7 @@ def _explain_simulation(plan: WhatIfPlan) -> str | None:
         return "a run with gossip, a trigger or a work policy cannot keep its recorded schedule"
     if plan.change_point is None and changes.from_start:
         keys = [key for key in changes.values if key in START_KEYS]
-        return f"no record shows where a change of {documented_keys(keys or changes.values)} first matters"
+        return f"no record shows where a change of {', '.join(keys or changes.values)} first matters"
     if any(fault.kind == "late" for fault in plan.incidents.changed_faults):
         return "a learner starts at another time"
     if plan.question.paired and plan.fork_ns == 0:

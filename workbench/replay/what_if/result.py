@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import xarray as xr
 
 from workbench import display
-from workbench.config.aliases import documented_key
+from workbench.config.stored_keys import documented_key
 from workbench.protocol.records import POLICY_AUTHOR
 from workbench.replay.starting_point import FROM_THE_START, StartingPoint
 from workbench.replay.what_if.plan import WHO
@@ -160,11 +160,12 @@ class WhatIf:
         settings = self.tape["settings"].dataset
         columns = [settings[name].values.tolist() for name in ("key", "value", "who")]
         overrides: list[tuple[str, Any]] = []
-        for key, value, author in zip(*columns, strict=True):
+        for stored, value, author in zip(*columns, strict=True):
+            key = documented_key(stored)
             if author == WHO:  # the what-if's own change
                 overrides = []
             elif key in self.changes and author != POLICY_AUTHOR:  # a caveat reports the changes of a policy
-                overrides.append((documented_key(key), json.loads(value)))
+                overrides.append((key, json.loads(value)))
         return overrides
 
     @property

@@ -25,6 +25,7 @@ from workbench.config.fold_counts import fold_caveats
 from workbench.config.keys import slot_of, with_options
 from workbench.config.outer_step import step_length_change
 from workbench.config.registry import has_sources
+from workbench.protocol.details import changed_values
 from workbench.protocol.records import Kind
 from workbench.protocol.settings import MERGE_KEYS, is_another_part, live_value
 from workbench.replay.what_if.change_point import find_config_in_force, list_setting_changes
@@ -91,7 +92,7 @@ def _find_switches(plan: WhatIfPlan) -> Iterator[_Switch]:
         before = flatten(parent.config)
         for values in list_setting_changes(parent.records[: change.event], record.setting - 1):
             before = _apply_live_change(before, values)
-        yield _Switch(change.event, before, after=_apply_live_change(before, record.detail["values"]))
+        yield _Switch(change.event, before, after=_apply_live_change(before, changed_values(record.detail)))
 
 
 def _apply_live_change(settings: dict[str, Any], requested: Mapping[str, Any]) -> dict[str, Any]:

@@ -5,11 +5,10 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from workbench.config.aliases import documented_key, known_key, with_known_keys
+from workbench.config.aliases import known_key, with_known_keys
 from workbench.config.data_paths import join_paths
 from workbench.config.keys import COMMAND, SETTINGS, convert
 from workbench.config.placeholders import AS_TEXT, BATCH_SCALE, STEPS, placeholder_keys
-from workbench.config.stored_keys import DATA_CUSTOM, INNER_LEARNING_RATE, MODEL_CUSTOM, OUTER_LEARNING_RATE
 from workbench.config.typed_numbers import unquoted_numbers
 from workbench.config.typed_settings import NAMED_BY, SCRIPT, TYPED, find_group_key
 from workbench.errors import ConfigError
@@ -25,10 +24,10 @@ STUDIES = tuple(
 )
 TRAINER = ("model.", "inner.", "eval_")
 """Beginnings of the settings that belong to the built-in model of the studies."""
-CUSTOM_TRAINER = ("preset", MODEL_CUSTOM, "model.pretrained", SCRIPT, COMMAND)
-CUSTOM_DATA = ("data.path", "data.source", DATA_CUSTOM, "data.tokenizer")
+CUSTOM_TRAINER = ("preset", "model.custom", "model.pretrained", SCRIPT, COMMAND)
+CUSTOM_DATA = ("data.path", "data.source", "data.custom", "data.tokenizer")
 BETA1 = "inner.beta1"
-TUNED = (INNER_LEARNING_RATE, OUTER_LEARNING_RATE, "outer_momentum", BETA1)
+TUNED = ("inner.learning_rate", "outer_learning_rate", "outer_momentum", BETA1)
 """Settings that arms differ in only because each was tuned."""
 OF_BASELINES = ("learners", "method", "pace")
 """Settings that an arm keeps beside the user's: they make it a baseline."""
@@ -83,7 +82,7 @@ def adapt_study(study: SweepSpec, settings: Mapping[str, Any], conditions: Mappi
     # A script's schedule is made for the length of its own loop.
     if has_given_length or (has_own_length and own_conditions.get("budget") != TIME):
         del own_conditions["total_steps"]
-    untuned = {INNER_LEARNING_RATE} if has_own_rate else set()
+    untuned = {"inner.learning_rate"} if has_own_rate else set()
     untuned |= given.keys() & {BETA1}
     return study._replace(
         fixed=study.fixed | corpus | given,
@@ -121,7 +120,7 @@ def _refuse_conflicts(study: SweepSpec, given: Mapping[str, Any], conditions: Ma
         for key in (*given, *conditions):
             if key in (*arm.settings, *arm.conditions) and key not in (*TUNED, *OF_BASELINES):
                 raise ConfigError(
-                    f"{documented_key(key)} is what this study compares: its arm {name!r} sets it",
+                    f"{key} is what this study compares: its arm {name!r} sets it",
                     code="conflict",
                     key=key,
                 )

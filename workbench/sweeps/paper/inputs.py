@@ -6,6 +6,7 @@ import xxhash
 
 from workbench.config import RunConfig
 from workbench.config.footprint import Work
+from workbench.config.stored_keys import with_stored_keys
 from workbench.sweeps.inputs import devices_of
 from workbench.sweeps.paper import corpus
 from workbench.sweeps.paper.catalog import study_spec
@@ -39,6 +40,6 @@ def study_inputs(study: str, *, on: str = "", published: bool = False) -> dict[s
     store ``wb.study_inputs(study)`` beside them, and check that with ``wb.changed_inputs``.
     """
     spec = study_spec(study)
-    settings = json.dumps([spec.fixed, spec.conditions], sort_keys=True)
+    settings = json.dumps([with_stored_keys(spec.fixed), spec.conditions], sort_keys=True)
     inputs = {CONFIG: xxhash.xxh3_64_hexdigest(settings.encode()), DATA: corpus.DIGEST, "revision": str(REVISION)}
     return inputs if published else inputs | software() | {DEVICES: devices_of(Workload(RunConfig(), Work.VIRTUAL), on)}

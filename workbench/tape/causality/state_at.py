@@ -12,6 +12,7 @@ import xarray as xr
 
 from workbench.config import RunConfig
 from workbench.config.registry import list_custom_names
+from workbench.protocol.details import changed_values
 from workbench.protocol.records import EVALUATOR, RENEWED, SUPERVISOR, SYNCER, Kind, keeps_steps, learner_of, process_of
 from workbench.protocol.settings import FixedSettings, VersionedSettings, fixed_settings_of, settings_book_of
 from workbench.protocol.syncer.membership import REMOVED
@@ -396,7 +397,7 @@ class TapeStateIndex:
         changes = self.events.of(Kind.SETTING_CHANGED, stop=event + 1)
         rollbacks = rollbacks_of(self.events, self._tape.details_of(Kind.SYNCER_STARTED)) if len(changes) else []
         for change in changes[~is_undone(changes, rollbacks, event)].tolist():
-            values = details.get(change, {}).get("values", {})
+            values = changed_values(details.get(change, {}))
             if "quarantined" not in values:
                 book.apply_accepted(values)
         return book

@@ -211,7 +211,7 @@ def admit_parts(run: ResumableRun, trust: Any) -> None:
 
 
 def split_mesh_changes(settings: Mapping[str, Any]) -> tuple[dict[str, str], dict[str, Any]]:
-    """Return the settings of a resume that give its learners other meshes, by stored key, and the rest as given."""
+    """Return the settings of a resume that give its learners other meshes, by key, and the rest as given."""
     meshes = {}
     others = {}
     for name, value in settings.items():

@@ -13,7 +13,6 @@ from workbench.config import RunConfig
 from workbench.config.capabilities import follows_batch_size
 from workbench.config.examples import names_examples, names_split
 from workbench.config.registry import function_of, read_part
-from workbench.config.stored_keys import DATA_CUSTOM
 from workbench.datasets.sampling import FreshData, data_seed
 from workbench.errors import ConfigError
 from workbench.models.batch_weights import mask_of
@@ -136,7 +135,7 @@ class CustomLoader:
                     f"a {self._config.model.kind} needs data that is one array of token ids (examples, context + 1); "
                     "cut a stream into rows, as ids[: len(ids) // 65 * 65].reshape(-1, 65), or give a model of yours",
                     code="conflict",
-                    key=DATA_CUSTOM,
+                    key="data.custom",
                 )
             self._check_vocab(batch, learner, n)
         return batch

@@ -9,7 +9,6 @@ import numpy as np
 from workbench.config import RunConfig
 from workbench.config.examples import SPLIT_KEY, TUPLE_ADVICE, batch_of, count_examples
 from workbench.config.layouts import get_batch_size
-from workbench.config.stored_keys import DATA_CUSTOM
 from workbench.datasets.sampling import EpochSampler, FreshData, permute, split_evenly
 from workbench.errors import ConfigError
 
@@ -96,7 +95,7 @@ class ExampleBatches:
         learners = self._config.learners
         if self._count < learners:
             line = f"data has {self._count} examples, too few for {learners} learners; give more"
-            raise ConfigError(line, code="conflict", key=DATA_CUSTOM)
+            raise ConfigError(line, code="conflict", key="data.custom")
 
         expected = _describe_example(self._examples)
         given = _describe_example(self._split)

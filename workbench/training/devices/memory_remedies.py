@@ -6,15 +6,8 @@ from functools import cache
 from typing import Any
 
 from workbench.config import RunConfig
-from workbench.config.aliases import documented_key
 from workbench.config.capabilities import is_built_in_model, steps_in_process
 from workbench.config.requirements import has_rows
-from workbench.config.stored_keys import (
-    CHECKPOINT_EVERY,
-    CHECKPOINT_EVERY_S,
-    INNER_BATCH_SIZE,
-    INNER_GRADIENT_ACCUMULATION_STEPS,
-)
 from workbench.errors import ConfigError
 from workbench.host.cores import DATA, parse_mesh
 
@@ -39,8 +32,8 @@ def smaller_steps(config: RunConfig) -> list[Changes]:
     for parts in range(2, per_device + 1):
         if per_device % parts == 0:
             changes = {
-                INNER_BATCH_SIZE: inner.batch_size // parts,
-                INNER_GRADIENT_ACCUMULATION_STEPS: inner.gradient_accumulation_steps * parts,
+                "inner.batch_size": inner.batch_size // parts,
+                "inner.gradient_accumulation_steps": inner.gradient_accumulation_steps * parts,
             }
             if config.global_batch:
                 changes["accumulation_max"] = config.accumulation_max * parts
@@ -78,8 +71,8 @@ def fewer_layers(config: RunConfig) -> list[list[Changes]]:
 
 def without_checkpoints(config: RunConfig) -> list[Changes]:
     schedules = {
-        CHECKPOINT_EVERY: config.checkpoint_every,
-        CHECKPOINT_EVERY_S: config.checkpoint_every_s,
+        "checkpoint_every": config.checkpoint_every,
+        "checkpoint_every_s": config.checkpoint_every_s,
         "machine.autosave_s": config.machine.autosave_s,
     }
     return [{key: 0 for key, interval in schedules.items() if interval}]
@@ -107,7 +100,7 @@ def mildest(config: RunConfig, ladder: Sequence[Changes], fits: Callable[[RunCon
 def as_flags(changes: Changes) -> str:
     """Return changes as they are typed.
 
-    >>> as_flags({"model.remat": True, "inner.batch": 2})
+    >>> as_flags({"model.remat": True, "inner.batch_size": 2})
     '--set model.remat=true --set inner.batch_size=2'
     """
-    return " ".join(f"--set {documented_key(key)}={str(value).lower()}" for key, value in changes.items())
+    return " ".join(f"--set {key}={str(value).lower()}" for key, value in changes.items())

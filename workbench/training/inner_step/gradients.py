@@ -102,7 +102,7 @@ class SyncerOptimizer:
 
     @cached_property
     def _optimizer(self) -> Optimizer:
-        return optimizer_of(replace(self._config.inner, clip=0.0), self._kinds, self._traits)
+        return optimizer_of(replace(self._config.inner, max_grad_norm=0.0), self._kinds, self._traits)
 
     def __call__(
         self,

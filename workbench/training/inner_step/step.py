@@ -48,14 +48,14 @@ CPU_DONATES_FROM = 1 << 22
 """Number of parameters from which ``inner.donate = auto`` donates on a CPU, where it saves memory but no time."""
 NOT_COMPILED = (
     "schedule_by",
-    "rate",
-    "final_fraction",
+    "learning_rate",
+    "min_lr_ratio",
     "decay_fraction",
-    "schedule",
-    "warmup",
-    "horizon",
-    "batch",
-    "accumulation",
+    "lr_schedule",
+    "warmup_steps",
+    "decay_steps",
+    "batch_size",
+    "gradient_accumulation_steps",
     "batch_sizes",
     "meshes",
 )
@@ -106,7 +106,7 @@ class TrainStep:
         if self._numerics.passes_tensor_kinds:  # `_numerics` has the flags by which older runs keep their bits
             tensor_kinds = {spec.name: spec.kind for spec in manifest(self._model)}
         if self._numerics.clips_in_step:  # `_update` clips, so the optimiser must not
-            inner = replace(inner, clip=0.0)
+            inner = replace(inner, max_grad_norm=0.0)
         optimizer = optimizer_of(inner, tensor_kinds, self.traits)
 
         if not inner.has_stages:

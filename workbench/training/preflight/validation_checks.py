@@ -12,7 +12,6 @@ import numpy as np
 from workbench.config import RunConfig
 from workbench.config.examples import SPLIT_KEY, count_examples, count_split, names_examples, names_split
 from workbench.config.registry import line_about
-from workbench.config.stored_keys import DATA_CUSTOM
 from workbench.errors import ConfigError
 from workbench.models.building import Parameters, measured_loss
 from workbench.models.refusals import model_name
@@ -56,7 +55,7 @@ def check_validation_set(config: RunConfig, params: Parameters, batches: Any) ->
         if names_split(config.data.validation):
             raise ConfigError(line, code="conflict", key=SPLIT_KEY)
         if index == 0:
-            raise ConfigError(line, code="conflict", key=DATA_CUSTOM)
+            raise ConfigError(line, code="conflict", key="data.custom")
         return line
     return warning
 

@@ -61,7 +61,7 @@ class _OptimizerTraces:
     def __init__(self, subject: TrialSubject) -> None:
         config = subject.config
         self._subject = subject
-        self._inner = replace(config.inner, payload="params", mesh="", clip=0.0, gradient_delay=0)
+        self._inner = replace(config.inner, payload="params", mesh="", max_grad_norm=0.0, gradient_delay=0)
         specs = tuple(spec for spec in manifest(config.model) if spec.name in subject.trained)
         self._step = TrainStep(config.model, self._inner, specs)
         params = {spec.name: subject.nonzero_tensors[spec.name] for spec in specs}

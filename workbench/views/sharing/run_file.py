@@ -16,7 +16,6 @@ from workbench.analysis.run_summary import RunFacts
 from workbench.analysis.tables import tables_of
 from workbench.analysis.training_metrics import curve_of
 from workbench.config import flatten
-from workbench.config.aliases import documented_key
 from workbench.config.data_paths import split_paths
 from workbench.config.keys import as_typed
 from workbench.config.script_trust import value_as_text
@@ -286,7 +285,7 @@ def _render_settings(run: RunFacts) -> Markup:
     if not changed:
         return document.card("Settings", html(t"<p>Same as {base}.</p>"))
 
-    rows = [(documented_key(key), _format_value(as_typed(key, value))) for key, value in changed.items()]
+    rows = [(key, _format_value(as_typed(key, value))) for key, value in changed.items()]
     settings = html(t'<div class="settings">{document.definitions(rows)}</div>')
     return document.card("Settings", settings, document.remark(f"Initial settings that differ from {base}."))
 

@@ -20,7 +20,6 @@ from workbench.analysis.run_sets.grid import RUN, SEED, on_grid, with_seed_dimen
 from workbench.analysis.run_sets.run_entries import decode_entry, list_texts
 from workbench.analysis.run_sets.saved import is_saved
 from workbench.analysis.run_sets.sweep_files import ALONG
-from workbench.config.aliases import documented_key
 from workbench.reporting.finding import Finding, without_repeats
 from workbench.sweeps.maps import is_map, judge_map, list_page_trends, list_varied
 from workbench.sweeps.published import annotate_from_folder, paper_note
@@ -168,7 +167,7 @@ def _render_heading(name: str, runs: xr.Dataset) -> Markup:
         KeyFigure(label="seeds", value=f"{runs.sizes[SEED]:,}", detail="per setting"),
     ]
 
-    varied = ", ".join(documented_key(key) for key in _list_setting_keys(runs) if runs.sizes[key] > 1)
+    varied = ", ".join(key for key in _list_setting_keys(runs) if runs.sizes[key] > 1)
     if "question" in runs.attrs:
         sentence = str(runs.attrs["question"])
     elif varied:
@@ -225,8 +224,7 @@ def _render_curves(runs: xr.Dataset, title: str) -> Markup:
 
 
 def _render_table(runs: xr.Dataset) -> Markup:
-    stored_heads, rows = summary_rows(runs)
-    heads = [documented_key(head) if head in runs.dims else head for head in stored_heads]
+    heads, rows = summary_rows(runs)
     explanation = f"Means over the finished seeds; ± gives the 95 % interval. {paper_note(runs)}"
     return document.card("Results", data_table(heads, rows), document.remark(explanation.strip()))
 
@@ -244,7 +242,7 @@ def _make_timeline_tabs(runs: xr.Dataset) -> Iterator[document.TimelineTab]:
         run = folders[index]  # a scalar: its value is the folder, and its coordinates are the settings
         if not run.item():
             continue
-        name = ", ".join(f"{documented_key(key)} = {run[key].item()}" for key in _list_setting_keys(runs))
+        name = ", ".join(f"{key} = {run[key].item()}" for key in _list_setting_keys(runs))
         with suppress(TapeError):
             tape = open_tape(run.item())
             timeline = build_redactor(tape).data(timeline_data(tape, **TIMELINE_LIMITS))

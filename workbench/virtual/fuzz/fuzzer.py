@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 import msgspec
 
-from workbench.config.stored_keys import CHECKPOINT_EVERY, CHECKPOINT_EVERY_S
 from workbench.faults.kinds import FAULT_KINDS, HANG, LOSING_KINDS, FaultPlan
 from workbench.host.worker_pool import parallel_map
 from workbench.protocol.events import CheckpointRequested, QuarantineRequested, SettingsRequested, StopRequested
@@ -319,8 +318,8 @@ _SIMPLEST_SETTINGS = {
     "fold_at": "receipt",
     "lead": None,
     "recovery": "fresh",
-    CHECKPOINT_EVERY: 0,
-    CHECKPOINT_EVERY_S: 0.0,
+    "checkpoint_every": 0,
+    "checkpoint_every_s": 0.0,
     "guard_norm": 0.0,
     "guard_cosine": False,
     "quarantine_after": 0,

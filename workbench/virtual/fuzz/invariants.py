@@ -298,7 +298,7 @@ class InvariantChecker:
         if len(round_.contributions) + len(round_.guarded) < quorum:
             raise_broken("a merge of fewer than K", merge.learners)
         settings_at_opening = self.journal.open_rounds[merge.round]
-        for key in ("merge", "outer", "outer_rate", "outer_momentum"):
+        for key in ("merge", "outer", "outer_learning_rate", "outer_momentum"):
             if merge.settings[key] != getattr(settings_at_opening, key):
                 raise_broken("14: arithmetic of another revision than at OPEN", merge.settings)
 

@@ -17,7 +17,6 @@ import msgspec
 
 from workbench.config import MachineConfig, RunConfig, UntilConfig, VirtualConfig
 from workbench.config.length.conversions import horizon_of, step_tokens
-from workbench.config.stored_keys import CHECKPOINT_EVERY, CHECKPOINT_EVERY_S, OUTER_LEARNING_RATE, SYNC_INTERVAL
 from workbench.faults.chaos import CHAOS_KINDS
 from workbench.faults.kinds import HANG, PART_KINDS, PARTS, PREEMPT, ROSTER_KINDS, SYNCER_KINDS, Fault, sort_by_time
 from workbench.faults.tables import parse_fault
@@ -76,7 +75,7 @@ class Schedule(msgspec.Struct, frozen=True):
     seed
         The seed from which it was drawn, which is also the run's.
     config
-        Settings outside the groups, by their stored keys.
+        Settings outside the groups, by their keys.
     virtual, until, machine
         The settings of these groups. ``until`` is a budget beside the rounds.
     faults, changes, losses, crashes
@@ -222,7 +221,7 @@ def draw_schedule(seed: int, without: Collection[str] = ()) -> Schedule:
 
 def _compute_nominal_s(config: dict[str, Any]) -> float:
     """Return the length of a run with these settings in which nothing waits."""
-    steps: float = ROUNDS / config["fragments"] * config[SYNC_INTERVAL]
+    steps: float = ROUNDS / config["fragments"] * config["sync_interval"]
     return steps * _STEP_S
 
 
@@ -251,7 +250,7 @@ def _draw_settings(rng: random.Random) -> dict[str, Any]:
     config: dict[str, Any] = {
         "learners": learners,
         "rounds": ROUNDS,
-        SYNC_INTERVAL: sync_interval,
+        "sync_interval": sync_interval,
         "fragments": fragments,
         "overlap": rng.randint(0, min(3, sync_interval - 1)),
         "quorum": rng.choice((1, 1, rng.randint(1, learners), learners)),
@@ -294,7 +293,7 @@ def draw_change(rng: random.Random, learners: int, horizon_s: float, waits_for_s
         {"quorum": rng.randint(1, learners)},
         {"grace": rng.choice(graces)},
         {"eligibility": rng.choice(("fresh", "paced"))},
-        {"merge": rng.choice(("mean", "rda")), OUTER_LEARNING_RATE: rng.choice((0.3, 0.9))},
+        {"merge": rng.choice(("mean", "rda")), "outer_learning_rate": rng.choice((0.3, 0.9))},
         {"weights": rng.choice(("tokens", "uniform"))},
         {"fold": rng.choice(("overwrite", "blend", "delay_corrected"))},
         {"outer": "sgd"},
@@ -313,8 +312,8 @@ def draw_recovery(
     config |= {
         "recovery": rng.choice(("peer", "peer", "peer", "fresh")),
         "state_limit_s": rng.choice((1.0, 4.0)),
-        CHECKPOINT_EVERY: rng.choice((0, 0, 4, 10)),
-        CHECKPOINT_EVERY_S: rng.choice((0.0, 0.0, 0.5)),
+        "checkpoint_every": rng.choice((0, 0, 4, 10)),
+        "checkpoint_every_s": rng.choice((0.0, 0.0, 0.5)),
     }
     loss_times_ns = sorted(_draw_time_ns(rng, horizon_s) for _ in range(rng.choice((0, 0, 1, 2))))
     losses = tuple(
@@ -660,6 +659,6 @@ def _add_long_rounds(schedule: Schedule) -> Schedule:
     """Return a schedule with the timing of `LongRoundRegime`, whose link is narrow for the run's nominal length."""
     config = schedule.config
     regime = LongRoundRegime.draw(schedule.seed, config["learners"])
-    merge_every_s = config[SYNC_INTERVAL] * _STEP_S / config["fragments"]
+    merge_every_s = config["sync_interval"] * _STEP_S / config["fragments"]
     narrow_link = regime.narrow_link(FRAGMENT_BYTES / merge_every_s, for_ns=int(ROUNDS * merge_every_s * SECOND))
     return _extend(schedule, [narrow_link], virtual=schedule.virtual | regime.timing(_STEP_S))

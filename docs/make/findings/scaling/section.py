@@ -20,7 +20,7 @@ TITLES = {
     CONTROL: f"8 learners, {MIDDLE_STEPS} steps",
 }
 UNITS = {"learners": "learners", "size": "parameters", CONTROL: "parameters"}
-TUNED = ("tuned inner.rate", "tuned outer_rate", "tuned outer_momentum")
+TUNED = ("tuned inner.learning_rate", "tuned outer_learning_rate", "tuned outer_momentum")
 
 
 class AxisTrend(NamedTuple):

@@ -13,7 +13,7 @@ from workbench.faults.tables import parse_fault
 from workbench.virtual.fuzz.long_rounds import LongRoundRegime
 
 LEARNERS = 3
-COMMON = {"learners": LEARNERS, "rounds": 48, "period": 8, "fragments": 4, "heartbeat_limit_s": 10.0}
+COMMON = {"learners": LEARNERS, "rounds": 48, "sync_interval": 8, "fragments": 4, "heartbeat_limit_s": 10.0}
 
 
 class ParentDesign(NamedTuple):
@@ -24,7 +24,7 @@ class ParentDesign(NamedTuple):
 
 
 def _in_long_rounds(regime: LongRoundRegime, step_s: float = 0.1) -> ParentDesign:
-    narrow_link = regime.narrow_link(4 * parameters_of(SMALL) / (COMMON["period"] * step_s))
+    narrow_link = regime.narrow_link(4 * parameters_of(SMALL) / (COMMON["sync_interval"] * step_s))
     kill = Fault("kill", 3 * SECOND, (regime.narrow_learner + 1) % LEARNERS, for_ns=1_030_000_000)  # a new phase
     return ParentDesign({f"virtual.{key}": value for key, value in regime.timing(step_s).items()}, (narrow_link, kill))
 
@@ -39,7 +39,7 @@ PARENTS = {
     ),
     "noisy": ParentDesign({"virtual.bandwidth": 2e5, "virtual.delay_s": 0.02, "virtual.delay_jitter": 0.2}),
     "faulty": ParentDesign(
-        {"quorum": 2, "snapshot_every": 16},
+        {"quorum": 2, "checkpoint_every": 16},
         (
             Fault("nan", 2 * SECOND, learner=0, count=2),
             Fault("kill", 3 * SECOND, learner=1, for_ns=SECOND),
@@ -88,7 +88,7 @@ SETTING_CHOICES = {
     "merge": Choices(("mean", "rda_all")),
     "weights": Choices(("uniform", "tokens")),
     "outer": Choices(("sgd", "heavy_ball")),
-    "outer_rate": Choices((0.2, 0.8)),
+    "outer_learning_rate": Choices((0.2, 0.8)),
     "outer_momentum": Choices((0.0, 0.8)),
     "fold": Choices(("blend", "delay_corrected")),
     "fold_alpha": Choices((0.2,), {"fold": "blend"}),
@@ -105,7 +105,7 @@ SETTING_CHOICES = {
     "heartbeat_limit_s": Choices((0.8,), {"heartbeat_s": 0.2}, ("faulty",)),
     "pull_limit_min_s": Choices((0.02, 2.0), parents=LINKED),
     "start_limit_s": Choices((0.6,), parents=("far", "compressed")),
-    "inner.rate": Choices((0.003,)),
+    "inner.learning_rate": Choices((0.003,)),
     "inner.lr_scale": Choices((0.3,)),
     "until.tokens": Choices((5000,)),
     "until.seconds": Choices((6.0,)),
@@ -121,7 +121,7 @@ SETTING_CHOICES = {
     "work": Choices(("pipeline",)),
     "capture_at": Choices(("due",)),
     "method": Choices(("diloco", "streaming_diloco", "fedasync", "noloco", "decoupled_paper")),
-    "period": Choices((4, 12), TWIN),
+    "sync_interval": Choices((4, 12), TWIN),
     "fragments": Choices((2, 8), TWIN, LINKED),
     "overlap": Choices((1, 4), TWIN),
     "fragmentation": Choices(("tensor", "strided"), TWIN, LINKED),

@@ -4,7 +4,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
-from workbench.config.aliases import documented_key
+from workbench.config.stored_keys import documented_key, stored_key
 from workbench.faults.incident_name import CHANGE, IncidentName
 from workbench.protocol.events import SettingsRequested
 from workbench.protocol.records import Kind
@@ -30,11 +30,11 @@ class RecordedChange(NamedTuple):
 
     def is_called(self, name: int | str) -> bool:
         """Return whether a name in ``without`` means this change: ``change``, ``change:NUMBER``, or one of its keys."""
-        return name in (CHANGE, f"{CHANGE}:{self.number}", *self.values, *map(documented_key, self.values))
+        return name in (CHANGE, f"{CHANGE}:{self.number}", *self.values, *map(stored_key, self.values))
 
 
 def describe_settings(values: Mapping[str, Any]) -> str:
-    return ", ".join(f"{documented_key(key)} = {value}" for key, value in values.items())
+    return ", ".join(f"{key} = {value}" for key, value in values.items())
 
 
 def read_live_changes(parent: ParentRun) -> list[RecordedChange]:
@@ -67,4 +67,5 @@ def read_live_changes(parent: ParentRun) -> list[RecordedChange]:
 def select_steered_keys(parent: ParentRun, keys: Iterable[str]) -> list[str]:
     """Return those of the ``keys`` that the run's work policy has set."""
     steered = [key for change in parent.select(Kind.SETTING_CHANGED) for key in change.detail.get("steers", ())]
+    steered = list(map(documented_key, steered))
     return [key for key in keys if overlaps(key, steered)]
