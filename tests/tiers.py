@@ -99,6 +99,8 @@ def mark_slow_cases(cases: Sequence[pytest.Function]) -> None:
 def find_tier(item: pytest.Item) -> str:
     if item.get_closest_marker("slow"):
         return "slow"
+    if item.get_closest_marker("not_quick"):
+        return "rest"
     if item.nodeid in QUICK:
         return "quick"
     if is_listed(item.nodeid, QUICK) and not find_program_markers(item):

@@ -70,7 +70,7 @@ def run(fragments: int = FRAGMENTS) -> list[Row]:
 
 def _count(codec: str, fragments: int) -> dict[str, int]:
     """Return the bytes of a run with this codec both ways."""
-    schedule = {"period": fragments, "fragments": fragments, "rounds": MERGES_EACH * fragments}
+    schedule = {"sync_interval": fragments, "fragments": fragments, "rounds": MERGES_EACH * fragments}
     with _trained({**SETTINGS, **schedule, "learners": 2, "codec": codec, "update_codec": codec}) as (tape, wire_bytes):
         up, down = tape.wb.payload_bytes()
     return {"contributions": up, "updates": down, "on the wire": wire_bytes}
@@ -79,7 +79,7 @@ def _count(codec: str, fragments: int) -> dict[str, int]:
 def _count_gathered(method: str, learners: int) -> dict[str, int]:
     """Return the bytes of a run of an all-gather method; its updates are those after the first weights."""
     config = wb.preset("tiny-4").set(learners=learners).set(method=method)
-    settings = {key: flatten(config)[key] for key in ("learners", "period", *METHODS[method].values)}
+    settings = {key: flatten(config)[key] for key in ("learners", "sync_interval", *METHODS[method].values)}
     settings |= {"rounds": GATHER_MERGES[method], "pull_limit_min_s": 60.0}  # a busy machine leaves nobody out
     with _trained(SETTINGS | settings) as (tape, wire_bytes):
         up, down = tape.wb.payload_bytes()

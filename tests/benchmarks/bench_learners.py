@@ -27,7 +27,7 @@ PERIOD = 24
 TURNS = 5
 BUDGET = 2.0
 SETTINGS = {
-    "period": PERIOD,
+    "sync_interval": PERIOD,
     "fragments": PERIOD,
     "model.layers": 4,
     "rounds": 9999,

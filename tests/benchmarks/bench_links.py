@@ -75,7 +75,7 @@ def _measure(pairs: int, window_s: float) -> Measured:
     config = config_of().set({"rounds": 10**6, "inner.batch_size": 1, "model.seq_len": 8, **virtual})
     windows: dict[str, list[tuple[Window, Window]]] = {link: [] for link in LAGS}
     with tempfile.TemporaryDirectory() as folder, launch(config, Path(folder) / "run") as real:
-        real.wait(rounds=config.period, timeout_s=START_S)
+        real.wait(rounds=config.sync_interval, timeout_s=START_S)
         for link, values in LAGS.items():
             for _ in range(pairs):
                 near = watched(real, window_s)

@@ -161,7 +161,7 @@ def _started(launcher: Launcher, arguments: list[str], takes_turns: bool) -> Ite
 
 @contextmanager
 def _under_workbench(command: list[str], folder: Path, **settings: object) -> Iterator[Callable[[], bool]]:
-    with wb.launch(script=command, out=folder / "run", learners=LEARNERS, period=PERIOD, **settings) as launched:
+    with wb.launch(script=command, out=folder / "run", learners=LEARNERS, sync_interval=PERIOD, **settings) as launched:
         yield lambda: launched.running
 
 

@@ -54,7 +54,7 @@ def run(parameters: int = PARAMETERS) -> list[Row]:
 def _median_wait_s(size: int, learners: int) -> float:
     """Return the wait of the copy that leaves its loop, after its first period; a fragment has ``size`` parameters."""
     command = [sys.executable, "-c", SCRIPT.format(size=size, fragments=FRAGMENTS, step_s=STEP_S)]
-    settings = {"learners": learners, "fragments": FRAGMENTS, "period": FRAGMENTS, "overlap": OVERLAP}
+    settings = {"learners": learners, "fragments": FRAGMENTS, "sync_interval": FRAGMENTS, "overlap": OVERLAP}
     with tempfile.TemporaryDirectory() as folder:
         with wb.launch(script=command, out=Path(folder, "run"), **settings) as launched:
             launched.wait()

@@ -36,7 +36,7 @@ START_S = 120.0
 def run(pairs: int = PAIRS, window_s: float = WINDOW_S, model=None, settle_s=SETTLE_S, budget=None) -> list[Row]:
     """Measure by turns; return both ratios, each with its interval. ``model`` is a config, by default ``tiny-4``."""
     config = (model or preset("tiny-4")).set(
-        learners=LEARNERS, quorum=LEARNERS, rounds=10**6, eval_every=0, checkpoint_every=0, period=PERIOD
+        learners=LEARNERS, quorum=LEARNERS, rounds=10**6, eval_every=0, checkpoint_every=0, sync_interval=PERIOD
     )
     alone = []
     windows = []

@@ -34,7 +34,7 @@ STEP_S = 0.5
 SYNC_INTERVAL = 12
 SETTINGS = {
     "learners": LEARNERS,
-    "period": SYNC_INTERVAL,
+    "sync_interval": SYNC_INTERVAL,
     "fragments": SYNC_INTERVAL,
     "model.layers": 4,
     "model.width": 64,

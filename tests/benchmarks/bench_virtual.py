@@ -83,7 +83,7 @@ def wait_ns(config: RunConfig, concurrent_steps: int) -> float:
 
 def run() -> list[Row]:
     """Return the wait if steps and the host's work take turns, if they overlap, and if learners wait for each merge."""
-    settings = {"period": FRAGMENTS, "fragments": FRAGMENTS, "rounds": 100, "eval_every": 0, "guard_norm": 0.0}
+    settings = {"sync_interval": FRAGMENTS, "fragments": FRAGMENTS, "rounds": 100, "eval_every": 0, "guard_norm": 0.0}
     config = preset("tiny-4").set(model=MODEL, **settings)
     in_turns = wait_ns(config, 0)
     overlapped = wait_ns(config, config.learners)

@@ -51,13 +51,13 @@ def _outer(rate: float, momentum: float) -> Case:
 
 
 def _period(period: int) -> Case:
-    return Case("decoupled", f"H {period}", {"period": period, "fragments": min(period, 12)})
+    return Case("decoupled", f"H {period}", {"sync_interval": period, "fragments": min(period, 12)})
 
 
 CASES = (
     Case("joint", "batch 32", {"learners": 1, "inner.batch_size": 32}),
     _period(12),
-    Case("synchronous", "H 24", {**LOCK_STEP, "period": 24}),
+    Case("synchronous", "H 24", {**LOCK_STEP, "sync_interval": 24}),
     _outer(1.0, 0.0),
     _outer(0.7, 0.0),
     _outer(0.3, 0.5),
@@ -81,7 +81,7 @@ def config_of(case: Case, steps: int, seed: int) -> RunConfig:
     base = RunConfig(**PRESETS["tiny-4"], preset="tiny-4", seed=seed)
     fixed = {"virtual.step_model": "fixed", "inner.decay_steps": steps, "eval_every": 0, "checkpoint_every": 0}
     config = base.set({**fixed, **case.changes})
-    rounds = max(1, round(steps * config.fragments / config.period))
+    rounds = max(1, round(steps * config.fragments / config.sync_interval))
     return config.set(rounds=rounds, eval_every=max(1, rounds // EVALUATIONS))
 
 

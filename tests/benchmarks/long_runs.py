@@ -31,7 +31,7 @@ SETTINGS = {
     "model.seq_len": 8,
     "inner.batch_size": 2,
     "learners": 2,
-    "period": 4,
+    "sync_interval": 4,
     "fragments": 4,
     "overlap": 1,
     "rounds": 100_000,

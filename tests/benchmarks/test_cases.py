@@ -24,8 +24,8 @@ def test_labels_are_unique_and_all_modes_hold_every_case() -> None:
 @pytest.mark.parametrize("case", CASES, ids=lambda case: f"{case.mode} {case.label}")
 def test_a_run_takes_as_many_steps_as_asked_for_to_the_nearest_round(case: Case) -> None:
     config = config_of(case, STEPS, 0)
-    steps = config.rounds * config.period / config.fragments
-    assert abs(steps - STEPS) <= config.period / config.fragments / 2
+    steps = config.rounds * config.sync_interval / config.fragments
+    assert abs(steps - STEPS) <= config.sync_interval / config.fragments / 2
     assert config.inner.decay_steps == STEPS
 
 

@@ -25,7 +25,7 @@ def main(sizes, sequences):
     optimizer = torch.optim.AdamW(model.parameters(), 1e-4, fused=True)
     print(model.num_parameters(), flush=True)
     for _ in sys.stdin:
-        batch = torch.randint(sizes["vocab"], (sequences, sizes["context"] + 1))
+        batch = torch.randint(sizes["vocab"], (sequences, sizes["seq_len"] + 1))
         began = time.process_time()
         torch.nn.functional.cross_entropy(model(batch[:, :-1]).logits.flatten(0, 1), batch[:, 1:].flatten()).backward()
         torch.nn.utils.clip_grad_norm_(model.parameters(), 1.0)
