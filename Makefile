@@ -3,7 +3,6 @@
 
 SHELL := /bin/sh
 PYTHON ?=
-PACKAGE :=
 VENV := .venv
 BIN := $(VENV)/bin
 PY := $(BIN)/python
@@ -20,9 +19,6 @@ TEST_REPORTS ?= build/test-reports
 PYTEST = $(PY) -m pytest --junitxml="$(TEST_REPORTS)/$@.xml"
 INSTALL_TESTS := tests/test_plain_install.py
 RAY_TESTS := tests/engine/remote/test_on_ray.py tests/sweeps/test_on_ray.py
-SLOW_TESTS = $(or $(addprefix tests/,$(PACKAGE)),tests) $(addprefix --ignore=,$(INSTALL_TESTS) $(RAY_TESTS))
-# pytest's exit code if it selected no test.
-NO_TESTS := 5
 SIDE_BY_SIDE := --dist loadgroup --no-loadscope-reorder
 LOCK_FLAGS := --universal --python-version $(shell cat .python-version) --no-emit-index-url --no-annotate --no-header
 LOCK_UPGRADE := $(if $(UPGRADE),$(addprefix --upgrade-package=,$(UPGRADE)),--upgrade)
@@ -31,16 +27,13 @@ LOCK_UPGRADE := $(if $(UPGRADE),$(addprefix --upgrade-package=,$(UPGRADE)),--upg
 export PYTHONDONTWRITEBYTECODE :=
 
 .DEFAULT_GOAL := help
-.PHONY: test quick test-rest test-slow test-slow-computing test-slow-real-time
-.PHONY: test-all test-install test-ray test-gpu-compile
+.PHONY: test quick test-rest test-install test-ray test-gpu-compile
 .PHONY: help setup demo check bench science format docs reference pictures notebooks lock clean
 
 help:
 	@echo "make demo    train four learners in real processes, kill two of them, replay the tape"
 	@echo "make test    the quick tests, one real kill-and-replay and one browser test; make quick is the same"
-	@echo "make test-rest  the other tests of CI: processes, browser, notebooks, released runs, the manual's commands"
-	@echo "make test-slow  the tests that CI leaves out; PACKAGE='replay tape' runs those of these folders of tests/"
-	@echo "make test-all   test, test-rest and test-slow"
+	@echo "make test-rest  most other tests: processes, browser, notebooks, released runs, the manual's commands"
 	@echo "make test-install  the main job after installing a wheel outside the checkout, without the lock"
 	@echo "make test-ray   tests on Ray clusters, in a network namespace with only loopback (Linux)"
 	@echo "make test-gpu-compile  compile the self-test and the presets for T4, A100 and H100; needs no GPU (Linux)"
@@ -90,28 +83,14 @@ quick: test
 
 # One worker has the clusters and browsers, which often wait. The other two compute meanwhile.
 test-rest: $(STAMP)
-	PYTHONHASHSEED=0 $(PYTEST) $(SIDE_BY_SIDE) --numprocesses 3 -m "not quick and not slow"
-
-test-slow: $(STAMP)
-	@$(MAKE) --no-print-directory --keep-going --jobs=1 test-slow-computing test-slow-real-time
-
-test-slow-computing: $(STAMP)
-	$(PYTEST) $(SIDE_BY_SIDE) --numprocesses auto --maxprocesses 4 -m "slow and not real_time" $(SLOW_TESTS) \
-		|| test $$? = $(NO_TESTS)
-
-# One at a time: soaks and storms need the cores for themselves.
-test-slow-real-time: $(STAMP)
-	$(PYTEST) -m "slow and real_time" $(SLOW_TESTS) || test $$? = $(NO_TESTS)
-
-test-all: $(STAMP)
-	@$(MAKE) --no-print-directory --keep-going --jobs=1 test test-rest test-slow
+	PYTHONHASHSEED=0 $(PYTEST) $(SIDE_BY_SIDE) --numprocesses 3 -m "not quick and not apart"
 
 test-install: $(STAMP)
-	$(PYTEST) -m slow $(INSTALL_TESTS)
+	$(PYTEST) -m apart $(INSTALL_TESTS)
 
 test-ray: $(STAMP)
 	$(PY) -m pip -qq --disable-pip-version-check install --constraint requirements.lock ray==$(RAY_VERSION)
-	.ci/on-loopback $(PYTEST) -m slow $(RAY_TESTS)
+	.ci/on-loopback $(PYTEST) -m apart $(RAY_TESTS)
 
 $(CUDA_PLUGIN)/.stamp: $(STAMP)
 	$(PY) -m pip -qq --disable-pip-version-check install --no-compile --upgrade --target "$(CUDA_PLUGIN)" \

@@ -111,15 +111,6 @@ def one_worker(monkeypatch: pytest.MonkeyPatch) -> None:
     use_one_worker(monkeypatch)
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_pycollect_makeitem() -> Generator[None, Any, Any]:
-    """Mark slow cases here, where all cases of a test are known, also if the command line names only one."""
-    collected = yield
-    if collected and isinstance(collected, list):
-        tiers.mark_slow_cases(collected)
-    return collected
-
-
 @pytest.hookimpl(tryfirst=True)  # before -m selects by the markers
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Mark tiers and groups, and put the files that start programs first, so that the workers end together."""
@@ -127,8 +118,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         tier = tiers.find_tier(item)
         item.user_properties.append(("tier", tier))
-        if tier == "quick":
-            item.add_marker("quick")
+        if tier != "rest":
+            item.add_marker(tier)
         for marker in tiers.find_program_markers(item):
             item.add_marker(marker)
             files_with_programs.add(item.path)
@@ -148,8 +139,8 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, Any, Any]:
-    """Keep a test of CI, and its fixtures, from starting a program for which it has no fixture."""
-    if item.get_closest_marker("slow") or tiers.find_program_markers(item):
+    """Keep a test, and its fixtures, from starting a program for which it has no fixture."""
+    if item.get_closest_marker("apart") or tiers.find_program_markers(item):
         return (yield)
     with tiers.expensive_commands_forbidden():
         return (yield)

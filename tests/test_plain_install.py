@@ -26,7 +26,7 @@ from tests.distribution import build_wheel, copy_source
 from tests.engine.real_runs import TINY, of_kind, records_of
 from workbench.protocol.records import Kind, process_of
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
+pytestmark = pytest.mark.timeout(1200)
 
 UV = (shutil.which("uv", path=sysconfig.get_path("scripts")) or "uv", "--quiet")
 OF_THE_TEST_RUN = ("PYTHON", "JAX_", "PJRT_", "XLA_", "PIP_CONSTRAINT", "UV_CONSTRAINT")

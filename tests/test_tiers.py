@@ -1,6 +1,5 @@
 """Marks and tables decide a test's tier, and only a test with the fixture for it can start another program."""
 
-import os
 import subprocess
 import sys
 from pathlib import Path
@@ -14,14 +13,6 @@ from tests.engine.real_runs import tiny
 from workbench.engine.launch import launch
 
 ROOT = Path(__file__).parents[1]
-CASES = """
-import pytest
-
-@pytest.mark.slow_except({case_id!r})
-@pytest.mark.parametrize("size", ["small", "large"])
-def test_sizes(size):
-    pass
-"""
 
 
 def fake_item(node_id, fixtures=()):
@@ -29,7 +20,7 @@ def fake_item(node_id, fixtures=()):
 
 
 def test_each_entry_of_a_table_exists():
-    for entry in (*tiers.QUICK, *tiers.WITHOUT_CLUSTER):
+    for entry in (*tiers.QUICK, *tiers.APART, *tiers.WITHOUT_CLUSTER):
         path, _, test = entry.partition("::")
         assert (ROOT / path).exists(), entry
         if test:
@@ -41,7 +32,8 @@ def test_each_entry_of_a_table_exists():
     [
         ("a/test_any.py::test_x", ["tmp_path"], "quick"),
         ("a/test_any.py::test_x", ["real_processes"], "rest"),
-        ("a/test_slow.py::test_x", [], "slow"),
+        ("a/test_any.py::test_not_quick", [], "rest"),
+        ("tests/sweeps/test_on_ray.py::test_x", [], "apart"),
         ("ab/test_any.py::test_x", [], "rest"),
         ("b/test_one.py::test_x[1]", ["browser"], "quick"),
         ("b/test_one.py::test_x[10]", [], "rest"),
@@ -50,20 +42,6 @@ def test_each_entry_of_a_table_exists():
 def test_the_mark_and_the_list_decide_the_tier(node_id, fixtures, tier, monkeypatch):
     monkeypatch.setattr(tiers, "QUICK", ("a", "b/test_one.py::test_x[1]"))
     assert tiers.find_tier(fake_item(node_id, fixtures)) == tier
-
-
-@pytest.mark.parametrize(
-    ("case_id", "exit_code", "selected"),
-    [("small", pytest.ExitCode.OK, ["test_cases.py::test_sizes[small]"]), ("renamed", pytest.ExitCode.INTERRUPTED, [])],
-)
-def test_only_the_named_cases_stay_in_ci_and_they_must_exist(case_id, exit_code, selected, tmp_path):
-    (tmp_path / "test_cases.py").write_text(CASES.format(case_id=case_id))
-    (tmp_path / "conftest.py").write_text("from tests.conftest import pytest_pycollect_makeitem")
-    command = [sys.executable, "-m", "pytest", "--collect-only", "--quiet", "-m", "not slow"]
-    environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
-    collected = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
-    assert collected.returncode == exit_code
-    assert [line for line in collected.stdout.splitlines() if line.startswith("test_cases.py::")] == selected
 
 
 def test_clusters_and_browsers_share_one_worker():

@@ -1,10 +1,11 @@
 """Tiers of the tests, which are the same on every machine.
 
-- ``slow``: marked so in its source, or a case that its marker ``slow_except`` does not name. `make test-slow` runs it.
-- ``quick``: listed in ``quick.txt``; by its own name, if it starts other programs. `make test` runs it.
+- ``apart``: listed in `APART`. `make test-install` or `make test-ray` runs it.
+- ``quick``: listed in ``quick.txt``; by its own name, if it starts other programs; and not marked ``not_quick``.
+  `make test` runs it.
 - ``rest``: any other test. `make test-rest` runs it.
 
-CI runs the last two. An entry of a table is a folder, a file, a test or one case of a test, as pytest prints it.
+CI runs them all. An entry of a table is a folder, a file, a test or one case of a test, as pytest prints it.
 """
 
 import subprocess
@@ -18,6 +19,9 @@ import pytest
 from workbench.utils.interpreter import CHILD
 
 QUICK = tuple(Path(__file__).with_name("quick.txt").read_text(encoding="utf-8").splitlines())
+
+APART = ("tests/test_plain_install.py", "tests/engine/remote/test_on_ray.py", "tests/sweeps/test_on_ray.py")
+"""Tests that need a package index, or Ray and a network namespace."""
 
 MARKER_OF_FIXTURE = {"kernel": "notebook", "browser": "browser", "real_processes": "processes"}
 """Fixtures with which a test may start other programs, and the marker that each gives it."""
@@ -80,25 +84,9 @@ def is_listed(node_id: str, table: Sequence[str]) -> bool:
     return any(node_id == entry or node_id.startswith((f"{entry}/", f"{entry}::", f"{entry}[")) for entry in table)
 
 
-def mark_slow_cases(cases: Sequence[pytest.Function]) -> None:
-    """Mark the cases of one test as slow, except those whose ids its marker ``slow_except`` names."""
-    marker = cases[0].get_closest_marker("slow_except")
-    if marker is None:
-        return
-    case_of_id = {case.callspec.id: case for case in cases if hasattr(case, "callspec")}
-    # Otherwise a renamed case would take the whole test out of CI.
-    if unknown_ids := set(marker.args) - set(case_of_id):
-        raise pytest.Collector.CollectError(
-            f"slow_except of {cases[0].originalname} names {sorted(unknown_ids)}; its cases are {list(case_of_id)}"
-        )
-    for case_id, case in case_of_id.items():
-        if case_id not in marker.args:
-            case.add_marker("slow")
-
-
 def find_tier(item: pytest.Item) -> str:
-    if item.get_closest_marker("slow"):
-        return "slow"
+    if is_listed(item.nodeid, APART):
+        return "apart"
     if item.get_closest_marker("not_quick"):
         return "rest"
     if item.nodeid in QUICK:

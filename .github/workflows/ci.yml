@@ -19,7 +19,7 @@ jobs:
   make:
     name: make ${{ matrix.target }}
     runs-on: ubuntu-latest
-    timeout-minutes: ${{ matrix.target == 'test-slow' && 360 || 90 }}
+    timeout-minutes: 90
     container:
       image: python:bookworm # its Python only installs uv, which gets that of .python-version
       # Tests make network namespaces, and wait until killed processes have been reaped.
@@ -30,7 +30,7 @@ jobs:
         target: >-
           ${{ fromJSON(
             (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch')
-            && '["test-slow", "test-install", "demo"]'
+            && '["test-install", "demo"]'
             || '["test", "test-rest", "test-install", "test-ray"]'
           ) }}
     steps:

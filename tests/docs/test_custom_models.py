@@ -32,7 +32,6 @@ def test_the_check_against_a_plain_loop_holds_as_it_is_written(tmp_path, monkeyp
     assert names["n"] == 10
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("real_processes")
 def test_classes_of_other_cells_are_stored_with_the_run(tmp_path, monkeypatch):
     monkeypatch.setenv("IPYTHONDIR", str(tmp_path))

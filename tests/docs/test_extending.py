@@ -139,13 +139,11 @@ PARTS_OF_THE_PAGE = {
 }
 
 
-@pytest.mark.slow_except("adacomm", "cautious", "lazy_ring", "sparta")
 @pytest.mark.parametrize("name", PARTS_OF_THE_PAGE)
 def test_an_example_passes_the_checks_of_its_kind(names: dict[str, Any], name: str) -> None:
     assert "checkpoint" in wb.testing.check_part(PARTS_OF_THE_PAGE[name], names[name])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("page", ["start/tutorial.md", "extend/logging.md", "analyse/sweeps.md"])
 def test_the_merge_rules_and_corrections_of_other_pages_pass_too(page: str, tmp_path: Path) -> None:
     sources = [block.text for block in blocks(ROOT / "docs" / page) if block.kind in ("python", "py")]

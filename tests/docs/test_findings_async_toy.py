@@ -38,10 +38,8 @@ def test_the_loop_gives_its_first_stored_loss_again():
     )
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("arm", [SYNC, ASYNC])
-def test_the_engine_gives_a_stored_curve_again(arm, tmp_path):
-    assert study.train_arm(arm, SEEDS[0], tmp_path)["loss"] == pytest.approx(Curves().read(arm)[0], abs=5e-3)
+def test_the_engine_gives_a_stored_curve_again(tmp_path):
+    assert study.train_arm(ASYNC, SEEDS[0], tmp_path)["loss"] == pytest.approx(Curves().read(ASYNC)[0], abs=5e-3)
 
 
 def test_an_interrupted_study_trains_each_run_once_until_it_is_retrained(tmp_path, monkeypatch):

@@ -104,7 +104,6 @@ def test_the_page_names_the_settings_of_the_studies():
     assert {key: values[known_key(key, SETTINGS)] or 1 for key in RESULTS.common} == RESULTS.common
 
 
-@pytest.mark.slow
 def test_data_parallel_reads_the_sequences_of_all_learners_in_each_step(corpus):
     def sequences(learners):
         config = config_of(design.healthy(learners), corpus)
@@ -115,7 +114,6 @@ def test_data_parallel_reads_the_sequences_of_all_learners_in_each_step(corpus):
     assert sequences(1) == sequences(2) == sequences(8)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("one_worker")
 def test_a_side_that_the_results_lack_is_trained_by_a_sweep(corpus, tmp_path, monkeypatch):
     monkeypatch.setattr(WorkerPool, "run", lambda self, function, *arguments: function(*arguments))
@@ -151,7 +149,6 @@ def test_fashion_mnist_becomes_a_folder_of_images_with_the_same_pixels(tmp_path)
     assert rows[:, :-2:3].tolist() == images.reshape(4, -1).tolist() and rows[:, -2].tolist() == labels.tolist()
 
 
-@pytest.mark.slow
 def test_held_back_contributions_are_those_of_an_earlier_merge(corpus):
     """The mean of two, of which one is zero for two merges, makes half the step of the other alone."""
     settings = {"weights": "uniform", "merge": "mean", "outer": "sgd", "fragments": 1, "inner.lr_schedule": "constant"}
@@ -174,13 +171,11 @@ def test_held_back_contributions_are_those_of_an_earlier_merge(corpus):
     assert np.linalg.norm(third_merge - first_step_of_second) < 1e-2 * np.linalg.norm(first_step_of_second)
 
 
-@pytest.mark.slow
 def test_all_contributions_of_the_staleness_study_have_eleven_steps_and_one_weight():
     merges = of_kind(finished(world_of(config_of(design.stale(0)).set(rounds=40))), Kind.MERGED)[4:]
     assert {(*merge.detail["c_steps"], *merge.detail["weights"]) for merge in merges} == {(11,) * 4 + (1,) * 4}
 
 
-@pytest.mark.slow
 def test_one_process_with_a_shrinking_batch_stands_for_elastic_data_parallel(corpus):
     """A quarter of the sequences is missing from step 9 of 16 on."""
     elastic = config_of(Side("short", "elastic_data_parallel", 4, 256, 16, (), {}), corpus)

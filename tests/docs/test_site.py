@@ -12,7 +12,6 @@ from tests.docs.blocks import ROOT
 from workbench.views.sharing.scenes import scenes_file
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("real_processes")
 def test_the_site_builds_with_the_api_reference_and_the_notebooks(tmp_path):
     command = [sys.executable, "-m", "sphinx", "--fail-on-warning", "--quiet", "docs", str(tmp_path)]

@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 
 import workbench as wb
+from tests.released.surface import with_keys_of
 from workbench.engine.run_files import read_config
 from workbench.training.devices.environment import fingerprint
 
@@ -66,7 +67,7 @@ def assert_weights_agree(run, weights):
 def unlike(old: Any, new: Any, bits: bool, where: str = "", tolerance: float = ANSWER_TOLERANCE) -> Iterator[str]:
     """Places at which an answer is not what it was; more keys are no harm, and sentences may say it otherwise."""
     if isinstance(old, Mapping) and isinstance(new, Mapping):
-        for key, value in old.items():
+        for key, value in with_keys_of(old, new).items():
             if key not in new:
                 yield f"{where}/{key} is gone"
             elif where.endswith("/dims") and new[key] >= value:

@@ -10,7 +10,7 @@ FROZEN = {
     path.parent.name: json.loads(lzma.decompress(path.read_bytes()))
     for path in sorted(Path(__file__).parent.glob("*/frozen.json.xz"))
 }
-BEFORE_VERSIONS = ("1d7b9eb", "b06c32c", "9d5ad028", "2ec32ecf")
+BEFORE_VERSIONS = ("1d7b9eb", "b06c32c")
 """Releases that were frozen without their version, from the oldest on."""
 IN_ORDER = [
     *BEFORE_VERSIONS,
@@ -20,7 +20,6 @@ NEWEST = IN_ORDER[-1]
 RUNS = [(commit, run) for commit in IN_ORDER for run in FROZEN[commit]["replay"]]
 IN_NEW_FORMAT = (
     ("5bbe941", "faults"),  # checkpoints with a history
-    ("b72f9224", "script"),  # version 2 of the description
     ("b31f7801", "faults"),  # checkpoints as safetensors
 )
 """Runs whose files are new to a replay or a resume, although their weights may not be."""

@@ -13,8 +13,6 @@ PATHS = (
     *(("verbs", verb, "--snapshot") for verb in ("export", "resume", "sample")),
 )
 """Keys that lead to each name in a surface."""
-HEADS = ("tokens to reach a loss",)
-IMPORTS = ("workbench.cluster:runs",)
 
 
 def drop_removed(surface):

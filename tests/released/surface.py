@@ -23,6 +23,7 @@ import numpy as np
 import workbench as wb
 import workbench_loop as wl
 from workbench.cli.main import main
+from workbench.config.stored_keys import documented_key
 from workbench.protocol.records import Kind
 
 HERE = Path(__file__).parent
@@ -70,9 +71,9 @@ CORRECTED_DEFAULTS = ("/workbench.views/staleness/measure/default",)
 WIDENED_DEFAULTS = {"attention": ("xla", "auto")}
 """Defaults of settings, as (released, present), that give the same bits on a CPU; a stored run keeps its own value."""
 ADDED_CHECKPOINTS = {
-    "/tiny-4/snapshot_every": (0, 120),
-    "/small-8/snapshot_every": (0, 120),
-    "/llama-20m/snapshot_every": (0, 600),
+    "/tiny-4/checkpoint_every": (0, 120),
+    "/small-8/checkpoint_every": (0, 120),
+    "/llama-20m/checkpoint_every": (0, 600),
 }
 """Intervals of the presets that were released without checkpoints, as (released, present)."""
 NEVER_S = 1e6
@@ -98,9 +99,15 @@ SMALL = {
 }
 
 
+def with_keys_of(old: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a released table with the documented key of each setting that it has by stored key, unless both do."""
+    return {key if key in new else documented_key(key): value for key, value in old.items()}
+
+
 def missing(old: Any, new: Any, where: str = "") -> list[str]:
     """Places at which ``new`` lacks or changes something that ``old`` has; what it has in addition is no harm."""
     if isinstance(old, Mapping) and isinstance(new, Mapping):
+        old = with_keys_of(old, new)
         lost = [f"{where}/{key} is gone" for key in old if key not in new]
         return lost + [line for key in old if key in new for line in missing(old[key], new[key], f"{where}/{key}")]
     if isinstance(old, list) and isinstance(new, list) and old and isinstance(old[0], Mapping):
@@ -260,7 +267,7 @@ def takes(key: str, value: Any, beside: Mapping[str, Any]) -> bool:
         changed = wb.RunConfig().set({**beside, key: value})
     except wb.ConfigError:
         return False
-    return bool(settings_of(changed)[key] == value)
+    return bool(settings_of(changed)[documented_key(key)] == value)
 
 
 def shape(value: Any) -> Any:

@@ -68,7 +68,6 @@ def test_a_what_if_without_a_change_reports_no_difference(commit, old, tmp_path)
     assert answer["json"]["calibration"]["merges"] == [24, 24]
 
 
-@pytest.mark.slow_except("8eb6303f")
 @pytest.mark.parametrize("commit", REVISIONS)
 def test_the_effect_of_a_kill_is_that_on_a_fresh_run(commit, old, fresh, one_worker):
     assert read_tape_rules(wb.open_tape(old)) == REVISIONS[commit]

@@ -1,14 +1,18 @@
 """Samples of stored formats that no frozen run holds, and the migration of a script's description."""
 
 import math
+import pickle
 import shutil
 import tarfile
 from pathlib import Path
 
+import numpy as np
 import pytest
+import xarray as xr
 
 import workbench as wb
 from tests.released.comparisons import flat
+from workbench.analysis.run_sets.points import find_axis
 from workbench.analysis.run_sets.sweep_files import (
     INPUTS,
     PLACE,
@@ -19,6 +23,7 @@ from workbench.analysis.run_sets.sweep_files import (
     read_stored_tuning_error,
 )
 from workbench.config import from_toml
+from workbench.config.given_keys import given_keys
 from workbench.effects.findings import read_findings
 from workbench.effects.store import SHARED_DRAWS, read_pairs
 from workbench.protocol.records import adopts_autosave
@@ -45,7 +50,7 @@ SAMPLES = Path(__file__).parent / "formats"
 
 
 @pytest.mark.usefixtures("among_its_runs")
-@pytest.mark.parametrize("commit", ["b495f1af"])
+@pytest.mark.parametrize("commit", ["5bbe941"])
 def test_stored_machine_states_of_earlier_rules_are_neither_used_nor_made(commit, tmp_path):
     folder = RunFolder(shutil.copytree("update_codec", tmp_path / "run"))
     config = from_toml(folder.config.read_text())
@@ -79,7 +84,7 @@ def test_a_checkpoint_in_format_2_keeps_its_values():
 
 
 @pytest.mark.usefixtures("among_its_runs")
-@pytest.mark.parametrize("commit", ["b495f1af"])
+@pytest.mark.parametrize("commit", ["5bbe941"])
 def test_a_checkpoint_in_format_1_keeps_its_digests_in_format_2(commit, tmp_path):
     folder = Path("update_codec", "snapshots")
     manifest = read_manifest(folder, 2)
@@ -154,10 +159,31 @@ def test_the_place_of_a_run_in_format_2_has_its_point(tmp_path):
 
 def test_the_place_of_a_run_in_format_3_has_its_error_of_tuning_and_earlier_ones_have_none(tmp_path):
     shutil.copy(SAMPLES / "sweep-place-3.json", tmp_path / PLACE)
-    assert read_place(tmp_path) == ({"arm": "data parallel"}, 3001, ["inner.rate"], [])
+    assert read_place(tmp_path) == ({"arm": "data parallel"}, 3001, ["inner.learning_rate"], [])
     assert (read_point(tmp_path), read_stored_tuning_error(tmp_path)) == (None, pytest.approx(0.00506, abs=1e-5))
     shutil.copy(SAMPLES / "sweep-place-2.json", tmp_path / PLACE)
     assert math.isnan(read_stored_tuning_error(tmp_path))
+
+
+def test_a_study_that_was_saved_with_stored_keys_opens_with_the_documented_ones():
+    saved = xr.load_dataset(SAMPLES / "study-1-stored-keys.nc")
+    assert dict(saved["tuned inner.rate"].sizes) == {"merge": 2, "period": 2, "seed": 2}
+    for source in (saved, SAMPLES / "study-1-stored-keys.nc"):
+        study = wb.open_runs(source)
+        assert dict(study["val_loss"].sizes) == {"merge": 2, "sync_interval": 2, "seed": 2}
+        np.testing.assert_array_equal(study["val_loss"], saved["val_loss"])
+        np.testing.assert_array_equal(study["tuned inner.learning_rate"], saved["tuned inner.rate"])
+        assert find_axis(study) == "sync_interval"
+        assert wb.verdict(source).headline == wb.verdict(study).headline
+    assert "period" in saved.dims
+
+
+def test_a_pickled_configuration_with_stored_keys_keeps_its_values_and_its_choices():
+    config = pickle.loads((SAMPLES / "config-0.26.pickle").read_bytes())
+    assert (config.method, config.sync_interval, config.model.seq_len) == ("local_sgd", 4, 32)
+    assert (config.inner.learning_rate, config.outer_learning_rate) == (0.02, 1.0)
+    assert config.set(method="decoupled").outer_learning_rate == 0.3
+    assert given_keys(config) >= {"sync_interval", "inner.learning_rate"}
 
 
 def test_a_scripts_description_in_format_4_keeps_the_infinities_of_its_start(tmp_path):

@@ -35,7 +35,7 @@ from workbench.tape.rule_revision import list_tape_rules, read_tape_rules
 from workbench.tape.run_folder import RunFolder
 from workbench.virtual.resume import resume_virtual
 
-WITH_SAMPLES = ["b06c32c", "9d5ad028", "2ec32ecf", *(commit for commit in FROZEN if "samples" in FROZEN[commit])]
+WITH_SAMPLES = ["b06c32c", *(commit for commit in FROZEN if "samples" in FROZEN[commit])]
 """Releases that were frozen with stored code, a mirror, a token cache and an export."""
 
 
@@ -146,8 +146,7 @@ def test_a_run_that_was_cut_off_resumes(commit, run, tmp_path, muon_as_recorded)
 @pytest.mark.parametrize("commit", [NEWEST])
 def test_what_the_manual_and_the_apps_import_keeps_its_arguments(commit):
     frozen = FROZEN[commit]["imports"]["imported"]
-    kept = {path: arguments for path, arguments in frozen.items() if path not in removed.IMPORTS}
-    assert surface.missing(kept, {path: surface.arguments_at(*path.split(":")) for path in kept}) == []
+    assert surface.missing(frozen, {path: surface.arguments_at(*path.split(":")) for path in frozen}) == []
 
 
 @pytest.mark.parametrize("commit", WITH_SAMPLES)

@@ -23,7 +23,7 @@ pytestmark = [
     pytest.mark.usefixtures("among_its_runs"),
     pytest.mark.parametrize("commit", [commit for commit in FROZEN if "samples" in FROZEN[commit]]),
 ]
-READ_ON_CHORDS = ("5bbe941", "b495f1af", "ed6acdd7", "b72f9224", "f8031eb6")
+READ_ON_CHORDS = ("5bbe941",)
 """Releases whose recorded values lie on straight lines between the stored evaluations."""
 
 
@@ -44,7 +44,7 @@ def test_a_sample_reads_as_recorded_without_its_corpus(commit, sample, tmp_path,
         monkeypatch.setattr(curves, "first_reach", partial(curves.first_reach, on_chord=True))
         monkeypatch.setattr(curves, "loss_at", loss_on_chord)
     values = json.loads(json.dumps(samples.READERS[sample]()))
-    if commit in ("5bbe941", "b495f1af") and sample == "evaluations":  # their time_s was the end of an evaluation
+    if commit == "5bbe941" and sample == "evaluations":  # its time_s was the end of an evaluation
         values["time_s"] = np.where(np.isnan(values["ended_s"]), values["time_s"], values["ended_s"]).tolist()
     for name, recorded in FROZEN[commit]["samples"][sample].items():  # one by one, or `CORRECTED` would exempt time_s
         assert list(unlike(recorded, values[name], bits=True, where=name)) == []

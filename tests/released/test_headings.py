@@ -2,22 +2,20 @@
 
 import pytest
 
-from tests.released import headings, removed, surface
+from tests.released import headings, surface
 from tests.released.releases import FROZEN, NEWEST
 
 READERS = headings.readers(surface.run_json)
-MARKS = {"doctor": pytest.mark.slow}  # it compiles a training step
 TOKENS_HEAD = "tokens to target"
 
 
 @pytest.mark.usefixtures("among_its_runs")
 @pytest.mark.parametrize("commit", [NEWEST])
-@pytest.mark.parametrize("group", [pytest.param(group, marks=MARKS.get(group, ())) for group in READERS])
+@pytest.mark.parametrize("group", READERS)
 def test_the_headings_and_row_labels_of_the_newest_release_stay(commit, group):
     released = FROZEN[commit]["headings"][group]
     assert released
-    lost = surface.missing(released, READERS[group]())
-    assert [line for line in lost if not any(head in line for head in removed.HEADS)] == []
+    assert surface.missing(released, READERS[group]()) == []
 
 
 def test_the_token_ratio_is_in_the_table_and_in_its_json():

@@ -23,7 +23,7 @@ PINNED = json.loads(lzma.decompress(pin.PINNED.read_bytes()))
 def test_each_preset_with_a_method_keeps_its_settings(method):
     for preset, text in PINNED["configs"][method].items():
         pinned = tomllib.loads(text)
-        if pinned.get("snapshot_every") == 0 and (added := ADDED_CHECKPOINTS.get(f"/{preset}/snapshot_every")):
+        if pinned.get("snapshot_every") == 0 and (added := ADDED_CHECKPOINTS.get(f"/{preset}/checkpoint_every")):
             # A method converts the interval to its own merges, as it does the length of the run.
             pinned["snapshot_every"] = round(added[1] * pinned["rounds"] / PRESETS[preset]["rounds"])
         assert missing(pinned, tomllib.loads(pin.config_text(preset, method)), preset) == []
@@ -49,17 +49,6 @@ def assert_as_pinned(run, table, method):
     assert digests["weights"] == PINNED[table][method]["weights"]
 
 
-@pytest.mark.slow_except(
-    "async_local_sgd",
-    "decoupled",
-    "decoupled_paper",
-    "diloco",
-    "elastic_data_parallel",
-    "factored_gossip",
-    "fedbuff",
-    "local_sgd",
-    "streaming_diloco",
-)
 @pytest.mark.parametrize("method", PINNED["digests"])
 def test_a_method_under_faults_keeps_its_schedule_and_weights(method, tmp_path):
     assert_as_pinned(pin.train(method, tmp_path), "digests", method)

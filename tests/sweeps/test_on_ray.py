@@ -10,8 +10,6 @@ import workbench as wb
 from tests.engine.real_runs import GUARD_S, until
 from tests.ray_cluster import cluster_of_two
 
-pytestmark = pytest.mark.slow
-
 SMALL: dict[str, Any] = {
     "learners": 2,
     "rounds": 8,

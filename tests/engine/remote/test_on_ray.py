@@ -19,7 +19,7 @@ from workbench.replay.exact import replay
 from workbench.tape import open_tape
 from workbench.tape.ledger.book import is_balanced
 
-pytestmark = [pytest.mark.usefixtures("real_processes"), pytest.mark.slow]
+pytestmark = pytest.mark.usefixtures("real_processes")
 
 LONG_S = 3 * GUARD_S
 """Nodes and their workers take their time on a busy machine."""
