@@ -254,15 +254,6 @@ def used_keys(keys: Sequence[str], cells: Sequence[SweepCell]) -> list[str]:
     return [key for key in keys if full_key(key) in used]
 
 
-def typed_keys(tune: TuneSpec) -> list[str]:
-    """Return the keys that ``tune`` names, as they were typed."""
-    if not tune or tune is True:
-        return []
-    if isinstance(tune, Mapping):
-        return list(dotted(tune))
-    return [tune] if isinstance(tune, str) else list(tune)
-
-
 def _asked_grids(tune: Any) -> dict[str, tuple[Any, ...]]:
     if isinstance(tune, Mapping):
         axes = [axis_of(key, values) for key, values in without_trust(dotted(tune)).items()]  # trusts no command
