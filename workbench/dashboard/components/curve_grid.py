@@ -39,11 +39,13 @@ def _figures(runs: Any, options: dict[str, Any]) -> list[Any]:
 
 def _take_legend(figures: list[Any]) -> str:
     """Hide the legends of the figures, and return their entries as one line of HTML."""
-    legends = [legend for figure in figures for legend in figure.legend]
+    legends = []
+    for figure in figures:
+        legends.extend(figure.legend)
     for legend in legends:
         legend.visible = False
-    items = max((legend.items for legend in legends), key=len, default=())
-    entries = map(_legend_entry_html, items)
+    most_items = max((legend.items for legend in legends), key=len, default=())
+    entries = map(_legend_entry_html, most_items)
     return html(t'<p class="dos">{join(entries)}</p>')
 
 
@@ -63,15 +65,17 @@ class CurveGrid:
         self._session = session
         self._runs: Any = None
         self._options: dict[str, Any] = {"theme": theme}
-        self._outdated = False
+        self._is_outdated = False
         self._figures = {name: DescribedFigure(f"{name} curve") for name in METRICS.values()}
         self._status = style.pane(html(t'<p class="quiet">Drawing …</p>'))
         self._drawing = BackgroundDrawing(session, self._place, self._status)
-        selects = [
-            select(label, options, next(iter(options.values())), 165, partial(self._choose, key))
-            for key, (label, options) in CHOICES.items()
-            if several or key != "group"
-        ]
+
+        selects = []
+        for key, (label, options) in CHOICES.items():
+            if key == "group" and not several:  # one run has no seeds to group
+                continue
+            default = next(iter(options.values()))
+            selects.append(select(label, options, default, 165, partial(self._choose, key)))
         panels = [style.column(figure.plot, figure.pane, least=380) for figure in self._figures.values()]
         heading = style.pane(html(t"<h2>Training curves</h2>"))
         self._parts = [heading, style.beside(*selects), self._status, style.beside(*panels)]
@@ -81,28 +85,29 @@ class CurveGrid:
     def show(self, runs: Any) -> None:
         """Draw these runs, given as for ``training_curves``."""
         self._runs = runs
-        self._outdated = True
+        self._is_outdated = True
         self._session.host.soon(self._draw)
 
     def on_message(self, message: dict[str, Any]) -> bool:
         """React to a message of the page's `Browser`; return whether it was meant for the grid alone."""
         if message.get("theme") in THEMES and message["theme"] != self._options["theme"]:
             self._choose("theme", message["theme"])
-        figure = self._figures.get(str(message.get("which")).removesuffix(" curve"))
-        if figure is not None:
-            figure.turn()
-        return figure is not None
+        metric_name = str(message.get("which")).removesuffix(" curve")
+        if metric_name not in self._figures:
+            return False
+        self._figures[metric_name].turn()
+        return True
 
     def _choose(self, key: str, value: Any) -> None:
         self._options[key] = None if value == "auto" else value
         self.show(self._runs)
 
     def _draw(self) -> None:
-        if not self._outdated or self._runs is None or not self.card.visible:
+        if not self._is_outdated or self._runs is None or not self.card.visible:
             return
         if not self.card.objects:  # a hidden card costs the browser nothing
             self.card[:] = self._parts
-        self._outdated = False
+        self._is_outdated = False
         self._drawing.request(_figures, self._runs, dict(self._options))
 
     def _place(self, figures: list[Any]) -> None:

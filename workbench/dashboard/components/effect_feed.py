@@ -25,7 +25,8 @@ class EffectFeed:
         self._timeline = timeline
         self._queue = session.site.effects
         self._awaited: list[EffectQuestion] = []
-        self._shown: tuple[EffectQuestion, str] | None = None
+        self._last_asked: EffectQuestion | None = None
+        self._selected_incident = ""  # of that question, as last sent to the timeline
         self._answers: dict[str, EffectTrack] = {}
         self._timer: Timer | None = None
 
@@ -34,26 +35,31 @@ class EffectFeed:
         return self._timer is not None
 
     def add_stored(self, tracks: Iterable[EffectTrack]) -> None:
-        self._answers |= {track["incident"]: track for track in tracks}
+        for track in tracks:
+            self._answers[track["incident"]] = track
 
     def ask(self, subject: str | ProposedChange) -> None:
         """Queue a question and choose its row, if this tab may control the run."""
-        if self._session.may_control:
-            question = self._ask_next(subject)
-            self._awaited.append(question)
-            self._shown = question, ""
-            self.update()
+        if not self._session.may_control:
+            return
+        question = self._ask_next(subject)
+        self._awaited.append(question)
+        self._last_asked = question
+        self._selected_incident = ""
+        self.update()
 
     def on_message(self, message: Mapping[str, Any]) -> None:
         """Act on a timeline's ``ask``, ``cancel`` or ``offered``, if this tab may control the run."""
         if not self._session.may_control:
             return
-        if INCIDENT.fullmatch(incident := str(message.get("ask"))):
-            self.ask(incident)
-        elif INCIDENT.fullmatch(incident := str(message.get("offered"))):
-            self._queue.warm_up(self._run, incident)
+        asked_incident = str(message.get("ask"))
+        offered_incident = str(message.get("offered"))
+        if INCIDENT.fullmatch(asked_incident):
+            self.ask(asked_incident)
+        elif INCIDENT.fullmatch(offered_incident):
+            self._queue.warm_up(self._run, offered_incident)
         elif "cancel" in message:
-            for question in [*self._queue.failed_questions(self._run), *self._awaited]:
+            for question in self._list_unanswered():
                 if question.incident == message["cancel"]:
                     question.cancel()
             self.update()
@@ -65,18 +71,36 @@ class EffectFeed:
         for question in questions:
             if question not in self._awaited:
                 self._keep_answer(question)
-        unanswered = [*self._queue.failed_questions(self._run), *self._awaited]
-        asked = {track["incident"]: track for track in map(self._track, unanswered)}
-        if (tracks := list((self._answers | asked).values())) != self._timeline.effects:
-            self._timeline.effects = tracks
-        if self._shown is not None and (incident := self._shown[0].incident) != self._shown[1]:
-            self._shown = self._shown[0], incident
-            self._timeline.select_incident(incident)
+        self._show_tracks()
+        self._select_last_asked()
+
         if self._awaited and self._timer is None:
             self._timer = self._session.host.every(self.update, POLL_MS)
         elif not self._awaited and self._timer is not None:
             self._timer.stop()
             self._timer = None
+
+    def _list_unanswered(self) -> list[EffectQuestion]:
+        return [*self._queue.failed_questions(self._run), *self._awaited]
+
+    def _show_tracks(self) -> None:
+        """Send a track for each incident; an open or failed question takes the place of an earlier answer."""
+        tracks_by_incident = dict(self._answers)
+        for question in self._list_unanswered():
+            track = self._build_track(question)
+            tracks_by_incident[track["incident"]] = track
+        tracks = list(tracks_by_incident.values())
+        if tracks != self._timeline.effects:
+            self._timeline.effects = tracks
+
+    def _select_last_asked(self) -> None:
+        """Choose the row of this tab's newest question, once for each name that its incident takes."""
+        if self._last_asked is None:
+            return
+        incident = self._last_asked.incident
+        if incident != self._selected_incident:
+            self._selected_incident = incident
+            self._timeline.select_incident(incident)
 
     def _ask_next(self, subject: str | ProposedChange) -> EffectQuestion:
         """Ask what an incident cost while it lasted, then for its lasting cost, and then twice as far each time."""
@@ -95,10 +119,15 @@ class EffectFeed:
         """Keep the finding of a closed question, unless it was interrupted with fewer pairs than the known one has."""
         known = self._answers.get(question.incident)
         finding = question.finding
-        if finding is not None and finding.pairs >= min(known["pairs"] if known else 1, PAIRS):
+        if finding is None:
+            return
+        pairs_min = 1
+        if known:
+            pairs_min = min(known["pairs"], PAIRS)
+        if finding.pairs >= pairs_min:
             self._answers[question.incident] = build_effect_track(finding)
 
-    def _track(self, question: EffectQuestion) -> EffectTrack:
+    def _build_track(self, question: EffectQuestion) -> EffectTrack:
         is_open = question in self._awaited
         finding = question.finding
         track = self._answers.get(question.incident, {"incident": question.incident})

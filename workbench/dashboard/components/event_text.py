@@ -17,29 +17,24 @@ from workbench.views.status import OVER, fault_name
 from workbench.views.tape_text import explain_reason
 
 
-def asked_for(detail: Detail) -> str:
+def describe_request(detail: Detail) -> str:
     """Return a requested change in words.
 
-    >>> asked_for({"values": {}, "shares": [[0, 2], [1, 1]]})
+    >>> describe_request({"values": {}, "shares": [[0, 2], [1, 1]]})
     'micro-batches L0 2, L1 1'
-    >>> asked_for({"values": {"quorum": 2, "lead": None}}), asked_for({"values": {"quarantined": False}})
+    >>> describe_request({"values": {"quorum": 2, "lead": None}}), describe_request({"values": {"quarantined": False}})
     ('quorum = 2, lead = none', 'a release')
-    >>> asked_for({"values": {"remove": True}})
+    >>> describe_request({"values": {"remove": True}})
     'a removal'
     """
     values = detail.get("values") or {}
-    for key, known in ROSTER_WORDS.items():
-        if key in values:
-            return known[bool(values[key])]
+    if "quarantined" in values:  # this and the next two are stored with the settings, but change none
+        return "a quarantine" if values["quarantined"] else "a release"
+    if "add" in values:
+        return "an addition"
+    if "remove" in values:
+        return "a removal"
     return tape_text.describe_change(detail)
-
-
-ROSTER_WORDS = {
-    "quarantined": ("a release", "a quarantine"),
-    "add": ("an addition",) * 2,
-    "remove": ("a removal",) * 2,
-}
-"""Words for requests that are stored with the settings but change none, for false and true."""
 
 
 def missed_by(detail: Detail) -> str:
@@ -50,33 +45,111 @@ def missed_by(detail: Detail) -> str:
     """
     if acted(detail):
         return ""
-    return "scheduled while the run was down" if detail.get("skipped") else "found no process"
+    if detail.get("skipped"):
+        return "scheduled while the run was down"
+    return "found no process"
 
 
 def who(record: Record) -> str:
     """Return the process that an event is about: the target, if one process acts on another."""
-    return label_of(record.peer if record.kind in ABOUT_PEER and record.peer >= 0 else record.process)
+    if record.kind in ABOUT_PEER and record.peer >= 0:
+        return label_of(record.peer)
+    return label_of(record.process)
 
 
 def row_of(event: int, time_s: float, record: Record, rel: str = "", at: bool = False) -> dict[str, Any]:
-    row = {
-        "event": event,
-        "time": f"{round(time_s, 2) + 0.0:.2f} s",
-        "who": who(record),
-        "text": sentence(record),
-        "rel": rel,
-    }
-    return row | ({"at": True} if at else {})
+    """Return a record as a row of an `EventList`.
+
+    Parameters
+    ----------
+    event
+        Its number on the tape; -1 for a row that cannot be chosen.
+    time_s
+        Its time [s from the start of training].
+    rel
+        Its relation to the held event: ``now``, ``past``, ``future`` or ``beside``; "" for none.
+    at
+        Whether the cursor stands on it.
+    """
+    rounded_s = round(time_s, 2) + 0.0  # the addition turns -0.0 into 0.0
+    row = {"event": event, "time": f"{rounded_s:.2f} s", "who": who(record), "text": sentence(record), "rel": rel}
+    if at:
+        row["at"] = True
+    return row
 
 
 def sentence(record: Record) -> str:
-    known = SENTENCES.get(record.kind)
-    return known(record) if known is not None else tape_text.word(Kind(record.kind).name.lower()) + _where(record)
+    """Return an event in words; for a kind without a sentence, its name with its round and fragment."""
+    if record.kind in SENTENCES:
+        return SENTENCES[record.kind](record)
+
+    kind_name = tape_text.word(Kind(record.kind).name.lower())
+    places = []
+    if record.round >= 0:
+        places.append(f"round {record.round:,}")
+    if record.fragment >= 0:
+        places.append(f"fragment {record.fragment:,}")
+    if not places:
+        return kind_name
+    return f"{kind_name} ({', '.join(places)})"
 
 
-def _where(record: Record) -> str:
-    places = [f"{name} {at:,}" for name, at in (("round", record.round), ("fragment", record.fragment)) if at >= 0]
-    return f" ({', '.join(places)})" if places else ""
+def _describe_lost_learner(record: Record) -> str:
+    if record.reason in OVER:
+        return f"has left: {explain_reason(record.reason)}"
+    return f"lost: {explain_reason(record.reason)}"
+
+
+def _describe_lost_quorum(record: Record) -> str:
+    text = f"quorum lost: {record.value:.0f} of {record.steps} needed"
+    if record.reason:
+        text += ", one is quarantined"
+    return text
+
+
+def _describe_merge(record: Record) -> str:
+    learners = tape_text.labels(merged_learners(record.detail)) or "learners"
+    return f"merged fragment {record.fragment} of {learners}: version {record.version} (round {record.round:,})"
+
+
+def _describe_change(record: Record) -> str:
+    """Return a change of the run's settings in words, or the quarantine or release of the record's peer."""
+    if record.peer < 0:
+        request = describe_request(record.detail) or "see the tape"
+        return f"settings changed: {request} (revision {record.setting})"
+
+    text = f"{label_of(record.peer)} released"
+    if record.detail.get("values", {}).get("quarantined"):
+        text = f"{label_of(record.peer)} quarantined"
+    if record.reason:
+        text += f": {record.reason}"
+    return text
+
+
+def _describe_process_start(record: Record) -> str:
+    if record.value > 1:
+        return f"process restart {record.value - 1:.0f}"
+    return "process started"
+
+
+def _describe_hang(record: Record) -> str:
+    part = name_hung_part(record.reason, record.detail.get("name", "a process"))
+    return f"{part} hung: no progress for {record.value:.1f} s"
+
+
+def _describe_injection(record: Record) -> str:
+    text = f"fault: {_name_fault(record)}"
+    if why_missed := missed_by(record.detail):
+        return f"{text}: {why_missed}"
+    if record.value > 0:
+        return f"{text} for {record.value:g} s"
+    return text
+
+
+def _name_fault(record: Record) -> str:
+    if record.peer >= 0:
+        return fault_name(record.reason, record.peer)
+    return fault_name(record.reason, record.process)
 
 
 ABOUT_PEER = frozenset(
@@ -105,37 +178,26 @@ SENTENCES: dict[int, Callable[[Record], str]] = {
     Kind.ROUNDS_BEGAN: lambda e: f"training began with {e.value:.0f} learners",
     Kind.LEARNER_JOINED: lambda e: f"joined: {explain_reason(e.reason)}",
     Kind.LEARNER_HEALED: lambda e: "in sync: has all weights and has taken a step",
-    Kind.LEARNER_LOST: lambda e: f"{'has left' if e.reason in OVER else 'lost'}: {explain_reason(e.reason)}",
+    Kind.LEARNER_LOST: _describe_lost_learner,
     Kind.LEARNER_STARVED: lambda e: f"missed {e.steps:,} rounds in a row; main cause: {explain_reason(e.reason)}",
     Kind.LEARNER_STALLED: lambda e: f"stalled: no step for {e.value:.2f} s",
     Kind.LEARNER_ADDED: lambda e: f"{label_of(e.peer)} was added to the run",
-    Kind.QUORUM_LOST: lambda e: (
-        f"quorum lost: {e.value:.0f} of {e.steps} needed" + (", one is quarantined" if e.reason else "")
-    ),
+    Kind.QUORUM_LOST: _describe_lost_quorum,
     Kind.QUORUM_REGAINED: lambda e: f"quorum regained: {e.value:.0f} available, {e.steps} needed",
     Kind.SELF_STOPPED: lambda e: f"paused for {e.value:.1f} s (process suspended or machine overloaded)",
     Kind.RUN_ENDED: lambda e: f"run ended: {e.reason}, {e.value:,.0f} merges",
     Kind.FRAGMENT_DROPPED: lambda e: f"outer gradient for round {e.round:,} not merged: {explain_reason(e.reason)}",
-    Kind.MERGED: lambda e: (
-        f"merged fragment {e.fragment} of {tape_text.labels(merged_learners(e.detail)) or 'learners'}: "
-        f"version {e.version} (round {e.round:,})"
-    ),
+    Kind.MERGED: _describe_merge,
     Kind.ROUND_OPENED: lambda e: f"opened round {e.round:,} for fragment {e.fragment}",
     Kind.ROUND_SKIPPED: lambda e: f"skipped round {e.round:,}: {e.detail.get('line') or explain_reason(e.reason)}",
     Kind.ROUND_ABORTED: lambda e: f"aborted round {e.round:,}: {explain_reason(e.reason)}",
-    Kind.SETTING_CHANGED: lambda e: (
-        _quarantine(e)
-        if e.peer >= 0
-        else f"settings changed: {asked_for(e.detail) or 'see the tape'} (revision {e.setting})"
-    ),
-    Kind.SETTING_REFUSED: lambda e: f"{asked_for(e.detail) or 'a change of settings'} was refused: {e.reason}",
-    Kind.PROCESS_STARTED: lambda e: f"process restart {e.value - 1:.0f}" if e.value > 1 else "process started",
-    Kind.PROCESS_HUNG: lambda e: (
-        f"{name_hung_part(e.reason, e.detail.get('name', 'a process'))} hung: no progress for {e.value:.1f} s"
-    ),
+    Kind.SETTING_CHANGED: _describe_change,
+    Kind.SETTING_REFUSED: lambda e: f"{describe_request(e.detail) or 'a change of settings'} was refused: {e.reason}",
+    Kind.PROCESS_STARTED: _describe_process_start,
+    Kind.PROCESS_HUNG: _describe_hang,
     Kind.PROCESS_ENDED: lambda e: f"process ended: {e.reason}",
-    Kind.FAULT_INJECTED: lambda e: f"fault: {_fault(e)}{_injected(e)}",
-    Kind.FAULT_ENDED: lambda e: f"fault over: {_fault(e)} after {e.value:.1f} s",
+    Kind.FAULT_INJECTED: _describe_injection,
+    Kind.FAULT_ENDED: lambda e: f"fault over: {_name_fault(e)} after {e.value:.1f} s",
     Kind.STORAGE_FREED: lambda e: f"disk space available again after {e.value:.1f} s without a merge",
     Kind.EVALUATED: lambda e: f"validation loss {e.value:.3f} after {e.steps:,} merges",
 }
@@ -151,22 +213,6 @@ NOTABLE = frozenset(map(Kind, SENTENCES)) - {
 """Kinds of event that a list shows; the others are routine."""
 
 
-def _fault(record: Record) -> str:
-    return fault_name(record.reason, record.peer if record.peer >= 0 else record.process)
-
-
-def _injected(record: Record) -> str:
-    missed = missed_by(record.detail)
-    if missed:
-        return f": {missed}"
-    return f" for {record.value:g} s" if record.value > 0 else ""
-
-
-def _quarantine(record: Record) -> str:
-    verb = "quarantined" if record.detail.get("values", {}).get("quarantined") else "released"
-    return f"{label_of(record.peer)} {verb}" + (f": {record.reason}" if record.reason else "")
-
-
 NAMED_MAX = 3
 """Most changed keys that are named."""
 
@@ -178,11 +224,16 @@ def preset_words(config: RunConfig) -> str:
     >>> preset_words(preset("tiny-4")), preset_words(preset("tiny-4").set({"learners": 2, "seed": 3}))
     ('preset tiny-4', 'preset tiny-4, learners = 2')
     """
+    if not config.preset:
+        return ""
     if config.preset not in PRESETS:
-        return f"preset {config.preset}" if config.preset else ""
-    changed = diff(starting_point(config), config)
-    named = [
-        f"{key} = {value_as_text(as_typed(key, new_value))}" for key, (_, new_value) in changed.items() if key != "seed"
-    ]
-    more = [f"{len(named) - NAMED_MAX} more changed"] if len(named) > NAMED_MAX else []
-    return ", ".join([f"preset {config.preset}", *named[:NAMED_MAX], *more])
+        return f"preset {config.preset}"
+
+    changes = []
+    for key, (_preset_value, value) in diff(starting_point(config), config).items():
+        if key != "seed":
+            changes.append(f"{key} = {value_as_text(as_typed(key, value))}")
+    clauses = [f"preset {config.preset}", *changes[:NAMED_MAX]]
+    if len(changes) > NAMED_MAX:
+        clauses.append(f"{len(changes) - NAMED_MAX} more changed")
+    return ", ".join(clauses)

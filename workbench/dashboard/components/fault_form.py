@@ -14,8 +14,7 @@ from workbench.dashboard.live.commands import ControlCommand
 from workbench.dashboard.live.watcher import RunWatcher
 from workbench.dashboard.session import Session
 from workbench.errors import ConfigError
-from workbench.faults.chaos import RATE_MAX
-from workbench.faults.chaos import STORM_KINDS as STORMY
+from workbench.faults.chaos import RATE_MAX, STORM_KINDS
 from workbench.faults.kinds import FAULT_KINDS, FAULTS, PARTS, SEED, SYNCER_KINDS
 from workbench.views.markup import html
 
@@ -35,13 +34,13 @@ class StormForm:
         self._rate.on_message = self._dialled
         self._kinds: Any = pn.widgets.CheckBoxGroup(
             label="kinds",
-            options=list(STORMY),
+            options=list(STORM_KINDS),
             value=list(storm.kinds),
             inline=True,
             margin=4,
             stylesheets=[style.WIDGET_SHEET],
         )
-        self._kinds.param.watch(lambda _: self._turn(int(storm.rate)), "value")  # the dial lags by a tick
+        self._kinds.param.watch(lambda _: self._set_rate(int(storm.rate)), "value")  # the dial lags by a tick
         self.update()
 
     def panel(self) -> Any:
@@ -50,7 +49,9 @@ class StormForm:
     def update(self) -> None:
         storm_thread = self._watcher.storm_thread
         rate = int(storm_thread.storm.rate)
-        state = f"On, {rate} per minute" if rate else "Off"
+        state = "Off"
+        if rate:
+            state = f"On, {rate} per minute"
 
         counts = f"{storm_thread.injected:,} injected"
         if storm_thread.missed:
@@ -62,16 +63,19 @@ class StormForm:
     def _dialled(self, message: dict[str, Any]) -> None:
         text = str(message.get("text", ""))
         is_rate = text.isdecimal() and int(text[:9]) <= RATE_MAX
-        self._rate.problem = "" if is_rate else f"allowed: 0 to {RATE_MAX}"
-        if is_rate and message.get("end"):
-            self._turn(int(text))
+        if not is_rate:
+            self._rate.problem = f"allowed: 0 to {RATE_MAX}"
+            return
+        self._rate.problem = ""
+        if message.get("end"):
+            self._set_rate(int(text))
 
-    def _turn(self, rate: int) -> None:
+    def _set_rate(self, rate: int) -> None:
         if self._session.may_control:
             self._watcher.storm_thread.set_rate(float(rate), tuple(self._kinds.value))
 
 
-OF_FIELDS: dict[str, dict[str, Any]] = {
+FIELD_OPTIONS: dict[str, dict[str, Any]] = {
     "persistent": {"choices": ["false", "true"]},
     "part": {"choices": list(PARTS)},
     SEED.key: {"hint": "drawn"},
@@ -100,11 +104,11 @@ class FaultForm:
     ) -> None:
         self._send = send
         self._learners = tuple(learners)
-        self._aimed = aimed
+        self._on_aim = aimed
         self._kind = "kill"
         self._target = min(learners, default=-1)
-        self._off = ""
-        self._texts = dict[str, str]()
+        self._why_no_target = ""
+        self._texts: dict[str, str] = {}  # of the kind's own keys
         self.at_s = at_s
         self._is_planned = bool(at_s)
         self._meaning = style.pane("")
@@ -117,77 +121,99 @@ class FaultForm:
 
     def choose(self, learner: int, off: str = "") -> None:
         """Select another learner; ``off`` is the reason that faults cannot act on it, if there is one."""
-        if (learner, off) != (self._target, self._off):
+        if (learner, off) != (self._target, self._why_no_target):
             self._target = learner
-            self._off = off
+            self._why_no_target = off
             self._show()
 
     def offer(self, learners: Sequence[int], off: str = "") -> None:
         """Offer these targets; the selected one stays, even if it has left."""
-        if (tuple(learners), off) != (self._learners, self._off):
+        if (tuple(learners), off) != (self._learners, self._why_no_target):
             self._learners = tuple(learners)
-            self._off = off
+            self._why_no_target = off
             self._show()
 
     def _show(self) -> None:
-        is_syncer = self._kind in SYNCER_KINDS
-        learners = sorted({*self._learners, self._target})
-        targets = ["syncer"] if is_syncer else [f"L{m}" for m in learners]
+        if self._kind in SYNCER_KINDS:
+            target = "syncer"
+            targets = [target]
+        else:
+            target = f"L{self._target}"
+            targets = [f"L{learner}" for learner in sorted({*self._learners, self._target})]
+        # A key that the previous kind had too keeps its text.
         self._texts = {key: self._texts.get(key, text) for key, text in usual_numbers(self._kind).items()}
+
         fields: list[dict[str, Any]] = [
             {"key": "fault", "choices": list(KINDS), "names": KIND_NAMES},
             {"key": "of", "choices": targets},
         ]
-        fields += [{"key": "at_s", "hint": "s"}] if self._is_planned else []
-        fields += [{"key": key, **OF_FIELDS.get(key, {})} for key in self._texts]
-        values = {"fault": self._kind, "of": "syncer" if is_syncer else f"L{self._target}", "at_s": self.at_s}
-        self.fields.param.update(values=values | self._texts, fields=fields, problems=self._why())
+        if self._is_planned:
+            fields.append({"key": "at_s", "hint": "s"})
+        for key in self._texts:
+            fields.append({"key": key, **FIELD_OPTIONS.get(key, {})})
+        values = {"fault": self._kind, "of": target, "at_s": self.at_s, **self._texts}
+        self.fields.param.update(values=values, fields=fields, problems=self._collect_target_problems())
+
         meaning = FAULT_KINDS[self._kind].replace("`", "")
         self._meaning.object = html(t'<p class="quiet">{meaning}</p>')
 
-    def _why(self) -> dict[str, str]:
+    def _collect_target_problems(self) -> dict[str, str]:
         """Return the reason that faults cannot act on the selected learner, by field."""
-        return {"of": self._off} if self._off and self._kind not in SYNCER_KINDS else {}
+        if self._why_no_target and self._kind not in SYNCER_KINDS:
+            return {"of": self._why_no_target}
+        return {}
 
     def on_message(self, message: dict[str, Any]) -> None:
+        """Check what the user has typed, and send the fault if the button was pressed and all of it is valid."""
         texts = {key: str(text) for key, text in dict(message.get("values", {})).items()}
         kind = texts.pop("fault", self._kind)
         target = texts.pop("of", "")
         self.at_s = texts.pop("at_s", self.at_s)
         self._texts = texts
-        learner = int(target[1:]) if target[1:].isdecimal() else self._target
         if kind != self._kind and kind in KINDS:
             self._kind = kind
             self._show()
             return
-        if learner != self._target:
-            self._target = learner
-            self._aimed(learner)
+
+        learner_text = target[1:]  # after the "L"
+        if learner_text.isdecimal() and int(learner_text) != self._target:
+            self._target = int(learner_text)
+            self._on_aim(self._target)
+
         try:
-            asked = self.asked()
+            command = self.asked()
         except ConfigError as error:
             self.refuse(error)
             return
-        self.fields.problems = self._why()
-        if message.get("go") and not self._why():
-            self._send(asked)
+        problems = self._collect_target_problems()
+        self.fields.problems = problems
+        if message.get("go") and not problems:
+            self._send(command)
 
     def asked(self) -> ControlCommand:
         """Return the fault in the fields. Raises ConfigError: a text is not a number, or one is out of range."""
         values = {key: number_of(key, text) for key, text in self._texts.items() if text.strip()}
-        return commands.fault(self._kind, -1 if self._kind in SYNCER_KINDS else self._target, **values)
+        if self._kind in SYNCER_KINDS:
+            return commands.fault(self._kind, -1, **values)
+        return commands.fault(self._kind, self._target, **values)
 
     def refuse(self, error: ConfigError) -> None:
         """Show an error at the field that it names."""
-        has_field = error.key in (*self._texts, "at_s")
-        self.fields.problems = {error.key: beside_field(error)} if has_field else {"fault": str(error)}
+        if error.key in (*self._texts, "at_s"):
+            self.fields.problems = {error.key: beside_field(error)}
+        else:
+            self.fields.problems = {"fault": str(error)}
 
 
 def usual_numbers(kind: str) -> dict[str, str]:
     """Return the usual values of a kind's own keys as texts; "" for random ones."""
-    return {
-        parameter.key: "" if parameter == SEED else text_of(parameter.usual) for parameter in FAULTS[kind].parameters
-    }
+    texts = {}
+    for parameter in FAULTS[kind].parameters:
+        if parameter == SEED:
+            texts[parameter.key] = ""
+        else:
+            texts[parameter.key] = text_of(parameter.usual)
+    return texts
 
 
 def number_of(key: str, text: str) -> float | int | bool | str:
@@ -197,6 +223,8 @@ def number_of(key: str, text: str) -> float | int | bool | str:
     if key == "part":
         return text
     try:
-        return int(text) if key in ("count", "seed") else float(text)
+        if key in ("count", "seed"):
+            return int(text)
+        return float(text)
     except ValueError:
         raise ConfigError(f"{key} = {quote_value(text)}; allowed: a number", key=key) from None

@@ -68,16 +68,37 @@ class Fields(Component):
 
 
 def field_of(key: str, now: str = "", *, folded: bool = False) -> dict[str, Any]:
-    """Return the field of a setting; ``now`` is its present value, which must be among the choices."""
+    """Return the field of a setting, for `Fields`.
+
+    Parameters
+    ----------
+    now
+        Its present value as text, which joins its choices if it has any.
+    folded
+        Whether the field is shown only on request.
+    """
     setting = SETTINGS.get(key)
-    choices = ("true", "false") if setting and setting.kind is bool else CHOICES.get(key)
-    about = f"{', '.join([key, *ALIASES.get(key, ())])}: {setting.help}" if setting else ""
+    about = ""
+    if setting:
+        names = ", ".join([key, *ALIASES.get(key, ())])
+        about = f"{names}: {setting.help}"
     group = next(name for name, beginnings in GROUPS.items() if key.startswith(beginnings))
-    field = {"key": key, "label": key, "about": about, "folded": folded, "group": group}
-    return field | ({"choices": sorted({*choices, now} - {""})} if choices else {"hint": span(key)})
+    field: dict[str, Any] = {"key": key, "label": key, "about": about, "folded": folded, "group": group}
+
+    choices = CHOICES.get(key)
+    if setting and setting.kind is bool:
+        choices = ("true", "false")
+    if choices:
+        field["choices"] = sorted({*choices, now} - {""})
+    else:
+        field["hint"] = span(key)
+    return field
 
 
 def text_of(value: Any) -> str:
+    """Return a value as a user would type it."""
+    if value is None:
+        return "none"
     if isinstance(value, bool):
         return str(value).lower()
     if isinstance(value, tuple) and value and isinstance(value[0], str):  # a script's command
@@ -86,7 +107,7 @@ def text_of(value: Any) -> str:
         return f"[{', '.join(map(text_of, value))}]"
     if isinstance(value, float) and float(f"{value:g}") == value:
         return f"{value:g}"
-    return "none" if value is None else str(value)
+    return str(value)
 
 
 def assignments(text: str) -> dict[str, str]:
@@ -95,9 +116,11 @@ def assignments(text: str) -> dict[str, str]:
     >>> assignments("quorum=3, outer_lr = 0.5")
     {'quorum': '3', 'outer_learning_rate': '0.5'}
     """
+    if not text.strip():
+        return {}
     texts = {}
-    for item in each_setting([text], SETTINGS) if text.strip() else ():
-        name, equals, value = (part.strip() for part in item.partition("="))
+    for assignment in each_setting([text], SETTINGS):
+        name, equals, value = map(str.strip, assignment.partition("="))
         if not equals:
             raise ConfigError("write key=value, with commas between several")
         key = known_key(name, SETTINGS)
@@ -128,7 +151,22 @@ def typed(texts: FieldTexts) -> tuple[dict[str, Any], dict[str, str]]:
 
 
 def without_effect(keys: Iterable[str], values: Mapping[str, Any], clock: str = "real") -> dict[str, str]:
-    """Return the settings that others make ineffective, with the reasons."""
-    reasons = {key: idle_beside(key, values, clock) for key in keys if key in SETTINGS}
-    clocks = {"--clock real": "real processes", "--clock virtual": "a sweep"}
-    return {key: f"no effect with {clocks.get(why, why)}" for key, why in reasons.items() if why}
+    """Return a note for each setting that others make ineffective, by key.
+
+    Parameters
+    ----------
+    keys
+        The fields to check; those that are no settings are skipped.
+    values
+        All settings of a configuration, by key.
+    clock
+        That of the run: ``real`` or ``virtual``.
+    """
+    page_words = {"--clock real": "real processes", "--clock virtual": "a sweep"}  # a page has no flags
+    notes = {}
+    for key in keys:
+        if key not in SETTINGS:
+            continue
+        if cause := idle_beside(key, values, clock):
+            notes[key] = f"no effect with {page_words.get(cause, cause)}"
+    return notes

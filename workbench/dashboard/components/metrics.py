@@ -1,5 +1,7 @@
 """Metric cards: the numbers of a recorded run at the cursor, with definition, formula and unit on hover."""
 
+import math
+
 from workbench.dashboard.components import style
 from workbench.tape.causality.run_state import Moment
 from workbench.views.summary_table import quantity
@@ -17,38 +19,49 @@ SETTINGS = "Current revision of the live settings, and the merge rule."
 def metric_cards_at(moment: Moment, tokens: dict[str, float] | None) -> str:
     """Return the metric cards at a moment of a tape; ``tokens`` is None while they are being counted."""
     learners = [learner for learner in moment.learners if learner.expected]
-    loss = [learner.loss for learner in learners if learner.connected and learner.loss == learner.loss]
     alive = sum(learner.alive for learner in learners)
-    reachable = sum(learner.connected for learner in learners)
-    validation = moment.validation
-    quorum = moment.settings.get("quorum")
+    connected = sum(learner.connected for learner in learners)
     cards = [
-        style.metric_card(
-            "loss",
-            f"{sum(loss) / len(loss):.3f}" if loss else "–",
-            "nothing evaluated yet" if validation is None else f"validation {validation[1]:.3f}",
-            LOSS,
-        ),
+        _make_loss_card(moment),
         style.metric_card("merges", f"{moment.merges:,}", f"{len(moment.rounds)} rounds in flight", MERGES),
-        style.metric_card("alive / connected", f"{alive} / {reachable}", f"of {len(learners)} learners", PARTICIPATION),
-        style.metric_card(
-            "✕ quorum lost" if moment.quorum_lost else "quorum",
-            f"{reachable} of {len(learners)}",
-            f"{quorum} needed" if quorum is not None else "",
-            QUORUM,
-            bad=moment.quorum_lost,
-        ),
-        _share(tokens),
+        style.metric_card("alive / connected", f"{alive} / {connected}", f"of {len(learners)} learners", PARTICIPATION),
+        _make_quorum_card(moment, connected, expected=len(learners)),
+        _make_share_card(tokens),
         style.metric_card("settings", f"revision {moment.revision}", moment.settings.get("merge", ""), SETTINGS),
     ]
     return style.metric_cards(cards)
 
 
-def _share(tokens: dict[str, float] | None) -> str:
+def _make_loss_card(moment: Moment) -> str:
+    losses = []
+    for learner in moment.learners:
+        if learner.expected and learner.connected and not math.isnan(learner.loss):
+            losses.append(learner.loss)
+    mean_loss = "–"
+    if losses:
+        mean_loss = f"{sum(losses) / len(losses):.3f}"
+
+    if moment.validation is None:
+        return style.metric_card("loss", mean_loss, "nothing evaluated yet", LOSS)
+    validation_loss = moment.validation[1]
+    return style.metric_card("loss", mean_loss, f"validation {validation_loss:.3f}", LOSS)
+
+
+def _make_quorum_card(moment: Moment, connected: int, expected: int) -> str:
+    label = "✕ quorum lost" if moment.quorum_lost else "quorum"
+    quorum = moment.settings.get("quorum")
+    needed = ""
+    if quorum is not None:
+        needed = f"{quorum} needed"
+    return style.metric_card(label, f"{connected} of {expected}", needed, QUORUM, bad=moment.quorum_lost)
+
+
+def _make_share_card(tokens: dict[str, float] | None) -> str:
     if tokens is None:
         return style.metric_card(MERGED_SHARE.label, "…", "counting tokens", COUNTING)
     processed = tokens.get("tokens_processed", 0.0)
     merged = tokens.get("tokens_merged", 0.0)
-    return style.metric_card(
-        MERGED_SHARE.label, f"{merged / processed:.0%}" if processed else "–", "of tokens processed", SHARE
-    )
+    share = "–"
+    if processed:
+        share = f"{merged / processed:.0%}"
+    return style.metric_card(MERGED_SHARE.label, share, "of tokens processed", SHARE)

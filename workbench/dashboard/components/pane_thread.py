@@ -32,17 +32,25 @@ class _PaneThread:
         message = session.deserialize(parts, content=False, copy=False)  # the content may be deserialized only once
         if message["msg_type"] in ("comm_open", "comm_msg"):
             content = session.unpack(message["content"])
-            if client := self._clients.get(content["comm_id"]) or self._client_named(content.get("target_name")):
+            client = self._clients.get(content["comm_id"]) or self._find_client(content.get("target_name"))
+            if client:
                 self._clients[content["comm_id"]] = client
                 self._loop.call_soon_threadsafe(self._handle, client, session.deserialize(parts, copy=False))
                 return
         await self._kernel.shell_channel_thread_main(frames)
 
-    def _client_named(self, target: str | None) -> Any:
+    def _find_client(self, target: str | None) -> Any:
+        """Return Panel's end of the comm of this name, if a live pane has it; else None."""
+        views = []
         with self.lock:
-            views = [pn.state._views.get(ref) for pane in self.panes for ref in list(pane._models)]
-        clients = (client for view in views if view for _, client in list(view[0]._comms.values()))
-        return next((client for client in clients if client.id == target), None)
+            for pane in self.panes:
+                views.extend(map(pn.state._views.get, list(pane._models)))  # a copy: other threads change the models
+        for view in filter(None, views):
+            root = view[0]
+            for _comm, client in list(root._comms.values()):
+                if client.id == target:
+                    return client
+        return None
 
     def _handle(self, client: Any, message: dict[str, Any]) -> None:
         if message["msg_type"] == "comm_open":
@@ -55,14 +63,16 @@ class _PaneThread:
 
 
 @cache
-def _pane_thread() -> _PaneThread | None:
+def _start_pane_thread() -> _PaneThread | None:
     kernel: Any = getattr(kernel_shell(), "kernel", None)
     is_supported = getattr(kernel, "shell_channel_thread", None) and hasattr(kernel, "shell_channel_thread_main")
-    return _PaneThread(kernel) if is_supported else None
+    if not is_supported:
+        return None
+    return _PaneThread(kernel)
 
 
 def serve_while_busy(pane: Any) -> None:
     """Handle the messages of every output that shows a Panel object on the thread, if the kernel allows it."""
-    if thread := _pane_thread():
+    if thread := _start_pane_thread():
         with thread.lock:
             thread.panes.add(pane)

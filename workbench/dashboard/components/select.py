@@ -50,14 +50,28 @@ def labelled(texts: Iterable[str]) -> dict[str, str]:
 def select(
     label: str, options: Mapping[str, Any], value: Any, width: int, chosen: Callable[[Any], Any], margin: int = 0
 ) -> Any:
-    """Return a select of ``width`` pixels; ``chosen`` is called with a new value."""
+    """Return a `Select`.
+
+    Parameters
+    ----------
+    label
+        The text above it.
+    options
+        Its values, by their labels.
+    value
+        The one that is chosen at first.
+    width, margin
+        Its width, and the room around it [pixels].
+    chosen
+        Called with each new value, also one that the server sets.
+    """
     widget = Select(label=label, options=dict(options), value=value, width=width, margin=margin, sizing_mode=None)
 
-    def changed(event: Any) -> None:
+    def on_change(event: Any) -> None:
         if in_kernel_event():
             after_event(widget, partial(chosen, event.new))
         else:
             chosen(event.new)
 
-    widget.param.watch(changed, "value")
+    widget.param.watch(on_change, "value")
     return widget

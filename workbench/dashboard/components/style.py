@@ -11,11 +11,13 @@ from workbench.views.markup import data_table, html, join
 from workbench.views.page_parts import PARTS_CSS, ButtonRank, button_html, declarations
 from workbench.views.result import result_html
 
-LINE, CARD, PAST = (f"var(--wb-{name})" for name in ("line", "card", "past"))
-"""Variables of `workbench.views.page_parts.COLOURS` for styles that are written in Python."""
+# Variables of `workbench.views.page_parts.COLOURS` for styles that are written in Python.
+LINE = "var(--wb-line)"
+CARD = "var(--wb-card)"
+PAST = "var(--wb-past)"
 
 
-def _variables(theme: str) -> str:
+def _declare_colours(theme: str) -> str:
     """Return the declarations of our colours, and of those that Panel's widgets use."""
     return (
         f"{declarations(theme)} --design-background-color: var(--wb-card); "
@@ -30,18 +32,20 @@ SCRIPTS = Path(__file__).parents[1] / "scripts"
 def sheet(name: str) -> str:
     """Return a style sheet, "" if there is none; it names colours as ``var(--wb-text)``."""
     path = SCRIPTS / f"{name}.css"
-    return path.read_text(encoding="utf-8") if path.exists() else ""
+    if not path.exists():
+        return ""
+    return path.read_text(encoding="utf-8")
 
 
 SHEET_OF_PAGE = f"""
-:root {{ {_variables("light")} }}
-:root[data-theme="dark"] {{ {_variables("dark")} }}
+:root {{ {_declare_colours("light")} }}
+:root[data-theme="dark"] {{ {_declare_colours("dark")} }}
 {sheet("page")}"""
 
 
 SHEET_OF_CELL = f"""
-:host {{ {_variables("light")} background: var(--wb-ground); color: var(--wb-text); outline: none; }}
-:host([data-theme="dark"]) {{ {_variables("dark")} }}
+:host {{ {_declare_colours("light")} background: var(--wb-ground); color: var(--wb-text); outline: none; }}
+:host([data-theme="dark"]) {{ {_declare_colours("dark")} }}
 {sheet("page")}"""
 SHEET = PARTS_CSS + sheet("pane")
 
@@ -72,7 +76,9 @@ class EscapingPane(pn.pane.HTML):
 
     @classmethod
     def applies(cls, obj: Any) -> float | bool | None:
-        return None if isinstance(obj, str) else False  # None: never chosen by pn.panel()
+        if isinstance(obj, str):
+            return None  # it applies, but pn.panel() never chooses it
+        return False
 
     def _transform_object(self, obj: Any) -> dict[str, Any]:
         return super()._transform_object(str(escape(obj or "")))
@@ -80,7 +86,9 @@ class EscapingPane(pn.pane.HTML):
     def _process_param_change(self, params: dict[str, Any]) -> dict[str, Any]:
         """Hide by a CSS class: Panel's view raises if ``visible`` becomes true while its page loads."""
         if params.keys() & {"visible", "css_classes"}:
-            classes = self.css_classes if self.visible else [*self.css_classes, "wb-hidden"]
+            classes = self.css_classes
+            if not self.visible:
+                classes = [*classes, "wb-hidden"]
             params = {**params, "visible": True, "css_classes": classes}
         return super()._process_param_change(params)
 
@@ -105,8 +113,12 @@ def cell(*parts: Any) -> pn.Column:
 
 def card(*parts: Any, **options: Any) -> pn.Column:
     """Return a card; strings among its parts become panes."""
-    shown = (pane(part) if isinstance(part, str) else part for part in parts)
-    return pn.Column(*shown, sizing_mode="stretch_width", margin=0, styles={**CARD_STYLE, **options})
+    contents = []
+    for part in parts:
+        if isinstance(part, str):
+            part = pane(part)
+        contents.append(part)
+    return pn.Column(*contents, sizing_mode="stretch_width", margin=0, styles={**CARD_STYLE, **options})
 
 
 def scrolled(most: int, part: Any) -> pn.Column:
@@ -117,9 +129,22 @@ def scrolled(most: int, part: Any) -> pn.Column:
 def button(
     name: str, pressed: Callable[..., Any], *, primary: bool = False, rank: ButtonRank = "secondary", **options: Any
 ) -> Any:
-    """Return a button of a rank; ``primary`` is short for ``rank="primary"``."""
-    css_classes = ["primary" if primary else rank]
-    widget = pn.widgets.Button(label=name, stylesheets=[WIDGET_SHEET], css_classes=css_classes, **options)
+    """Return a Panel button in the look of the pages.
+
+    Parameters
+    ----------
+    name
+        The words on it.
+    pressed
+        Called with Panel's event at each click.
+    primary
+        Short for ``rank="primary"``.
+    rank
+        Its emphasis.
+    """
+    if primary:
+        rank = "primary"
+    widget = pn.widgets.Button(label=name, stylesheets=[WIDGET_SHEET], css_classes=[rank], **options)
     widget.on_click(pressed)
     return widget
 
@@ -139,7 +164,7 @@ def stack(*parts: Any) -> pn.Column:
 
 
 def column(*parts: Any, share: int = 1, least: int = 420) -> pn.Column:
-    """Return the style of a column of `beside`: its share of the width, and its least width [pixels]."""
+    """Return a column for `beside`, with its share of the width and its least width [pixels]."""
     styles = {"flex": f"{share} 1 {least}px", "min-width": "0", "gap": f"{SPACE}px", "height": "auto"}
     return pn.Column(*parts, sizing_mode="stretch_width", margin=0, styles=styles, stylesheets=[NO_GAP])
 
@@ -157,22 +182,30 @@ def header_html(
     ----------
     name
         Title of the page; "" if it has a heading of its own.
+    badges
+        Short texts beside the title, or in the bar if there is none; empty ones are left out.
     links, pages
         Text and address of this page's links, and of the pages that every header offers.
     current
         Text of the entry of ``pages`` that is open.
     """
-    entries = join(_page_link_html(text, to, is_current=text == current) for text, to in pages)
+    navigation = ""
+    if pages:
+        entries = join(_page_link_html(text, to, is_current=text == current) for text, to in pages)
+        navigation = html(t'<nav aria-label="pages">{entries}</nav>')
+
     badges_html = join(html(t'<span class="badge">{badge}</span>') for badge in badges if badge)
-    title = html(t'<h1 class="unseen">{current}</h1>') if current else ""
+    title = ""
     if name and name != current:
         title = html(t'<div class="run-title"><h1>{name}</h1>{badges_html}</div>')
         badges_html = html(t"")
+    elif current:
+        title = html(t'<h1 class="unseen">{current}</h1>')
+
     tools = [
         do("commands", "⋯", "commands", rank="quiet"),
         do("theme", "◐", "dark or light", rank="quiet"),
     ]
-    navigation = html(t'<nav aria-label="pages">{entries}</nav>') if entries else ""
     links_html = join(html(t'<a href="{to}">{text}</a>') for text, to in links)
     return html(
         t'<div class="head"><span class="brand">{LOGO}workbench</span>{navigation}'
@@ -181,17 +214,36 @@ def header_html(
 
 
 def _page_link_html(text: str, to: str, *, is_current: bool) -> str:
-    mark = html(t' aria-current="page"') if is_current else ""
-    return html(t'<a href="{to}"{mark}>{text}</a>')
+    if is_current:
+        return html(t'<a href="{to}" aria-current="page">{text}</a>')
+    return html(t'<a href="{to}">{text}</a>')
 
 
 def table(label: str, heads: Sequence[str], rows: Iterable[str | Iterable[str]], css_class: str = "") -> str:
-    """Return a table of `data_table` that scrolls sideways if it is too wide; its first column stays."""
+    """Return a table that scrolls sideways if it is too wide; its first column stays.
+
+    Parameters
+    ----------
+    label
+        Its name for screen readers.
+    heads, rows, css_class
+        As `data_table` takes them.
+    """
     return region(label, data_table(heads, rows, css_class))
 
 
 def region(label: str, inner: str, css_class: str = "wide") -> str:
-    """Return a part that scrolls, and can be reached by keyboard."""
+    """Return a part that scrolls, and can be reached by keyboard.
+
+    Parameters
+    ----------
+    label
+        Its name for screen readers.
+    inner
+        Its content, as text or `Markup`.
+    css_class
+        ``wide`` scrolls sideways, and ``scrolled`` down.
+    """
     return html(t'<div class="{css_class}" tabindex="0" role="region" aria-label="{label}">{inner}</div>')
 
 
@@ -206,13 +258,29 @@ def banner(sentence: str, next_step: str = "", *, bad: bool = False) -> pn.pane.
 
 def banner_html(sentence: str, next_step: str = "", *, bad: bool = False) -> str:
     """Return a prominent sentence with the next step."""
-    more = html(t'<p class="quiet">{next_step}</p>') if next_step else ""
+    more = ""
+    if next_step:
+        more = html(t'<p class="quiet">{next_step}</p>')
     bad_class = " bad" if bad else ""
     return html(t'<div class="banner{bad_class}" role="status"><p>{sentence}</p>{more}</div>')
 
 
 def metric_card(what: str, number: str, more: str, meaning: str, *, bad: bool = False) -> str:
-    """Return a number with its name, a second line, and its definition on hover."""
+    """Return the card of one metric.
+
+    Parameters
+    ----------
+    what
+        Its name.
+    number
+        Its value, formatted.
+    more
+        The line below the value.
+    meaning
+        Its definition, shown on hover.
+    bad
+        Whether the card is coloured as a problem.
+    """
     bad_class = " bad" if bad else ""
     return html(
         t'<div class="vital{bad_class}" title="{meaning}"><div class="what">{what}</div>'

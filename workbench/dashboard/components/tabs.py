@@ -27,8 +27,9 @@ class ScriptPreloader(Component):
 
 def preload_scripts(contents: Iterable[Any]) -> ScriptPreloader:
     """Return the preloader for the components inside some Panel objects."""
-    classes = {type(component) for content in contents for component in content.select(Component)}
-    classes.add(Select)  # a grid of curves adds its selects once it is shown
+    classes: set[type[Component]] = {Select}  # a grid of curves adds its selects once it is shown
+    for content in contents:
+        classes.update(map(type, content.select(Component)))
     components = [component_class() for component_class in sorted(classes, key=str)]
     return ScriptPreloader(components=components, visible=False)
 
@@ -47,7 +48,9 @@ class Tabs:
     ) -> None:
         self.contents = dict(contents)
         self.on_change = on_change
-        self.chosen = chosen if chosen in self.contents else ""
+        self.chosen = ""
+        if chosen in self.contents:
+            self.chosen = chosen
         self._row = style.pane("")
         self._body = pn.Column(sizing_mode="stretch_width", margin=(style.SPACE, 0, 0, 0))
         preloader = preload_scripts(self.contents.values())
@@ -70,4 +73,7 @@ class Tabs:
 
     def _show(self) -> None:
         self._row.object = tabs_html(self.contents, self.chosen)
-        self._body[:] = [self.contents[self.chosen]] if self.chosen else []
+        if self.chosen:
+            self._body[:] = [self.contents[self.chosen]]
+        else:
+            self._body[:] = []

@@ -64,9 +64,14 @@ class Timeline(Component):
 
     def place(self, cursor_s: float | None = None, view: tuple[float, float] | None = None) -> None:
         """Move the cursor, the view [s], or both."""
-        given = {name: value for name, value in (("cursor_s", cursor_s), ("view", view)) if value is not None}
+        position: dict[str, Any] = {}
+        if cursor_s is not None:
+            position["cursor_s"] = cursor_s
+        if view is not None:
+            position["view"] = view
         # The serial number makes it a change also where the user has moved away from the same place.
-        self.position = {**given, "serial": self.position.get("serial", 0) + 1}
+        position["serial"] = self.position.get("serial", 0) + 1
+        self.position = position
 
     def act(self, action: str) -> None:
         """Do what a key does, such as ``play`` or ``closer``."""

@@ -114,8 +114,14 @@ COMMON: tuple[PaletteCommand, ...] = (
 )
 """Commands of every page."""
 
-SIGNS = [[sign, ", ".join(word for word in STATES if STATES[word] == sign)] for sign in dict.fromkeys(STATES.values())]
-"""Each sign of learners with the states that it stands for."""
+
+def _list_signs() -> list[list[str]]:
+    """Return each sign of learners with the states that it stands for."""
+    states_by_sign: dict[str, list[str]] = {}
+    for state, sign in STATES.items():
+        states_by_sign.setdefault(sign, []).append(state)
+    return [[sign, ", ".join(states)] for sign, states in states_by_sign.items()]
+
 
 TAKE = {
     "link": ("copy link", "a read-only link to this view"),
@@ -134,11 +140,20 @@ TAKE = {
 
 def take_commands(*names: str) -> list[PaletteCommand]:
     """Return some of these buttons as commands for the list on Ctrl+K."""
-    return [[f"export {TAKE[name][0]}: {TAKE[name][1]}", "", {"do": name}] for name in names]
+    commands = []
+    for name in names:
+        text, meaning = TAKE[name]
+        commands.append([f"export {text}: {meaning}", "", {"do": name}])
+    return commands
 
 
 def take_html(*names: str) -> str:
-    return join(style.do(name, TAKE[name][0], ": ".join(TAKE[name])) for name in names)
+    """Return some of the buttons of `TAKE`."""
+    buttons = []
+    for name in names:
+        text, meaning = TAKE[name]
+        buttons.append(style.do(name, text, f"{text}: {meaning}"))
+    return join(buttons)
 
 
 class Browser(Component):
@@ -165,7 +180,7 @@ class Browser(Component):
     scripts = ("make", "known", "palette", "cell", "browser")
     place = param.Dict(default={})
     to = param.String(default="")
-    signs = param.List(default=SIGNS)
+    signs = param.List(default=_list_signs())
     commands = param.List(default=list(COMMON))
     places = param.String(default="")
     seen = param.String(default="")
@@ -195,6 +210,7 @@ class Browser(Component):
         self.text = {}
 
     def offer_file(self, name: str, kind: str, data: bytes) -> None:
+        """Have the browser save a file; ``kind`` is its MIME type."""
         self.file = {"name": name, "type": kind, "data": base64.b64encode(data).decode()}
         self.file = {}
 
@@ -210,22 +226,28 @@ class DescribedFigure:
     def __init__(self, which: str, **options: Any) -> None:
         self._which = which
         self.tabled = False
-        self._shown: tuple[str, Any] = "", None
+        self._sentence = ""
+        self._figure: Any = None
         self.plot = pn.pane.Bokeh(None, sizing_mode="stretch_width", margin=0, **options)
         self.pane = style.pane("")
 
     def show(self, sentence: str, figure: Any) -> None:
-        self._shown = sentence, figure
+        self._sentence = sentence
+        self._figure = figure
         if self.plot.object is not figure:
             self.plot.object = figure
-        name = f"table: the numbers of the {self._which}"
+
+        caption = ""
+        if sentence:
+            caption = html(t'<span class="quiet grow">{sentence}</span>')
+        title = f"table: the numbers of the {self._which}"
+        button = style.do("table", "table", title, rank="quiet", pressed=self.tabled, which=self._which)
         table = ""
-        press = style.do("table", "table", name, rank="quiet", pressed=self.tabled, which=self._which)
         if self.tabled and figure is not None:
             table = style.region(f"numbers of the {self._which}", figure_table_html(figure), "scrolled")
-        caption = html(t'<span class="quiet grow">{sentence}</span>') if sentence else ""
-        self.pane.object = html(t'<p class="dos">{caption} {press}</p>{table}')
+        self.pane.object = html(t'<p class="dos">{caption} {button}</p>{table}')
 
     def turn(self) -> None:
+        """Show or hide the table."""
         self.tabled = not self.tabled
-        self.show(*self._shown)
+        self.show(self._sentence, self._figure)
