@@ -41,7 +41,7 @@ class _PaneThread:
 
     def _find_client(self, target: str | None) -> Any:
         """Return Panel's end of the comm of this name, if a live pane has it; else None."""
-        views = []
+        views: list[Any] = []
         with self.lock:
             for pane in self.panes:
                 views.extend(map(pn.state._views.get, list(pane._models)))  # a copy: other threads change the models
