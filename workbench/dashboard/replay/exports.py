@@ -12,7 +12,7 @@ from typing import Any
 from workbench.dashboard.components import style
 from workbench.dashboard.components.widgets import TAKE, Browser, take_html
 from workbench.dashboard.replay.figure_updates import SMOOTHED, USUAL_FIGURE
-from workbench.dashboard.replay.recording import Recording
+from workbench.dashboard.replay.recording import Recording, find_held_event
 from workbench.dashboard.session import Session
 from workbench.dashboard.urls import PageAddress
 from workbench.errors import ConfigError
@@ -31,23 +31,23 @@ type DownloadFile = tuple[str, str, bytes]
 """End of a file's name, its type and content."""
 
 
-def trace(recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) -> DownloadFile:
+def _export_trace(recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) -> DownloadFile:
     """Return a compressed trace for ui.perfetto.dev."""
     with tempfile.TemporaryDirectory() as scratch:
         path = export(recording.tape, "perfetto", Path(scratch) / "trace.json.gz")
         return ".json.gz", "application/gzip", path.read_bytes()
 
 
-def tables(recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) -> DownloadFile:
+def _export_tables(recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) -> DownloadFile:
     packed = io.BytesIO()
     with tempfile.TemporaryDirectory() as scratch, zipfile.ZipFile(packed, "w", zipfile.ZIP_DEFLATED) as archive:
-        made = export(recording.tape, "csv", Path(scratch) / "tables")
-        for path in sorted(made.rglob("*.csv")):
-            archive.write(path, path.relative_to(made).as_posix())
+        folder = export(recording.tape, "csv", Path(scratch) / "tables")
+        for path in sorted(folder.rglob("*.csv")):
+            archive.write(path, path.relative_to(folder).as_posix())
     return "-csv.zip", "application/zip", packed.getvalue()
 
 
-def report(
+def _export_report(
     recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions, secrets: Sequence[str] = ()
 ) -> DownloadFile:
     """Return the file of ``workbench share``, which opens at the cursor and holds none of ``secrets``."""
@@ -57,13 +57,13 @@ def report(
     return ".html", "text/html", shared.text.encode(errors="replace")
 
 
-def lanes_svg(recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) -> DownloadFile:
+def _export_lanes_svg(recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) -> DownloadFile:
     from workbench.views.animation import svg_text
 
     return "-lanes.svg", "image/svg+xml", svg_text(recording.tape, theme=theme, **lanes).encode()
 
 
-def grid(recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) -> DownloadFile:
+def _export_grid_svg(recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) -> DownloadFile:
     from workbench.views.animation import GridAnimation
 
     animation = GridAnimation(recording.tape, speed=1e12, theme=theme)
@@ -71,7 +71,7 @@ def grid(recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) 
     return f"-{at.event}.svg", "image/svg+xml", svg_text.encode()
 
 
-def grid_gif(recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) -> DownloadFile:
+def _export_grid_gif(recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) -> DownloadFile:
     """Return the learners over the chosen part of the run, or over all of it, as a GIF."""
     from workbench import views
 
@@ -82,12 +82,12 @@ def grid_gif(recording: Recording, at: PageAddress, theme: str, lanes: LaneOptio
 
 
 FILES: dict[str, tuple[Callable[[Recording, PageAddress, str, LaneOptions], DownloadFile], str]] = {
-    "perfetto": (trace, "perfetto"),
-    "csv": (tables, "csv"),
-    "report": (report, ""),
-    "grid": (grid, "svg"),
-    "lanes_svg": (lanes_svg, "svg"),
-    "gif": (grid_gif, "gif"),
+    "perfetto": (_export_trace, "perfetto"),
+    "csv": (_export_tables, "csv"),
+    "report": (_export_report, ""),
+    "grid": (_export_grid_svg, "svg"),
+    "lanes_svg": (_export_lanes_svg, "svg"),
+    "gif": (_export_grid_gif, "gif"),
 }
 """Files that a page offers, and the format of ``workbench export`` that replaces a large one; "": ``share``."""
 OF_ALL_EVENTS = ("perfetto", "csv", "report")
@@ -96,43 +96,64 @@ OF_ALL_EVENTS = ("perfetto", "csv", "report")
 def made(
     what: str, recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions, tokens: Sequence[str] = ()
 ) -> DownloadFile:
-    """Return one of `FILES` with its whole name; ``tokens`` are the server's, which a note might hold.
+    """Build a file to download, and return its whole name, its MIME type and its content.
 
-    Raises ConfigError: the tape or the file is too large for a page.
+    Parameters
+    ----------
+    what
+        A key of `FILES`.
+    at
+        The cursor and the selection that the file shows.
+    theme
+        ``light`` or ``dark``.
+    lanes
+        The visible lanes, for ``lanes_svg``.
+    tokens
+        Those of the server. A note might hold one, so the shared file is kept free of them.
+
+    Raises
+    ------
+    ConfigError
+        The tape or the file is too large for a page.
     """
-    build_file, form = FILES[what]
-    command = f"export {typed(recording.path)} --format {form}"
-    if build_file is report:
-        build_file = partial(report, secrets=tokens)
+    build_file, export_format = FILES[what]
+    command = f"export {typed(recording.path)} --format {export_format}"
+    if build_file is _export_report:
+        build_file = partial(_export_report, secrets=tokens)
         command = f"share {typed(recording.path)}"
     too_large = f"are too many to export here; run workbench {command}"
     if what in OF_ALL_EVENTS and recording.count > EVENTS_MAX:
         raise ConfigError(f"{recording.count:,} events {too_large}")
-    end, kind, data = build_file(recording, at, theme, lanes)
+    suffix, mime_type, data = build_file(recording, at, theme, lanes)
     if len(data) > BYTES_MAX:
         raise ConfigError(f"{len(data):,} bytes {too_large}")
-    return f"{recording.path.name}{end}", kind, data
+    return f"{recording.path.name}{suffix}", mime_type, data
 
 
-def code(recording: Recording, at: PageAddress) -> str:
-    held = at.event if at.held < 0 else at.held
-    time_s = recording.seconds(at.event)
-    figure = at.figure or USUAL_FIGURE
-    merge = recording.merge_of(held)
-    can_tell_why = merge >= 0 and "why" not in recording.tape.wb.unsupported
-    more = f", smooth={at.smooth / 100}" if at.smooth > 0 and figure in SMOOTHED else ""
+def _write_code(recording: Recording, at: PageAddress) -> str:
+    """Return Python code that opens a view in a notebook."""
+    held = find_held_event(at)
     lines = [
         "import workbench as wb\n",
         f"tape = wb.open_tape({str(recording.path)!r})",
         f"moment = tape.wb.at({at.event})",
         f"past, future = tape.wb.past({held}), tape.wb.future({held})",
-        f"print(tape.wb.why({merge}))" if can_tell_why else "",
-        f"lanes = wb.views.swimlanes(tape, start_s={max(0.0, time_s - 5.0):.3f}, end_s={time_s + 5.0:.3f})",
-        f'matches = tape.wb.find("{at.find}")' if at.find else "",
-        f"figure = wb.views.{figure}(tape{more})",
-        "moment\n",
     ]
-    return "\n".join(filter(None, lines))
+    merge = recording.merge_of(held)
+    if merge >= 0 and "why" not in recording.tape.wb.unsupported:
+        lines.append(f"print(tape.wb.why({merge}))")
+
+    time_s = recording.seconds(at.event)
+    lines.append(f"lanes = wb.views.swimlanes(tape, start_s={max(0.0, time_s - 5.0):.3f}, end_s={time_s + 5.0:.3f})")
+    if at.find:
+        lines.append(f'matches = tape.wb.find("{at.find}")')
+
+    figure = at.figure or USUAL_FIGURE
+    arguments = "tape"
+    if at.smooth > 0 and figure in SMOOTHED:
+        arguments += f", smooth={at.smooth / 100}"
+    lines += [f"figure = wb.views.{figure}({arguments})", "moment\n"]
+    return "\n".join(lines)
 
 
 def code_of_comparison(recordings: list[Recording], axis: str) -> str:
@@ -159,18 +180,21 @@ class ShareCard:
         self._banner = style.pane("", visible=False)
 
     def panel(self) -> Any:
-        left_out = {"svg", "link"} if self._session.embedded else {"svg"}  # the tab of curves saves its figures
+        left_out = {"svg"}  # the tab of curves saves its figures
+        if self._session.embedded:  # a notebook's cell has no address
+            left_out.add("link")
         offered = [name for name in TAKE if name not in left_out]
         return style.card(html(t'<h2>Export</h2><div class="dos">{take_html(*offered)}</div>'), self._banner)
 
     def take(self, what: str, at: PageAddress, theme: str, lanes: LaneOptions) -> None:
+        """Offer the view as ``code``, or as one of `FILES` with the arguments of `made`; ignore any other name."""
         if what == "code":
-            self._browser.offer_text("This view as code", code(self._recording, at))
+            self._browser.offer_text("This view as code", _write_code(self._recording, at))
         elif what in FILES:
             self._show_status(f"Exporting {what} …")
-            self._session.host.soon(partial(self._make, what, at, theme, lanes))
+            self._session.host.soon(partial(self._offer_file, what, at, theme, lanes))
 
-    async def _make(self, what: str, at: PageAddress, theme: str, lanes: LaneOptions) -> None:
+    async def _offer_file(self, what: str, at: PageAddress, theme: str, lanes: LaneOptions) -> None:
         try:
             access = self._session.site.access
             tokens = access.view, access.control, access.address_token

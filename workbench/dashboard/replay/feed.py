@@ -6,7 +6,7 @@ import numpy as np
 
 from workbench.analysis.tables import tables_of
 from workbench.dashboard.components.layouts import choice_in
-from workbench.dashboard.replay.recording import Recording
+from workbench.dashboard.replay.recording import Recording, find_held_event
 from workbench.dashboard.urls import PageAddress
 from workbench.protocol.records import SUPERVISOR
 from workbench.views.timeline import TimelineData, timeline_data
@@ -44,60 +44,87 @@ class TimelineFeed:
         self._recording = recording
         self.span_s = run_span(tables_of(recording.tape))
         merges = len(recording.series("merge"))
-        self.usual_width_s = self.span_s[1] * (1.0 if merges <= WHOLE_UP_TO else MERGES_SHOWN / merges)
+        self.usual_width_s = self.span_s[1]
+        if merges > WHOLE_UP_TO:
+            self.usual_width_s *= MERGES_SHOWN / merges
         self._data: TimelineData | None = None
         self.logged = ""
-        self._made_for = "", "", ""
+        self._loaded_for: tuple[str, str, str] | None = None  # lanes, axis and logged value of the data
 
     def view_around(self, time_s: float, width_s: float) -> View:
-        width_s = min(width_s, self.span_s[1])
-        start_s = max(0.0, min(time_s - width_s / 2, self.span_s[1] - width_s))
+        """Return a view with a time at its centre, moved and cut to lie within the run."""
+        _, run_end_s = self.span_s
+        width_s = min(width_s, run_end_s)
+        start_s = min(time_s - width_s / 2, run_end_s - width_s)
+        start_s = max(0.0, start_s)
         return start_s, start_s + width_s
 
     def view_of(self, start_s: float, end_s: float) -> View:
         """Return a view that holds a part of the run with a quarter of its length on each side, or the usual width."""
-        return self.view_around((start_s + end_s) / 2, max(self.usual_width_s, 1.5 * (end_s - start_s)))
+        width_s = max(self.usual_width_s, 1.5 * (end_s - start_s))
+        return self.view_around((start_s + end_s) / 2, width_s)
 
     def changes(self, at: PageAddress, cursor_s: float, view: View) -> dict[str, Any]:
-        """Return the parameters of the `Timeline` for an address. This blocks; one thread calls it at a time."""
-        changes: dict[str, Any] = {"focus": self._focus(at, cursor_s), "cone": at.deep > 0}
-        logged = self.logged
-        if (at.lanes, at.axis, logged) != self._made_for or not self._holds(view):
-            recording = self._recording
-            width_s = view[1] - view[0]
-            self._data = timeline_data(
-                recording.tape,
-                view[0] - width_s,
-                view[1] + width_s,
-                learners=choice_in(at.lanes).rows(recording.tape.wb.learners),
-                explained=EXPLAINED if recording.count <= LONG_EVENTS else EXPLAINED_OF_LONG,
-                around_s=cursor_s,
-                logged=logged,
-                with_shares=False,
-            )
-            self._made_for = at.lanes, at.axis, logged
-            changes |= {"data": self._data, "axis": self._axis(at.axis, self._data["window"])}
+        """Return the parameters of the `Timeline` to update. This blocks; one thread calls it at a time.
+
+        Parameters
+        ----------
+        at
+            The user's choices.
+        cursor_s
+            Place of the cursor, which may lie between events [s from the start of training].
+        view
+            The part that is shown. The result has ``data`` and ``axis`` only if those sent before do not serve.
+        """
+        changes: dict[str, Any] = {"focus": self._build_focus(at, cursor_s), "cone": at.deep > 0}
+        logged = self.logged  # read once, since the page's thread may change it
+        if (at.lanes, at.axis, logged) == self._loaded_for and self._covers(view):
+            return changes
+
+        recording = self._recording
+        start_s, end_s = view
+        width_s = end_s - start_s
+        explained = EXPLAINED
+        if recording.count > LONG_EVENTS:
+            explained = EXPLAINED_OF_LONG
+        self._data = timeline_data(
+            recording.tape,
+            start_s - width_s,
+            end_s + width_s,
+            learners=choice_in(at.lanes).rows(recording.tape.wb.learners),
+            explained=explained,
+            around_s=cursor_s,
+            logged=logged,
+            with_shares=False,
+        )
+        self._loaded_for = at.lanes, at.axis, logged
+        changes["data"] = self._data
+        changes["axis"] = self._build_axis(at.axis, self._data["window"])
         return changes
 
-    def _holds(self, view: View) -> bool:
-        if self._data is None:
+    def _covers(self, view: View) -> bool:
+        """Return whether the loaded data span a view, in enough detail."""
+        data = self._data
+        if data is None:
             return False
-        start_s, end_s = self._data["window"]
+        start_s, end_s = data["window"]
+        view_start_s, view_end_s = view
+        is_coarse = data["thinned"] or "logged" in data or any("busy" in lane for lane in data["lanes"])
+        if is_coarse and end_s - start_s > THINNED_UP_TO * (view_end_s - view_start_s):
+            return False
         margin_s = 1e-6
-        is_coarse = (
-            self._data["thinned"] or "logged" in self._data or any("busy" in lane for lane in self._data["lanes"])
-        )
-        if is_coarse and end_s - start_s > THINNED_UP_TO * (view[1] - view[0]):
-            return False
-        return start_s - margin_s <= view[0] and view[1] <= end_s + margin_s
+        return start_s - margin_s <= view_start_s and view_end_s <= end_s + margin_s
 
-    def _focus(self, at: PageAddress, cursor_s: float) -> dict[str, Any]:
+    def _build_focus(self, at: PageAddress, cursor_s: float) -> dict[str, Any]:
         tape = self._recording.tape
-        held = at.event if at.held < 0 else at.held
+        held = find_held_event(at)
         focus: dict[str, Any] = {"cursor_s": cursor_s, "event": at.event, "held": at.held >= 0}
         # The supervisor receives no message of the protocol, so every earlier step would be concurrent with its events.
-        is_external = self._recording.record(held).process == SUPERVISOR
-        focus["cone"] = {"reach": []} if is_external else build_cone(tape, held, at.deep)
+        if self._recording.record(held).process == SUPERVISOR:
+            focus["cone"] = {"reach": []}
+        else:
+            focus["cone"] = build_cone(tape, held, at.deep)
+
         merge = self._recording.merge_of(at.event)
         if merge >= 0:
             focus["merge"] = merge_facts(tape, merge)
@@ -105,11 +132,12 @@ class TimelineFeed:
                 focus["merge"]["why"] = explain_merge(tape, merge, at.learner)
         return focus
 
-    def _axis(self, name: str, window: View) -> dict[str, Any] | None:
+    def _build_axis(self, name: str, window: View) -> dict[str, Any] | None:
         """Return the values of another quantity than time over a window; None for time."""
         if name not in AXIS_NAMES:
             return None
         first, last = map(self._recording.at_time, window)
         events = np.unique(np.linspace(first, last, AXIS_POINTS).round().astype(int))
-        times_s, values = (self._recording.timeline(axis).until[events] for axis in ("wall", name))
+        times_s = self._recording.timeline("wall").until[events]
+        values = self._recording.timeline(name).until[events]
         return {"name": AXIS_NAMES[name], "t": times_s.tolist(), "y": values.tolist()}

@@ -24,7 +24,9 @@ class TimeFigure:
     """A figure over time with its cursor and the chosen part of the run."""
 
     def __init__(self, figure: Any, theme: str, chosen: RangeCallback) -> None:
-        self._cursor = cursor(figure, theme)
+        colour = get_theme(theme).text
+        self._cursor = Span(location=0.0, dimension="height", line_color=colour, line_width=1.5, line_dash="solid")
+        figure.add_layout(self._cursor)
         self._range = BoxAnnotation(
             left=0.0,
             right=0.0,
@@ -38,12 +40,13 @@ class TimeFigure:
         select = BoxSelectTool(dimensions="width", renderers=[], description="select a time range")
         figure.add_tools(select)
         figure.toolbar.active_drag = select
-        figure.on_event(SelectionGeometry, partial(self._selected, chosen))
+        figure.on_event(SelectionGeometry, partial(self._on_selection, chosen))
 
-    def _selected(self, chosen: RangeCallback, event: Any) -> None:
+    def _on_selection(self, chosen: RangeCallback, event: Any) -> None:
         geometry = event.geometry
         if event.final and geometry.get("type") == "rect":
-            chosen(*sorted((float(geometry["x0"]), float(geometry["x1"]))))
+            start_s, end_s = sorted((float(geometry["x0"]), float(geometry["x1"])))
+            chosen(start_s, end_s)
 
     def move(self, time_s: float, span_s: tuple[float, float] | None) -> None:
         self._cursor.location = time_s
@@ -62,20 +65,18 @@ class RunFigure:
         self, recording: Recording, name: str, smooth: int, theme: str, chosen: RangeCallback, picked: PickCallback
     ) -> None:
         self.name = name
-        options = {"smooth": smooth / 100} if smooth > 0 and name in SMOOTHED else {}
+        options = {}
+        if smooth > 0 and name in SMOOTHED:
+            options["smooth"] = smooth / 100
         figure = getattr(views, name)(recording.tape, height=RUN_FIGURE_HEIGHT, theme=theme, **options)
         self.figure = figure_style.render_bokeh(figure)
         if not self.figure.right:
             self.figure.min_border_right = 16
-        self._over_time = TimeFigure(self.figure, theme, chosen) if name in OVER_TIME else None
+        self._over_time: TimeFigure | None = None
+        if name in OVER_TIME:
+            self._over_time = TimeFigure(self.figure, theme, chosen)
         self.figure.on_event(Tap, lambda event: picked(name, float(event.x)))
 
     def move(self, time_s: float, span_s: tuple[float, float] | None) -> None:
         if self._over_time is not None:
             self._over_time.move(time_s, span_s)
-
-
-def cursor(figure: Any, theme: str) -> Span:
-    span = Span(location=0.0, dimension="height", line_color=get_theme(theme).text, line_width=1.5, line_dash="solid")
-    figure.add_layout(span)
-    return span

@@ -21,29 +21,41 @@ MARKS = {
 
 
 def inspector_html(recording: Recording, details: EventDetails, holding: bool) -> str:
-    """Return the inspector's content; ``holding``: its event stays while the cursor moves."""
+    """Return the inspector's content.
+
+    Parameters
+    ----------
+    details
+        Those of the cursor; their held event is described.
+    holding
+        Whether that event stays while the cursor moves.
+    """
     event = details.held
     record = recording.record(event)
     before, after, beside = details.counts
-    head = f"Event {event:,}" + (" (pinned)" if holding else "")
-    hold = do("hold", "follow the cursor" if holding else "pin this event", "", event=event)
+    if holding:
+        head = f"Event {event:,} (pinned)"
+        hold = do("hold", "follow the cursor", event=event)
+    else:
+        head = f"Event {event:,}"
+        hold = do("hold", "pin this event", event=event)
     counts = f"{before:,} events happened before it, {after:,} after it, and {beside:,} are concurrent."
     return html(
         t"<h2>{head}</h2><p><b>{who(record)}</b>: {sentence(record)}, at {recording.seconds(event):.3f} s <span "
-        t'class="mark">{MARKS[details.mark]}</span></p>{_why(details)}<p class="quiet">{counts}</p>'
-        t'{_links(recording, details)}<p class="dos">{hold}</p>'
+        t'class="mark">{MARKS[details.mark]}</span></p>{_why_html(details)}<p class="quiet">{counts}</p>'
+        t'{_links_html(recording, details)}<p class="dos">{hold}</p>'
     )
 
 
-def _why(details: EventDetails) -> str:
+def _why_html(details: EventDetails) -> str:
     if details.why_unexplained:
         return html(t'<p class="quiet">This tape cannot explain its merges: {details.why_unexplained}.</p>')
     if details.why is None:
         return html(t'<p class="quiet">No merge before it.</p>')
-    return html(t'<p class="explained">{details.why.sentence}</p>{_clock(details.why)}')
+    return html(t'<p class="explained">{details.why.sentence}</p>{_clock_html(details.why)}')
 
 
-def _clock(why: Why) -> str:
+def _clock_html(why: Why) -> str:
     """Return the clock entries of a merge: the last record of each learner that it knew."""
     rows = []
     for taken in why.taken:
@@ -68,37 +80,43 @@ def _clock(why: Why) -> str:
     return data_table(("learner", _number_head_html("entry"), ""), rows, caption=caption)
 
 
-def _links(recording: Recording, details: EventDetails) -> str:
+def _links_html(recording: Recording, details: EventDetails) -> str:
     parts = []
     for name, title in (("cause", "follows directly from"), ("effect", "leads directly to")):
-        buttons = [
-            do("go", f"{event:,} {who(record)}", f"{sentence(record)}; {how}", event=event)
-            for kind, event, how in details.links
-            if kind == name
-            for record in [recording.record(event)]
-        ]
+        buttons = []
+        for kind, event, how in details.links:
+            if kind == name:
+                record = recording.record(event)
+                buttons.append(do("go", f"{event:,} {who(record)}", f"{sentence(record)}; {how}", event=event))
         if buttons:
             parts.append(html(t'<p class="dos"><span class="quiet">{title}</span> {join(buttons)}</p>'))
     return join(parts)
 
 
-NOTHING = html(
+NO_SELECTION = html(
     t'<h2>Selection</h2><p class="quiet">Shift-drag on the timeline, or press R at the start and again at the end. '
     t"Statistics for that range appear here, and playback loops over it.</p>"
 )
 
 
 def range_html(tape: Any, start_s: float, end_s: float) -> str:
-    """Return the table; a long tape takes seconds."""
+    """Return the statistics of a selection. A long tape takes seconds.
+
+    Parameters
+    ----------
+    start_s, end_s
+        The selection [s from the start of training].
+    """
     stats = within(tape, start_s, end_s)
-    columns = ("quantity", "count", "mean", "mean_unit", "total", "total_unit")
-    rows = [
-        (name, table_cell(f"{count:,}"), *_amount(mean, mean_unit), *_amount(total, total_unit))
-        for name, count, mean, mean_unit, total, total_unit in zip(
-            *(stats[column].values.tolist() for column in columns), strict=True
-        )
-    ]
-    heads = ("", *map(_number_head_html, ("count", "mean")), "", _number_head_html("total"), "")
+    column_names = ("quantity", "count", "mean", "mean_unit", "total", "total_unit")
+    columns = [stats[name].values.tolist() for name in column_names]
+    rows = []
+    for quantity, count, mean, mean_unit, total, total_unit in zip(*columns, strict=True):
+        mean_cells = _make_amount_cells(mean, mean_unit)
+        total_cells = _make_amount_cells(total, total_unit)
+        rows.append((quantity, table_cell(f"{count:,}"), *mean_cells, *total_cells))
+
+    heads = ("", _number_head_html("count"), _number_head_html("mean"), "", _number_head_html("total"), "")
     buttons = do("range", "clear", "clear the selection", how="clear") + do("range", "zoom in", how="fit")
     statistics = table("statistics of the selection", heads, rows, "range")
     return html(
@@ -107,12 +125,16 @@ def range_html(tape: Any, start_s: float, end_s: float) -> str:
     )
 
 
-def _amount(value: float, unit: str) -> tuple[str, str]:
+def _make_amount_cells(value: float, unit: str) -> tuple[str, str]:
     """Return two cells: the number and its unit."""
     if not np.isfinite(value):
         return table_cell("–"), ""
-    unit = "" if unit == "1" else unit.replace("learner s", "learner\N{NO-BREAK SPACE}s")
-    return table_cell(f"{value:,.0f}" if abs(value) >= 1e4 else f"{value:.4g}"), unit
+    number = f"{value:.4g}"
+    if abs(value) >= 1e4:  # which would get an exponent
+        number = f"{value:,.0f}"
+    if unit == "1":
+        return table_cell(number), ""
+    return table_cell(number), unit.replace("learner s", "learner\N{NO-BREAK SPACE}s")
 
 
 def _number_head_html(heading: str) -> Markup:

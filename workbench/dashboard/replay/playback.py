@@ -25,13 +25,18 @@ STEPS = (
     ("exclusion", "exclusion", "Shift+E", "E"),
 )
 """Steps that need the tape: name, kind, and the keys back and forth."""
+
+
+def _list_moves() -> list[PaletteCommand]:
+    commands = [[name, key, {"do": "act", "action": action}] for name, key, action in ACTIONS]
+    for name, by, previous_key, next_key in STEPS:
+        commands.append([f"previous {name}", previous_key, {"do": "step", "by": by, "forward": False}])
+        commands.append([f"next {name}", next_key, {"do": "step", "by": by, "forward": True}])
+    return commands
+
+
 COMMANDS: list[PaletteCommand] = [
-    *([name, key, {"do": "act", "action": action}] for name, key, action in ACTIONS),
-    *(
-        [f"{direction} {name}", key, {"do": "step", "by": by, "forward": direction == "next"}]
-        for name, by, *keys in STEPS
-        for direction, key in zip(("previous", "next"), keys, strict=True)
-    ),
+    *_list_moves(),
     ["pin the event, or follow the cursor", "M", {"do": "hold"}],
     ["show or hide the event's causal past and future", "C", {"do": "cone"}],
     ["begin a selection at the cursor, or end it there", "R", {"do": "range", "how": "here"}],

@@ -1,6 +1,5 @@
 """A tape on a page: its events by number, the steps of the cursor, the data at it."""
 
-from collections.abc import Iterable
 from functools import cached_property
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -12,6 +11,7 @@ from workbench.analysis.merge_reasons import Why
 from workbench.analysis.tables import tables_of
 from workbench.analysis.timelines import TimeAxis, timeline
 from workbench.dashboard.components.event_text import NOTABLE
+from workbench.dashboard.urls import PageAddress
 from workbench.protocol.records import STEERED, Kind, Record, process_of
 from workbench.tape import TapeError, open_tape
 from workbench.tape.causality.index import Arrow
@@ -59,6 +59,13 @@ BESIDE = "beside"
 NOW = "now"
 
 Ints = np.ndarray[Any, np.dtype[np.int64]]
+
+
+def find_held_event(at: PageAddress) -> int:
+    """Return the event whose past and future an address shows: the pinned one, or else that at the cursor."""
+    if at.held >= 0:
+        return at.held
+    return at.event
 
 
 class EventDetails(NamedTuple):
@@ -136,7 +143,9 @@ class Recording:
 
     def tokens(self, event: int) -> dict[str, float] | None:
         """Return the totals ``tokens_*`` just after an event; None before they are counted."""
-        return totals_at(self.tape, event) if self._totals_counted else None
+        if not self._totals_counted:
+            return None
+        return totals_at(self.tape, event)
 
     def timeline(self, name: str) -> TimeAxis:
         if name not in self._timelines:
@@ -164,20 +173,38 @@ class Recording:
         return self._events.of_kind(PLACES[by])
 
     def step(self, event: int, by: str, forward: bool, learner: int = -1) -> int:
-        """Return the next or previous event of a kind, or in a learner's lane; the same event if there is none."""
+        """Return the next or previous event of a kind; the same event if there is none.
+
+        Parameters
+        ----------
+        event
+            The cursor.
+        by
+            One of `STEPS`, or ``lane`` for the events of a learner.
+        learner
+            The learner of that lane, as in an address; with -1, any event counts.
+        """
         if by == "event" or (by == "lane" and learner < 0):
-            return min(max(event + (1 if forward else -1), 0), self.count - 1)
+            neighbour = event + 1 if forward else event - 1
+            return min(max(neighbour, 0), self.count - 1)
+
         if by == "exclusion":
-            nearest = self._listed_beside(event + 1 if forward else event, "exclusions", -1, 1, forward)
-            return nearest[0] if nearest else event
+            if forward:
+                nearest = self._list_nearest(event + 1, "exclusions", most=1, forward=True)
+            else:
+                nearest = self._list_nearest(event, "exclusions", most=1, forward=False)
+            return next(iter(nearest), event)
+
         series = self._events.of_process(process_of(learner)) if by == "lane" else self.series(by)
-        at = series.count_before(event + 1) if forward else series.count_before(event) - 1
-        return series[at] if 0 <= at < len(series) else event
+        index = series.count_before(event + 1) if forward else series.count_before(event) - 1
+        if 0 <= index < len(series):
+            return series[index]
+        return event
 
     def places(self, by: str) -> Ints:
         """Return all events of a kind that the cursor may step to."""
         if by == "exclusion":
-            return joined([self._listed_in(number, "exclusions", -1) for number in range(self._events.slices)])
+            return joined([self._list_in_slice(number, "exclusions") for number in range(self._events.slices)])
         return self._events.of(PLACES[by])
 
     def column(self, name: str) -> Any:
@@ -186,15 +213,21 @@ class Recording:
 
     def at_time(self, time_s: float) -> int:
         """Return the last event at a time."""
-        return max(self._events.everything.count_until(time_s, "right", self._tables.since_began) - 1, 0)
+        events_so_far = self._events.everything.count_until(time_s, "right", self._tables.since_began)
+        return max(events_so_far - 1, 0)
 
     def picked(self, name: str, x: float) -> int:
         """Return the event at a place of a figure: a merge, or the last at a time; -1 for none."""
         merges = self.series("merge")
-        if name == "contributions":
-            return merges[int(x)] if 0 <= x < len(merges) else -1
-        if name == "staleness":
-            return merges[int(np.abs(self._tables["merges"]["round"] - x).argmin())] if len(merges) else -1
+        if name == "contributions":  # x counts merges
+            if not 0 <= x < len(merges):
+                return -1
+            return merges[int(x)]
+        if name == "staleness":  # x is a round
+            if not len(merges):
+                return -1
+            distances = np.abs(self._tables["merges"]["round"] - x)
+            return merges[int(distances.argmin())]
         return self.at_time(x)
 
     def event_details(
@@ -202,49 +235,72 @@ class Recording:
     ) -> EventDetails:
         """Return all data of a cursor, in milliseconds after the first call.
 
-        event: the cursor
-        held: the event whose past and future are shown; -1 for the one at the cursor
-        show: kinds of events to list
-        learner: list events of this learner and the syncer only; -1: of all
-        depth: length of the chains of causes and effects that arrows show, at least 1
+        Parameters
+        ----------
+        event
+            The cursor.
+        held
+            The event whose past and future are shown; -1 for the one at the cursor.
+        show
+            The kinds of event to list, a key of `LISTED`.
+        learner
+            List only the events of this learner, and the merges; -1 lists those of all.
+        depth
+            Length of the chains of causes and effects that arrows show, at least 1.
         """
         held = event if held < 0 else min(held, self.count - 1)
         past = self._index.past(held)
         future = self._index.future(held)
-        rows = [(other, self._relation(other, held, past, future)) for other in self._around(event, show, learner)]
-        counts = int(past.sum()), int((self._index.lengths - future).sum())
-        beside = max(0, self.count - sum(counts) - 1)
+        past_count = int(past.sum())
+        future_count = int((self._index.lengths - future).sum())
+        beside_count = max(0, self.count - past_count - future_count - 1)
+        listed = self._list_around(event, show, learner)
+        rows = [(other, self._name_relation(other, held, past, future)) for other in listed]
+
         merge = self.merge_of(held)
         why_unexplained = str(self.tape.wb.unsupported.get("why", ""))
-        why = self.tape.wb.why(merge) if merge >= 0 and not why_unexplained else None
-        mark = MEANINGS[int(self._marks[event]) if "parent" in self.tape.attrs else RECORDED]
-        arrows = self.tape.wb.arrows(held, max(depth, 1))
+        why = None
+        if merge >= 0 and not why_unexplained:
+            why = self.tape.wb.why(merge)
+
+        mark = MEANINGS[RECORDED]
+        if "parent" in self.tape.attrs:  # only a what-if has events of another origin
+            mark = MEANINGS[int(self._marks[event])]
         return EventDetails(
-            event, held, self.tape.wb.at(event), rows, why, why_unexplained, (*counts, beside), arrows, mark
+            event=event,
+            held=held,
+            moment=self.tape.wb.at(event),
+            rows=rows,
+            why=why,
+            why_unexplained=why_unexplained,
+            counts=(past_count, future_count, beside_count),
+            arrows=self.tape.wb.arrows(held, max(depth, 1)),
+            mark=mark,
         )
 
     @cached_property
     def _marks(self) -> Ints:
         return np.asarray(self.tape.wb.marks().values)
 
-    def _around(self, event: int, show: str, learner: int) -> list[int]:
-        before, after = (self._listed_beside(event, show, learner, AROUND, forward) for forward in (False, True))
+    def _list_around(self, event: int, show: str, learner: int) -> list[int]:
+        before = self._list_nearest(event, show, learner, most=AROUND, forward=False)
+        after = self._list_nearest(event, show, learner, most=AROUND, forward=True)
         return sorted({*before, event, *after})
 
-    def _listed_beside(self, event: int, show: str, learner: int, most: int, forward: bool) -> list[int]:
+    def _list_nearest(self, event: int, show: str, learner: int = -1, *, most: int, forward: bool) -> list[int]:
         """Return the nearest listed events from an event on, or before it, the nearest first."""
-        here = event // self._events.slice_rows
-        nearest = list[int]()
-        numbers: Iterable[int] = range(here, self._events.slices) if forward else range(here, -1, -1)
-        for number in numbers:
-            listed = self._listed_in(number, show, learner)
-            beside = listed[listed >= event] if forward else listed[listed < event][::-1]
-            nearest += beside[: most - len(nearest)].tolist()
+        first_slice = event // self._events.slice_rows
+        slice_numbers = range(first_slice, self._events.slices) if forward else range(first_slice, -1, -1)
+        nearest: list[int] = []
+        for number in slice_numbers:
+            listed = self._list_in_slice(number, show, learner)
+            candidates = listed[listed >= event] if forward else listed[listed < event][::-1]
+            nearest += candidates[: most - len(nearest)].tolist()
             if len(nearest) == most:
                 break
         return nearest
 
-    def _listed_in(self, number: int, show: str, learner: int) -> Ints:
+    def _list_in_slice(self, number: int, show: str, learner: int = -1) -> Ints:
         """Return the listed events of a slice; with a learner, only its own and the merges."""
         events = self._events
         start = number * self._events.slice_rows
@@ -261,11 +317,13 @@ class Recording:
             is_kept &= is_merge | (events["process"][listed] == process) | (events["peer"][listed] == process)
         return listed[is_kept]
 
-    def _relation(self, other: int, event: int, past: Ints, future: Ints) -> str:
+    def _name_relation(self, other: int, event: int, past: Ints, future: Ints) -> str:
         process = self._index.process[other]
         rank = self._index.rank(other)
         if other == event:
             return NOW
         if rank < past[process]:
             return PAST
-        return FUTURE if rank >= future[process] else BESIDE
+        if rank >= future[process]:
+            return FUTURE
+        return BESIDE

@@ -39,7 +39,8 @@ def interesting_event(recording: Recording) -> int:
     merges = recording.series("merge")
     if not len(merges):
         return recording.count - 1
-    if (worst := _worst_fault(recording)) is None:
+    worst = _find_worst_fault(recording)
+    if worst is None:
         return merges[len(merges) // 2]
     amidst_s = worst["time_s"] + (worst["for_s"] or 1.0) / 2
     following = merges.count_before(recording.at_time(amidst_s))
@@ -48,12 +49,14 @@ def interesting_event(recording: Recording) -> int:
 
 def worst_fault_s(recording: Recording) -> tuple[float, float] | None:
     """Return when the fault with most missed merges began, and when its learner was back or the run ended [s]."""
-    if (worst := _worst_fault(recording)) is None:
+    worst = _find_worst_fault(recording)
+    if worst is None:
         return None
-    return worst["time_s"], worst["merged_again_s"] or recording.seconds(recording.count - 1)
+    end_s = worst["merged_again_s"] or recording.seconds(recording.count - 1)
+    return worst["time_s"], end_s
 
 
-def _worst_fault(recording: Recording) -> Report | None:
+def _find_worst_fault(recording: Recording) -> Report | None:
     costly = (row for row in fault_effects(tables_of(recording.tape)) if row.get("merges_missed"))
     return max(costly, key=lambda row: row["merges_missed"], default=None)
 
@@ -80,17 +83,16 @@ class ResultPanel:
         self._is_running = is_running
         self._timeline = timeline
         self._note = read_note(recording.path)
-        waiting = [
-            KeyFigure(label, "…", "\N{NO-BREAK SPACE}") for label in ("validation loss", "goodput", "tokens merged")
-        ]
-        self.heading = style.pane(self._heading_html(RunHeading("", READING, waiting)))
+        labels = ("validation loss", "goodput", "tokens merged")
+        placeholders = [KeyFigure(label, "…", "\N{NO-BREAK SPACE}") for label in labels]
+        self.heading = style.pane(self._heading_html(RunHeading("", READING, placeholders)))
         self.story = style.pane(html(t'<h2>Incidents</h2><p class="quiet">{READING}</p>'))
         self.sums = style.pane("")
         self.remedies = style.pane("")
 
     def start(self) -> None:
         """Read the whole run in another thread; awaiting that would hold the document's lock, and so the cursor."""
-        reading = self._session.site.ledger_pool.submit(self._report)
+        reading = self._session.site.ledger_pool.submit(self._read_contents)
         reading.add_done_callback(lambda _: self._session.host.soon(partial(self._fill, reading)))
 
     def _fill(self, reading: Future[_Contents]) -> None:
@@ -98,7 +100,7 @@ class ResultPanel:
             contents = reading.result()
         except (TapeError, ConfigError) as error:
             heading = RunHeading("no result", str(error), (), "bad")
-            contents = _Contents(heading, style.banner_html(str(error), bad=True))
+            contents = _Contents(heading=heading, story=style.banner_html(str(error), bad=True))
         with self._session.host.batch():
             self.heading.object = self._heading_html(contents.heading)
             self.sums.object = contents.sums
@@ -111,75 +113,87 @@ class ResultPanel:
         name = self._session.address.run
         return heading_html(name, heading.state, heading.sentence, heading.figures, self._note, heading.tone)
 
-    def _report(self) -> _Contents:
+    def _read_contents(self) -> _Contents:
         tape = self._recording.tape
-        asks = self._session.may_control
         if tape.attrs.get("imported"):
             imported_report = imported(tape)
-            return _Contents(imported_heading(imported_report), imported_html(imported_report))
+            return _Contents(heading=imported_heading(imported_report), story=imported_html(imported_report))
         report = overview(tape, written=self._is_running)
-        shares = [or_none(share) for share in make_lazy_table(tape)["merged_share"].values]
-        left_out = [row["left_out_share"] for row in report["learners"]]
-        remedies = remedies_html(report, asks=asks)
-        return _Contents(build_heading(report), incidents_html(report), sums_html(report), remedies, shares, left_out)
+        merged_shares = make_lazy_table(tape)["merged_share"].values
+        return _Contents(
+            heading=build_heading(report),
+            story=incidents_html(report),
+            sums=sums_html(report),
+            remedies=remedies_html(report, asks=self._session.may_control),
+            merged_shares=list(map(or_none, merged_shares)),
+            left_out_shares=[row["left_out_share"] for row in report["learners"]],
+        )
 
 
 def sums_html(report: OverviewReport) -> str:
     """Return the summary of a run as cards, and the staleness of each learner."""
     rows = summary_rows(report)
-    shown = (rows[key] for key in CARDS)
-    cards = style.metric_cards(
-        [style.metric_card(row.label, row.value, row.caption, row.help) for row in shown], "sums"
-    )
+    cards = []
+    for key in CARDS:
+        row = rows[key]
+        cards.append(style.metric_card(row.label, row.value, row.caption, row.help))
     learners = style.region("staleness by learner", staleness_html(report["staleness"]["learners"]))
-    return html(t'{cards}<div class="boxed">{learners}</div>')
+    return html(t'{style.metric_cards(cards, "sums")}<div class="boxed">{learners}</div>')
 
 
 def incidents_html(report: OverviewReport) -> str:
     lines = incident_text.label_incidents_beside_timeline(report, " (workbench inspect lists all)")
     rows = [(html(t"<th>{name}</th>"), table_cell(text, "long")) for name, text in lines]
-    incidents = data_table((), rows) if rows else html(t'<p class="quiet">None.</p>')
-    return html(t"<h2>Incidents</h2>{incidents}")
+    if not rows:
+        return html(t'<h2>Incidents</h2><p class="quiet">None.</p>')
+    return html(t"<h2>Incidents</h2>{data_table((), rows)}")
 
 
 def remedies_html(report: OverviewReport, *, asks: bool) -> str:
     """Return the settings that would help, if there are any; ``asks``: with buttons for a what-if."""
     items = []
-    for what, remedy, settings in _remedies(report):
-        button = _ask(settings) if asks else ""
-        items.append(html(t"<li>{what}; try {remedy} {button}</li>"))
-    return html(t'<h2 class="next">What would help</h2><ul class="plain">{join(items)}</ul>') if items else ""
+    for problem, remedy, settings in _list_remedies(report):
+        button = ""
+        if asks and settings and settings.keys() <= set(KEYS):  # the form must be able to change them all
+            button = _what_if_button_html(settings)
+        items.append(html(t"<li>{problem}; try {remedy} {button}</li>"))
+    if not items:
+        return ""
+    return html(t'<h2 class="next">What would help</h2><ul class="plain">{join(items)}</ul>')
 
 
-def _remedies(report: OverviewReport) -> Iterator[tuple[str, str, Report]]:
+def _list_remedies(report: OverviewReport) -> Iterator[tuple[str, str, Report]]:
     """Yield each remedy once: the problem, the remedy, and the settings in it."""
     if report["run"]["state_reason"] == DIVERGED:  # who was excluded on the way is then beside the point
         yield "The run diverged", "a lower inner.learning_rate or outer_learning_rate", {}
         return
-    seen = {""}
+    seen = {""}  # an empty remedy is skipped like a repeated one
     for _, note in incident_text.list_lost_work_notes(report["incidents"]):
-        if (remedy := changes_text(note.settings)) not in seen:
-            seen.add(remedy)
-            yield note.problem, remedy, note.settings
-    part = report["participation"]
-    for reason, remedy in part["remedies"].items():
+        remedy = changes_text(note.settings)
         if remedy not in seen:
             seen.add(remedy)
-            times = formatting.plural(part["left_out"][reason], "outer gradient")
-            yield f"{times} excluded ({tape_text.word(reason)})", remedy, part["remedy_settings"].get(reason, {})
+            yield note.problem, remedy, note.settings
+
+    participation = report["participation"]
+    for reason, remedy in participation["remedies"].items():
+        if remedy not in seen:
+            seen.add(remedy)
+            excluded = formatting.plural(participation["left_out"][reason], "outer gradient")
+            problem = f"{excluded} excluded ({tape_text.word(reason)})"
+            yield problem, remedy, participation["remedy_settings"].get(reason, {})
 
 
-def _ask(settings: Report) -> str:
-    """Return a button that puts the settings of a remedy into the what-if form, if that can change them all."""
-    if not settings or not settings.keys() <= set(KEYS):
-        return ""
+def _what_if_button_html(settings: Report) -> str:
+    """Return a button that puts the first setting into the what-if form's "change", and the others into "with"."""
     (key, value), *others = settings.items()
     title = f"what if? The run with {changes_text(settings)}"
-    more = ", ".join(changes_text(dict([other])) for other in others)
+    more = ", ".join(changes_text({other_key: other_value}) for other_key, other_value in others)
     return style.do("ask", "what if?", title, key=key, to=str(value).lower(), more=more)
 
 
 def imported_html(report: ImportedReport) -> str:
     unsupported = join(html(t"<li>{name}: {why!s}</li>") for name, why in report["untold"].items())
-    missing = html(t'<p>Not available from these logs:</p><ul class="plain">{unsupported}</ul>') if unsupported else ""
+    missing = ""
+    if unsupported:
+        missing = html(t'<p>Not available from these logs:</p><ul class="plain">{unsupported}</ul>')
     return html(t"<h2>Imported from the logs of another trainer</h2>{missing}")

@@ -31,38 +31,50 @@ def event_of(recording: Recording, text: str) -> int:
     """
     words = " ".join(text.lower().replace(",", "").split())[:60]
     if match := _TIME.match(words):
-        return recording.at_time(float(match[1]) * (1e-3 if match[2] == "ms" else 1.0))
+        time_s = float(match[1])
+        if match[2] == "ms":
+            time_s *= 1e-3
+        return recording.at_time(time_s)
+
     match = _NUMBERED.match(words)
     if match is None:
         raise ConfigError(f"{text[:60]!r} is not a position; type event 120, 12.5 s, round 40, merge 7 or fault 2")
     kind = match[1] or "event"
     number = int(match[2])
     if kind == "round":
-        return _opening(recording, number)
-    places: Any = range(recording.count)
-    if kind != "event":
-        places = recording.series(kind) if kind in PLACES else recording.places(kind)
+        return _find_opening(recording, number)
+
+    places: Any
+    if kind == "event":
+        places = range(recording.count)
+    elif kind in PLACES:
+        places = recording.series(kind)  # unlike `places`, it reads only the slice that is asked for
+    else:
+        places = recording.places(kind)
+    if not len(places):
+        raise ConfigError(f"there is no {kind} {number:,}: there is none")
     if number >= len(places):
-        last = f"the last is {len(places) - 1:,}" if len(places) else "there is none"
-        raise ConfigError(f"there is no {kind} {number:,}: {last}")
+        raise ConfigError(f"there is no {kind} {number:,}: the last is {len(places) - 1:,}")
     return int(places[number])
 
 
-def _opening(recording: Recording, round_: int) -> int:
+def _find_opening(recording: Recording, round_: int) -> int:
     events = sliced(recording.tape).events
     of_round = events.of_round(round_)
     opened = of_round[events["kind"][of_round] == Kind.ROUND_OPENED]
-    if not len(opened):
-        rounds = events["round"][recording.places("round")]
-        named = f"rounds run from {rounds.min():,} to {rounds.max():,}" if len(rounds) else "the run has no rounds"
-        raise ConfigError(f"no round {round_:,} was opened; {named}")
-    return int(opened[0])
+    if len(opened):
+        return int(opened[0])
+
+    rounds = events["round"][recording.places("round")]
+    if not len(rounds):
+        raise ConfigError(f"no round {round_:,} was opened; the run has no rounds")
+    raise ConfigError(f"no round {round_:,} was opened; rounds run from {rounds.min():,} to {rounds.max():,}")
 
 
-def known_pattern(text: str) -> str:
+def normalize_pattern(text: str) -> str:
     """Return a valid pattern in its usual form; "" for an invalid one.
 
-    >>> known_pattern("Sent -> excluded, re-sent"), known_pattern("round 40")
+    >>> normalize_pattern("Sent -> excluded, re-sent"), normalize_pattern("round 40")
     ('sent, excluded, sent', '')
     """
     try:
@@ -71,9 +83,10 @@ def known_pattern(text: str) -> str:
         return ""
 
 
-def is_meant(text: str) -> bool:
+def is_meant_as_pattern(text: str) -> bool:
     """Return whether a typed text is meant as a pattern: it has at least one known word."""
-    return any(word.strip() in WORDS for word in text.lower().replace("->", ",").replace(",", " ").split())
+    words = text.lower().replace("->", " ").replace(",", " ").split()
+    return any(word in WORDS for word in words)
 
 
 class PatternSearch:
@@ -115,33 +128,46 @@ class PatternSearch:
             self._matches = matches
             self._show_status()
             if self._wants_first:
-                self._first()
+                self._go_to_first_match()
 
     def first_of(self, pattern: str) -> None:
+        """Search for a pattern, and go to its first match once that is known."""
         self._wants_first = True
         self._move(find=pattern)
         if pattern == self._pattern and self._matches is not None:
-            self._first()
+            self._go_to_first_match()
 
-    def _first(self) -> None:
+    def _go_to_first_match(self) -> None:
         """Go to the first match at or after the cursor, or else to the first of all."""
         self._wants_first = False
-        firsts = self._firsts()
-        if len(firsts):
-            at = int(np.searchsorted(firsts, self._event))
-            self._move(event=int(firsts[at if at < len(firsts) else 0]))
+        starts = self._list_match_starts()
+        if not len(starts):
+            return
+        index = int(np.searchsorted(starts, self._event))
+        if index == len(starts):
+            index = 0
+        self._move(event=int(starts[index]))
 
     def step(self, event: int, *, forward: bool) -> None:
-        firsts = self._firsts()
-        at = int(np.searchsorted(firsts, event, "right") if forward else np.searchsorted(firsts, event, "left") - 1)
-        if 0 <= at < len(firsts):
-            self._move(event=int(firsts[at]))
+        """Go to the first match that starts after an event, or to the last before it, if there is one."""
+        starts = self._list_match_starts()
+        if forward:
+            index = int(np.searchsorted(starts, event, "right"))
+        else:
+            index = int(np.searchsorted(starts, event, "left")) - 1
+        if 0 <= index < len(starts):
+            self._move(event=int(starts[index]))
 
-    def _firsts(self) -> np.ndarray[Any, Any]:
-        return np.zeros(0, np.int64) if self._matches is None else np.unique(self._matches["event"].values[:, 0])
+    def _list_match_starts(self) -> np.ndarray[Any, Any]:
+        """Return the events at which a match starts, in order; none while the search runs."""
+        if self._matches is None:
+            return np.zeros(0, np.int64)
+        return np.unique(self._matches["event"].values[:, 0])
 
     def _show_status(self) -> None:
-        content = html(t'<p class="dos" role="status">{self._status_html()}</p>') if self._pattern else ""
+        content = ""
+        if self._pattern:
+            content = html(t'<p class="dos" role="status">{self._status_html()}</p>')
         self.pane.param.update(object=content, visible=bool(self._pattern))
 
     def _status_html(self) -> str:
@@ -157,17 +183,25 @@ class PatternSearch:
             return html(t"{head} <span>was not found on this tape</span> {close}")
         buttons = style.do("match", "◂ match", "previous match", how="previous")
         buttons += style.do("match", "match ▸", "next match", how="next")
-        place = f"{count:,} {'match' if count == 1 else 'matches'}"
-        parts = ""
-        rows, at = np.nonzero(events == self._event)
-        if len(rows):  # the cursor stands in a match: its events have buttons
-            row = int(rows[at.argmin()])
-            match = matches.isel(match=row)
-            fragment = f", fragment {int(match['fragment'])}" if match["fragment"] >= 0 else ""
-            span = f"{float(match['start_s']):.2f} to {float(match['end_s']):.2f} s"
-            place = f"match {row + 1:,} of {count:,}: L{int(match['learner'])}{fragment}, {span}"
-            parts = join(
-                style.do("go", word, f"{word}: event {event:,}", pressed=event == self._event, event=event)
-                for word, event in zip(matches["word"].values.tolist(), events[row].tolist(), strict=True)
-            )
-        return html(t"{head} <span>{place}</span> {parts} {buttons} {close}")
+
+        event_buttons = []
+        rows, word_indices = np.nonzero(events == self._event)
+        if len(rows):  # the cursor stands in a match, or in several: take the one in which it comes earliest
+            row = int(rows[word_indices.argmin()])
+            place = f"match {row + 1:,} of {count:,}: {_describe_match(matches.isel(match=row))}"
+            for word, event in zip(matches["word"].values.tolist(), events[row].tolist(), strict=True):
+                title = f"{word}: event {event:,}"
+                event_buttons.append(style.do("go", word, title, pressed=event == self._event, event=event))
+        elif count == 1:
+            place = "1 match"
+        else:
+            place = f"{count:,} matches"
+        return html(t"{head} <span>{place}</span> {join(event_buttons)} {buttons} {close}")
+
+
+def _describe_match(match: xr.Dataset) -> str:
+    clauses = [f"L{int(match['learner'])}"]
+    if match["fragment"] >= 0:
+        clauses.append(f"fragment {int(match['fragment'])}")
+    clauses.append(f"{float(match['start_s']):.2f} to {float(match['end_s']):.2f} s")
+    return ", ".join(clauses)

@@ -7,7 +7,7 @@ from typing import Any
 
 from workbench.analysis.metrics.incidents import settings_changed
 from workbench.analysis.tables import tables_of
-from workbench.config import PRESETS, diff, flatten
+from workbench.config import PRESETS, RunConfig, diff, flatten
 from workbench.config.capabilities import steps_in_process
 from workbench.config.differences import starting_point
 from workbench.config.keys import all_as_typed, as_typed
@@ -19,7 +19,7 @@ from workbench.dashboard.components.fields import text_of
 from workbench.dashboard.components.metrics import metric_cards_at
 from workbench.dashboard.components.widgets import EventList, LearnerGrid, take_html
 from workbench.dashboard.replay.figure_updates import USUAL_FIGURE, ReplayFigures
-from workbench.dashboard.replay.inspector import NOTHING, inspector_html, range_html
+from workbench.dashboard.replay.inspector import NO_SELECTION, inspector_html, range_html
 from workbench.dashboard.replay.recording import EventDetails, Recording
 from workbench.dashboard.session import Session
 from workbench.dashboard.urls import PageAddress
@@ -93,10 +93,10 @@ class EventsTab:
         self._recording = recording
         self._details: EventDetails | None = None
         self._span_s: tuple[float, float] | None = None
-        self._counting = False
+        self._is_counting = False
         self._cards = style.pane("")
         self._inspector = style.pane("")
-        self._selection = style.pane(NOTHING)
+        self._selection = style.pane(NO_SELECTION)
         self._grid = LearnerGrid()
         self._list = EventList(label="events around the cursor")
         self._grid.on_message = lambda message: choose(message.get("choose", -1))
@@ -127,12 +127,14 @@ class EventsTab:
             return
         tokens = self._recording.tokens(self._details.event)
         self._cards.object = metric_cards_at(self._details.moment, tokens)
-        if tokens is None and not self._counting:  # a long tape takes a while
-            self._counting = True
+        if tokens is None and not self._is_counting:  # a long tape takes a while
+            self._is_counting = True
             counting = self._session.site.ledger_pool.submit(self._recording.count_tokens)
-            counting.add_done_callback(lambda _: self._session.host.soon(partial(self._counted, counting.exception())))
+            counting.add_done_callback(
+                lambda _: self._session.host.soon(partial(self._on_tokens_counted, counting.exception()))
+            )
 
-    def _counted(self, error: BaseException | None) -> None:
+    def _on_tokens_counted(self, error: BaseException | None) -> None:
         if error is None:
             self._show_cards()
         elif not isinstance(error, TapeError):  # the story says that the tokens do not balance
@@ -141,7 +143,7 @@ class EventsTab:
     async def _show_selection(self) -> None:
         span_s = self._span_s
         if span_s is None:
-            self._selection.object = NOTHING
+            self._selection.object = NO_SELECTION
             return
         try:
             content = await wrap_future(self._session.site.tape_pool.submit(range_html, self._recording.tape, *span_s))
@@ -154,41 +156,51 @@ class EventsTab:
 def settings_html(recording: Recording) -> str:
     """Return the settings at the start of a run that differ from its preset, where it came from, and all as TOML."""
     attrs = recording.tape.attrs
-    text = str(attrs.get("config") or "")
-    origin = data_table((), [(name, table_cell(value, "long")) for name, value in _origin(attrs) if value])
-    if attrs.get("imported") or not text.strip():
+    toml = str(attrs.get("config") or "")
+    origin = _origin_html(attrs)
+    if attrs.get("imported") or not toml.strip():
         return html(t'<h2>Settings</h2><p class="quiet">This tape does not include the run settings.</p>{origin}')
+
     tables = tables_of(recording.tape)
     config = tables.config
-    base = starting_point(config)
-    base_name = config.preset if config.preset in PRESETS else "default"
-    if not steps_in_process(config):
-        text = write_toml({key: value for key, value in all_as_typed(flatten(config)).items() if not why_ignored(key)})
-    rows = [
-        (
-            key,
-            table_cell(_shortened(key, value), "long"),
-            table_cell(text_of(as_typed(key, usual)), "long"),
-        )
-        for key, (usual, value) in diff(base, config).items()
-    ]
-    changed = data_table(("setting", "this run", base_name), rows) if rows else html(t"<p>Same as {base_name}.</p>")
-    live = [(moment(row["time_s"]), table_cell(describe_change(row), "long")) for row in settings_changed(tables)]
-    changed += html(t'<h2 class="next">Changed during the run</h2>{data_table((), live)}') if live else ""
+    if not steps_in_process(config):  # a script ignores some of the stored settings
+        settings = all_as_typed(flatten(config))
+        toml = write_toml({key: value for key, value in settings.items() if not why_ignored(key)})
+
+    changes = ""
+    change_rows = []
+    for change in settings_changed(tables):
+        change_rows.append((moment(change["time_s"]), table_cell(describe_change(change), "long")))
+    if change_rows:
+        changes = html(t'<h2 class="next">Changed during the run</h2>{data_table((), change_rows)}')
     return html(
-        t'<h2>Settings at the start</h2>{changed}<h2 class="next">Origin</h2>{origin}<details>'
-        t'<summary>All settings</summary><pre tabindex="0">{text}</pre></details>'
+        t'<h2>Settings at the start</h2>{_differences_html(config)}{changes}<h2 class="next">Origin</h2>{origin}'
+        t'<details><summary>All settings</summary><pre tabindex="0">{toml}</pre></details>'
     )
 
 
-def _shortened(key: str, value: Any) -> str:
-    """Return a value for its cell; a command whole, since the reader may decide here whether to trust it."""
-    text = text_of(as_typed(key, value))
-    return text if key == "script.command" else text[:VALUE_MAX]
+def _differences_html(config: RunConfig) -> str:
+    """Return the settings that differ from the run's preset, or from the defaults."""
+    base_name = config.preset if config.preset in PRESETS else "default"
+    rows = []
+    for key, (base_value, value) in diff(starting_point(config), config).items():
+        text = text_of(as_typed(key, value))
+        if key != "script.command":  # it stays whole, since the reader may decide here whether to trust it
+            text = text[:VALUE_MAX]
+        base_text = text_of(as_typed(key, base_value))
+        rows.append((key, table_cell(text, "long"), table_cell(base_text, "long")))
+    if not rows:
+        return html(t"<p>Same as {base_name}.</p>")
+    return data_table(("setting", "this run", base_name), rows)
 
 
-def _origin(attrs: Mapping[Any, Any]) -> list[tuple[str, str]]:
+def _origin_html(attrs: Mapping[Any, Any]) -> str:
+    rows = []
+    for label, key in (("run", "run_id"), ("clock", "clock"), ("source hash", "code_version")):
+        if value := attrs.get(key):
+            rows.append((label, table_cell(str(value), "long")))
     parent = attrs.get("parent")
-    what_if = f"{parent.get('run_id', '')}, {parent.get('class', '')}" if isinstance(parent, dict) else ""
-    named = {"run": "run_id", "clock": "clock", "source hash": "code_version"}
-    return [*((name, str(attrs.get(key) or "")) for name, key in named.items()), ("what-if of", what_if)]
+    if isinstance(parent, dict):
+        parent_text = f"{parent.get('run_id', '')}, {parent.get('class', '')}"
+        rows.append(("what-if of", table_cell(parent_text, "long")))
+    return data_table((), rows)

@@ -8,6 +8,7 @@ from typing import Any
 from workbench.analysis.tables import tables_of
 from workbench.config.keys import CHOICES, as_typed, parse, split_values
 from workbench.dashboard.components import style
+from workbench.dashboard.components.callbacks import Timer
 from workbench.dashboard.components.fields import Fields, assignments, text_of
 from workbench.dashboard.jobs import WhatIfJob, WhatIfRequest, page_words
 from workbench.dashboard.replay.recording import Recording
@@ -66,10 +67,10 @@ class ForkForm:
         self._recording = recording
         self._ask_effect = ask_effect or partial(session.site.effects.ask, recording.path)
         self._event = 0
-        self._callback: Any = None
+        self._timer: Timer | None = None
         self.asked: list[WhatIfJob] = []
-        self._faults = sorted({self._name(event) for event in recording.places("fault").tolist()})
-        self._made: list[dict[str, Any]] = [
+        faults = sorted({self._name_fault(event) for event in recording.places("fault").tolist()})
+        self._field_specs: list[dict[str, Any]] = [
             {"key": "change", "choices": [NOTHING, *KEYS], "wide": True, "about": "a setting"},
             {"key": "to", "wide": True, "about": "one value, or several separated by commas"},
             {
@@ -79,7 +80,7 @@ class ForkForm:
                 "about": "other changes, applied with every value",
             },
             {"key": "from", "choices": [CURSOR, START], "about": "when the change takes effect"},
-            {"key": "without", "choices": [NOTHING, *self._faults], "about": "a fault to leave out of the whole run"},
+            {"key": "without", "choices": [NOTHING, *faults], "about": "a fault to leave out of the whole run"},
         ]
         self.texts = {"change": NOTHING, "to": "", "with": "", "from": CURSOR, "without": NOTHING}
         self.fields = Fields(action="compute", primary=True)
@@ -91,7 +92,9 @@ class ForkForm:
     def panel(self, *below: Any) -> Any:
         head = html(t"<h2>What if …</h2>")
         if not self._session.may_control:
-            needs = "a tape that was opened from a run folder" if self._session.embedded else "the link with controls"
+            needs = "the link with controls"
+            if self._session.embedded:
+                needs = "a tape that was opened from a run folder"
             return style.card(head, html(t'<p class="quiet">View only: a what-if needs {needs}.</p>'), *below)
         save = style.button("save as a run", lambda _: self.save(), margin=(4, 0), width=120)
         return style.card(head, self.fields, self._where, save, self._results, *below)
@@ -102,38 +105,65 @@ class ForkForm:
             self._check()
 
     def fill(self, key: str = "", to: str = "", without: str = "", more: str = "") -> None:
-        """Put a question about the whole run into the fields: a setting and ``more`` changes, or a fault to omit."""
-        known = key in KEYS
-        self.texts |= {"change": key if known else NOTHING, "to": to, "from": START if known else CURSOR}
-        self.texts |= {"without": without or NOTHING, "with": more}
+        """Put a question about the whole run into the fields.
+
+        Parameters
+        ----------
+        key, to
+            The setting to change, and its new value as text. A key that is not among `KEYS` chooses none.
+        without
+            A fault to leave out, such as ``kill:1``.
+        more
+            Further changes, such as ``quorum=3, outer_lr=0.5``.
+        """
+        if key in KEYS:
+            self.texts |= {"change": key, "from": START}
+        else:
+            self.texts |= {"change": NOTHING, "from": CURSOR}
+        self.texts |= {"to": to, "without": without or NOTHING, "with": more}
         self._show()
 
     def _show(self) -> None:
-        key = self.texts["change"]
-        settings = index_tape_states(self._recording.tape).settings(self._event)
-        now = text_of("" if settings is None else as_typed(key, settings.in_force().get(key, "")))
-        others = [choice for choice in CHOICES.get(key, ()) if choice != now]
-        alternatives = f"; {', '.join(others)}" if others else ""
-        hint = f"now {now}{alternatives}" if now else ""
-        fields = [{**field, "hint": hint} if field["key"] == "to" else field for field in self._made]
+        fields = []
+        for field in self._field_specs:
+            if field["key"] == "to":
+                field = {**field, "hint": self._make_value_hint(self.texts["change"])}
+            fields.append(field)
         self.fields.param.update(values=dict(self.texts), fields=fields)
         self._check()
 
+    def _make_value_hint(self, key: str) -> str:
+        """Return the value of a setting at the cursor, and its other choices; a blank hint if it has no value."""
+        settings = index_tape_states(self._recording.tape).settings(self._event)
+        if settings is None:
+            return ""
+        present = text_of(as_typed(key, settings.in_force().get(key, "")))
+        if not present:
+            return ""
+        others = [choice for choice in CHOICES.get(key, ()) if choice != present]
+        if not others:
+            return f"now {present}"
+        return f"now {present}; {', '.join(others)}"
+
     def on_message(self, message: dict[str, Any]) -> None:
         texts = {key: str(text) for key, text in dict(message.get("values", {})).items() if key in self.texts}
-        changed = texts.get("change", self.texts["change"]) != self.texts["change"]
-        self.texts |= texts | ({"to": ""} if changed else {})
-        if changed:
+        previous_key = self.texts["change"]
+        self.texts |= texts
+        if self.texts["change"] != previous_key:
+            self.texts["to"] = ""  # that value was meant for the previous setting
             self._show()
-        questions = self._check(is_submitted=bool(message.get("go")))
-        if message.get("go"):
+
+        is_submitted = bool(message.get("go"))
+        questions = self._check(is_submitted)
+        if is_submitted:
             self.ask(questions)
 
     def ask(self, questions: list[WhatIfRequest]) -> None:
         for question in questions:
             values = {key: parse(key, text) for key, text in question.changes}
             change = ProposedChange(question.name, values, without=question.without)
-            if (round_ := question.from_round) >= 0:
+            round_ = question.from_round
+            if round_ >= 0:
                 time_s = self._recording.seconds(self._event)
                 change = change._replace(name=f"{change.name} from round {round_:,}", from_round=round_, time_s=time_s)
             self._ask_effect(change)
@@ -142,35 +172,45 @@ class ForkForm:
         """Train one run for each question in the fields, into the folder of new runs."""
         try:
             for question in self._check(is_submitted=True):
-                self.asked.append(self._session.site.fork(self._recording.path, question, self._link))
+                self.asked.append(self._session.site.fork(self._recording.path, question, self._link_html))
         except ConfigError as error:
             self._where.object = style.banner_html(str(error), bad=True)
-        if self.asked and self._callback is None:
-            self._callback = self._session.host.every(self._poll_jobs, POLL_EVERY_MS)
+        if self.asked and self._timer is None:
+            self._timer = self._session.host.every(self._poll_jobs, POLL_EVERY_MS)
 
     def _check(self, is_submitted: bool = False) -> list[WhatIfRequest]:
         """Return the questions, and show errors at their fields."""
-        self._where.object = html(t'<p class="quiet">{self._acts()} {ANSWERS}</p>')
+        self._where.object = html(t'<p class="quiet">{self._describe_start()} {ANSWERS}</p>')
         try:
             questions = self.questions()
             problems = {}
         except ConfigError as error:
-            field = "to" if self.texts["to"] else "change"
             questions = []
-            problems = {"with" if error.key == "with" else field: page_words(str(error))}
-        incomplete = self.texts["change"] != NOTHING and not self.texts["to"].strip()
-        self.fields.problems = {} if incomplete else problems
+            problems = {self._choose_field(error): page_words(str(error))}
+        if self.texts["change"] != NOTHING and not self.texts["to"].strip():  # the user has yet to type a value
+            problems = {}
+        self.fields.problems = problems
         if is_submitted and not (questions or self.fields.problems):
             self._where.object = style.banner_html("Choose a setting and its new value, or a fault to leave out.")
         return questions
 
-    def _acts(self) -> str:
+    def _choose_field(self, error: ConfigError) -> str:
+        """Return the key of the field at which an error is shown."""
+        if error.key == "with":
+            return "with"
+        if self.texts["to"]:
+            return "to"
+        return "change"
+
+    def _describe_start(self) -> str:
         """Return the text that says where a change begins to act, or that it has no effect."""
-        round_ = self._round()
-        opened = self._recording.series("round")
+        round_ = self._find_first_round()
+        if round_ is not None and round_ < 0:
+            return "The change applies from the start of the run."
         if round_ is not None:
-            where = "from the start of the run" if round_ < 0 else f"from round {round_:,} on"
-            return f"The change applies {where}."
+            return f"The change applies from round {round_:,} on."
+
+        opened = self._recording.series("round")
         if not len(opened):
             return "The run opened no round, so a change has no effect."
         last = f"event {opened[-1]:,}, the opening of round {self._recording.round_of(opened[-1]):,}"
@@ -179,17 +219,19 @@ class ForkForm:
             "earlier, or apply the change from the start."
         )
 
-    def _round(self) -> int | None:
+    def _find_first_round(self) -> int | None:
         """Return the first round that opens from the cursor on; -1 for the start of the run, None for none."""
         if self.texts["from"] == START:
             return -1
         opened = self._recording.series("round")
-        following = opened.count_before(self._event)
-        if following == len(opened):
+        earlier_rounds = opened.count_before(self._event)
+        if earlier_rounds == len(opened):
             return None
-        return self._recording.round_of(opened[following]) if following else -1
+        if earlier_rounds == 0:
+            return -1
+        return self._recording.round_of(opened[earlier_rounds])
 
-    def _name(self, event: int) -> str:
+    def _name_fault(self, event: int) -> str:
         # A whole record would read all columns and details, in every slice that has a fault.
         events = tables_of(self._recording.tape).events
         kind = str(events["reason"][event])
@@ -199,28 +241,37 @@ class ForkForm:
         return f"{kind}:{learner}"
 
     def questions(self) -> list[WhatIfRequest]:
-        """Return the questions in the fields, one for each value. Raises ConfigError: the questions are not possible
-        from this place.
+        """Return the questions in the fields, one for each value.
+
+        Raises
+        ------
+        ConfigError
+            A value is invalid, or the change cannot act from the chosen place.
         """
         key = self.texts["change"]
-        round_ = self._round()
-        without = () if self.texts["without"] == NOTHING else (self.texts["without"],)
-        further = self._further_changes()
+        round_ = self._find_first_round()
+        without: tuple[str, ...] = ()
+        if self.texts["without"] != NOTHING:
+            without = (self.texts["without"],)
+        further = self._read_further_changes()
+        if key == NOTHING and not without:
+            return []
         if key == NOTHING:
-            return [WhatIfRequest(without=without)] if without else []
+            return [WhatIfRequest(without=without)]
+
         values = split_values(self.texts["to"])
-        for text in values or [""]:
+        for text in values or [""]:  # an empty field is checked too
             parse(key, text)
         if round_ is None:
-            raise ConfigError(self._acts())
+            raise ConfigError(self._describe_start())
         if round_ >= 0 and without:
             raise ConfigError(
                 f"{key} would change from round {round_:,} on, but {without[0]} is left out of the "
                 "whole run; choose one of the two, or apply the change from the start"
             )
-        return [WhatIfRequest(((key, text), *further), round_, without) for text in values]
+        return [WhatIfRequest(changes=((key, text), *further), from_round=round_, without=without) for text in values]
 
-    def _further_changes(self) -> list[tuple[str, str]]:
+    def _read_further_changes(self) -> list[tuple[str, str]]:
         """Return the keys and values of the field "with". Raises ConfigError: one is invalid."""
         try:
             changes = assignments(self.texts["with"])
@@ -230,7 +281,7 @@ class ForkForm:
             raise ConfigError("choose one setting under change, and only the others here", key="with")
         return list(changes.items())
 
-    def _link(self, fork: WhatIfJob) -> str:
+    def _link_html(self, fork: WhatIfJob) -> str:
         session = self._session
         if session.embedded:
             fork_path = os.path.relpath(fork.out)
@@ -240,8 +291,8 @@ class ForkForm:
 
     def _poll_jobs(self) -> None:
         # First, since an answer may arrive while the rows are made.
-        if self._callback is not None and all(fork.answer for fork in self.asked):
-            self._callback.stop()
-            self._callback = None
+        if self._timer is not None and all(fork.answer for fork in self.asked):
+            self._timer.stop()
+            self._timer = None
         rows = [(fork.question.name, table_cell(fork.state, "long")) for fork in self.asked]
         self._results.object = html(t'<div role="status">{data_table((), rows)}</div>')
