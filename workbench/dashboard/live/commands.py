@@ -143,8 +143,12 @@ class ControlCommand:
     def note(self, record: Record, origin_s: float | None, open_round: int | None = None) -> None:
         """Check whether a record shows the next stage, or one behind stages that may be skipped.
 
-        origin_s: when training began on the run's clock; None before
-        open_round: the round that was opened last; None before the first
+        Parameters
+        ----------
+        origin_s
+            Start of training on the run's clock [s]; None before it.
+        open_round
+            The round that was opened last; None before the first.
         """
         if not self.is_open:
             return
@@ -252,10 +256,19 @@ def _describe_answer(answer: ControlAnswer, delay_s: float) -> str:
 
 
 def fault(kind: str, learner: int, **values: Any) -> ControlCommand:
-    """Return a click that injects a fault now. Raises ConfigError: one of its values is out of range.
+    """Return a click that injects a fault now.
 
-    learner: its target; -1 for the syncer
-    values: its other keys, as in a scenario
+    Parameters
+    ----------
+    learner
+        Its target; -1 for the syncer, as the run's request has it.
+    **values
+        Its other keys, as in a scenario.
+
+    Raises
+    ------
+    ConfigError
+        One of its values is out of range.
     """
     table = {"kind": kind, "learner": learner, **values}
     checked_fault = parse_fault(table, kind, learner + 1, now=True)

@@ -187,8 +187,12 @@ class RunHistory:
         shares: list[float | None] = []
         for learner in range(max(self._learner_tokens, default=-1) + 1):
             processed = sum(sizes) * self._learner_tokens[learner]
+            if not processed:
+                shares.append(None)
+                continue
             counted = sum(size * tokens[learner, fragment] for fragment, size in enumerate(sizes))
-            shares.append(round(min(counted / processed, 1.0), 4) if processed else None)
+            share = min(counted / processed, 1.0)
+            shares.append(round(share, 4))
         return shares
 
     def summarize_staleness(self, now_s: float) -> list[LearnerStaleness]:

@@ -51,7 +51,8 @@ class JournalFollower:
             except OSError:  # there is no journal yet, or its folder is gone
                 return
             except TapeError as error:
-                self.problem = str(error) if self._offset else None  # at first its header may be half written
+                is_at_header = self._offset == 0  # which may be half written
+                self.problem = None if is_at_header else str(error)
             else:
                 self.problem = None
 

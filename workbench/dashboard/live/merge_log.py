@@ -62,6 +62,10 @@ class LiveMerge(NamedTuple):
     pulled_early: tuple[int, ...] = ()
 
     @property
+    def absent_learners(self) -> list[int]:
+        return [absence.learner for absence in self.absences]
+
+    @property
     def left_out(self) -> list[int]:
         """The contributors to which the merge rule reported a weight of 0."""
         return [learner for learner, weight, _steps in self.reported if weight == 0]
@@ -89,12 +93,16 @@ def summarize_merges(merges: Sequence[LiveMerge], length_s: float) -> MergeStats
     contributions = sum(len(merge.learners) for merge in merges)
     if not contributions or length_s <= 0:
         return None
-    absences = sum(len(merge.absences) for merge in merges)
+    absences = 0
+    staleness: list[int] = []
+    for merge in merges:
+        absences += len(merge.absences)
+        staleness.extend(merge.staleness)
     return MergeStats(
         merges_per_s=len(merges) / length_s,
         learners=contributions / len(merges),
         participation=contributions / (contributions + absences),
-        staleness=fmean([staleness for merge in merges for staleness in merge.staleness]),
+        staleness=fmean(staleness),
         grace_s=median(merge.grace_s for merge in merges),
         latency_s=median(merge.time_s - merge.ready_s for merge in merges),
     )
@@ -143,7 +151,8 @@ class MergeLog:
         match record.kind:
             case Kind.FRAGMENT_ARRIVED:
                 captured_ns = record.detail.get("captured_ns", -1)
-                self._captured_s[learner, record.fragment] = captured_ns / 1e9 if captured_ns >= 0 else math.nan
+                captured_s = captured_ns / 1e9 if captured_ns >= 0 else math.nan
+                self._captured_s[learner, record.fragment] = captured_s
             case Kind.PULL_SENT:
                 self._is_pulled_early[learner, record.fragment] = is_early_pull(record.steps, self._pace)
             case Kind.GRACE_ENDED:
@@ -218,6 +227,13 @@ class MergeLog:
             its_faults = tuple(span for span in faults if learner_of(span.process) == learner)
             absences.append(Absence(learner=learner, reason=reason, faults=its_faults))
 
+        captured_s = []
+        pulled_early = []
+        for learner in learners:
+            captured_s.append(self._captured_s.get((learner, record.fragment), math.nan))
+            if self._is_pulled_early.get((learner, record.fragment)):
+                pulled_early.append(learner)
+
         rule_weights = rule_weight_by_learner(detail)
         steps = dict(zip(detail["learners"], detail.get("c_steps", ()), strict=False))
         merge = LiveMerge(
@@ -228,15 +244,13 @@ class MergeLog:
             fragment=record.fragment,
             version=record.version,
             learners=learners,
-            captured_s=tuple(self._captured_s.get((learner, record.fragment), math.nan) for learner in learners),
+            captured_s=tuple(captured_s),
             staleness=_measure_staleness(record, learners),
             absences=tuple(absences),
             grace_s=(detail.get("grace_ns", 0) - detail.get("quorum_ns", 0)) / 1e9,
             reported=tuple((learner, weight, steps[learner]) for learner, weight in rule_weights.items()),
             is_rule_silent=not rule_weights and may_leave_out(record.reason),
-            pulled_early=tuple(
-                learner for learner in learners if self._is_pulled_early.get((learner, record.fragment))
-            ),
+            pulled_early=tuple(pulled_early),
         )
         self.merges.append(merge)
         self.count += 1
@@ -266,10 +280,16 @@ class MergeLog:
         return [time_s for time_s, sender in self._drops if sender == learner and start_s <= time_s <= end_s]
 
     def find_window_start_s(self, now_s: float, length_s: float, merges_min: int) -> float:
-        """Return the start of a window that ends now; -inf if the run has no more than ``merges_min`` merges.
+        """Return the start of a recent window [s], no further back than merges are kept.
 
-        It is ``length_s`` long, or longer if it needs that for ``merges_min`` merges. It reaches no further back than
-        merges are kept.
+        Parameters
+        ----------
+        now_s
+            End of the window [s].
+        length_s
+            Its least length [s].
+        merges_min
+            It grows until it has so many merges. If the run has no more than that, it starts at -inf.
         """
         if len(self.merges) <= merges_min:
             return -math.inf

@@ -107,8 +107,8 @@ def _make_not_running_page(session: Session, path: Path, reason: str) -> Any:
 class LiveView:
     """One tab's view of a watcher. A tick brings all its parts up to date.
 
-    ticked: called after each tick of the timer
-    chose: called with a newly chosen learner
+    on_tick: called after each tick of the timer
+    on_choice: called with a newly chosen learner
     """
 
     def __init__(self, session: Session, watcher: RunWatcher) -> None:

@@ -54,22 +54,27 @@ class RunBanner(NamedTuple):
 def run_banner(watcher: RunWatcher, silent_s: float, tape: str, runs: str) -> RunBanner:
     """Return the state of a run. Call with the watcher's lock held.
 
-    silent_s: time since its last status
-    tape, runs: addresses of its replay page, and of the list of runs
+    Parameters
+    ----------
+    silent_s
+        Time since its last status [s].
+    tape, runs
+        Addresses of its replay page, and of the list of runs.
     """
     if watcher.outcome is not None:
         exit_code, _ = watcher.outcome
-        is_gone = _is_folder_gone(watcher.final_results)
+        results = watcher.final_results
+        is_gone = _is_folder_gone(results)
         failures = None
-        if watcher.final_results is not None and watcher.final_results.report is not None:
-            failures = state_failures(watcher.final_results.report["failures"])
-        outcome = describe_outcome(watcher.outcome, watcher.final_results)
+        if results is not None and results.report is not None:
+            failures = state_failures(results.report["failures"])
+        outcome = describe_outcome(watcher.outcome, results)
         sentences = (outcome, failures) if exit_code else (failures, outcome)
         return RunBanner(
             phase="○ over",
             bad=exit_code != 0 or is_gone or failures is not None,
             message=" ".join(filter(None, sentences)),
-            next_step=next_steps_html(watcher.run.path, watcher.final_results, tape, runs),
+            next_step=next_steps_html(watcher.run.path, results, tape, runs),
             has_tape=not is_gone,
         )
 
@@ -249,9 +254,14 @@ def describe_outcome(over: tuple[int, str], final_results: FinalResults | None) 
 def next_steps_html(path: Path, final_results: FinalResults | None, tape: str, runs: str) -> str:
     """Return what the user can do with a run that is over.
 
-    path: its folder
-    final_results: None while its tape is being read
-    tape, runs: addresses of its replay page, and of the list of runs
+    Parameters
+    ----------
+    path
+        Its folder.
+    final_results
+        None while its tape is being read.
+    tape, runs
+        Addresses of its replay page, and of the list of runs.
     """
     if _is_folder_gone(final_results):
         return html(t'Its folder is gone: <a href="{runs}">choose another run</a>.')

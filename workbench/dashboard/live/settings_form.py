@@ -60,7 +60,9 @@ class SettingsForm:
         is_submitted = bool(message.get("go"))
         changed_texts = self._read_changed_texts(message)
         if "edited" in message:
-            self._edited_keys = set() if is_submitted else set(changed_texts)
+            self._edited_keys = set(changed_texts)
+            if is_submitted:
+                self._edited_keys.clear()
 
         values, problems = typed(changed_texts)
         self.fields.problems = problems

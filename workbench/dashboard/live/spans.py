@@ -10,6 +10,7 @@ import math
 from collections import deque
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
+from itertools import filterfalse
 
 from workbench.analysis.metrics.faults import LEFT
 from workbench.analysis.metrics.live_goodput import LearnerStop
@@ -78,8 +79,11 @@ class FaultSpanTracker:
     @property
     def stops(self) -> list[LearnerStop]:
         """The suspensions and hangs of learners, injected or not."""
-        spans = (span for span in (*self._closed, *self.open) if span.kind in (*STOPS, SUSPENSION, HANG))
-        return [LearnerStop(learner_of(span.process), span.start_s, span.end_s) for span in spans]
+        stops = []
+        for span in (*self._closed, *self.open):
+            if span.kind in (*STOPS, SUSPENSION, HANG):
+                stops.append(LearnerStop(learner_of(span.process), span.start_s, span.end_s))
+        return stops
 
     def note(self, record: Record) -> None:
         """Take a notable record, other than that of a merge."""
@@ -106,9 +110,9 @@ class FaultSpanTracker:
             return
 
         # Later records may change an outage's kind and times, as long as the steps around it are kept.
-        revisable = [span for span in (*self._closed, *self.open) if self._is_revisable(span)]
-        self.open = [span for span in self.open if not self._is_revisable(span)]
-        self._closed = deque((span for span in self._closed if not self._is_revisable(span)), SPANS_KEPT)
+        revisable = list(filter(self._is_revisable, (*self._closed, *self.open)))
+        self.open = list(filterfalse(self._is_revisable, self.open))
+        self._closed = deque(filterfalse(self._is_revisable, self._closed), maxlen=SPANS_KEPT)
         settled = [span for span in (*self._closed, *self.open) if span.is_from_outside]
         for span in map(_build_outage_span, outages[-SPANS_KEPT:]):
             earlier = [other for other in revisable if _overlap(other, span)]
@@ -132,13 +136,18 @@ class FaultSpanTracker:
             self._closed.append(span)
 
     def _is_under_fault(self, process: int) -> bool:
-        spans = self._list_open_spans(process)
-        return any(span.kind in OUTAGE_CAUSES and math.isinf(span.end_s) and not span.is_from_outside for span in spans)
+        for span in self._list_open_spans(process):
+            if span.kind in OUTAGE_CAUSES and math.isinf(span.end_s) and not span.is_from_outside:
+                return True
+        return False
 
     def _is_revisable(self, span: LiveFaultSpan) -> bool:
+        if not span.is_from_outside:
+            return False
         horizon_s = self._outages.find_horizon_ns(span.process) / 1e9
-        is_pause = span.kind in (SUSPENSION, HANG) and math.isfinite(span.end_s)  # it needs the step before it
-        return span.is_from_outside and (span.start_s if is_pause else span.end_s) >= horizon_s
+        if span.kind in (SUSPENSION, HANG) and math.isfinite(span.end_s):  # a pause needs the step before it
+            return span.start_s >= horizon_s
+        return span.end_s >= horizon_s
 
     def on_merge(self, learners: Collection[int], time_s: float) -> None:
         """Close the spans whose injection is over, if their target is the syncer or among the merged ``learners``."""

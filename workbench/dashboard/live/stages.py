@@ -32,8 +32,12 @@ class EffectStage(NamedTuple):
 def expect_fault(kind: str, learner: int, *, restarts: bool) -> list[EffectStage]:
     """Return the stages of a fault: it is recorded, does harm, and is over.
 
-    learner: its target; unused for a fault of the syncer
-    restarts: whether a process that it ends starts again by itself
+    Parameters
+    ----------
+    learner
+        Its target; unused for a fault of the syncer.
+    restarts
+        Whether a process that it ends starts again by itself.
     """
     injection = EffectStage(_match_injection)
     if kind in NUMBER_KINDS:

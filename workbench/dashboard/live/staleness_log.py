@@ -86,9 +86,16 @@ class StalenessLog:
         return version - record.base_version
 
     def collect_work(self, merges: Sequence[LiveMerge], window: Window, origin_s: float) -> DecidedWork:
-        """Return the contributions of some merges, and those dropped in a window of the run's clock [s].
+        """Return merged and dropped contributions, in order of time.
 
-        They are in order of time, which counts from ``origin_s``.
+        Parameters
+        ----------
+        merges
+            All their contributions are included.
+        window
+            The time whose drops are included [s on the run's clock].
+        origin_s
+            The time from which those of the result count [s on the run's clock].
         """
         start_s, end_s = window
         drops = [drop for drop in self._drops if start_s <= drop.time_s <= end_s]
@@ -97,8 +104,11 @@ class StalenessLog:
         for merge in merges:
             learners.extend(merge.learners)
             staleness.extend(merge.staleness)
-        merged_s = np.repeat([merge.time_s for merge in merges], [len(merge.learners) for merge in merges])
-        times_s = np.concatenate([[drop.time_s for drop in drops], merged_s])
+        merge_times_s = [merge.time_s for merge in merges]
+        contribution_counts = [len(merge.learners) for merge in merges]
+        dropped_s = [drop.time_s for drop in drops]
+        merged_s = np.repeat(merge_times_s, contribution_counts)
+        times_s = np.concatenate([dropped_s, merged_s])
 
         work = DecidedWork(
             learner=np.fromiter(learners, float, len(learners)),

@@ -180,8 +180,17 @@ MERGE_RULES = {
 def merge_options(settings: Mapping[str, Any], learners: int = 1, first_quorum: int = 1) -> dict[str, SettingValues]:
     """Return the merge rules that so many learners allow, and the present one. A choice names the quorum that it sets.
 
-    A quorum that the present rule needed goes back to ``first_quorum``, with which the run began.
+    Parameters
+    ----------
+    settings
+        The live settings in force.
+    learners
+        Number of learners, and so the largest quorum on offer.
+    first_quorum
+        The quorum with which the run began. One that only the present rule needed goes back to it.
 
+    Examples
+    --------
     >>> merge_options({"merge": "rda", "quorum": 1}, learners=4)["median, with quorum 3"]
     {'merge': 'median', 'quorum': 3}
     >>> list(merge_options({"merge": "rda", "quorum": 1}, learners=2))

@@ -172,7 +172,7 @@ def _describe_merges(merges: Sequence[LiveMerge], origin_s: float, explained: in
         "grace_end": [round(merge.quorum_s + merge.grace_s - origin_s, 3) for merge in drawn],
         "count": [len(merge.learners) for merge in drawn],
         "staleness": [max(merge.staleness, default=None) for merge in drawn],
-        "missing": [[absence.learner for absence in merge.absences] for merge in drawn],
+        "missing": [merge.absent_learners for merge in drawn],
         "why": reasons,
     }
     left_out = [merge.left_out for merge in drawn]
@@ -240,10 +240,15 @@ def _collect_contribution_times(
     history: RunHistory, learner: int, merges: Sequence[LiveMerge], window: Window
 ) -> ContributionTimes:
     """Return a learner's contributions to some merges, and its newest drops in a window on the run's clock."""
-    its_merges = [merge for merge in merges if learner in merge.learners]
+    captured_s = []
+    merged_s = []
+    for merge in merges:
+        if learner in merge.learners:
+            captured_s.append(merge.captured_s[merge.learners.index(learner)])
+            merged_s.append(merge.time_s)
     dropped_s = history.merges.list_drop_times(learner, window)
     return ContributionTimes(
-        captured_s=np.array([merge.captured_s[merge.learners.index(learner)] for merge in its_merges], float),
-        merged_s=np.array([merge.time_s for merge in its_merges], float),
+        captured_s=np.array(captured_s, float),
+        merged_s=np.array(merged_s, float),
         dropped_s=np.array(dropped_s[-MARKED_MERGES_MAX:], float),
     )

@@ -344,15 +344,11 @@ def _describe_mirrored_checkpoint(mirror: MirrorStatus) -> str:
 
 def learners_html(cells: Sequence[LearnerCell]) -> str:
     """Return a row for each learner: its state, its numbers, and its faults and restarts."""
-    rows = [
-        table_row(
-            html(t"<b>{cell['label']}</b>"),
-            html(t'<span aria-hidden="true" style="color:{cell["colour"]}">{cell["sign"]}</span> {cell["word"]}'),
-            cell["numbers"],
-            table_cell(cell["note"], "long"),
-        )
-        for cell in cells
-    ]
+    rows = []
+    for cell in cells:
+        label = html(t"<b>{cell['label']}</b>")
+        state = html(t'<span aria-hidden="true" style="color:{cell["colour"]}">{cell["sign"]}</span> {cell["word"]}')
+        rows.append(table_row(label, state, cell["numbers"], table_cell(cell["note"], "long")))
     return style.table("learners", (), rows, "learners")
 
 
@@ -368,8 +364,7 @@ def states_html(cells: Sequence[LearnerCell]) -> str:
 
 @lru_cache(maxsize=8)  # states change rarely
 def _list_states(states: tuple[tuple[str, str], ...]) -> str:
-    items = [
-        html(t'<li class="cell" data-learner="{learner}" data-state="{word}">{label} {word}</li>')
-        for learner, (label, word) in enumerate(states)
-    ]
+    items = []
+    for learner, (label, word) in enumerate(states):
+        items.append(html(t'<li class="cell" data-learner="{learner}" data-state="{word}">{label} {word}</li>'))
     return html(t'<ul class="unseen" aria-label="states of the learners">{join(items)}</ul>')
