@@ -118,24 +118,27 @@ class Experiment(NamedTuple):
         method = texts.get(METHOD, CUSTOM)
         values = flatten(self.config)
         notes = {}
-        if typed({"rounds": texts["rounds"]})[0]["rounds"] != self.config.rounds == NO_LIMIT:
+        shown_rounds = _parse_fields(texts, ["rounds"])["rounds"]
+        if self.config.rounds == NO_LIMIT and shown_rounds != NO_LIMIT:
             notes["rounds"] = "the budget replaces it; type another number to keep both"
         max_grad_norm = self.config.inner.max_grad_norm
-        if typed({"inner.max_grad_norm": texts["inner.max_grad_norm"]})[0]["inner.max_grad_norm"] != max_grad_norm:
+        if _parse_fields(texts, ["inner.max_grad_norm"])["inner.max_grad_norm"] != max_grad_norm:
             notes["inner.max_grad_norm"] = f"this optimiser's default is {max_grad_norm:g}; type a number to replace it"
         if method not in METHODS:
             return notes
-        shown = typed({key: texts[key] for key in (*METHODS[method].values, "rounds", "eval_every")})[0]
-        return {
-            key: f"{method} sets {text_of(values[key]).partition('(')[0]}"
-            for key in shown
-            if str(shown[key]).partition("(")[0] != str(values[key]).partition("(")[0]
-        } | notes
+
+        method_notes = {}
+        shown_values = _parse_fields(texts, [*METHODS[method].values, "rounds", "eval_every"])
+        for key, shown_value in shown_values.items():
+            if _drop_options(str(shown_value)) != _drop_options(str(values[key])):
+                method_notes[key] = f"{method} sets {_drop_options(text_of(values[key]))}"
+        return method_notes | notes
 
     def plan(self) -> FaultPlan:
         """Return the faults. Raises ConfigError: one of them is impossible in one of the runs."""
-        for config in self.configs() if self.faults else ():
-            build_fault_plan(self.faults, config)
+        if self.faults:
+            for config in self.configs():
+                build_fault_plan(self.faults, config)
         return build_fault_plan(self.faults, self.config)
 
     @property
@@ -146,7 +149,8 @@ class Experiment(NamedTuple):
         changes = diff(base, self.config)
         if self.is_sweep and has_preset_checkpoints(self.config):
             changes.pop("checkpoint_every", None)  # converted by a method; a sweep would take it as asked for
-        values = {key: value for key, (_, value) in changes.items() if key != "preset"}
+        values = {key: value for key, (_, value) in changes.items()}
+        values.pop("preset", None)
         given = given_keys(self.config)
         if "inner.max_grad_norm" in given:  # also the default, which a swept optimiser would change
             values["inner.max_grad_norm"] = self.config.inner.max_grad_norm
@@ -162,116 +166,170 @@ class Experiment(NamedTuple):
     @property
     def _axes(self) -> dict[str, list[Any]]:
         """Settings of the sweep with their values, at least one."""
-        axes = {key: [as_typed(key, value) for value in values] for key, values in self.varied.items()}
-        return _documented(axes) or {"merge": [self.config.merge]}
+        if not self.varied:
+            return {"merge": [self.config.merge]}
+        axes = {}
+        for key, values in self.varied.items():
+            axes[key] = [as_typed(key, value) for value in values]
+        return axes
 
     @property
     def _given(self) -> dict[str, Any]:
         """The preset, and the settings that differ from it."""
-        named = {"preset": self.config.preset} if self.config.preset in PRESETS else {}
-        return named | _documented({key: value for key, value in self.changed.items() if key not in self.varied})
+        given: dict[str, Any] = {}
+        if self.config.preset in PRESETS:
+            given["preset"] = self.config.preset
+        for key, value in self.changed.items():
+            if key not in self.varied:
+                given[key] = value
+        return given
 
     @property
     def sweep(self) -> str:
-        lines = [f"{key} = {value_text(value)}" for key, value in self._given.items()]
-        axes = (f"{key} = {value_text(values)}" for key, values in self._axes.items())
-        lines += [f"seeds = {self.seeds}", "", "[sweep]", *axes]
+        """Text of the sweep's TOML file."""
+        lines = _format_toml_lines(self._given)
+        lines += [f"seeds = {self.seeds}", "", "[sweep]"]
+        lines += _format_toml_lines(self._axes)
         for table in self.faults:
             lines += ["", "[[faults]]"]
-            lines += [f"{key} = {value_text(value)}" for key, value in table.items()]
+            lines += _format_toml_lines(table)
         return "\n".join(lines) + "\n"
 
     def command(self) -> str:
+        """Return the shell commands that do the same; they first write the files that they need."""
         if self.is_sweep:
-            trust = " --trust" if self.config.script.command else ""
-            return f"cat > sweep.toml <<'END'\n{self.sweep}END\nworkbench sweep sweep.toml{trust}"
-        words = ["workbench", "train"]
-        words += ["--preset", self.config.preset] if self.config.preset in PRESETS else []
-        for key, value in _documented(self.changed).items():
-            words += [] if key == COMMAND else ["--set", f"{key}={text_of(value)}"]
-        words += ["--faults", "faults.toml"] if self.faults else []
-        line = (
-            value_as_text([*words, "--", *self.config.script.command])
-            if self.config.script.command
-            else shlex.join(words)
-        )
-        return f"cat > faults.toml <<'END'\n{format_scenario(self.faults)}END\n{line}" if self.faults else line
+            line = "workbench sweep sweep.toml"
+            if self.config.script.command:
+                line += " --trust"
+            return f"cat > sweep.toml <<'END'\n{self.sweep}END\n{line}"
+
+        argv = ["workbench", "train"]
+        if self.config.preset in PRESETS:
+            argv += ["--preset", self.config.preset]
+        for key, value in self.changed.items():
+            if key != COMMAND:  # the script's command follows "--"
+                argv += ["--set", f"{key}={text_of(value)}"]
+        if self.faults:
+            argv += ["--faults", "faults.toml"]
+
+        if self.config.script.command:
+            line = value_as_text([*argv, "--", *self.config.script.command])
+        else:
+            line = shlex.join(argv)
+        if not self.faults:
+            return line
+        return f"cat > faults.toml <<'END'\n{format_scenario(self.faults)}END\n{line}"
 
     def python(self) -> str:
         given = self._given
         if COMMAND in given:
             given["script"] = list(given.pop(COMMAND))
-        plain = [f"{key}={value!r}" for key, value in given.items() if "." not in key]
-        dotted = {key: value for key, value in given.items() if "." in key}
-        words = ", ".join([*plain, *([f"**{dotted!r}"] if dotted else [])])
+        keywords = []
+        dotted = {}  # their keys are no names in Python
+        for key, value in given.items():
+            if "." in key:
+                dotted[key] = value
+            else:
+                keywords.append(f"{key}={value!r}")
+        if dotted:
+            keywords.append(f"**{dotted!r}")
+
+        arguments = ", ".join(keywords)
         if self.faults:
-            words += f", faults={list(self.faults)!r}"
+            arguments += f", faults={list(self.faults)!r}"
         if self.is_sweep:
-            return f"import workbench as wb\n\nresults = wb.sweep({self._axes!r}, seeds={self.seeds}, {words})"
-        return f"import workbench as wb\n\nrun = wb.launch({words})"
+            return f"import workbench as wb\n\nresults = wb.sweep({self._axes!r}, seeds={self.seeds}, {arguments})"
+        return f"import workbench as wb\n\nrun = wb.launch({arguments})"
 
 
-def _documented(values: dict[str, Any]) -> dict[str, Any]:
-    """Return values under the keys that the form shows, for code that the user copies."""
-    return dict(values.items())
+def _format_toml_lines(table: dict[str, Any]) -> list[str]:
+    return [f"{key} = {value_text(value)}" for key, value in table.items()]
+
+
+def _parse_fields(texts: FieldTexts, keys: list[str]) -> dict[str, Any]:
+    """Return the values that some fields show."""
+    values, _problems = typed({key: texts[key] for key in keys})
+    return values
+
+
+def _drop_options(text: str) -> str:
+    """Return the name of a part without its options: ``trimmed`` for ``trimmed(k=1)``."""
+    return text.partition("(")[0]
 
 
 def form_of(base: RunConfig) -> tuple[list[dict[str, Any]], dict[str, str]]:
     """Return the fields of the form for an experiment with these settings, and their values."""
-    values = flatten(base)
-    texts = {key: text_of(value) for key, value in all_as_typed(values).items()}
-    texts |= {
-        "preset": base.preset if base.preset in PRESETS else CUSTOM,
-        METHOD: method_of(values) or CUSTOM,
-        "seeds": "1",
-    }
-    texts |= dict.fromkeys(VARY, NOTHING) | {f"values of {name}": "" for name in VARY}
-    texts |= {"name": "", OPTIONS: ""}
-    keys = [key for key in FORM_KEYS if not (base.script.command and why_ignored(key))]
-    order = [*(key for key in FIRST if key in keys), *(key for key in keys if key not in (*FIRST, "preset"))]
-    methods = [name for name in METHODS if not base.script.command or takes_script(name, takes_batch(base.script))]
-    names = {CHAOS: "failure rate (MTBF)"}
-    choices = [NOTHING, METHOD, CHAOS, *(key for key in keys if key not in NOT_VARIED)]
+    texts = _make_initial_texts(base)
+    keys = list(FORM_KEYS)
+    methods = list(METHODS)
+    if base.script.command:
+        keys = [key for key in keys if not why_ignored(key)]
+        methods = [name for name in methods if takes_script(name, takes_batch(base.script))]
+
     fields: list[dict[str, Any]] = [
         {"key": "preset", "choices": [CUSTOM, *PRESETS], "about": "base configuration"},
         {"key": METHOD, "choices": [CUSTOM, *methods], "about": "applies that method's settings"},
-        *(field_of(key, texts[key], folded=key not in FIRST) | LABELS.get(key, {}) for key in order),
+    ]
+    for key in dict.fromkeys([*FIRST, *keys]):
+        if key in keys and key != "preset":
+            fields.append(field_of(key, texts[key], folded=key not in FIRST) | LABELS.get(key, {}))
+    fields += [
         {"key": "name", "wide": True, "hint": "automatic", "about": "folder name for the run or sweep"},
         {"key": OPTIONS, "wide": True, "folded": True, "group": "Merge and outer optimizer", "hint": "merge.trim=0.1"},
         {"key": "seeds", "label": "seeds", "hint": f"1 to {FORM_SEEDS_MAX}", "about": SEEDS_ABOUT},
     ]
-    of_values = {
-        "label": "values",
-        "wide": True,
-        "hint": "rda, mean; MTBF: none, 60s, 15s",
-        "about": "separated by commas",
-    }
+    return fields + _build_sweep_fields(keys), texts
+
+
+def _make_initial_texts(base: RunConfig) -> dict[str, str]:
+    """Return the text of each field for a single run with these settings."""
+    values = flatten(base)
+    texts = {key: text_of(value) for key, value in all_as_typed(values).items()}
+    texts["preset"] = base.preset if base.preset in PRESETS else CUSTOM
+    texts[METHOD] = method_of(values) or CUSTOM
+    texts["seeds"] = "1"
+    texts |= dict.fromkeys(VARY, NOTHING)
+    for name in VARY:
+        texts[f"values of {name}"] = ""
+    return texts | {"name": "", OPTIONS: ""}
+
+
+def _build_sweep_fields(keys: list[str]) -> list[dict[str, Any]]:
+    """Return two fields for each parameter of a sweep: the choice of a setting among ``keys``, and its values."""
+    variable_keys = [key for key in keys if key not in NOT_VARIED]
+    fields: list[dict[str, Any]] = []
     for name, label in VARY.items():
-        about = "the setting to sweep over"
-        fields.append(
-            {
-                "key": name,
-                "choices": choices,
-                "names": names,
-                "label": label,
-                "first": True,
-                "wide": True,
-                "about": about,
-            }
-        )
-        fields.append({"key": f"values of {name}", **of_values})
-    return fields, texts
+        setting_field = {
+            "key": name,
+            "choices": [NOTHING, METHOD, CHAOS, *variable_keys],
+            "names": {CHAOS: "failure rate (MTBF)"},
+            "label": label,
+            "first": True,
+            "wide": True,
+            "about": "the setting to sweep over",
+        }
+        values_field = {
+            "key": f"values of {name}",
+            "label": "values",
+            "wide": True,
+            "hint": "rda, mean; MTBF: none, 60s, 15s",
+            "about": "separated by commas",
+        }
+        fields += [setting_field, values_field]
+    return fields
 
 
 def with_shown(fields: list[dict[str, Any]], shown: dict[str, str]) -> list[dict[str, Any]]:
     """Return the fields with all folded but those of ``shown``, which gives their order and their labels."""
     by_key = {field["key"]: field for field in fields}
-    first = [
-        by_key[key] | {"label": label, "folded": False, "wide": key not in ("learners", "rounds", "seeds")}
-        for key, label in shown.items()
-    ]
-    folded = {"folded": True, "first": False, "wide": False}
-    return [*first, *({"group": "Experiment"} | field | folded for field in fields if field["key"] not in shown)]
+    arranged = []
+    for key, label in shown.items():
+        is_wide = key not in ("learners", "rounds", "seeds")
+        arranged.append(by_key[key] | {"label": label, "folded": False, "wide": is_wide})
+    for field in fields:
+        if field["key"] not in shown:
+            arranged.append({"group": "Experiment"} | field | {"folded": True, "first": False, "wide": False})
+    return arranged
 
 
 def find_unused_fields(texts: FieldTexts, base: RunConfig, experiment: Experiment | None) -> dict[str, str]:
@@ -289,27 +347,36 @@ def find_unused_fields(texts: FieldTexts, base: RunConfig, experiment: Experimen
     if experiment is not None:
         reasons = experiment.ignored()
     else:
-        typed_values, _problems = typed(_find_edits(texts, form_of(base)[1]))
+        typed_values, _problems = typed(_find_edits(texts, _make_initial_texts(base)))
         clock = "virtual" if swept or texts["seeds"] != "1" else "real"
-        independent_keys = [key for key in FORM_KEYS if set(SETTINGS[key].acts_with[:1]).isdisjoint(swept)]
+        independent_keys = []
+        for key in FORM_KEYS:
+            if set(SETTINGS[key].acts_with[:1]).isdisjoint(swept):  # else some swept value may make it effective
+                independent_keys.append(key)
         reasons = without_effect(independent_keys, flatten(base) | typed_values, clock)
 
-    replaced = {key: REPLACED for key in swept if key in FORM_KEYS}
-    orphans = {f"values of {name}": f"no effect without a {VARY[name]}" for name in VARY if texts[name] == NOTHING}
-    return replaced | orphans | reasons
+    unused = {key: REPLACED for key in swept if key in FORM_KEYS}
+    for name, label in VARY.items():
+        if texts[name] == NOTHING:
+            unused[f"values of {name}"] = f"no effect without a {label}"
+    return unused | reasons
 
 
 def _find_edits(texts: FieldTexts, initial: FieldTexts) -> dict[str, str]:
     """Return the texts of the settings that differ from the ``initial`` ones."""
-    return {key: text for key, text in texts.items() if key in FORM_KEYS and key != "preset" and text != initial[key]}
+    edits = {}
+    for key, text in texts.items():
+        if key in FORM_KEYS and key != "preset" and text != initial[key]:
+            edits[key] = text
+    return edits
 
 
 def read(texts: FieldTexts, base: RunConfig) -> tuple[Experiment | None, dict[str, str]]:
     """Return the experiment that a form describes, or the errors by field."""
-    now = form_of(base)[1]
-    changed = _find_edits(texts, now)
-    values, problems = typed(changed)
-    if texts.get(METHOD, CUSTOM) not in (CUSTOM, now[METHOD]):
+    initial = _make_initial_texts(base)
+    edits = _find_edits(texts, initial)
+    values, problems = typed(edits)
+    if texts.get(METHOD, CUSTOM) not in (CUSTOM, initial[METHOD]):
         values[METHOD] = texts[METHOD]
     try:
         values |= typed(assignments(texts.get(OPTIONS, "")))[0]
@@ -318,7 +385,7 @@ def read(texts: FieldTexts, base: RunConfig) -> tuple[Experiment | None, dict[st
     if values.get("data.path") == "":
         values["data.source"] = "stdlib"
     seeds = texts.get("seeds", "1")
-    varied = _varied(texts, problems)
+    varied = _read_varied(texts, problems)
     if not seeds.isdecimal() or len(seeds) > 9 or not 1 <= int(seeds) <= FORM_SEEDS_MAX:
         problems["seeds"] = f"allowed: 1 to {FORM_SEEDS_MAX}"
     elif (runs := int(seeds) * math.prod(map(len, varied.values()))) > RUNS_MAX:
@@ -328,8 +395,7 @@ def read(texts: FieldTexts, base: RunConfig) -> tuple[Experiment | None, dict[st
     try:
         experiment = Experiment(base.set(values), varied, int(seeds))
     except ConfigError as error:
-        suspect = OPTIONS if texts.get(OPTIONS) else next(iter(changed), "preset")
-        return None, {error.key if error.key in texts else suspect: page_words(str(error))}
+        return None, {_blame_field(error, texts, edits): page_words(str(error))}
     try:
         configs = experiment.configs()
     except ConfigError as error:
@@ -340,7 +406,17 @@ def read(texts: FieldTexts, base: RunConfig) -> tuple[Experiment | None, dict[st
     return experiment, {}
 
 
-def _varied(texts: FieldTexts, problems: dict[str, str]) -> dict[str, list[Any]]:
+def _blame_field(error: ConfigError, texts: FieldTexts, edits: FieldTexts) -> str:
+    """Return the field at which an error is shown: that of its setting, or else the likeliest cause."""
+    if error.key in texts:
+        return error.key
+    if texts.get(OPTIONS):
+        return OPTIONS
+    return next(iter(edits), "preset")
+
+
+def _read_varied(texts: FieldTexts, problems: dict[str, str]) -> dict[str, list[Any]]:
+    """Return the values of the sweep's parameters by key, and add the errors of their fields to ``problems``."""
     varied: dict[str, list[Any]] = {}
     for name in VARY:
         key = texts.get(name, NOTHING)
@@ -349,27 +425,38 @@ def _varied(texts: FieldTexts, problems: dict[str, str]) -> dict[str, list[Any]]
             problems[name] = "this is already the first parameter"
         elif key != NOTHING:
             try:
-                varied[key] = _values(key, texts.get(field, ""))
+                varied[key] = _parse_values(key, texts.get(field, ""))
             except ConfigError as error:
                 problems[field] = str(error)
     return varied
 
 
-def _chaos_spec(word: str) -> str:
+def _expand_chaos(word: str) -> str:
     """Return the value of ``--chaos`` for ``none``, for a whole specification, or for a mean time between kills."""
     if word.lower() == "none":
         return ""
-    return word if "=" in word else f"mtbi={word},kinds=kill"
+    if "=" in word:
+        return word
+    return f"mtbi={word},kinds=kill"
 
 
-def _values(key: str, text: str) -> list[Any]:
+def _parse_values(key: str, text: str) -> list[Any]:
     """Return the values of a sweep parameter; semicolons separate values that have commas."""
-    if len(words := split_values(text)) < 2:
+    words = split_values(text)
+    if len(words) < 2:
+        message = "two values or more, separated by commas"
         examples = {**CHOICES, METHOD: METHODS, CHAOS: ("none", "60s", "15s")}.get(key, ())
-        raise ConfigError(f"two values or more, separated by commas{': ' if examples else ''}{', '.join(examples)}")
+        if examples:
+            message += f": {', '.join(examples)}"
+        raise ConfigError(message)
+
+    values: list[Any]
     if key == CHAOS:
-        words = [_chaos_spec(word) for word in words]
-    values = words if key in (METHOD, CHAOS) else [parse(key, word) for word in words]
+        values = [_expand_chaos(word) for word in words]
+    elif key == METHOD:
+        values = words
+    else:
+        values = [parse(key, word) for word in words]
     axis_of(key, values)
     return values
 
@@ -377,10 +464,19 @@ def _values(key: str, text: str) -> list[Any]:
 def values_text(key: str, values: list[Any]) -> str:
     """Return the values of a sweep parameter as they are typed.
 
-    >>> values_text("chaos", _values("chaos", "none, 60s"))
+    >>> values_text("chaos", _parse_values("chaos", "none, 60s"))
     'none, 60s'
     """
     words = [text_of(as_typed(key, value)) for value in values]
     if key == CHAOS:
-        words = [short[1] if (short := MTBF.fullmatch(word)) else word or "none" for word in words]
-    return ("; " if any("," in word for word in words) else ", ").join(words)
+        words = [_shorten_chaos(word) for word in words]
+    if any("," in word for word in words):
+        return "; ".join(words)
+    return ", ".join(words)
+
+
+def _shorten_chaos(spec: str) -> str:
+    """Return the shortest word that `_expand_chaos` reads as this value of ``--chaos``."""
+    if match := MTBF.fullmatch(spec):
+        return match[1]
+    return spec or "none"

@@ -103,9 +103,9 @@ class _NewExperimentView:
         self.form.on_message = self._typed
         self.upload = Upload(margin=(8, 0))
         self.upload.on_message = self._take
-        self.fault_form = FaultForm(range(4), lambda _: self._add(self.fault_form.at_s), at_s="10")
+        self.fault_form = FaultForm(range(4), lambda _: self._add_fault(self.fault_form.at_s), at_s="10")
         self.timeline = Timeline(margin=(8, 0, 0, 0))
-        self.timeline.on_message = self._pointed
+        self.timeline.on_message = self._on_timeline_message
         self.preview = style.pane("")
         self.questions = style.pane("")
         faults = html(t'<h2>Faults</h2><p class="quiet">Click a row to add one, or type. They apply to all runs.</p>')
@@ -118,10 +118,11 @@ class _NewExperimentView:
         self.texts = dict[str, str]()
         self.experiment: Experiment | None = None
         self.study: PaperExperiment | None = None
-        self._busy = False
-        self._like: tuple[Path, float] | None = None
+        self._is_starting = False
+        self._similar_run: tuple[Path, float] | None = None
 
     def _begin(self) -> RunConfig:
+        """Return the settings that the form opens with: of the address's sweep or run, else of the first question."""
         name = self.session.address.run
         site = self.session.site
         if name in site.all_swept():
@@ -151,7 +152,11 @@ class _NewExperimentView:
             links.append(("its results", self.session.link(STUDY, site.folders.name(site.swept(name)))))
         left = style.column(style.card(html(t"<h2>Settings</h2>"), self.form, self.upload), self.fault_card, share=6)
         right = style.column(self.answer, style.card(self.preview), share=5)
-        header = self.session.header("new experiment", f"based on {name}", *links) if name else self.session.header()
+        if name:
+            origin = f"based on {name}"
+            header = self.session.header("new experiment", origin, *links)
+        else:  # the questions are the page's heading
+            header = self.session.header()
         return style.page(header, self.questions, style.beside(left, right), self.browser)
 
     def _fill(self) -> None:
@@ -182,24 +187,28 @@ class _NewExperimentView:
             self.preview.object = paper_preview_html(self.study)
 
     def _typed(self, message: dict[str, Any]) -> None:
-        texts = {key: str(text) for key, text in dict(message.get("values", {})).items() if key in self.texts}
+        texts = {}
+        for key, text in dict(message.get("values", {})).items():
+            if key in self.texts:
+                texts[key] = str(text)
         if self.question is PAPER_QUESTION:
             self.texts.update(texts)
             self._check_study()
-            if message.get("go") and self.study is not None and not self._busy:
+            if message.get("go") and self.study is not None and not self._is_starting:
                 self._document.add_next_tick_callback(self._start)
             return
         chosen = texts.get("preset", "")
         if chosen != self.texts["preset"] and chosen in PRESETS:
             self.base = preset(chosen)  # of the built-in trainer, also after the run of a script
-            self.begun = {} if self.question is None else dict(self.question.texts)
+            self.begun = {}
             if self.question is not None and self.question.is_sweep:
+                self.begun = dict(self.question.texts)
                 self.base = self.question.apply_to(chosen)
             self._fill()
             return
         self.texts.update(texts)
         self._check()
-        if message.get("go") and self.experiment is not None and not self.form.problems and not self._busy:
+        if message.get("go") and self.experiment is not None and not self.form.problems and not self._is_starting:
             self._document.add_next_tick_callback(self._start)
 
     def _check(self) -> None:
@@ -213,8 +222,8 @@ class _NewExperimentView:
             self.timeline.learners = min(self.experiment.config.learners, 64)
             self.fault_form.offer(range(self.timeline.learners))
             self.form.action = f"start {formatting.plural(self.experiment.runs, 'run')}"
-            self.preview.object = preview_html(self.experiment, self._like)
-            self._document.add_next_tick_callback(self._compare)
+            self.preview.object = preview_html(self.experiment, self._similar_run)
+            self._document.add_next_tick_callback(self._estimate_duration)
         self.form.problems = problems
         self._mark_unused_fields()
 
@@ -231,15 +240,15 @@ class _NewExperimentView:
                     notes[name] = unused[self.texts[name]]
         self.form.param.update(notes=notes, hidden=[key for key in unused if key not in given])
 
-    async def _compare(self) -> None:
+    async def _estimate_duration(self) -> None:
         """Say how long the run will take, if another was like it."""
         asked = self.experiment
         site = self.session.site
         if asked is None or asked.is_sweep:
             return
         paths = map(site.folders.path, await wrap_future(site.tape_pool.submit(site.folders.names)))
-        self._like = await wrap_future(site.tape_pool.submit(pace_like, asked.config, paths))
-        if asked is self.experiment and (content := preview_html(asked, self._like)) != self.preview.object:
+        self._similar_run = await wrap_future(site.tape_pool.submit(pace_like, asked.config, paths))
+        if asked is self.experiment and (content := preview_html(asked, self._similar_run)) != self.preview.object:
             self.preview.object = content
 
     def _on_message(self, message: dict[str, Any]) -> None:
@@ -255,8 +264,10 @@ class _NewExperimentView:
                 self._fill()
             self.form.again += 1
         if message.get("do") == "copy" and (asked := self.study or self.experiment) is not None:
-            code = asked.command() if message.get("which") == "command" else asked.python()
-            self.browser.offer_text("Code", code)
+            if message.get("which") == "command":
+                self.browser.offer_text("Code", asked.command())
+            else:
+                self.browser.offer_text("Code", asked.python())
 
     def _take(self, message: dict[str, Any]) -> None:
         """Receive a part of a file; after the last one, put its path into the form if it is text."""
@@ -269,7 +280,9 @@ class _NewExperimentView:
             if at + len(data) < size:
                 self.upload.status = f"{name}: {(at + len(data)) / size:.0%}"
                 return
-            base = self.experiment.config if self.experiment is not None else self.base
+            base = self.base
+            if self.experiment is not None:
+                base = self.experiment.config
             config = base.set({"data.path": str(path)})
             corpus = open_text(config.data)
             check_text(corpus, config)
@@ -281,15 +294,15 @@ class _NewExperimentView:
         self.form.values = {**self.form.values, "data.path": str(path)}
         self._check()
 
-    def _pointed(self, message: dict[str, Any]) -> None:
+    def _on_timeline_message(self, message: dict[str, Any]) -> None:
         if "add" in message:
             self.fault_form.choose(int(message["add"]))
-            self._add(f"{float(message['at_s']):.1f}")
+            self._add_fault(f"{float(message['at_s']):.1f}")
         elif 0 <= int(message.get("remove", -1)) < len(self.faults):
             del self.faults[int(message["remove"])]
             self._draw()
 
-    def _add(self, at_s: str) -> None:
+    def _add_fault(self, at_s: str) -> None:
         try:
             table = dict(self.fault_form.asked().request["fault"]) | {"at_s": number_of("at_s", at_s or "0")}
             if table["kind"] in SYNCER_KINDS:
@@ -308,11 +321,12 @@ class _NewExperimentView:
             for_s = float(table.get("down_s", table.get("for_s", 0.0)) or 0.0)
             place = {"learner": table.get("learner", 0), "at_s": table.get("at_s", 0.0), "for_s": for_s}
             rows.append({**place, "name": table["kind"], "description": describe_settings(table)})
-        last = max([LENGTH_S, *(1.2 * (row["at_s"] + row["for_s"]) for row in rows)])
-        self.timeline.param.update(length=last, faults=rows)
+        ends_s = [row["at_s"] + row["for_s"] for row in rows]
+        length_s = max(LENGTH_S, 1.2 * max(ends_s, default=0.0))
+        self.timeline.param.update(length=length_s, faults=rows)
         self._check()
 
-    def _sweep_file(self, experiment: Experiment | PaperExperiment) -> str:
+    def _format_sweep_file(self, experiment: Experiment | PaperExperiment) -> str:
         """Return the text of the sweep, which names the question while the form still varies what that asks about."""
         if isinstance(experiment, PaperExperiment):
             return spec_toml(experiment.plan.spec)
@@ -331,14 +345,14 @@ class _NewExperimentView:
         asked = self.study or self.experiment
         site = self.session.site
         assert asked is not None
-        self._busy = True
+        self._is_starting = True
         self.answer.visible = False
         name = self.texts["name"].strip()
         try:
             if isinstance(asked, PaperExperiment):  # before the study's page, which opens the corpus
                 await wrap_future(site.command_pool.submit(asked.plan.prepare_corpus))
             if isinstance(asked, PaperExperiment) or asked.is_sweep:
-                folder = await wrap_future(site.command_pool.submit(site.sweep, self._sweep_file(asked), name))
+                folder = await wrap_future(site.command_pool.submit(site.sweep, self._format_sweep_file(asked), name))
                 self.browser.go(self.session.link(STUDY, site.folders.name(folder)))
                 return
             style.show_banner(self.answer, "The run is starting.")
@@ -348,7 +362,7 @@ class _NewExperimentView:
         except (ConfigError, OSError) as error:
             style.show_banner(self.answer, str(error), bad=True)
         finally:
-            self._busy = False
+            self._is_starting = False
 
 
 def preview_html(experiment: Experiment, like: tuple[Path, float] | None = None) -> str:
@@ -360,40 +374,59 @@ def preview_html(experiment: Experiment, like: tuple[Path, float] | None = None)
     cores = usable_cores()
     varies_length = any(key == "rounds" or key.startswith("until.") for key in experiment.varied)
     length = None if varies_length else RunLength.of(config)
-    each = _describe_length(config, length)
-    if experiment.is_sweep:
-        ways = "in virtual time, so machine load does not affect the results"
-        cost = f"{experiment.runs} runs of {each}, {min(cores, experiment.runs)} at a time, {ways}."
-    else:
-        is_crowded = config.learners > cores and not config.machine.min_step_s  # paced learners mostly sleep
-        busy = f", of which {config.learners - cores} wait for a core" if is_crowded else ""
-        processes = formatting.plural(config.learners, "learner process", "learner processes")
-        cost = f"One run of {each}, with {processes} on {formatting.plural(cores, 'core')}{busy}."
+    cost = _describe_cost(experiment, length, cores)
     codes = {"command": experiment.command(), "python": experiment.python()}
     rows = style.copied_html(codes, ("command", "in a terminal"), ("python", "in Python"))
-    single = RunLength() if experiment.is_sweep or length is None else length
-    if length is not None and length.is_endless:
-        estimate = "It runs until you stop it, and its tape keeps growing."
-    elif single.seconds:
-        estimate = f"{'About' if len(limit_texts(single)) == 1 else 'At most'} {formatting.about(single.seconds)}."
-    elif like and single.rounds and not single.has_budget:
-        estimate = f"About {formatting.about(single.rounds / like[1])}, at the speed of {like[0].name}."
-    elif seconds := duration_s(experiment.configs(), experiment.seeds, cores, experiment.is_sweep):
-        estimate = f"Roughly {formatting.about(float(f'{seconds:.1g}'))} on this machine's CPU, if it is idle."
-    else:
-        estimate = "No time estimate for these settings."
+    estimate = _describe_duration(experiment, length, cores, like)
     return html(
         t'<h2>What it will do</h2><p class="answer">{estimate}</p><p>{cost} It keeps running if you close this page.'
         t"</p><details><summary>equivalent code</summary>{rows}</details>"
     )
 
 
+def _describe_cost(experiment: Experiment, length: RunLength | None, cores: int) -> str:
+    """Return a sentence on the runs, and on the processes that they need."""
+    config = experiment.config
+    each = _describe_length(config, length)
+    if experiment.is_sweep:
+        ways = "in virtual time, so machine load does not affect the results"
+        return f"{experiment.runs} runs of {each}, {min(cores, experiment.runs)} at a time, {ways}."
+
+    processes = formatting.plural(config.learners, "learner process", "learner processes")
+    cost = f"One run of {each}, with {processes} on {formatting.plural(cores, 'core')}"
+    if config.learners > cores and not config.machine.min_step_s:  # paced learners mostly sleep
+        cost += f", of which {config.learners - cores} wait for a core"
+    return f"{cost}."
+
+
+def _describe_duration(
+    experiment: Experiment, length: RunLength | None, cores: int, like: tuple[Path, float] | None
+) -> str:
+    """Return a sentence on the time that it takes: by its limit, else by the pace of a run, else by its arithmetic."""
+    if length is not None and length.is_endless:
+        return "It runs until you stop it, and its tape keeps growing."
+
+    if length is not None and not experiment.is_sweep:
+        if length.seconds:
+            if len(limit_texts(length)) == 1:
+                return f"About {formatting.about(length.seconds)}."
+            return f"At most {formatting.about(length.seconds)}."
+        if like and length.rounds and not length.has_budget:
+            similar_run, merges_per_s = like
+            return f"About {formatting.about(length.rounds / merges_per_s)}, at the speed of {similar_run.name}."
+
+    seconds = duration_s(experiment.configs(), experiment.seeds, cores, experiment.is_sweep)
+    if not seconds:
+        return "No time estimate for these settings."
+    rounded_s = float(f"{seconds:.1g}")
+    return f"Roughly {formatting.about(rounded_s)} on this machine's CPU, if it is idle."
+
+
 def _describe_length(config: RunConfig, length: RunLength | None) -> str:
     """Return the words that follow "One run of"; ``length`` is None if it differs between the runs of a sweep."""
-    limits = [] if length is None else list(limit_texts(length).values())
     if length is None:
         text = "different lengths"
-    elif not limits:
+    elif not (limits := list(limit_texts(length).values())):
         text = "unlimited length" if sets_length(config) else "its own length"
     elif len(limits) > 1:
         text = f"{' or '.join(limits)}, whichever comes first"

@@ -19,11 +19,11 @@ from workbench.utils.limits import FORM_SEEDS_MAX
 from workbench.views.markup import html
 
 PAPER_QUESTION = Question(
-    "An experiment from the paper",
-    "One of seven studies, on a small model or on yours, with the paper's figures beside the results.",
-    {},
-    {},
-    {},
+    title="An experiment from the paper",
+    about="One of seven studies, on a small model or on yours, with the paper's figures beside the results.",
+    settings={},
+    texts={},
+    shown={},
 )
 SMALL_MODEL = "the study's small model"
 TUNED = "tune each arm"
@@ -38,6 +38,7 @@ FIELDS: list[dict[str, Any]] = [
     {"key": "name", "wide": True, "hint": "automatic", "about": "name of the study's folder"},
 ]
 TEXTS = {field["key"]: field.get("choices", [""])[0] for field in FIELDS}
+"""Texts that the form opens with: the first choice of each menu, and empty fields."""
 FLAGS = {"preset": "--preset {}", "data": "--data {}", "total_steps": "--set total_steps={}", "seeds": "--seeds {}"}
 
 
@@ -48,22 +49,29 @@ class PaperExperiment(NamedTuple):
     plan: SweepPlan
 
     def command(self) -> str:
-        flags = [
-            flag.format(shlex.quote(str(self.arguments[key]))) for key, flag in FLAGS.items() if key in self.arguments
-        ]
-        return " ".join(
-            ["workbench sweep", self.plan.study, *flags, *(["--no-tune"] if "tune" in self.arguments else [])]
-        )
+        words = ["workbench sweep", self.plan.study]
+        for key, flag in FLAGS.items():
+            if key in self.arguments:
+                words.append(flag.format(shlex.quote(str(self.arguments[key]))))
+        if "tune" in self.arguments:
+            words.append("--no-tune")
+        return " ".join(words)
 
     def python(self) -> str:
-        words = [repr(self.plan.study), *(f"{key}={value!r}" for key, value in self.arguments.items())]
+        words = [repr(self.plan.study)]
+        for key, value in self.arguments.items():
+            words.append(f"{key}={value!r}")
         return f"import workbench as wb\n\nresults = wb.sweep({', '.join(words)})"
 
 
 def read_paper_form(texts: FieldTexts) -> tuple[PaperExperiment | None, dict[str, str]]:
     """Return the study that the form describes, or the errors by field."""
-    arguments: dict[str, Any] = {"preset": texts["preset"]} if texts["preset"] in PRESETS else {}
-    problems = {} if texts["study"] in STUDIES else {"study": f"allowed: {', '.join(STUDIES)}"}
+    arguments: dict[str, Any] = {}
+    problems = {}
+    if texts["preset"] in PRESETS:
+        arguments["preset"] = texts["preset"]
+    if texts["study"] not in STUDIES:
+        problems["study"] = f"allowed: {', '.join(STUDIES)}"
     if path := texts["data.path"].strip():
         arguments["data"] = [path]  # a list is always of paths, never a custom part to execute
     for key, largest in (("total_steps", 10**8), ("seeds", FORM_SEEDS_MAX)):
@@ -82,16 +90,22 @@ def read_paper_form(texts: FieldTexts) -> tuple[PaperExperiment | None, dict[str
             return None, problems
         plan = plan_sweep(texts["study"], **arguments)
     except ConfigError as error:
-        return None, {"data.path" if path else "study": page_words(str(error))}
-    return PaperExperiment(arguments | ({"data": path} if path else {}), plan), {}
+        field = "data.path" if path else "study"
+        return None, {field: page_words(str(error))}
+    if path:
+        arguments = arguments | {"data": path}  # the code to copy names it as a user would
+    return PaperExperiment(arguments, plan), {}
 
 
 def paper_preview_html(experiment: PaperExperiment) -> str:
     """Return the question of a study, its arms with the paper's figures, its cost, and the same as code."""
     plan = experiment.plan
-    arms = style.table("arms", ["arm", PAPER_HEAD], [[name, arm.paper] for name, arm in plan.spec.arms.items()])
+    arm_rows = [[name, arm.paper] for name, arm in plan.spec.arms.items()]
+    arms = style.table("arms", ["arm", PAPER_HEAD], arm_rows)
     codes = {"command": experiment.command(), "python": experiment.python()}
-    workload = workload_text([cell.config for cell in plan.cells], [cell.config for cell in plan.first_trials])
+    configs = [cell.config for cell in plan.cells]
+    trial_configs = [cell.config for cell in plan.first_trials]
+    workload = workload_text(configs, trial_configs)
     code_html = style.copied_html(codes, ("command", "in a terminal"), ("python", "in Python"))
     return html(
         t'<h2>What it will do</h2><p class="answer">{plan.spec.question}</p><p>{workload}. It keeps running if you '

@@ -38,7 +38,10 @@ class Question(NamedTuple):
 
     def apply_to(self, name: str) -> RunConfig:
         """Return a preset with what makes the question; any but `PRESET` keeps its length and learning rates."""
-        settings = {key: value for key, value in self.settings.items() if name == PRESET or key not in FITTED_KEYS}
+        settings = dict(self.settings)
+        if name != PRESET:
+            for key in FITTED_KEYS:
+                settings.pop(key, None)
         config = preset(name).set(settings, learners=preset(PRESET).learners)
         if RunLength.of(config).has_budget:
             return config
@@ -82,11 +85,11 @@ QUESTIONS = {
         shown={"values of vary": "maximum staleness", "virtual.far_s": "delay of each learner [s]", **LENGTH},
     ),
     "run": Question(
-        "A single run",
-        "Real processes on this machine, until you stop them. Watch, kill a learner, change the merge rule.",
-        UNTIL_STOPPED,
-        {},
-        {"preset": "preset", "method": "method", "learners": "learners", "data.path": "corpus"},
+        title="A single run",
+        about="Real processes on this machine, until you stop them. Watch, kill a learner, change the merge rule.",
+        settings=UNTIL_STOPPED,
+        texts={},
+        shown={"preset": "preset", "method": "method", "learners": "learners", "data.path": "corpus"},
     ),
 }
 """By the name that its button sends; the page opens with the first."""
