@@ -65,24 +65,24 @@ class GoodputFigure:
             tags=["the table below"],
         )
         plot.xaxis.ticker = FixedTicker(ticks=list(range(len(tried))))
-        plot.xaxis.major_label_overrides = {k: str(m) for k, m in enumerate(tried.tolist())}
+        plot.xaxis.major_label_overrides = {tick: str(learners) for tick, learners in enumerate(tried.tolist())}
         plot.yaxis.ticker = FixedTicker(ticks=[0, 0.25, 0.5, 0.75, 1])
         plot.yaxis.formatter = NumeralTickFormatter(format="0%")
         plot.title.text_font_size = "11pt"
         plot.title.text_font_style = "normal"
         self._points = ColumnDataSource({name: [] for name in COLUMNS})
-        self._own = ColumnDataSource({"x": [], "goodput": []})
+        self._chosen_point = ColumnDataSource({"x": [], "goodput": []})
         self._knee = Span(dimension="height", location=0, line_width=2, line_dash="dashed", visible=False)
-        self._take = Label(x=0, y=0.03, x_offset=7, text="", text_font_size="11pt", text_font_style="bold")
+        self._advice_label = Label(x=0, y=0.03, x_offset=7, text="", text_font_size="11pt", text_font_style="bold")
         self._band = plot.varea("x", "low", "high", source=self._points, fill_alpha=0.25)
         self._line = plot.line("x", "goodput", source=self._points, line_width=2)
         self._bars = plot.segment("x", "low", "x", "high", source=self._points, line_width=7, line_alpha=0.5)
         self._dots = plot.scatter("x", "goodput", source=self._points, size=9)
-        self._ring = plot.scatter("x", "goodput", source=self._own, size=19, fill_alpha=0, line_width=3)
+        self._ring = plot.scatter("x", "goodput", source=self._chosen_point, size=19, fill_alpha=0, line_width=3)
         tooltips = [("learners", "@learners"), ("goodput", "@trains"), ("bandwidth per learner", "@link")]
         plot.add_tools(HoverTool(renderers=[self._dots], tooltips=tooltips))
         plot.add_layout(self._knee)
-        plot.add_layout(self._take)
+        plot.add_layout(self._advice_label)
         self.figure = plot
         self.set_theme(theme)
 
@@ -94,25 +94,36 @@ class GoodputFigure:
         self._band.glyph.fill_color = self._line.glyph.line_color = self._bars.glyph.line_color = first
         self._dots.glyph.update(fill_color=first, line_color=theme.ground)
         self._ring.glyph.line_color = self._knee.line_color = second
-        self._take.text_color = theme.text
+        self._advice_label.text_color = theme.text
 
     def move(self, curve: Simulation, knee: int, chosen_learners: int) -> None:
-        """Show a simulation over ``learners``; mark the recommended number, and the user's (0: none)."""
+        """Show a simulation.
+
+        Parameters
+        ----------
+        curve : Simulation
+            Along ``learners``.
+        knee, chosen_learners : int
+            The recommended number of learners, and the user's or 0. Both are marked.
+        """
         learners = curve.learners.values
         goodput = curve.goodput.values
         low, high = np.clip(curve.goodput_interval.transpose("limit", "learners").values, 0.0, 1.0)
         x = np.log2(learners)
-        intervals = zip(goodput, low, high, strict=True)
-        goodput_labels = [f"{value:.1%} ± {50 * (b - a):.1f} points" for value, a, b in intervals]
+        goodput_labels = []
+        for share, half_width_points in zip(goodput, 50 * (high - low), strict=True):
+            goodput_labels.append(f"{share:.1%} ± {half_width_points:.1f} points")
         bandwidth_labels = [f"{two_digits(value)} Gbit/s" for value in curve.bandwidth.values]
         columns = x, goodput, low, high, learners, goodput_labels, bandwidth_labels
         self._points.data = dict(zip(COLUMNS, columns, strict=True))
-        at = float(np.log2(knee))
-        self._knee.update(location=at, visible=True)
-        align, offset = ("right", -7) if at > x.max() - 0.5 else ("left", 7)
-        self._take.update(x=at, text=f"use {knee}", text_align=align, x_offset=offset)
+        knee_x = float(np.log2(knee))
+        self._knee.update(location=knee_x, visible=True)
+        if knee_x > x.max() - 0.5:  # no room to the right of the line
+            self._advice_label.update(x=knee_x, text=f"use {knee}", text_align="right", x_offset=-7)
+        else:
+            self._advice_label.update(x=knee_x, text=f"use {knee}", text_align="left", x_offset=7)
         chosen = learners == chosen_learners
-        self._own.data = {"x": x[chosen], "goodput": goodput[chosen]}
+        self._chosen_point.data = {"x": x[chosen], "goodput": goodput[chosen]}
 
 
 STARTED_MAX = 8
@@ -134,7 +145,9 @@ class TrainingCard:
         self._button = style.button("Start", self._start, primary=True, margin=(6, 0), width=140, visible=False)
 
     def panel(self) -> Any:
-        return style.card(self._description, *([self._button] if self._session.may_control else []), self._answer)
+        if not self._session.may_control:
+            return style.card(self._description, self._answer)
+        return style.card(self._description, self._button, self._answer)
 
     def show(self, case: PlanningCase, learners: int, codes: dict[str, str]) -> None:
         """Show the cluster that the button would use."""
@@ -181,14 +194,13 @@ def make(session: Session) -> Any:
     """Return the page; the first answer follows."""
     document: Any = pn.state.curdoc
     document.title = "simulator – workbench"
-    choice, odd = choice_in(session.address.sim)
+    choice, invalid_parts = choice_in(session.address.sim)
     simulator = _SimulatorView(session, choice)
     pn.state.onload(lambda: simulator.ask(rests=True))
-    return style.page(
-        session.header(),
-        *([unread_banner(odd)] if odd else []),
-        *simulator.parts(),
-    )
+    top = [session.header()]
+    if invalid_parts:
+        top.append(unread_banner(invalid_parts))
+    return style.page(*top, *simulator.parts())
 
 
 class _Superseded(Exception):
@@ -203,7 +215,7 @@ class _SimulatorView:
         self.choice = choice
         self.case: PlanningCase | None = None
         document: Any = pn.state.curdoc
-        document.on_session_destroyed(lambda _: self._next())
+        document.on_session_destroyed(lambda _: self._supersede())
         self._document = document
         self._turn = 0
         self._sketching = False
@@ -220,15 +232,17 @@ class _SimulatorView:
         self.answer = style.pane(
             html(t'<p class="answer">Simulating …</p><p class="quiet">The first run takes a few seconds.</p>')
         )
-        self.table, self.lost, self.code = (style.pane("") for _ in range(3))
+        self.table = style.pane("")
+        self.lost = style.pane("")
+        self.code = style.pane("")
         self.numbers = style.pane("", visible=False)
         self.every: Any = style.checkbox("all parameters and their sources", margin=(8, 0, 2, 0))
-        self.every.param.watch(lambda change: self._list(), "value")
+        self.every.param.watch(lambda change: self._show_numbers(), "value")
         self.curve = GoodputFigure("light")
         self.dials: dict[str, Dial] = {}
         for key, (label, unit) in DIALS.items():
             self.dials[key] = Dial(label=label, unit=unit)
-            self.dials[key].on_message = partial(self._turned, key)
+            self.dials[key].on_message = partial(self._on_dial_message, key)
 
     def parts(self) -> list[Any]:
         def choose_preset(preset: str) -> None:
@@ -244,7 +258,9 @@ class _SimulatorView:
         methods = select("a merge waits for", METHODS, self.choice.method, 210, choose_method, margin=2)
         trends = []
         if names := list_trend_names(self.session.site, self.choice.trend):
-            options = {BY_GOODPUT: ""} | {f"time to a loss in {name}": name for name in names}
+            options = {BY_GOODPUT: ""}
+            for name in names:
+                options[f"time to a loss in {name}"] = name
             trends.append(select("advise by", options, self.choice.trend, 300, choose_trend, margin=2))
         selects = pn.FlexBox(presets, methods, *trends, gap="8px", margin=0, sizing_mode="stretch_width")
         fields = style.card(
@@ -267,26 +283,25 @@ class _SimulatorView:
             self.choice = choice
             self.ask(rests=True)
 
-    def _turned(self, key: str, message: dict[str, Any]) -> None:
+    def _on_dial_message(self, key: str, message: dict[str, Any]) -> None:
         text = str(message.get("text", "")).replace(";", ",")[:TEXT_MAX]
         self.choice = self.choice._replace(**{key: text})
         self.ask(rests=bool(message.get("end")))
 
-    def _next(self) -> int:
-        """Cancel the exact simulation in progress; return the number of the new question."""
+    def _supersede(self) -> None:
+        """Begin a new turn, which cancels the exact simulation in progress."""
         self._turn += 1
-        return self._turn
 
     def ask(self, *, rests: bool) -> None:
         """Check the fields and request an answer, exact once no slider is being dragged."""
-        self._next()
+        self._supersede()
         self._rests = rests
         case, self._problems = case_of(self.choice)
         if rests:
             address = self.session.address._replace(sim=self.choice.text)
             self.browser.place = {"address": address.query(self.session.token), "replace": True}
         if case is None:
-            self._refuse()
+            self._show_problems()
             return
         self.case = case
         self._fill()
@@ -294,14 +309,16 @@ class _SimulatorView:
             self._sketching = True
             self._document.add_next_tick_callback(self._work)
 
-    def _refuse(self) -> None:
+    def _show_problems(self) -> None:
         if self.case is None:  # the address holds it
             self.case, _ = case_of(SimulatorInputs(preset=self.choice.preset, method=self.choice.method))
             self._fill()
             self.answer.object = html(t'<p class="answer">Correct the marked field to see the result.</p>')
         for key, dial in self.dials.items():
-            problem = self._problems.get(key, "")
-            dial.param.update(problem=problem, **({"text": getattr(self.choice, key)} if problem else {}))
+            if problem := self._problems.get(key):
+                dial.param.update(problem=problem, text=getattr(self.choice, key))
+            else:
+                dial.param.update(problem="")
         self._update_description()
 
     @without_document_lock
@@ -369,8 +386,10 @@ class _SimulatorView:
         except ConfigError as error:
             problem = str(error)
             plan = recommend(case.cluster, curve)
-        banner = "" if problem is None else style.banner_html(problem, bad=True)
-        self._trend_problem.param.update(object=banner, visible=problem is not None)
+        if problem is None:
+            self._trend_problem.param.update(object="", visible=False)
+        else:
+            self._trend_problem.param.update(object=style.banner_html(problem, bad=True), visible=True)
         return plan
 
     def _update_description(self) -> None:
@@ -387,15 +406,20 @@ class _SimulatorView:
         remarks = hints(case, learners)
         for key, field in build_field_states(case, self.choice, learners).items():
             self.dials[key].param.update(**field._asdict(), hint=remarks[key], problem="")
-        is_by_trend = self._shown is not None and self._shown[0].time_to_loss is not None
-        self._codes = codes(self.choice, case, learners, self._trend.path if is_by_trend else None)
-        labels = {"command": "in a terminal", "python": "in Python"}
-        rows = style.copied_html(self._codes, *(row for row in labels.items() if row[0] in self._codes))
+        trend_path = None
+        if self._shown is not None and self._shown[0].time_to_loss is not None:  # the advice follows the trend
+            trend_path = self._trend.path
+        self._codes = codes(self.choice, case, learners, trend_path)
+        labels = [("python", "in Python")]
+        if "command" in self._codes:
+            labels.insert(0, ("command", "in a terminal"))
+        rows = style.copied_html(self._codes, *labels)
         self.code.object = html(t"<h2>Reproduce this result</h2>{rows}")
         self.trainer.show(case, learners, self._codes)
-        self._list()
+        self._show_numbers()
 
-    def _list(self) -> None:
-        shows = bool(self.every.value and self.case)
-        table = numbers_html(self.case) if shows and self.case else ""
-        self.numbers.param.update(object=table, visible=shows)
+    def _show_numbers(self) -> None:
+        if self.every.value and self.case is not None:
+            self.numbers.param.update(object=numbers_html(self.case), visible=True)
+        else:
+            self.numbers.param.update(object="", visible=False)

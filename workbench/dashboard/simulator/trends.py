@@ -22,8 +22,11 @@ class ChosenTrend(NamedTuple):
 def list_trend_names(site: Site, chosen: str) -> list[str]:
     """Return the names of the sweeps and saved studies, and the ``chosen`` one. Only reading one tells its axis."""
     studies = find_studies(site, site.folders.names())
-    names = [study.name for study in studies if study.is_sweep or study.is_saved]
-    addressable = [name for name in names if ";" not in name and len(name) <= STUDY_NAME_MAX]
+    addressable = []
+    for study in studies:
+        fits_address = ";" not in study.name and len(study.name) <= STUDY_NAME_MAX
+        if (study.is_sweep or study.is_saved) and fits_address:
+            addressable.append(study.name)
     return list(dict.fromkeys(filter(None, [*addressable, chosen])))
 
 
