@@ -46,9 +46,13 @@ def deletion_notes(site: Site, path: Path) -> list[str]:
     name = site.folders.name(path)
     notes = []
     foreign = foreign_files(path, RUN_LAYOUT)
-    copies = [folder for folder in path.glob("script/*") if folder not in foreign and not folder.is_symlink()]
-    if saved := sorted(file for folder in copies for file in folder.glob("*")):
-        notes.append(f"Everything in the script's folders of {name} is deleted too: {name_files(saved, path)}.")
+    script_files: list[Path] = []
+    for folder in path.glob("script/*"):
+        if folder not in foreign and not folder.is_symlink():
+            script_files += folder.glob("*")
+    if script_files:
+        listed = name_files(sorted(script_files), path)
+        notes.append(f"Everything in the script's folders of {name} is deleted too: {listed}.")
     if any(file.is_file() for file in path.glob("script-start/files/**/*")):
         notes.append(f"The originals of the files that the script changed, in {name}/script-start, are deleted too.")
     if has_shared_weights(path):
@@ -66,7 +70,7 @@ def delete(site: Site, path: Path) -> None:
 
 
 def rename(site: Site, path: Path, name: str) -> Path:
-    """Rename the folder of a run, and return its new path."""
+    """Give the folder of a run the ``name`` that the user typed, and return its new path."""
     check_removable(site, path)
     if (path.parent / SWEEP).exists() or is_sweep_run(path):
         raise ConfigError("a sweep finds its runs by their names; write a note instead", code="in_sweep")

@@ -36,7 +36,9 @@ class LiveStart:
     def _choose(self, name: str) -> None:
         self._name = name
         config = self._session.site.tiny
-        length = f" for {config.until.seconds / 60:g} minutes" if config.until.seconds else ""
+        length = ""
+        if config.until.seconds:
+            length = f" for {config.until.seconds / 60:g} minutes"
         cost = f"The run trains {config.learners} learners on this machine{length}, even if you close the page."
         self.hint.object = html(t'<p role="status">{ADVICE[name]} <span class="quiet">{cost}</span></p>')
 
@@ -48,5 +50,7 @@ class LiveStart:
     def _launch(self) -> Path:
         site = self._session.site
         situation = build_situation(self._name, site.tiny)
-        stem = "" if situation.name == CALM else situation.name.replace("_", "-")
+        stem = ""  # a calm run is named after its preset
+        if situation.name != CALM:
+            stem = situation.name.replace("_", "-")
         return site.launch(situation.config, stem, build_fault_plan(situation.faults, situation.config))

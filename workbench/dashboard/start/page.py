@@ -21,7 +21,7 @@ def make(session: Session) -> Any:
     browser = Browser()
     studies = StudyList(session, names)
     is_empty = all(_is_demo(session, name) for name in names) and not studies.card.visible
-    top = _welcome(session, browser, names, is_empty)
+    top = _build_welcome(session, browser, names, is_empty)
     studies.start()
     runs = runs_card(session, browser, names, folds_studies=True)
     return style.page(session.header(), *top, studies.card, runs, browser)
@@ -30,7 +30,20 @@ def make(session: Session) -> Any:
 def runs_card(
     session: Session, browser: Browser, names: list[str], ticked: Sequence[str] = (), folds_studies: bool = False
 ) -> Any:
-    """Return the table of runs, from which some can be chosen to be compared."""
+    """Return the table of runs, from which some can be chosen to be compared.
+
+    Parameters
+    ----------
+    session : Session
+    browser : Browser
+        Sends the clicks on the table and its buttons.
+    names : list of str
+        The runs, the newest first.
+    ticked : sequence of str
+        Those that are selected at first.
+    folds_studies : bool
+        Whether the runs of studies are listed only while there is a filter.
+    """
     if not names:
         where = session.site.folders.description
         hint = f"No runs in {where} yet. Start one from the start page, or run"
@@ -49,12 +62,12 @@ def _is_demo(session: Session, name: str) -> bool:
     return name == DEMO.name and session.site.folders.path(name) == DEMO
 
 
-def _welcome(session: Session, browser: Browser, names: list[str], is_empty: bool) -> list[Any]:
+def _build_welcome(session: Session, browser: Browser, names: list[str], is_empty: bool) -> list[Any]:
     """Return the top of the page. Once the user has runs, the scenes are folded, so that the runs stay in view."""
     buttons = []
     scenes = style.stack()
     if is_empty:
-        scenes[:] = _scene_parts(session, names)
+        scenes[:] = _build_scenes(session, names)
     else:
         buttons.append(_fold_scenes(session, names, scenes))
     actions, answer = _build_actions(session, browser, is_first=is_empty, others=buttons)
@@ -63,7 +76,7 @@ def _welcome(session: Session, browser: Browser, names: list[str], is_empty: boo
     return [style.beside(introduction, actions), answer, maps_pane(session), scenes]
 
 
-def _scene_parts(session: Session, names: list[str]) -> list[Any]:
+def _build_scenes(session: Session, names: list[str]) -> list[Any]:
     """Return the scenes, with a link to their tape if it is served."""
     if not any(_is_demo(session, name) for name in names):
         return [scenes_pane()]
@@ -76,8 +89,12 @@ def _fold_scenes(session: Session, names: list[str], box: Any) -> Any:
     """Hide a box, and return the button that shows the scenes in it."""
 
     def toggle(_: Any) -> None:
-        box.param.update(objects=[] if box.visible else _scene_parts(session, names), visible=not box.visible)
-        button.label = "Hide the scenes" if box.visible else "Five short scenes"
+        if box.visible:
+            box.param.update(objects=[], visible=False)
+            button.label = "Five short scenes"
+        else:
+            box.param.update(objects=_build_scenes(session, names), visible=True)
+            button.label = "Hide the scenes"
 
     box.visible = False
     button = style.button("Five short scenes", toggle, margin=0, width=150)

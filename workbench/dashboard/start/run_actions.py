@@ -37,7 +37,7 @@ class RunActions:
         self.message = style.pane("", visible=False)
         fields = [{"key": "name", "wide": True}, {"key": "note", "wide": True, "hint": "a note, #tags"}]
         self.form = Fields(fields=fields, action="save", visible=False)
-        self.form.on_message = self._submitted
+        self.form.on_message = self._on_form_message
         browser.on_message = self._on_message
         table.changed = self._show
         self._show()
@@ -118,12 +118,13 @@ class RunActions:
         return await wrap_future(site.command_pool.submit(function, site, site.folders.path(name), *args))
 
     async def _edit(self, names: list[str]) -> None:
-        self._edited = name = names[0]
+        name = names[0]
+        self._edited = name
         values = {"name": self._session.site.folders.path(name).name, "note": self._table.summary(name).note}
         self.form.param.update(values=values, again=self.form.again + 1)
         self.form.visible = True  # last, or the reset could erase what is typed meanwhile
 
-    def _submitted(self, message: dict[str, Any]) -> None:
+    def _on_form_message(self, message: dict[str, Any]) -> None:
         if message.get("go"):
             values = message.get("values", {})
             self._attempt(partial(self._save, str(values.get("name", "")).strip(), str(values.get("note", ""))))
@@ -134,7 +135,8 @@ class RunActions:
         if note != self._table.summary(self._edited).note:
             write_note(path, note)
         if new_name != path.name.strip():
-            self._table.selected = [folders.name(await self._apply(housekeeping.rename, self._edited, new_name))]
+            new_path = await self._apply(housekeeping.rename, self._edited, new_name)
+            self._table.selected = [folders.name(new_path)]
         self.form.visible = False
 
     async def _resume(self, names: list[str]) -> None:

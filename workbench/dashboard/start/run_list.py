@@ -95,64 +95,76 @@ def summaries(paths: Iterable[Path], for_s: float = math.inf) -> dict[Path, RunS
 
 def summary(path: Path) -> RunSummary:
     changed = changed_s(path)
-    settings, length = _settings(path)
-    seen = _read_summary(path, changed)
-    if (seen is None or not settings) and _needs_newer_release(path):
+    settings, length = _read_settings(path)
+    tape_summary = _read_summary(path, changed)
+    if (tape_summary is None or not settings) and _needs_newer_release(path):
         return RunSummary("✕ of a newer release: upgrade the workbench", changed_s=changed, settings=settings)
-    if seen is None:
-        return RunSummary(_without_tape(path), changed_s=changed, settings=settings)
-    if seen.imported:
+    if tape_summary is None:
+        return RunSummary(_describe_missing_tape(path), changed_s=changed, settings=settings)
+    if tape_summary.imported:
         length = RunLength()
         settings = {}
-    elif seen.changed:
-        settings = {**settings, **_changes(path, changed, seen.closed)}
+    elif tape_summary.changed:
+        settings = {**settings, **_read_changes(path, changed, tape_summary.closed)}
     if settings:
-        settings = {**settings, FAULTS: _read_faults(path, changed, seen.closed)}
-    state = _state(path, seen, length)
+        settings = {**settings, FAULTS: _read_faults(path, changed, tape_summary.closed)}
+    state = _describe_state(path, tape_summary, length)
     share = None
     if state != FINISHED:
-        share = _read_share(path, seen, length, changed)
+        share = _read_share(path, tape_summary, length, changed)
     elif (path / LOG_FILE).exists():  # far cheaper than to search the tape
         state = FINISHED_WITH_ERRORS
     return RunSummary(
         state=state,
-        merges=seen.merges,
+        merges=tape_summary.merges,
         share=share,
-        losses=seen.losses,
-        tokens=seen.tokens,
+        losses=tape_summary.losses,
+        tokens=tape_summary.tokens,
         changed_s=changed,
         settings=settings,
     )
 
 
-def _read_share(path: Path, seen: TapeSummary, length: RunLength, changed_s: float) -> float | None:
+def _read_share(path: Path, tape_summary: TapeSummary, length: RunLength, changed_s: float) -> float | None:
     """Return how far a run has come toward its nearest limit. Only a budget needs more of the tape than its summary."""
     if not length.has_budget:
-        return length.share(Spent(rounds=seen.merges))
+        return length.share(Spent(rounds=tape_summary.merges))
 
     def read() -> float | None:
         return measure_progress(tables_of(open_tape(path)), length).share
 
     if being_written(path):
-        share: float | None = _once("share so far", path, changed_s // SHARE_EVERY_S, read)
+        share: float | None = _read_once("share so far", path, changed_s // SHARE_EVERY_S, read)
     else:
-        share = _once("share", path, changed_s, read)
+        share = _read_once("share", path, changed_s, read)
     return share
 
 
-def _changes(path: Path, changed_s: float, closed: bool) -> Mapping[str, str]:
+def _read_changes(path: Path, changed_s: float, closed: bool) -> Mapping[str, str]:
     """Return what a live change or a what-if made different from the configuration: ``rda, mean from round 57``."""
 
     def read() -> list[dict[str, Any]]:
         tape = open_tape(path)
         in_force = read_run_settings(tape) or {}
-        changes = {key: vars(value) for key, value in in_force.items() if isinstance(value, SettingHistory)}
-        faults = {"without": WITHOUT} if tape.attrs.get("parent") else {}
-        return [changes, {word: ", ".join(in_force[key]) for word, key in faults.items() if key in in_force}]
+        histories = {}
+        for key, value in in_force.items():
+            if isinstance(value, SettingHistory):
+                histories[key] = vars(value)  # the cache is JSON
+        removed_faults = {}
+        if tape.attrs.get("parent") and WITHOUT in in_force:
+            removed_faults["without"] = ", ".join(in_force[WITHOUT])
+        return [histories, removed_faults]
 
-    # A running run is written to all the time, so it is read once a minute.
-    changes, faults = _once("changes", path, changed_s if closed else changed_s // 60, read) or ({}, {})
-    return {key: SettingHistory(**fields) for key, fields in changes.items()} | dict(faults)
+    histories, removed_faults = _read_once("changes", path, _stamp_write(changed_s, closed), read) or ({}, {})
+    changes = {key: SettingHistory(**fields) for key, fields in histories.items()}
+    return changes | dict(removed_faults)
+
+
+def _stamp_write(changed_s: float, closed: bool) -> float:
+    """Return the time of a write for the cache. A running run is written to all the time, so it gets the minute."""
+    if closed:
+        return changed_s
+    return changed_s // 60
 
 
 def _read_faults(path: Path, changed_s: float, closed: bool) -> str:
@@ -161,28 +173,36 @@ def _read_faults(path: Path, changed_s: float, closed: bool) -> str:
     def read() -> str:
         header = read_run_header(path)
         plan = header.get("faults") or {}
-        settings = {"chaos": plan.get("chaos"), **{f"faults.{key}": plan.get(key) for key in ("scenario", "under")}}
-        has_text = any(settings.values())
-        if header.get("clock") == "real" or (not has_text and (header.get("parent") or plan.get("faults"))):
-            faults = read_injected_faults(tables_of(open_tape(path)))
-            beyond = [fault for fault in faults if fault.has_effect and not (has_text and fault.is_planned)]
-            settings[ADDED] = [fault.description for fault in beyond]
+        settings = {
+            "chaos": plan.get("chaos"),
+            "faults.scenario": plan.get("scenario"),
+            "faults.under": plan.get("under"),
+        }
+        is_plan_described = any(settings.values())
+        has_undescribed_faults = not is_plan_described and (header.get("parent") or plan.get("faults"))
+        if header.get("clock") == "real" or has_undescribed_faults:
+            added = []
+            for fault in read_injected_faults(tables_of(open_tape(path))):
+                if fault.has_effect and not (is_plan_described and fault.is_planned):
+                    added.append(fault.description)
+            settings[ADDED] = added
         return describe_faults(settings)
 
-    return _once("faults", path, changed_s if closed else changed_s // 60, read) or ""
+    return _read_once("faults", path, _stamp_write(changed_s, closed), read) or ""
 
 
-def _settings(path: Path) -> tuple[Mapping[str, Any], RunLength]:
+def _read_settings(path: Path) -> tuple[Mapping[str, Any], RunLength]:
     try:
-        return _read(RunFolder(path).read_config_text())
+        return _parse_settings(RunFolder(path).read_config_text())
     except ConfigError, OSError, UnicodeDecodeError:
         return {}, RunLength()
 
 
 @lru_cache(KEPT_MAX)
-def _read(text: str) -> tuple[Mapping[str, Any], RunLength]:
+def _parse_settings(text: str) -> tuple[Mapping[str, Any], RunLength]:
     config = from_toml(text)
-    return {key: value for key, value in flatten(config).items() if key not in NOT_SETTINGS}, RunLength.of(config)
+    settings = {key: value for key, value in flatten(config).items() if key not in NOT_SETTINGS}
+    return settings, RunLength.of(config)
 
 
 @cache
@@ -191,7 +211,7 @@ def open_result_cache() -> BoundedCache:
     return BoundedCache(KEPT_FILE, KEPT_MAX)
 
 
-def _once(name: str, path: Path, changed_s: float, read: Callable[[], Any]) -> Any:
+def _read_once(name: str, path: Path, changed_s: float, read: Callable[[], Any]) -> Any:
     """Return a result of a run, which is read once after its last write; None if it cannot be read."""
     key = f"{name} {changed_s} {path}"
     if (cached := open_result_cache().get(key)) is None:
@@ -209,20 +229,27 @@ def _read_summary(path: Path, changed_s: float) -> TapeSummary | None:
     if (kept := open_result_cache().get(f"results {changed_s} {path}")) is not None:
         return TapeSummary(*kept)
     try:
-        seen = read_summary(path)
-        if seen.has_weightless_work:  # only the whole tape tells how much of it the evaluations count
+        tape_summary = read_summary(path)
+        if tape_summary.has_weightless_work:  # only the whole tape tells how much of it the evaluations count
             tokens = read_evaluations(tables_of(open_tape(path)))["tokens_merged"]
-            seen = seen._replace(tokens=int(tokens[-1]) if len(tokens) else None)
+            tape_summary = tape_summary._replace(tokens=int(tokens[-1]) if len(tokens) else None)
     except TapeError:
         return None
-    losses = seen.losses[1:] if len(seen.losses) > 2 else seen.losses
-    every = -(-len(losses) // POINTS_MAX) or 1
-    seen = seen._replace(losses=tuple(round(loss, 6) for loss in losses[::-1][::every][::-1]))  # the last among them
+    tape_summary = tape_summary._replace(losses=_thin_losses(tape_summary.losses))
     folder = RunFolder(path)
     is_from_final_journal = folder.journal.exists() and not folder.tape.exists() and not being_written(path)
-    if seen.closed or is_from_final_journal:  # other tapes may grow without a write to the journal
-        open_result_cache().put(f"results {changed_s} {path}", seen)
-    return seen
+    if tape_summary.closed or is_from_final_journal:  # other tapes may grow without a write to the journal
+        open_result_cache().put(f"results {changed_s} {path}", tape_summary)
+    return tape_summary
+
+
+def _thin_losses(losses: Sequence[float]) -> tuple[float, ...]:
+    """Return at most `POINTS_MAX` evenly spaced losses, of which the last is the run's last."""
+    if len(losses) > 2:
+        losses = losses[1:]  # that of the untrained model would flatten the curve
+    stride = math.ceil(len(losses) / POINTS_MAX) or 1
+    newest_first = losses[::-stride]
+    return tuple(round(loss, 6) for loss in reversed(newest_first))
 
 
 def goodput_of(path: Path, changed_s: float) -> float | None:
@@ -230,10 +257,14 @@ def goodput_of(path: Path, changed_s: float) -> float | None:
 
     def read() -> float | None:
         tape = open_tape(path)
-        share = math.nan if "goodput" in tape.wb.unsupported else time_shares(tables_of(tape)).goodput
-        return share if math.isfinite(share) else None
+        if "goodput" in tape.wb.unsupported:
+            return None
+        share = time_shares(tables_of(tape)).goodput
+        if not math.isfinite(share):
+            return None
+        return share
 
-    goodput: float | None = _once("goodput", path, changed_s, read)
+    goodput: float | None = _read_once("goodput", path, changed_s, read)
     open_result_cache().write()
     return goodput
 
@@ -260,22 +291,27 @@ def pace_like(config: RunConfig, paths: Iterable[Path]) -> tuple[Path, float] | 
     """Return the first run on real processes that merged alike, and its merges a second; None if there is none."""
     wanted = {key: value for key, value in flatten(config).items() if key.startswith(PACED)}
     for path in islice(paths, PACES_MAX):
-        settings = _settings(path)[0]
-        if settings and all(settings[key] == value for key, value in wanted.items()) and (rate := _pace(path)):
-            return path, rate
+        settings, _length = _read_settings(path)
+        is_alike = settings and all(settings[key] == value for key, value in wanted.items())
+        if is_alike and (merges_per_s := _read_pace(path)):
+            return path, merges_per_s
     return None
 
 
-def _pace(path: Path) -> float:
+def _read_pace(path: Path) -> float:
     """Return a run's merges a second; 0 in virtual time, and if it is unknown."""
 
     def read() -> float:
         tape = open_tape(path)
         tables = tables_of(tape)
-        merge_pace = pace(tables.effective_merges, *tables.span_ns) if tape.attrs.get("clock") == "real" else None
-        return float(merge_pace["merges_per_s"]) if merge_pace else 0.0
+        if tape.attrs.get("clock") != "real":
+            return 0.0  # None would not be cached
+        merge_pace = pace(tables.effective_merges, *tables.span_ns)
+        if not merge_pace:
+            return 0.0
+        return float(merge_pace["merges_per_s"])
 
-    return _once("pace", path, changed_s(path), read) or 0.0
+    return _read_once("pace", path, changed_s(path), read) or 0.0
 
 
 def differing(settings: Sequence[Mapping[str, Any]]) -> list[str]:
@@ -286,36 +322,80 @@ def differing(settings: Sequence[Mapping[str, Any]]) -> list[str]:
     >>> differing([{"seed": 0}, {"seed": 0}, {"seed": 7}, {"seed": 7, "without": "kill"}])[-1]
     'without kill, seed 7'
     """
+    texts_by_run = _format_varying_settings(settings)
+    counts: dict[str, Counter[str]] = {}
+    for texts in texts_by_run:
+        for key, text in texts.items():
+            counts.setdefault(key, Counter())[text] += 1
+    usual_texts = _find_usual_texts(counts)
+    return [_describe_unusual(texts, usual_texts, counts) for texts in texts_by_run]
+
+
+def _format_varying_settings(settings: Sequence[Mapping[str, Any]]) -> list[dict[str, str]]:
+    """Return by run the texts of the settings in which some run differs from the first that has any."""
     first = next(filter(None, settings), {})
-    varying = {key for run in settings for key, value in run.items() if first.get(key) != value} | {"without"}
-    texts = [{key: _text(value) for key, value in all_as_typed(run).items() if key in varying} for run in settings]
-    values: dict[str, Counter[str]] = {}
-    for run_texts in texts:
-        for key, text in run_texts.items():
-            values.setdefault(key, Counter())[text] += 1
-    usual: dict[str, str | None] = {}
-    for key, count in values.items():
-        text, number = count.most_common(1)[0]
+    varying_keys = {"without"}
+    for run in settings:
+        for key, value in run.items():
+            if first.get(key) != value:
+                varying_keys.add(key)
+
+    texts_by_run = []
+    for run in settings:
+        texts = {}
+        for key, value in all_as_typed(run).items():
+            if key in varying_keys:
+                texts[key] = _format_value(value)
+        texts_by_run.append(texts)
+    return texts_by_run
+
+
+def _find_usual_texts(counts: Mapping[str, Counter[str]]) -> dict[str, str | None]:
+    """Return the text that goes without saying, or None, for each key that tells runs apart; `SHOWN` keys are first."""
+    usual_texts: dict[str, str | None] = {}
+    for key in dict.fromkeys([*SHOWN, *counts]):
+        if key not in counts:
+            continue
+        text, runs = counts[key].most_common(1)[0]
         if key == "without":  # only what-ifs have it
-            usual[key] = None
-        elif key == FAULTS and len(count) > 1:  # they are named even if most runs have them
-            usual[key] = _text("")
-        elif len(count) > 1:
-            usual[key] = text if 2 * number > count.total() else None
-    order = [*(key for key in SHOWN if key in usual), *(key for key in usual if key not in SHOWN)]
-    rows = []
-    for run in texts:  # the rarest values first, so that a shortened row still tells a what-if from its parent
-        keys = [key for key in order if key in run and run[key] != usual[key]]
-        sharing = {key: values[key][run[key]] for key in keys}
-        keys.sort(key=lambda key: (key != "without", key != FAULTS or sharing[key] > 1, sharing[key]))
-        rows.append(", ".join(run[key] if key == FAULTS else f"{key} {run[key]}" for key in keys))
-    return rows
+            usual_texts[key] = None
+        elif len(counts[key]) == 1:
+            continue
+        elif key == FAULTS:  # they are named even if most runs have them
+            usual_texts[key] = _format_value("")
+        elif 2 * runs > counts[key].total():
+            usual_texts[key] = text
+        else:
+            usual_texts[key] = None
+    return usual_texts
 
 
-def _text(value: Any) -> str:
+def _describe_unusual(
+    texts: Mapping[str, str], usual_texts: Mapping[str, str | None], counts: Mapping[str, Counter[str]]
+) -> str:
+    """Return a run's unusual settings, the rarest first: a shortened row must still tell a what-if from its parent."""
+
+    def rank(key: str) -> tuple[bool, bool, int]:
+        runs_alike = counts[key][texts[key]]
+        is_unique_fault = key == FAULTS and runs_alike == 1
+        return key != "without", not is_unique_fault, runs_alike
+
+    keys = [key for key in usual_texts if key in texts and texts[key] != usual_texts[key]]
+    phrases = []
+    for key in sorted(keys, key=rank):
+        if key == FAULTS:
+            phrases.append(texts[key])
+        else:
+            phrases.append(f"{key} {texts[key]}")
+    return ", ".join(phrases)
+
+
+def _format_value(value: Any) -> str:
     if value in (None, ""):
         return "none"
-    return str(format_history(value)) if isinstance(value, str) else quote_value(value)
+    if isinstance(value, str):
+        return str(format_history(value))
+    return quote_value(value)
 
 
 def matches(query: str, name: str, run: RunSummary) -> bool:
@@ -346,15 +426,15 @@ def _is_value(key: str, wanted: str, value: Any) -> bool:
     if not isinstance(value, str):
         with suppress(ConfigError):
             return bool(parse(known_key(key, TYPED), wanted) == value)
-    return wanted in ("", *re.split(r", |[(@]", _text(value).lower()))
+    return wanted in ("", *re.split(r", |[(@]", _format_value(value).lower()))
 
 
-def _state(path: Path, seen: TapeSummary, length: RunLength) -> str:
+def _describe_state(path: Path, tape_summary: TapeSummary, length: RunLength) -> str:
     if being_written(path):
         return RUNNING
-    has_all_merges = length.rounds is not None and seen.merges >= length.rounds
-    if seen.closed and not has_all_merges and not seen.imported:
-        reason = _once("end", path, changed_s(path), lambda: facts(open_tape(path))["state_reason"])
+    has_all_merges = length.rounds is not None and tape_summary.merges >= length.rounds
+    if tape_summary.closed and not has_all_merges and not tape_summary.imported:
+        reason = _read_once("end", path, changed_s(path), lambda: facts(open_tape(path))["state_reason"])
         if reason in REACHED:  # also its rounds, if a trigger declined some
             return FINISHED
         if reason in ("diverged", "stalled"):
@@ -362,11 +442,13 @@ def _state(path: Path, seen: TapeSummary, length: RunLength) -> str:
     outcome = read_outcome(path)
     if outcome is not None and outcome[0]:
         return f"✕ failed (exit code {outcome[0]})"
-    if seen.imported:
+    if tape_summary.imported:
         return "imported"
     if has_all_merges:
         return FINISHED
-    return "■ stopped" if seen.closed and not was_lost(path) else "✕ lost"
+    if tape_summary.closed and not was_lost(path):
+        return "■ stopped"
+    return "✕ lost"
 
 
 def _needs_newer_release(path: Path) -> bool:
@@ -383,7 +465,7 @@ def _needs_newer_release(path: Path) -> bool:
     return False
 
 
-def _without_tape(path: Path) -> str:
+def _describe_missing_tape(path: Path) -> str:
     if being_written(path):
         return STARTING
     folder = RunFolder(path)

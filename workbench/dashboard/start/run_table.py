@@ -69,21 +69,31 @@ NUMBERS = ("loss", "goodput", "tokens", "merges")
 
 @lru_cache(LISTED_RUNS_MAX)
 def sparkline(losses: tuple[float, ...]) -> str:
-    finite = [(index, loss) for index, loss in enumerate(losses) if math.isfinite(loss)]
-    if len(finite) < 2:
+    """Return a loss curve as an SVG that fills a cell; an empty cell for fewer than two finite losses."""
+    finite_losses = list(filter(math.isfinite, losses))
+    if len(finite_losses) < 2:
         return ""
-    low = min(loss for _, loss in finite)
-    high = max(loss for _, loss in finite)
-    points = (
-        f"{90 * i / (len(losses) - 1):.0f},{16 - 15 * (loss - low) / (high - low or 1):.1f}" for i, loss in finite
-    )
+    low = min(finite_losses)
+    spread = (max(finite_losses) - low) or 1
+    points = []
+    for index, loss in enumerate(losses):
+        if math.isfinite(loss):
+            x = 90 * index / (len(losses) - 1)
+            y = 16 - 15 * (loss - low) / spread
+            points.append(f"{x:.0f},{y:.1f}")
     polyline = " ".join(points)
     return html(t'<svg width="90" height="17" aria-hidden="true"><polyline points="{polyline}"/></svg>')
 
 
 def note_html(note: str) -> str:
     """Return a note whose #tags are buttons that filter the table."""
-    return join((style.do("tag", word, tag=word) if word[0] == "#" else word for word in note.split()), " ")
+    words: list[str] = []
+    for word in note.split():
+        if word.startswith("#"):
+            words.append(style.do("tag", word, tag=word))
+        else:
+            words.append(word)
+    return join(words, " ")
 
 
 def checkbox_html(name: str, is_selected: bool) -> str:
@@ -104,19 +114,31 @@ def what_differs(settings: Mapping[str, Mapping[str, Any]], paths: Mapping[str, 
         lineage = lineage_of(path)
         return path == demo or bool(recorded and lineage and lineage.parent.get("run_id") == recorded.run_id)
 
-    of_demo = [name for name in settings if is_of_demo(paths[name])]
+    demo_runs = {}
+    other_runs = {}
+    for name, run_settings in settings.items():
+        if is_of_demo(paths[name]):
+            demo_runs[name] = run_settings
+        else:
+            other_runs[name] = run_settings
     texts: dict[str, str] = {}
-    for names in (of_demo, [name for name in settings if name not in of_demo]):
-        texts.update(zip(names, differing([settings[name] for name in names]), strict=True))
+    for runs in (demo_runs, other_runs):
+        texts.update(zip(runs, differing(list(runs.values())), strict=True))
     return texts
 
 
-def _column(key: str) -> dict[str, Any]:
+def _configure_column(key: str) -> dict[str, Any]:
     """Return Tabulator's options for a column."""
-    width = COLUMNS[key][2]
-    size = {"minWidth": width, "widthGrow": GROWTH[key]} if key in GROWTH else {"width": width}
-    order = {"sorter": "number", "sorterParams": {"alignEmptyValues": "bottom"}} if key in NUMBERS else {}
-    return {"field": key, **size, **order, "headerSort": key not in ("tick", "curve")}
+    _title, _formatter, width = COLUMNS[key]
+    options: dict[str, Any] = {"field": key}
+    if key in GROWTH:
+        options |= {"minWidth": width, "widthGrow": GROWTH[key]}
+    else:
+        options["width"] = width
+    if key in NUMBERS:
+        options |= {"sorter": "number", "sorterParams": {"alignEmptyValues": "bottom"}}
+    options["headerSort"] = key not in ("tick", "curve")
+    return options
 
 
 class RunTable:
@@ -134,30 +156,36 @@ class RunTable:
         pn.extension("tabulator")
         self._session = session
         self._folds_studies = folds_studies
-        self._folded = self._in_studies(names)
+        self._folded = self._find_folded(names)
         self.paths: dict[str, Path] = {}
-        self._list(sorted(names, key=lambda name: name not in selected))
+        self._update_paths(sorted(names, key=lambda name: name not in selected))
         self.runs = summaries(self.paths.values(), FIRST_S)
         self.selected = [name for name in selected if name in self.paths]
         self.changed: Callable[[], None] = lambda: None
         self._goodput: dict[Path, float | None] = {}
-        self._differs: tuple[dict[str, Any], dict[str, str]] = {}, {}
+        self._compared_settings: dict[str, Any] = {}
+        self._differences: dict[str, str] = {}  # among those settings, by run
         self._closed = False
         self.count = style.pane("", sizing_mode=None, styles={"align-self": "end"})
         self.filter: Any = pn.widgets.TextInput(
             label="filter the runs", placeholder="merge=mean seed=2 #tag", margin=0, stylesheets=[style.WIDGET_SHEET]
         )
         self.filter.param.watch(lambda _: self.show(), "value_input")
+        titles = {}
+        formatters = {}
+        for key, (title, formatter, _width) in COLUMNS.items():
+            titles[key] = title
+            formatters[key] = formatter
         self.widget: Any = pn.widgets.Tabulator(
             self._frame(),
-            titles={key: title for key, (title, _, _) in COLUMNS.items()},
-            formatters={key: formatter for key, (_, formatter, _) in COLUMNS.items()},
+            titles=titles,
+            formatters=formatters,
             text_align=dict.fromkeys(NUMBERS, "right"),
             hidden_columns=["url"],
             show_index=False,
             disabled=True,
             selectable=False,
-            configuration={"columns": [_column(key) for key in COLUMNS]},
+            configuration={"columns": [_configure_column(key) for key in COLUMNS]},
             pagination="local",
             page_size=PAGE_SIZE,
             layout="fit_columns",
@@ -178,18 +206,24 @@ class RunTable:
     def is_running(self, name: str) -> bool:
         return self.summary(name).state in (RUNNING, STARTING)
 
-    def _list(self, names: list[str]) -> None:
+    def _update_paths(self, names: list[str]) -> None:
         """Put new runs first and drop those that are gone; the others keep their order."""
         new = {}
         present = set(names)
-        for name in (name for name in names if name not in self.paths):
-            with suppress(ConfigError):  # deleted meanwhile
-                new[name] = self._session.site.folders.path(name)
-        self.paths = new | {name: path for name, path in self.paths.items() if name in present}
+        for name in names:
+            if name not in self.paths:
+                with suppress(ConfigError):  # deleted meanwhile
+                    new[name] = self._session.site.folders.path(name)
+        kept = {name: path for name, path in self.paths.items() if name in present}
+        self.paths = new | kept
 
-    def _in_studies(self, names: list[str]) -> set[str]:
-        studies = find_studies(self._session.site, names) if self._folds_studies else []
-        return {name for study in studies for name in study.members}
+    def _find_folded(self, names: list[str]) -> set[str]:
+        """Return the runs that are listed only while there is a filter."""
+        folded: set[str] = set()
+        if self._folds_studies:
+            for study in find_studies(self._session.site, names):
+                folded.update(study.members)
+        return folded
 
     def _is_outdated(self, name: str) -> bool:
         run = self.summary(name)
@@ -200,8 +234,8 @@ class RunTable:
         """Read the runs that are new, running, written to, or annotated."""
         site = self._session.site
         names = await wrap_future(site.tape_pool.submit(site.folders.names))
-        self._folded = await wrap_future(site.tape_pool.submit(self._in_studies, names))
-        self._list(names)
+        self._folded = await wrap_future(site.tape_pool.submit(self._find_folded, names))
+        self._update_paths(names)
         self.selected = [name for name in self.selected if name in self.paths]
         outdated = [path for name, path in self.paths.items() if self._is_outdated(name)]
         while not self._closed:
@@ -216,7 +250,10 @@ class RunTable:
     async def _fill(self) -> None:
         await self.refresh()
         await wrap_future(self._session.site.tape_pool.submit(open_result_cache().write))
-        ended = [path for name, path in self.paths.items() if self.summary(name).merges and not self.is_running(name)]
+        ended = []
+        for name, path in self.paths.items():
+            if self.summary(name).merges and not self.is_running(name):
+                ended.append(path)
         self._session.site.ledger_pool.submit(self._read_goodput, ended[:GOODPUT_MAX])
 
     def _read_goodput(self, paths: list[Path]) -> None:
@@ -228,34 +265,50 @@ class RunTable:
         self._session.host.soon(self.show)
 
     def _frame(self) -> pd.DataFrame:
-        folded = set() if self.filter.value_input else self._folded.difference(self.selected)
-        settings = {name: self.summary(name).settings for name in self.paths if name not in folded}
-        if settings != self._differs[0]:  # not for each letter typed into the filter
-            self._differs = settings, what_differs(settings, self.paths)
-        differs = self._differs[1]
-        names = [name for name in settings if matches(self.filter.value_input or "", name, self.summary(name))]
+        query = self.filter.value_input or ""
+        folded: set[str] = set()
+        if not query:
+            folded = self._folded.difference(self.selected)
+        settings = {}
+        for name in self.paths:
+            if name not in folded:
+                settings[name] = self.summary(name).settings
+        if settings != self._compared_settings:  # not for each letter typed into the filter
+            self._differences = what_differs(settings, self.paths)
+            self._compared_settings = settings
+        names = [name for name in settings if matches(query, name, self.summary(name))]
         names.sort(key=lambda name: not self.is_running(name))
-        return pd.DataFrame([self._row(name, differs[name]) for name in names], columns=[*COLUMNS, "url"], dtype=object)
+        rows = [self._row(name, self._differences[name]) for name in names]
+        return pd.DataFrame(rows, columns=[*COLUMNS, "url"], dtype=object)
 
     def _row(self, name: str, differs: str) -> dict[str, Any]:
+        """Return the cells of a run by column; those of unknown values are empty."""
         run = self.summary(name)
-        goodput = self._goodput.get(self.paths[name])
-        progress = f" at {run.share:.0%}" if run.share is not None and 0 < run.share < 1 else ""
-        return {
+        page = REPLAY
+        if self.is_running(name) and has_live_page(self.paths[name]):
+            page = LIVE
+        state = run.state
+        if run.share is not None and 0 < run.share < 1:
+            state += f" at {run.share:.0%}"
+
+        row: dict[str, Any] = dict.fromkeys(COLUMNS, "")
+        if run.losses:
+            row["loss"] = run.losses[-1]
+        if (goodput := self._goodput.get(self.paths[name])) is not None:
+            row["goodput"] = 100 * goodput
+        if run.tokens is not None:
+            row["tokens"] = run.tokens
+        if run is not UNREAD:
+            row["merges"] = run.merges
+            row["written"] = time.strftime("%Y-%m-%d %H:%M", time.localtime(run.changed_s))
+        return row | {
             "tick": str(checkbox_html(name, name in self.selected)),
             "run": name,
-            "url": self._session.link(
-                LIVE if self.is_running(name) and has_live_page(self.paths[name]) else REPLAY, name
-            ),
-            "state": run.state + progress,
+            "url": self._session.link(page, name),
+            "state": state,
             "differs": shorten(differs, DIFFERS_MAX, placeholder=" …"),
             "curve": str(sparkline(tuple(run.losses))),
-            "loss": run.losses[-1] if run.losses else "",
-            "goodput": "" if goodput is None else 100 * goodput,
-            "tokens": "" if run.tokens is None else run.tokens,
-            "merges": "" if run is UNREAD else run.merges,
             "note": str(note_html(run.note)),
-            "written": "" if run is UNREAD else time.strftime("%Y-%m-%d %H:%M", time.localtime(run.changed_s)),
         }
 
     @property
@@ -271,10 +324,14 @@ class RunTable:
         self.changed()
 
     def _show_count(self) -> None:
-        shown = f"{len(self.listed):,} of " if self.filter.value_input else ""
-        count = shown + plural(len(self.paths), "run")
-        if not shown and (folded := len(self.paths) - len(self.listed)):
-            count = f"{plural(len(self.listed), 'run')}; the filter also finds the {folded:,} in studies"
+        listed = len(self.listed)
+        total = len(self.paths)
+        if self.filter.value_input:
+            count = f"{listed:,} of {plural(total, 'run')}"
+        elif listed != total:
+            count = f"{plural(listed, 'run')}; the filter also finds the {total - listed:,} in studies"
+        else:
+            count = plural(total, "run")
         self.count.object = html(t'<p class="quiet count" role="status">{count}</p>')
 
     def select(self, names: Sequence[str]) -> None:
@@ -282,8 +339,10 @@ class RunTable:
         self.show()
 
     def toggle(self, name: str) -> None:
-        others = [other for other in self.selected if other != name]
-        self.select(others if name in self.selected else [*others, name])
+        if name in self.selected:
+            self.select([other for other in self.selected if other != name])
+        else:
+            self.select([*self.selected, name])
 
     def to_csv(self) -> bytes:
         """Return the filtered rows, with a column for every setting and without keys."""
@@ -300,6 +359,9 @@ class RunTable:
                 "note": run.note,
                 **run.settings,
             }
-            row = KeyRedactor().data(row)
-            rows.append({key: guarded(value) if isinstance(value, str) else value for key, value in row.items()})
+            row = dict(KeyRedactor().data(row))
+            for key, value in row.items():
+                if isinstance(value, str):  # a spreadsheet could take it for a formula
+                    row[key] = guarded(value)
+            rows.append(row)
         return str(pd.DataFrame(rows, dtype=object).to_csv(index=False)).encode("utf-8-sig")

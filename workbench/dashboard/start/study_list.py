@@ -1,7 +1,7 @@
 """The studies on the start page: one row for each, with its question and its verdict."""
 
 from asyncio import wrap_future
-from typing import Any
+from typing import Any, NamedTuple
 
 import panel as pn
 
@@ -11,6 +11,7 @@ from workbench.dashboard.start.run_table import EVERY_MS
 from workbench.dashboard.study.finding import Study, find_studies
 from workbench.dashboard.urls import STUDY
 from workbench.errors import ConfigError
+from workbench.reporting.finding import Finding
 from workbench.tape import TapeError
 from workbench.views.markup import html, join
 
@@ -19,27 +20,54 @@ READ_MAX = 12
 HEADS = ("question", "verdict", "runs", "folder")
 
 
-def _summary(study: Study) -> tuple[str, str, str]:
-    """Return question, verdict with its caveats, and progress of a study."""
+class _StudyRow(NamedTuple):
+    """Texts of a study in the table; the verdict includes its caveats."""
+
+    question: str
+    verdict: str
+    progress: str
+
+    @classmethod
+    def unread(cls, study: Study, verdict: str) -> _StudyRow:
+        return cls(question=study.folder.name, verdict=verdict, progress=f"{len(study.members)} runs")
+
+
+def _read_row(study: Study) -> _StudyRow:
     from workbench.dashboard.study.reading import read_study  # it loads the sweeps, which takes a second
     from workbench.views.map_answer import state_map_answer
 
     try:
         results = read_study(study)
     except (ConfigError, TapeError, OSError) as error:
-        return study.folder.name, str(error), f"{len(study.members)} runs"
+        return _StudyRow.unread(study, verdict=str(error))
     if not results.answers:
-        return results.question, "no result yet", results.progress
-    first = results.trends[0].finding if results.trends else results.answers[0]
-    claims = first.qualified_claim
-    shown = [first]
+        return _StudyRow(question=results.question, verdict="no result yet", progress=results.progress)
+
+    findings = results.answers[:1]
+    if results.trends:
+        findings = [results.trends[0].finding]
+    claims = findings[0].qualified_claim
     if results.study_map is not None and not results.trends:
-        shown = results.answers
+        findings = results.answers
         claims = state_map_answer(results.study_map)
-    texts = {code: text for answer in shown for code, text in answer.caveats if code != answer.proviso}
-    words = (html(t'<span title="{text}">{code.replace("_", " ")}</span>') for code, text in texts.items())
-    caveats = html(t'<br><span class="quiet">Caveats: {join(words, ", ")}</span>') if texts else ""
-    return results.question, join([claims, caveats]), results.progress
+    verdict = join([claims, _render_caveats(findings)])
+    return _StudyRow(question=results.question, verdict=verdict, progress=results.progress)
+
+
+def _render_caveats(findings: list[Finding]) -> str:
+    """Return a line with the name of each caveat and its text as a tooltip; no line if there is none."""
+    texts = {}
+    for finding in findings:
+        for code, text in finding.caveats:
+            if code != finding.proviso:  # that one is part of the claim
+                texts[code] = text
+    if not texts:
+        return ""
+    names = []
+    for code, text in texts.items():
+        name = code.replace("_", " ")
+        names.append(html(t'<span title="{text}">{name}</span>'))
+    return html(t'<br><span class="quiet">Caveats: {join(names, ", ")}</span>')
 
 
 class StudyList:
@@ -48,7 +76,8 @@ class StudyList:
     def __init__(self, session: Session, names: list[str]) -> None:
         self._session = session
         self._studies = find_studies(session.site, names)
-        self._summaries: dict[str, tuple[Any, tuple[str, str, str]]] = {}  # with the state that each was read in
+        self._rows: dict[str, _StudyRow] = {}
+        self._read_states: dict[str, tuple[Any, ...]] = {}  # the `Study.state` in which each row was read
         self._table = style.pane("")
         self.card = style.card(html(t"<h2>Studies</h2>"), self._table)
         self._show()
@@ -62,16 +91,17 @@ class StudyList:
         self._studies = await wrap_future(site.tape_pool.submit(lambda: find_studies(site, site.folders.names())))
         for study in self._studies[:READ_MAX]:
             state = study.state
-            if study.name not in self._summaries or self._summaries[study.name][0] != state:
-                self._summaries[study.name] = state, await wrap_future(site.tape_pool.submit(_summary, study))
+            if self._read_states.get(study.name) != state:
+                self._rows[study.name] = await wrap_future(site.tape_pool.submit(_read_row, study))
+                self._read_states[study.name] = state
                 self._show()
         self._show()
 
     def _show(self) -> None:
         rows = []
         for number, study in enumerate(self._studies):
-            unread = (study.folder.name, "…" if number < READ_MAX else "", f"{len(study.members)} runs")
-            question, verdict, progress = self._summaries.get(study.name, (None, unread))[1]
+            placeholder = "…" if number < READ_MAX else ""
+            question, verdict, progress = self._rows.get(study.name, _StudyRow.unread(study, placeholder))
             study_url = self._session.link(STUDY, study.name)
             link = html(t'<a href="{study_url}"><b>{question}</b></a>')
             rows.append([link, verdict, progress, study.name])
