@@ -31,16 +31,21 @@ from workbench.views.palette import THEMES
 
 def named(session: Session) -> tuple[str, ...]:
     """Return the runs of an address, each once, in order."""
-    return tuple(dict.fromkeys(name for name in (session.address.run, *session.address.others) if name))
+    names = filter(None, (session.address.run, *session.address.others))
+    return tuple(dict.fromkeys(names))
 
 
-def _by_label(session: Session, linked: LinkedRuns) -> dict[str, Path]:
+def _label_folders(session: Session, linked: LinkedRuns) -> dict[str, Path]:
     """Return the folders of all runs of an address; those beyond the verdict's have no label, and keep their names."""
     labels = dict(zip(linked.names, linked.labels, strict=True))
-    return {labels.get(name, name): session.site.folders.path(name) for name in named(session)}
+    folders = {}
+    for name in named(session):
+        folders[labels.get(name, name)] = session.site.folders.path(name)
+    return folders
 
 
 def left_out(names: Sequence[str]) -> list[Any]:
+    """Return a banner that names the runs beyond `RUNS_MAX`, in a list that is empty if there are none."""
     if len(names) <= RUNS_MAX:
         return []
     rest = ", ".join(names[RUNS_MAX:])
@@ -92,27 +97,32 @@ class _CompareView:
         self._story = style.pane("")
         self._browser = Browser(commands=COMMANDS, image_name="comparison", share_token=session.share_token)
         self._browser.on_message = self._on_message
-        axis = session.address.axis if session.address.axis in AXES else AXES[0]
+        axis = session.address.axis
+        if axis not in AXES:
+            axis = AXES[0]
         self._axis = select("plot against", {NAMES[name]: name for name in AXES}, axis, 170, self._show)
         exports = style.pane(html(t'<div class="dos last">{take_html(*EXPORTS)}</div>'), styles={"flex": "1 1 340px"})
         self._figures = FigureCard(session, [self._axis, exports])
-        task_scores = {"task scores": style.card(task_scores_html(linked))} if linked.comparison.task_scores else {}
+
         details = {
             "settings that differ": style.card(settings_html(linked)),
             "final metrics": style.card(figures_html(linked)),
-            **task_scores,
-            "staleness": style.card(learners_html(linked)),
-            RUNS: style.card(self._story),
-            TRAINING_CURVES: self._curves.card,
         }
-        has_place = session.address.at >= 0  # the links to that place are among the runs
-        self._tabs = Tabs(details, RUNS if has_place else "", self._on_tab)
+        if linked.comparison.task_scores:
+            details["task scores"] = style.card(task_scores_html(linked))
+        details["staleness"] = style.card(learners_html(linked))
+        details[RUNS] = style.card(self._story)
+        details[TRAINING_CURVES] = self._curves.card
+        open_tab = ""
+        if session.address.at >= 0:  # the links to that place are among the runs
+            open_tab = RUNS
+        self._tabs = Tabs(details, open_tab, self._on_tab)
 
     def parts(self) -> list[Any]:
         linked = self._linked
         session = self._session
         self._show(self._axis.value)
-        self._curves.show(_by_label(session, linked))
+        self._curves.show(_label_folders(session, linked))
         return [
             session.header(linked.question, f"{len(linked.names)} runs", ("other runs", session.link(COMPARE))),
             style.card(style.finding_html(linked.finding)),

@@ -46,10 +46,11 @@ class LinkedRuns:
     def __init__(self, names: Sequence[str], recordings: Sequence[Recording]) -> None:
         self.names = list(names)
         self.recordings = list(recordings)
-        self.comparison: Comparison = compare(*(recording.tape for recording in recordings))
+        tapes = [recording.tape for recording in recordings]
+        self.comparison: Comparison = compare(*tapes)
         self.titles = name_compared_runs(self.comparison, self.names)
-        self.labels = _distinct(self.titles, self.comparison.settings.get("seed"), self.names)
-        self.staleness = [summarize_learners(tables_of(recording.tape)) for recording in recordings]
+        self.labels = _tell_apart(self.titles, self.comparison.settings.get("seed"), self.names)
+        self.staleness = [summarize_learners(tables_of(tape)) for tape in tapes]
 
     @property
     def finding(self) -> Finding:
@@ -70,47 +71,56 @@ class LinkedRuns:
     @property
     def _sides(self) -> list[str]:
         """Names for the verdict: of groups of seeds, if it compares such."""
-        of_groups = self.has_seeds and len(self.comparison.groups) > 1 and not self.comparison.failed
-        return self.titles if of_groups else self.labels
+        if self.has_seeds and len(self.comparison.groups) > 1 and not self.comparison.failed:
+            return self.titles
+        return self.labels
 
     @property
     def has_seeds(self) -> bool:
         """Whether some runs differ only in their seed; the figures then show groups."""
         return any(group["n"] > 1 for group in self.comparison.groups)
 
-    def group_title(self, group: int) -> str:
-        runs = self.comparison.groups[group]["runs"]
-        return self.titles[runs[0]] if len(self.comparison.groups) > 1 else "all seeds"
 
-
-def _distinct(titles: Sequence[str], seeds: Sequence[Any] | None, names: Sequence[str]) -> list[str]:
+def _tell_apart(titles: Sequence[str], seeds: Sequence[Any] | None, names: Sequence[str]) -> list[str]:
     """Tell runs of one title apart: by their seeds, else by their folders, else by their places.
 
-    >>> _distinct(["rda", "rda", "mean"], [0, 1, 0], ["a", "b", "c"]), _distinct(["x", "x"], None, ["a/x", "b/x"])
-    (['rda, seed 0', 'rda, seed 1', 'mean'], ['x (run 1)', 'x (run 2)'])
+    >>> _tell_apart(["rda", "rda", "mean"], [0, 1, 0], ["a", "b", "c"])
+    ['rda, seed 0', 'rda, seed 1', 'mean']
+    >>> _tell_apart(["x", "x"], None, ["a/x", "b/x"])
+    ['x (run 1)', 'x (run 2)']
     """
     labels = list(titles)
     folders = [DIGEST.sub("", name.rpartition("/")[2]) for name in names]
-    for details in ([f"seed {seed}" for seed in seeds or ()], folders):
-        counts = Counter(labels)
-        pairs = Counter(zip(labels, details, strict=False))
-        for at, detail in enumerate(details):
-            if counts[labels[at]] > pairs[labels[at], detail]:
-                labels[at] = f"{labels[at]}, {detail}"
-    counts = Counter(labels)
-    return [f"{label} (run {at + 1})" if counts[label] > 1 else label for at, label in enumerate(labels)]
+    seed_names = [f"seed {seed}" for seed in seeds or ()]
+    for details in (seed_names, folders):
+        label_counts = Counter(labels)
+        pair_counts = Counter(zip(labels, details, strict=False))
+        for index, detail in enumerate(details):
+            label = labels[index]
+            if label_counts[label] > pair_counts[label, detail]:  # some run of this label has another detail
+                labels[index] = f"{label}, {detail}"
+
+    label_counts = Counter(labels)
+    for index, label in enumerate(labels):
+        if label_counts[label] > 1:
+            labels[index] = f"{label} (run {index + 1})"
+    return labels
 
 
 def story_html(linked: LinkedRuns, session: Session) -> str:
     rows = []
     for number, (label, name, recording) in enumerate(zip(linked.labels, linked.names, linked.recordings, strict=True)):
         link = html(t'<a href="{session.link(REPLAY, name)}">{name}</a>')
-        repeat = " (duplicate seed, shown separately)" if number in linked.comparison.repeats else ""
+        repeat = ""
+        if number in linked.comparison.repeats:
+            repeat = " (duplicate seed, shown separately)"
         title = table_cell(html(t"<b>{label}</b>{repeat}"), "long")
-        parts = table_cell(_parts_at(linked, session, number), "prose")
-        rows.append((title, table_cell(link, "long"), badges_html(recording), parts))
+        divergence = table_cell(_describe_divergence(linked, session, number), "prose")
+        rows.append((title, table_cell(link, "long"), badges_html(recording), divergence))
     heads = ("run", "folder", "events", "first difference from the baseline")
-    place = _place_html(linked, session) if session.address.at >= 0 else ""
+    place = ""
+    if session.address.at >= 0:
+        place = _place_html(linked, session)
     table = style.table("runs", heads, rows, "story")
     return html(t"<h2>Runs</h2>{place}{table}")
 
@@ -129,7 +139,9 @@ def _place_html(linked: LinkedRuns, session: Session) -> str:
 
 
 def badges_html(recording: Recording) -> str:
-    marks = Counter(MEANINGS[mark] for mark in sorted(recording.tape.wb.marks().values.tolist()))
+    """Return the shares of a tape's events that were recorded, re-simulated and recomputed."""
+    mark_codes = sorted(recording.tape.wb.marks().values.tolist())
+    marks = Counter(MEANINGS[code] for code in mark_codes)
     badges = []
     for name, count in marks.items():
         word = name.replace("_", "-")
@@ -138,7 +150,7 @@ def badges_html(recording: Recording) -> str:
     return join(badges, " ")
 
 
-def _parts_at(linked: LinkedRuns, session: Session, number: int) -> str:
+def _describe_divergence(linked: LinkedRuns, session: Session, number: int) -> str:
     """Return where a run parts from the first, with links to that place in both tapes."""
     if not number:
         return html(t'<span class="quiet">baseline</span>')
@@ -158,50 +170,64 @@ def settings_html(linked: LinkedRuns) -> str:
     head = html(t"<h2>Settings that differ</h2>")
     rows = []
     for key, values in linked.comparison.settings.items():
-        texts = setting_texts(key, values)  # a long one may be broken anywhere, like a path
-        cells = (table_cell(text, "long") if len(text) > WHOLE_MAX else text for text in texts)
-        rows.append((setting_title(key), *cells))
-    table = style.table("settings that differ", ("setting", *_heads(linked)), rows)
-    return head + (table if rows else html(t"<p>No setting differs.</p>"))
+        row = [setting_title(key)]
+        for text in setting_texts(key, values):
+            if len(text) > WHOLE_MAX:  # it may be broken anywhere, like a path
+                row.append(table_cell(text, "long"))
+            else:
+                row.append(text)
+        rows.append(row)
+    if not rows:
+        return head + html(t"<p>No setting differs.</p>")
+    return head + style.table("settings that differ", ("setting", *_render_heads(linked)), rows)
 
 
 def figures_html(linked: LinkedRuns) -> str:
     """Return the final numbers, each with its difference to the first run."""
-    rows = [comparison_row(linked.comparison, key) for key in HEADLINE_KEYS if key in linked.comparison.differences]
-    return html(t"<h2>Final metrics</h2>") + style.table("final metrics", ("", *_heads(linked)), rows)
+    rows = []
+    for key in HEADLINE_KEYS:
+        if key in linked.comparison.differences:
+            rows.append(comparison_row(linked.comparison, key))
+    return html(t"<h2>Final metrics</h2>") + style.table("final metrics", ("", *_render_heads(linked)), rows)
 
 
 def task_scores_html(linked: LinkedRuns) -> str:
     """Return the scores on lm-eval's tasks, each with its difference to the first run."""
     rows = []
     for name, metric in linked.comparison.task_scores.items():
-        title = _with_remarks([name_metric(name, metric["better"]), describe_setup(metric)])
-        rows.append((title, *(_with_remarks(describe_compared(score)) for score in metric["runs"])))
-    table = style.table("task scores", ("score", *_heads(linked)), rows)
+        row = [_render_cell_with_remarks([name_metric(name, metric["better"]), describe_setup(metric)])]
+        for score in metric["runs"]:
+            row.append(_render_cell_with_remarks(describe_compared(score)))
+        rows.append(row)
+    table = style.table("task scores", ("score", *_render_heads(linked)), rows)
     return html(t'<h2>Task scores</h2>{table}<p class="quiet small">{STDERR_NOTE}</p>')
 
 
-def _with_remarks(lines: Sequence[str]) -> str:
+def _render_cell_with_remarks(lines: Sequence[str]) -> str:
     """Return a cell with its first line in bold, and the others below it."""
-    remarks = join((html(t'<div class="quiet small">{line}</div>') for line in lines[1:]), "")
-    return table_cell(html(t"<b>{lines[0]}</b>{remarks}"), "prose")
+    first_line, *remarks = lines
+    parts = [html(t"<b>{first_line}</b>")]
+    for remark in remarks:
+        parts.append(html(t'<div class="quiet small">{remark}</div>'))
+    return table_cell(join(parts, ""), "prose")
 
 
 def learners_html(linked: LinkedRuns) -> str:
     """Return the staleness of each learner in each run."""
-    by_learner = enumerate(zip_longest(*linked.staleness))
-    rows = [(f"L{learner}", *map(_staleness_cell, runs)) for learner, runs in by_learner]
-    table = style.table("staleness by learner", ("learner", *_heads(linked)), rows)
+    rows = []
+    for learner, staleness_by_run in enumerate(zip_longest(*linked.staleness)):
+        rows.append((f"L{learner}", *map(_render_staleness_cell, staleness_by_run)))
+    table = style.table("staleness by learner", ("learner", *_render_heads(linked)), rows)
     return html(t'<h2>Staleness by learner</h2>{table}<p class="quiet small">{STALENESS_NOTE}</p>')
 
 
-def _staleness_cell(row: LearnerStaleness | None) -> str:
+def _render_staleness_cell(row: LearnerStaleness | None) -> str:
     if row is None:
         return "not in this run"
     staleness, merged, dropped = format_staleness_cells(row)
     return html(t'<b>{staleness}</b><div class="quiet small">merged: {merged}, dropped: {dropped}</div>')
 
 
-def _heads(linked: LinkedRuns) -> list[str]:
+def _render_heads(linked: LinkedRuns) -> list[str]:
     width = 80 // len(linked.labels)
     return [html(t'<th scope="col" style="width:{width}%">{label}</th>') for label in linked.labels]

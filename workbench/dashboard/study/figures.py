@@ -43,50 +43,101 @@ class FigureChoice(NamedTuple):
 
 
 def study_figures(runs: xr.Dataset, choice: FigureChoice, answer: Finding | None = None) -> dict[str, Any]:
-    """Return Bokeh figures by name: ``curves``, ``differences`` along a setting, and its ``answer``'s ``savings``."""
-    value_names = _name_legend_values(runs) if choice.over else None
-    texts = [dim for dim in runs["val_loss"].dims if runs[dim].dtype.kind in "UOT"]
-    runs = runs.assign_coords({dim: [format_label(str(label)) for label in runs[dim].values] for dim in texts})
+    """Return Bokeh figures by name: ``curves``, ``differences`` along a setting, and ``savings``.
+
+    Parameters
+    ----------
+    runs : Dataset
+        On a grid of settings and seeds.
+    choice : FigureChoice
+    answer : Finding or None
+        The finding about ``choice.over``, whose saved tokens are drawn.
+    """
+    value_names = None
+    if choice.over:
+        value_names = _name_legend_values(runs)
+    runs = _format_coordinates(runs)
     style = FigureStyle.of(None, HEIGHT, choice.theme)
-    logged = choice.variable if choice.variable + SUFFIXES[choice.x] in runs else ""
+    logged = ""  # the loss is drawn unless the chosen result has a curve of its own
+    if choice.variable + SUFFIXES[choice.x] in runs:
+        logged = choice.variable
+
     figures = {"curves": draw_mean_losses(runs, choice.x, X_LABELS[choice.x], style, choice.over, logged, value_names)}
     if choice.over and np.isfinite(runs[choice.variable]).any():
-        reference = runs[choice.over].values.tolist()[0] if choice.is_map or choice.over == WHAT_IF else None
+        reference = None
+        if choice.is_map or choice.over == WHAT_IF:
+            reference = runs[choice.over].values.tolist()[0]
         figures["differences"] = draw_paired_differences(runs, choice.variable, choice.over, style, reference)
     if answer is not None and answer.tokens_saved:
         savings = [curve._replace(name=format_label(curve.name)) for curve in answer.tokens_saved]
         figures["savings"] = draw_savings(savings, style)
-    drawn = {name: _compact(render_bokeh(figure), choice.over) for name, figure in figures.items()}
+
+    drawn = _render_compactly(figures, choice.over)
     drawn["curves"].title.text = "Logged value by setting" if logged else "Loss by setting"
     curves = runs[(logged or "loss") + SUFFIXES[choice.x]].transpose(..., choice.x)
     _zoom_to_the_end(drawn["curves"], curves[choice.x].values, curves.values)
     return drawn
 
 
+def _format_coordinates(runs: xr.Dataset) -> xr.Dataset:
+    """Return the runs with the labels of their settings in the page's words; numbers stay numbers."""
+    labels = {}
+    for dim in runs["val_loss"].dims:
+        if runs[dim].dtype.kind in "UOT":
+            labels[dim] = [format_label(str(label)) for label in runs[dim].values]
+    return runs.assign_coords(labels)
+
+
 def _name_legend_values(runs: xr.Dataset) -> dict[str, list[str]]:
     """Return the legend's name for each value of each setting, in the order of its coordinate."""
-    keys = [str(dim) for dim in runs["val_loss"].dims if dim not in (RUN, SEED)]
-    return {key: [name_in_legend(key, str(label)) for label in runs[key].values.tolist()] for key in keys}
+    names = {}
+    for key in map(str, runs["val_loss"].dims):
+        if key not in (RUN, SEED):
+            names[key] = [name_in_legend(key, str(label)) for label in runs[key].values.tolist()]
+    return names
 
 
 def comparison_figures(judge: Judge, finding: Finding, choice: FigureChoice) -> dict[str, Any]:
-    """Return the ``curves`` of the sides of a comparison, and their ``savings`` if the finding has any."""
+    """Return Bokeh figures of a comparison by name: ``curves``, and ``savings`` if the finding has any.
+
+    Parameters
+    ----------
+    judge : Judge
+        Has the sides, each with its runs.
+    finding : Finding
+        The verdict on those sides.
+    choice : FigureChoice
+        Only its axis and its theme count.
+    """
     style = FigureStyle.of(None, HEIGHT, choice.theme)
-    sides = judge.sides.values()
-    tapes = {side.name: [run.tape for run in side.runs] for side in sides}
+    tapes = {}
+    evaluations = []
+    for side in judge.sides.values():
+        tapes[side.name] = [run.tape for run in side.runs]
+        evaluations += [run.record.curve for run in side.runs]
     (curves,) = training_curves(tapes, x=choice.x, metrics=["val_loss"], height=HEIGHT, theme=choice.theme)
-    savings = [curve._replace(position=list(tapes).index(curve.name)) for curve in finding.tokens_saved]
+    side_names = list(tapes)
+    savings = []
+    for curve in finding.tokens_saved:  # by its position a side keeps the colour of its loss curve
+        savings.append(curve._replace(position=side_names.index(curve.name)))
     figures = {"curves": curves}
     if savings:
         figures["savings"] = draw_savings(savings, style)
-    for line in [layer for layer in curves if type(layer) is hv.Curve][:1]:
-        line.opts(line_width=3.5, backend="bokeh")  # the first stays visible where another lies on it
-    drawn = {name: _compact(render_bokeh(figure), "") for name, figure in figures.items()}
-    evaluations = [run.record.curve for side in sides for run in side.runs]
-    at, losses = (np.concatenate([curve[key] for curve in evaluations]) for key in (choice.x, "loss"))
+    for layer in curves:
+        if type(layer) is hv.Curve:
+            layer.opts(line_width=3.5, backend="bokeh")  # the first stays visible where another lies on it
+            break
+
+    drawn = _render_compactly(figures, over="")
+    at = np.concatenate([curve[choice.x] for curve in evaluations])
+    losses = np.concatenate([curve["loss"] for curve in evaluations])
     shortest = min(max(curve[choice.x], default=np.inf) for curve in evaluations)
     _zoom_to_the_end(drawn["curves"], at, losses, shortest)
     return drawn
+
+
+def _render_compactly(figures: dict[str, Any], over: str) -> dict[str, Any]:
+    return {name: _compact(render_bokeh(figure), over) for name, figure in figures.items()}
 
 
 def _compact(figure: Any, over: str) -> Any:
@@ -96,7 +147,9 @@ def _compact(figure: Any, over: str) -> Any:
         if legend in figure.right:
             figure.right.remove(legend)
             figure.add_layout(legend, "center")
-        corner = "bottom_right" if figure.y_range.start < -figure.y_range.end else "top_right"  # far from zero
+        corner = "top_right"
+        if figure.y_range.start < -figure.y_range.end:  # the corner that is far from zero
+            corner = "bottom_right"
         legend.update(location=corner, label_text_font_size="11px", background_fill_alpha=0.7)
     if hasattr(ticker := figure.xaxis[0].ticker, "desired_num_ticks"):
         ticker.desired_num_ticks = 4

@@ -50,8 +50,13 @@ class Study(NamedTuple):
         """A value that changes whenever a run of it is added, written to, or ends."""
         if self.is_saved:
             with suppress(OSError):  # deleted meanwhile
-                return tuple(path.stat().st_mtime_ns for path in (self.folder, *self.folder.glob("zarr.json")))
-        return tuple((path, changed_s(path), (path / RESULT).exists()) for path in sorted(self.members.values()))
+                files = (self.folder, *self.folder.glob("zarr.json"))
+                return tuple(file.stat().st_mtime_ns for file in files)
+        run_states = []
+        for path in sorted(self.members.values()):
+            has_result = (path / RESULT).exists()
+            run_states.append((path, changed_s(path), has_result))
+        return tuple(run_states)
 
 
 def find_studies(site: Site, names: Iterable[str]) -> list[Study]:
@@ -60,33 +65,61 @@ def find_studies(site: Site, names: Iterable[str]) -> list[Study]:
     for name in names:
         with suppress(ConfigError):  # deleted meanwhile
             paths[name] = site.folders.path(name)
-    recorded = {lineage.run_id: path for path in paths.values() if (lineage := lineage_of(path))}
+
+    members = _group_runs(site, paths)
+    unstarted: dict[tuple[Path, bool], dict[str, Path]] = {}
+    for name in site.all_swept():
+        key = (site.swept(name), True)
+        if key not in members:
+            unstarted[key] = {}
+
+    studies = []
+    for (folder, is_sweep), runs in (unstarted | members).items():
+        if is_sweep or len(runs) > 1:
+            study = Study(
+                name=site.folders.name(folder),
+                folder=folder,
+                members=runs,
+                is_sweep=is_sweep,
+                is_trusted=site.trusts_sweep(folder),
+            )
+            studies += _split_by_swept_settings(study)
+    for path in site.folders.list_saved():
+        studies.append(_make_saved_study(site.folders.name(path), path))
+    return studies
+
+
+def _group_runs(site: Site, paths: dict[str, Path]) -> dict[tuple[Path, bool], dict[str, Path]]:
+    """Return runs by the folder of their sweep, or of the run whose what-ifs they are, and by whether it is a sweep."""
+    recorded = {}
+    for path in paths.values():
+        if lineage := lineage_of(path):
+            recorded[lineage.run_id] = path
+
     members: dict[tuple[Path, bool], dict[str, Path]] = defaultdict(dict)
     for name, path in paths.items():
-        if (sweep := _sweep_of(path)) and any(sweep.is_relative_to(root) for root in site.folders.roots):
+        sweep = _find_sweep_folder(path)
+        if sweep is not None and any(sweep.is_relative_to(root) for root in site.folders.roots):
             members[sweep, True][name] = path
         elif (lineage := lineage_of(path)) and lineage.parent.get("run_id") in recorded:
-            members[_parent_of(lineage, recorded, paths.values()), False][name] = path
-    planned = [(site.swept(name), True) for name in site.all_swept()]
-    empty = {key: dict[str, Path]() for key in planned if key not in members}
-    studies = []
-    for (folder, is_sweep), runs in (empty | members).items():
-        if is_sweep or len(runs) > 1:
-            study = Study(site.folders.name(folder), folder, runs, is_sweep, site.trusts_sweep(folder))
-            studies += _by_swept_settings(study)
-    return studies + [_saved_study(site.folders.name(path), path) for path in site.folders.list_saved()]
+            parent = _find_parent_folder(lineage, recorded, paths.values())
+            members[parent, False][name] = path
+    return members
 
 
-def _saved_study(name: str, path: Path, rule: RuleOfThumb | None = None) -> Study:
+def _make_saved_study(name: str, path: Path, rule: RuleOfThumb | None = None) -> Study:
     return Study(name=name, folder=path, members={}, is_sweep=False, is_saved=True, rule=rule)
 
 
 def list_examples() -> list[Study]:
     """Return the maps and trends that come with the package."""
-    return [_saved_study(EXAMPLE + name, file, RULES_OF_THUMB.get(name)) for name, file in list_maps().items()]
+    examples = []
+    for name, file in list_maps().items():
+        examples.append(_make_saved_study(EXAMPLE + name, file, RULES_OF_THUMB.get(name)))
+    return examples
 
 
-def _by_swept_settings(study: Study) -> list[Study]:
+def _split_by_swept_settings(study: Study) -> list[Study]:
     """Split a folder that several sweeps from Python have shared, as those do that were given no ``out``."""
     if not study.is_sweep or (study.folder / SWEEP).is_file():
         return [study]
@@ -100,8 +133,12 @@ def _by_swept_settings(study: Study) -> list[Study]:
         unplaced[name] = path
     if len(groups) < 2:
         return [study]
-    parts = [study._replace(name=f"{study.name} ({keys})", members=runs) for keys, runs in groups.items()]
-    return [*parts, study._replace(members=unplaced)] if any(map(study.holds, unplaced.values())) else parts
+    parts = []
+    for keys, runs in groups.items():
+        parts.append(study._replace(name=f"{study.name} ({keys})", members=runs))
+    if any(map(study.holds, unplaced.values())):
+        parts.append(study._replace(members=unplaced))
+    return parts
 
 
 def study_named(site: Site, name: str) -> Study:
@@ -112,10 +149,12 @@ def study_named(site: Site, name: str) -> Study:
     raise ConfigError(f"there is no study {name[:80]!r}; choose one on the start page")
 
 
-def _sweep_of(run: Path) -> Path | None:
+def _find_sweep_folder(run: Path) -> Path | None:
     if not is_sweep_run(run) and not (run.parent / SWEEP).exists():
         return None
-    return run.parent.parent if run.parent.name == TUNING else run.parent
+    if run.parent.name == TUNING:
+        return run.parent.parent
+    return run.parent
 
 
 class Lineage(NamedTuple):
@@ -128,13 +167,13 @@ class Lineage(NamedTuple):
 def lineage_of(run: Path) -> Lineage | None:
     """Return the lineage of a run; None if it has no tape yet, or a damaged one."""
     try:
-        return _lineage(run, RunFolder(run).config.stat().st_mtime_ns)
+        return _read_lineage(run, RunFolder(run).config.stat().st_mtime_ns)
     except TapeError, OSError:
         return None
 
 
 @lru_cache(HEADERS_KEPT)
-def _lineage(run: Path, created_ns: int) -> Lineage:
+def _read_lineage(run: Path, created_ns: int) -> Lineage:
     folder = RunFolder(run)
     if folder.journal.exists():
         header = read_header(folder.journal)
@@ -145,8 +184,12 @@ def _lineage(run: Path, created_ns: int) -> Lineage:
     return Lineage(str(header.get("run_id", "")), dict(header.get("parent") or {}))
 
 
-def _parent_of(lineage: Lineage, recorded: dict[str, Path], paths: Iterable[Path]) -> Path:
+def _find_parent_folder(lineage: Lineage, recorded: dict[str, Path], paths: Iterable[Path]) -> Path:
     """Return the parent's folder. Runs with equal settings share an id, so the recorded path counts first."""
     path = Path(str(lineage.parent.get("path", ""))).resolve()
-    parent = lineage_of(path) if path in paths else None
-    return path if parent and parent.run_id == lineage.parent["run_id"] else recorded[lineage.parent["run_id"]]
+    run_id = lineage.parent["run_id"]
+    if path in paths:
+        parent = lineage_of(path)
+        if parent is not None and parent.run_id == run_id:
+            return path
+    return recorded[run_id]

@@ -24,7 +24,22 @@ class FollowUp(NamedTuple):
 
 
 def with_more_seeds(toml: str, plan: SweepPlan, folder: Path) -> FollowUp:
-    """Return the sweep in ``folder`` with further seeds after its own. Raises ConfigError: it can have no more."""
+    """Return a sweep with further seeds after its own.
+
+    Parameters
+    ----------
+    toml : str
+        Text of its file.
+    plan : SweepPlan
+        The plan of that file.
+    folder : Path
+        Holds its runs. Those that must be trained again count in the label.
+
+    Raises
+    ------
+    ConfigError
+        It can have no more seeds.
+    """
     added = min(max(len(plan.seeds), SEEDS_ADDED_MIN), SEEDS_ADDED_MAX)
     after = max(plan.seeds) + 1
     seeds = list_seeds([*plan.seeds, *range(after, after + added)], 0)
@@ -36,7 +51,8 @@ def with_more_seeds(toml: str, plan: SweepPlan, folder: Path) -> FollowUp:
             cost = f"{runs + again + len(plan.cells)} runs or more, since it must be tuned again"
     elif again := len(find_uncached(plan.cells, folder)):
         cost = f"{runs + again} runs, since {again} must be trained again"
-    return FollowUp(_with_key(toml, "seeds", seeds if are_listed else len(seeds)), f"Add {added} seeds ({cost})")
+    seeds_value = seeds if are_listed else len(seeds)
+    return FollowUp(toml=_with_key(toml, "seeds", seeds_value), label=f"Add {added} seeds ({cost})")
 
 
 def with_tuning(toml: str, plan: SweepPlan) -> FollowUp:
@@ -44,8 +60,11 @@ def with_tuning(toml: str, plan: SweepPlan) -> FollowUp:
     searches = searches_of(True, plan.axes, plan.cells, plan.spec.search)
     if plan.searches or not searches:
         raise ConfigError("this sweep already tunes or varies its learning rates", key="tune")
-    runs = len(plan.cells) + sum(len(cells) for search in searches.values() for _, cells in search.trials())
-    return FollowUp(_with_key(toml, "tune", True), f"Tune the learning rates ({runs} runs or more)")
+    runs = len(plan.cells)
+    for search in searches.values():
+        for _, cells in search.trials():
+            runs += len(cells)
+    return FollowUp(toml=_with_key(toml, "tune", True), label=f"Tune the learning rates ({runs} runs or more)")
 
 
 def _with_key(toml: str, key: str, value: Any) -> str:

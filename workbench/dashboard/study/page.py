@@ -86,9 +86,13 @@ class StudyView:
         self._trend_figures: list[str] = []
         self._browser = Browser()
         self._browser.on_message = self._on_message
-        title = read_question(study.folder) if study.rule else study.folder.name
+        title = study.folder.name
+        placeholder: str = LOADING
+        if study.rule:  # a map of the package, whose question and rule are known without its runs
+            title = read_question(study.folder)
+            placeholder = rule_html(study.rule, LOADING)
         self.heading = style.pane(heading_html(title, "… opening", ""))
-        self.answers = style.pane(rule_html(study.rule, LOADING) if study.rule else LOADING)
+        self.answers = style.pane(placeholder)
         self._stop = style.button("stop the sweep", lambda _: self._cancel(), rank="danger", width=130, visible=False)
         self._follow_ups: dict[str, FollowUp] = {}
         self._refusal = style.pane("", visible=False)
@@ -101,8 +105,10 @@ class StudyView:
         self._table = style.pane("")
         self._curves = CurveGrid(session)
         self._curves.card.visible = False
-        from_tapes = {} if study.is_saved else {TRAINING_CURVES: self._curves.card}
-        self._tabs = Tabs({RUNS: style.card(self._table), **from_tapes}, on_change=self._on_tab)
+        tabs = {RUNS: style.card(self._table)}
+        if not study.is_saved:  # a saved study has no tapes
+            tabs[TRAINING_CURVES] = self._curves.card
+        self._tabs = Tabs(tabs, on_change=self._on_tab)
         self._tabs.layout.visible = False
 
     def layout(self) -> Any:
@@ -130,7 +136,9 @@ class StudyView:
         results = self._results
         assert results is not None
         is_complete = results.done == results.runs["outcome"].size
-        notes = [style.banner_html(f"Warning: {warning}") for warning in self._warnings or ()]
+        notes = []
+        for warning in self._warnings or ():
+            notes.append(style.banner_html(f"Warning: {warning}"))
         if job is not None and job.error:
             notes.append(style.banner_html(job.error, bad=True))
         if job is not None and is_running:
@@ -155,7 +163,9 @@ class StudyView:
         if self._study.is_sweep and self._results is not None:
             state = tuple(run for run in state if run[-1])  # a run of a sweep counts once it has its result
         over = self._choice.over
-        drawn_map = None if self._results is None else self._results.study_map
+        drawn_map = None
+        if self._results is not None:
+            drawn_map = self._results.study_map
         if state == self._read_state and (drawn_map is None or drawn_map.choice_key == over):
             return False
         results = read_study(self._study, over)
@@ -166,7 +176,7 @@ class StudyView:
             self._map_figure = figure_pool.submit(clickable_map_html, results.study_map).result()
         self._results = results
         self._read_state = state
-        self._follow_ups = self._possible_follow_ups()
+        self._follow_ups = self._list_follow_ups()
         return True
 
     @property
@@ -180,7 +190,7 @@ class StudyView:
     def _plan(self) -> SweepPlan | None:
         return plan_of(self._study.folder, self._study.is_trusted)
 
-    def _possible_follow_ups(self) -> dict[str, FollowUp]:
+    def _list_follow_ups(self) -> dict[str, FollowUp]:
         follow_ups = {}
         if self._may_change and (plan := self._plan()):
             toml = read_text(self._study.folder / SWEEP, "the sweep")
@@ -192,33 +202,41 @@ class StudyView:
 
     def _answers_html(self, results: StudyResults, is_running: bool, is_complete: bool) -> str:
         """Return the findings and the buttons; the one that tunes takes the place of the caveat that advises it."""
-        offered = self._follow_ups if is_complete and not is_running else {}
+        offered = {}
+        if is_complete and not is_running:
+            offered = self._follow_ups
         if is_running:  # the progress below them says that seeds are missing
             results = results.with_caveats(lambda caveats: drop_stated_caveats(caveats, "missing_seeds"))
         row = [style.do(name, follow_up.label) for name, follow_up in offered.items()]
         if TUNE in offered and results.answers:
             results = results.with_caveats(lambda caveats: drop_stated_caveats(caveats, "untuned"))
             row.append(html(t'<span class="quiet">Tuning them for each value may change the ranking.</span>'))
-        buttons = html(t'<p class="dos">{join(row)}</p>') if row else ""
-        study_map = results.study_map
-        result: str
+
+        parts = [self._render_findings(results) or html(t"<p>Not enough validation losses to compare.</p>")]
+        for remark in list_remarks(results.runs):
+            parts.append(html(t'<p class="remark">{remark}</p>'))
+        if row:
+            parts.append(html(t'<p class="dos">{join(row)}</p>'))
+        return join(parts)
+
+    def _render_findings(self, results: StudyResults) -> str:
+        """Return the trends if the study has any, else its map, else the finding for each setting."""
         if results.trends:
             describe = partial(trend_result_html, rule=self._study.rule)
-            result = join(map(describe, results.trends, self._trend_figures, strict=False))
-        elif study_map is None:
-            result = answers_html(results.answers)
-        else:
-            is_transposed = study_map.choice_key != results.settings[0]
-            result = map_result_html(study_map, self._map_figure, None if is_transposed else self._study.rule)
-        remarks = (html(t'<p class="remark">{remark}</p>') for remark in list_remarks(results.runs))
-        return join([result or html(t"<p>Not enough validation losses to compare.</p>"), *remarks, buttons])
+            return join(map(describe, results.trends, self._trend_figures, strict=False))
+        if results.study_map is None:
+            return answers_html(results.answers)
+        rule = self._study.rule
+        if results.study_map.choice_key != results.settings[0]:  # the rule does not describe the transposed map
+            rule = None
+        return map_result_html(results.study_map, self._map_figure, rule)
 
     def _follow_up(self, name: str) -> None:
         """Add seeds to this study, or tune it as a new one, so that the untuned answer stays."""
         site = self._session.site
         offered = self._follow_ups[name]
         try:
-            if self._possible_follow_ups().get(name) != offered:
+            if self._list_follow_ups().get(name) != offered:
                 raise ConfigError("this study has changed since the page read it; reload the page")
             if name == TUNE:
                 self._browser.go(self._session.link(STUDY, site.folders.name(site.sweep(offered.toml))))
@@ -235,29 +253,39 @@ class StudyView:
     def _heading_html(self, results: StudyResults, is_running: bool, is_complete: bool) -> str:
         runs = KeyFigure("runs", f"{results.done} of {results.runs['outcome'].size}", "ended")
         seeds = KeyFigure("seeds", f"{results.runs.sizes['seed']}", "per setting")
-        state = "✓ finished" if is_complete else "incomplete"
-        if is_running:
-            state = "● training"
         name = self._study.folder.name
         if self._study.is_saved:
             return heading_html(results.question, "saved study", "", [runs, seeds], note=name)
-        return heading_html(name, state, results.question, [runs, seeds], tone="live" if is_running else "")
+        if is_running:
+            return heading_html(name, "● training", results.question, [runs, seeds], tone="live")
+        state = "✓ finished" if is_complete else "incomplete"
+        return heading_html(name, state, results.question, [runs, seeds], tone="")
 
     def _show(self, results: StudyResults) -> None:
         if not self._tabs.layout.visible and not is_map(results.runs):  # the seeds of a map stay folded
             self._tabs.choose(RUNS)
         self._tabs.layout.visible = True
         self._table.object = join([table_html(results.runs, self._link), self._next_steps_html()])
-        groups = {", ".join(labels): list_recorded_folders(seeds) for labels, seeds in combinations(results.runs)}
-        if groups := {label: folders for label, folders in groups.items() if folders}:
-            self._curves.show(groups)
+        recorded_groups = {}
+        for labels, seeds in combinations(results.runs):
+            if folders := list_recorded_folders(seeds):
+                recorded_groups[", ".join(labels)] = folders
+        if recorded_groups:
+            self._curves.show(recorded_groups)
+        self._update_menus(results)
+        self._figures.card.visible = bool(results.answers) or bool(recorded_groups)
+        self._draw()
+
+    def _update_menus(self, results: StudyResults) -> None:
+        """Offer the settings, results and regimes that the study has, and keep the choice among them."""
         if self._choice.over not in results.settings and results.settings:
             self._choice = self._choice._replace(over=results.settings[0])
             options = {SETTING_NAMES.get(key, key): key for key in results.settings}
             self._over.param.update(options=options, value=self._choice.over)
-        logged = {f"{name} (logged)": variable for name, variable in logged_variables(results.runs).items()}
-        measured = {name: variable for name, variable in VARIABLES.items() if variable in results.runs}
-        self._variable.options = measured | logged
+        variables = {name: variable for name, variable in VARIABLES.items() if variable in results.runs}
+        for name, variable in logged_variables(results.runs).items():
+            variables[f"{name} (logged)"] = variable
+        self._variable.options = variables
         self._regime.visible = results.study_map is not None
         if results.study_map is not None:
             regimes = {regime.name: index for index, regime in enumerate(results.study_map.regimes)}
@@ -271,8 +299,6 @@ class StudyView:
         if self._choice.variable not in results.runs:  # its runs are being trained anew
             self._variable.value = "val_loss"
         self._over.visible = len(results.settings) > 1
-        self._figures.card.visible = bool(results.answers) or bool(groups)
-        self._draw()
 
     def _next_steps_html(self) -> str:
         folder = self._study.folder
@@ -280,9 +306,12 @@ class StudyView:
         if not self._study.is_sweep:
             return ""
         name = site.folders.name(folder)
-        command = html(t"To share it: <code>workbench share {typed(name)} --out study.html</code>")
-        steps = [command] if name == self._study.name else []  # else other sweeps are in its folder too
-        plan = self._plan() if self._may_change else None
+        steps = []
+        if name == self._study.name:  # else other sweeps are in its folder too
+            steps.append(html(t"To share it: <code>workbench share {typed(name)} --out study.html</code>"))
+        plan = None
+        if self._may_change:
+            plan = self._plan()
         # The form would drop these.
         if plan and not (plan.searches or plan.spec.arms or plan.spec.conditions or plan.spec.along):
             form_url = self._session.link(NEW, folder.name)
@@ -342,8 +371,11 @@ class StudyView:
 
     def _link(self, folders: list[str]) -> str:
         names = [self._session.site.folders.name(Path(folder)) for folder in folders]
-        page = COMPARE if len(names) > 1 else REPLAY
-        return self._session.link(page, names[0], others=tuple(names[1:])) if names else ""
+        if not names:
+            return ""
+        if len(names) == 1:
+            return self._session.link(REPLAY, names[0])
+        return self._session.link(COMPARE, names[0], others=tuple(names[1:]))
 
     def _cancel(self) -> None:
         if self._session.may_control and (job := self._session.site.sweeps.get(self._study.folder)):

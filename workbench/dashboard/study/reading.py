@@ -68,8 +68,9 @@ class StudyResults(NamedTuple):
         if study_map is not None:
             regimes = [regime._replace(finding=update(regime.finding)) for regime in study_map.regimes]
             study_map = study_map._replace(regimes=regimes)
+        answers = list(map(update, self.answers))
         trends = [replace(answer, finding=update(answer.finding)) for answer in self.trends]
-        return self._replace(answers=list(map(update, self.answers)), study_map=study_map, trends=trends)
+        return self._replace(answers=answers, study_map=study_map, trends=trends)
 
     @property
     def settings(self) -> list[str]:
@@ -93,16 +94,20 @@ def read_study(study: Study, over: str = "") -> StudyResults:
     if study.is_saved:
         return _read_saved(study.folder, study.state, over)
     if not study.is_sweep:
-        runs = open_runs(_what_ifs(study))
+        runs = open_runs(_arrange_what_ifs(study))
         question = f"What if {study.folder.name} had gone differently?"
-        return StudyResults(question, runs, _what_if_answers(runs))
+        return StudyResults(question, runs, _judge_what_ifs(runs))
     plan = plan_of(study.folder, study.is_trusted)
     folders = sorted(filter(study.holds, study.members.values()))
     if plan is None and not folders and (study.folder / SWEEP).is_file():  # only its plan could show anything
         refuse_code(read_sweep(study.folder / SWEEP).code)
-    runs = on_grid(open_runs(folders if plan is None else _ended_runs(plan, study.folder)))
-    tuned = " (tuned for each value)" if plan and plan.searches else ""
-    results = _judge_study(_question(study.folder, list_varied(runs)) + tuned, runs, over)
+    source = folders if plan is None else _read_ended_runs(plan, study.folder)
+    runs = on_grid(open_runs(source))
+
+    question = _read_question(study.folder, list_varied(runs))
+    if plan and plan.searches:
+        question += " (tuned for each value)"
+    results = _judge_study(question, runs, over)
     if not (changed := runs.attrs.get(OUTDATED_BY)):
         return results
     outdated = Caveat("outdated", outdated_text(changed))
@@ -114,7 +119,8 @@ def _read_saved(path: Path, state: tuple[Any, ...], over: str) -> StudyResults:
     saved = load_study(path, path.name, is_whole=False)
     # The folders that a file names may lie outside those that are served.
     runs = complete_study(with_seed_dimension(on_grid(saved)).drop_vars(RUN, errors="ignore"))
-    return _judge_study(str(runs.attrs.get("question", "")) or _ask_about(list_varied(runs)), runs, over)
+    question = str(runs.attrs.get("question", "")) or _ask_about(list_varied(runs))
+    return _judge_study(question, runs, over)
 
 
 def _judge_study(question: str, runs: xr.Dataset, over: str) -> StudyResults:
@@ -123,11 +129,14 @@ def _judge_study(question: str, runs: xr.Dataset, over: str) -> StudyResults:
     if not is_map(runs):
         return StudyResults(question, runs, findings(runs), trends=list_page_trends(runs))
     study_map = judge_map(runs, over=over)
-    trends = list_page_trends(runs) if study_map.regime_key == find_axis(runs) else []
-    return StudyResults(question, runs, [regime.finding for regime in study_map.regimes], study_map, trends)
+    trends: Sequence[Verdict] = []
+    if study_map.regime_key == find_axis(runs):
+        trends = list_page_trends(runs)
+    answers = [regime.finding for regime in study_map.regimes]
+    return StudyResults(question, runs, answers, study_map=study_map, trends=trends)
 
 
-def _ended_runs(plan: SweepPlan, folder: Path) -> xr.Dataset:
+def _read_ended_runs(plan: SweepPlan, folder: Path) -> xr.Dataset:
     """Return a sweep without its half-trained runs, whose loss so far would count as a bad result."""
     runs = plan.read_results(folder)
     return runs.assign({RUN: runs[RUN].where(~runs["outcome"].isin(UNTRAINED), "")})
@@ -136,15 +145,20 @@ def _ended_runs(plan: SweepPlan, folder: Path) -> xr.Dataset:
 def plan_of(folder: Path, is_trusted: bool = False) -> SweepPlan | None:
     """Return the plan of a sweep that has its file; none for one from Python, or with untrusted code."""
     file = folder / SWEEP
-    return _plan(file, file.stat().st_mtime_ns, is_trusted) if file.is_file() else None
+    if not file.is_file():
+        return None
+    return _read_plan(file, file.stat().st_mtime_ns, is_trusted)
 
 
 @lru_cache(PLANS_KEPT)
-def _plan(file: Path, changed_ns: int, is_trusted: bool) -> SweepPlan | None:
-    return plan_sweep(file) if is_trusted or not read_sweep(file).code else None
+def _read_plan(file: Path, changed_ns: int, is_trusted: bool) -> SweepPlan | None:
+    """Return the plan of a file, unless that would execute untrusted code; ``changed_ns`` only keys the cache."""
+    if not is_trusted and read_sweep(file).code:
+        return None
+    return plan_sweep(file)
 
 
-def _question(folder: Path, settings: list[str]) -> str:
+def _read_question(folder: Path, settings: list[str]) -> str:
     """Return the user's note, the question that the sweep was made from, or one from its settings."""
     if note := read_note(folder):
         return note
@@ -162,52 +176,79 @@ def _ask_about(settings: list[str]) -> str:
     return f"How does the validation loss depend on {names}?"
 
 
-def _what_ifs(study: Study) -> xr.Dataset:
+def _arrange_what_ifs(study: Study) -> xr.Dataset:
     """Return the folders of a run and of its what-ifs, along a dimension that names each change."""
     folders = [study.folder, *sorted(study.members.values())]
-    changes = [RECORDED, *(_change(lineage.parent if (lineage := lineage_of(path)) else {}) for path in folders[1:])]
+    changes = [RECORDED, *map(_describe_change, folders[1:])]
     counts = Counter(changes)
-    labels = [
-        text if counts[text] == 1 else f"{text} ({path.name})" for text, path in zip(changes, folders, strict=True)
-    ]
+    labels = []
+    for change, folder in zip(changes, folders, strict=True):
+        if counts[change] == 1:
+            labels.append(change)
+        else:
+            labels.append(f"{change} ({folder.name})")
     # What-ifs share the seed of their run. Their own seeds draw only durations, so they are not paired as seeds.
     return xr.Dataset({RUN: ((WHAT_IF, SEED), [[str(path)] for path in folders])}, {WHAT_IF: labels, SEED: [0]})
 
 
-def _change(parent: dict[str, Any]) -> str:
-    changes = [
-        f"{key} = {as_typed(key, value)}" for key, value in with_documented_keys(parent.get("changes") or {}).items()
-    ]
-    changes += [f"without {name_faults(parent['without'])}"] if parent.get("without") else []
-    start = "" if parent.get("from_round") is None else f" from round {parent['from_round']}"
-    return (", ".join(changes) or "re-simulated") + start
+def _describe_change(what_if: Path) -> str:
+    """Return what a what-if changed in its run, and from which round on."""
+    parent = {}
+    if lineage := lineage_of(what_if):
+        parent = lineage.parent
+    phrases = []
+    for key, value in with_documented_keys(parent.get("changes") or {}).items():
+        phrases.append(f"{key} = {as_typed(key, value)}")
+    if parent.get("without"):
+        phrases.append(f"without {name_faults(parent['without'])}")
+
+    text = ", ".join(phrases) or "re-simulated"
+    if parent.get("from_round") is not None:
+        text += f" from round {parent['from_round']}"
+    return text
 
 
-def _what_if_answers(runs: xr.Dataset) -> list[Finding]:
+def _judge_what_ifs(runs: xr.Dataset) -> list[Finding]:
     """Return the finding of the what-if that changes the validation loss most, with a row for each what-if."""
     if not np.isfinite(runs["val_loss"]).any():
         return []
     answers = [verdict(runs, between=(label, RECORDED)) for label in runs[WHAT_IF].values[1:].tolist()]
-    answers.sort(key=lambda answer: -abs(answer.difference) if answer.pairs else 1.0)
-    largest = answers[0].finding
-    caveats = drop_stated_caveats(sort_caveats(*(caveat for answer in answers for caveat in answer.caveats)))
+    answers.sort(key=_rank_what_if)
+
+    all_caveats: list[Caveat] = []
+    savings = []
+    for answer in answers:
+        all_caveats += answer.caveats
+        position = runs.get_index(WHAT_IF).get_loc(answer.between[0])
+        for curve in answer.finding.tokens_saved:
+            if curve.name == as_subject(RECORDED):  # each curve is named after its what-if
+                curve = curve.swapped()
+            savings.append(curve._replace(position=position))
+    caveats = drop_stated_caveats(sort_caveats(*all_caveats))
+
+    largest = answers[0]
     rows = (ResultRow(RECORDED, "reference", is_reference=True), *map(_make_what_if_row, answers))
-    table = ResultTable(rows, difference_head=f"difference in validation loss [{answers[0].unit}]")
-    savings = tuple(
-        (curve.swapped() if curve.name == as_subject(RECORDED) else curve)._replace(
-            position=runs.get_index(WHAT_IF).get_loc(answer.between[0]),
-        )
-        for answer in answers
-        for curve in answer.finding.tokens_saved
-    )
-    return [largest._replace(table=table, caveats=caveats, tokens_saved=savings)]
+    table = ResultTable(rows, difference_head=f"difference in validation loss [{largest.unit}]")
+    return [largest.finding._replace(table=table, caveats=caveats, tokens_saved=tuple(savings))]
+
+
+def _rank_what_if(answer: Verdict) -> float:
+    """Return a sort key that puts the largest difference first, and what-ifs without a result last."""
+    if not answer.pairs:
+        return 1.0
+    return -abs(answer.difference)
 
 
 def _make_what_if_row(answer: Verdict) -> ResultRow:
     """Return a what-if against the recorded run. It has one seed, so no interval."""
-    outcome = INCONCLUSIVE if answer.difference else IDENTICAL
     if answer.failed[0]:
         outcome = FAILED
+    elif not answer.pairs and answer.finding.not_comparable:
+        outcome = "not comparable"
     elif not answer.pairs:
-        outcome = "not comparable" if answer.finding.not_comparable else "no result"
+        outcome = "no result"
+    elif answer.difference:
+        outcome = INCONCLUSIVE
+    else:
+        outcome = IDENTICAL
     return ResultRow(answer.between[0], outcome, difference=answer.difference)
