@@ -13,14 +13,22 @@ from workbench.tape.run_folder import OUTCOME_FILE, RunFolder, is_written, read_
 from workbench.utils.files import typed
 from workbench.views.status import Alert
 
+logger = logging.getLogger(__name__)
+
 NOTIFY_LIMIT_S = 20.0
 
 
 def notify(target: str, run: str, alert: Alert) -> None:
     """Send an alert; a failure is logged.
 
-    target: an address that gets JSON with ``run``, ``kind``, ``learner`` and ``text``, or a command that gets one line
-      as its last argument
+    Parameters
+    ----------
+    target : str
+        An address that gets JSON with ``run``, ``kind``, ``learner`` and ``text``, or a command that gets one line as
+        its last argument.
+    run : str
+        Name of the run, as in addresses.
+    alert : Alert
     """
     try:
         if target.startswith(("http://", "https://")):
@@ -29,7 +37,7 @@ def notify(target: str, run: str, alert: Alert) -> None:
                 return
         subprocess.run([*shlex.split(target), f"{run}: {alert.text}"], timeout=NOTIFY_LIMIT_S, check=True)
     except (OSError, ValueError, subprocess.SubprocessError) as error:
-        logging.getLogger(__name__).warning("the alert of %s was not sent: %s", run, error)
+        logger.warning("the alert of %s was not sent: %s", run, error)
 
 
 class EndWatch:
@@ -51,8 +59,10 @@ class EndWatch:
             self._running.add(path)
             self._suspected.discard(path)
             return None
-        files = [file for file in (folder.journal, path / OUTCOME_FILE) if file.exists()]
-        written_s = max((file.stat().st_mtime for file in files), default=0.0)
+        written_s = 0.0
+        for file in (folder.journal, path / OUTCOME_FILE):
+            if file.exists():
+                written_s = max(written_s, file.stat().st_mtime)
         end = (path.stat().st_ino, written_s)
         if path not in self._running and (written_s < self._since_s or end in self._judged):
             return None
@@ -63,20 +73,24 @@ class EndWatch:
         self._running.discard(path)
         self._suspected.discard(path)
         self._judged.add(end)
-        return _end_alert(folder)
+        return _read_end_alert(folder)
 
 
-def _end_alert(folder: RunFolder) -> Alert | None:
+def _read_end_alert(folder: RunFolder) -> Alert | None:
     from workbench.analysis.run_summary import CUT_OFF
     from workbench.dashboard.live.run_state import read_final_results
 
     died = Alert("died", -1, f"the run has died; continue it: workbench resume {typed(folder.path)}")
     if outcome := read_outcome(folder.path):
         code, line = outcome
-        return Alert("failed", -1, f"the run has ended with exit code {code}: {line or 'it failed'}") if code else None
+        if not code:
+            return None
+        return Alert("failed", -1, f"the run has ended with exit code {code}: {line or 'it failed'}")
     if folder.supervisor_lock.exists():
         return died
     results = read_final_results(folder.path)  # a run in virtual time leaves no outcome
     if results.reason in FAILED:
         return Alert("failed", -1, f"the run has {results.reason} after {results.merges:,} merges")
-    return died if results.state == CUT_OFF else None
+    if results.state == CUT_OFF:
+        return died
+    return None

@@ -45,30 +45,40 @@ class Access(NamedTuple):
     @property
     def address_token(self) -> str:
         """The token that replaces ``control`` in the address bar; it is read-only without the `cookie`."""
-        return f"read-only-{self._derived('address')}"
+        return f"read-only-{self._derive_secret('address')}"
 
     @property
     def cookie(self) -> tuple[str, str]:
         """Name and value. Each server has a name of its own, since all ports of a host share their cookies."""
-        return f"workbench-{self._derived('name')[:8]}", self._derived("cookie")
+        return f"workbench-{self._derive_secret('name')[:8]}", self._derive_secret("cookie")
 
-    def _derived(self, purpose: str) -> str:
+    def _derive_secret(self, purpose: str) -> str:
         return hmac.new(self.control.encode(), f"{purpose} {self.view}".encode(), "sha256").hexdigest()[:32]
 
     def role(self, token: str, host: str, cookies: Mapping[str, str] | None = None) -> Role | None:
         """Return the role of a request, ``control`` or ``view``; None if it is refused.
 
-        token: as in the address
-        host: the request's Host, with or without port
+        Parameters
+        ----------
+        token : str
+            As in the address.
+        host : str
+            The request's Host, with or without port.
+        cookies : mapping or None
+            The request's cookies by name. Only `address_token` needs one.
         """
         if not 0 < len(token) <= TOKEN_LETTERS_MAX or host_name(host) not in self.hosts:
             return None
         if _is_same(token, self.address_token):
             name, value = self.cookie
-            return "control" if cookies and _is_same(cookies.get(name, ""), value) else "view"
+            if cookies and _is_same(cookies.get(name, ""), value):
+                return "control"
+            return "view"
         if _is_same(token, self.control):
             return "control"
-        return "view" if _is_same(token, self.view) else None
+        if _is_same(token, self.view):
+            return "view"
+        return None
 
 
 def _is_same(given: str, secret: str) -> bool:
@@ -86,7 +96,10 @@ def set_cookie(access: Access, request: Any) -> bool:
     cookie = f"{'='.join(access.cookie)}; Max-Age={COOKIE_AGE_S}; HttpOnly; SameSite=Lax"
 
     def write_with_cookie(start_line: Any, headers: Any, chunk: bytes | None = None) -> Any:
-        headers.add("Set-Cookie", f"{cookie}; Secure" if request.protocol == "https" else cookie)
+        if request.protocol == "https":
+            headers.add("Set-Cookie", f"{cookie}; Secure")
+        else:
+            headers.add("Set-Cookie", cookie)
         return write_headers(start_line, headers, chunk)
 
     connection.write_headers = write_with_cookie
@@ -94,8 +107,19 @@ def set_cookie(access: Access, request: Any) -> bool:
 
 
 def new_access(view: str = "", control: str = "", hosts: tuple[str, ...] = LOOPBACK) -> Access:
-    """Return an access with random tokens where none are given. Raises ConfigError: a given token is too short, or both
-    are the same.
+    """Return an access with random tokens where none are given.
+
+    Parameters
+    ----------
+    view, control : str
+        The read-only token and the one for full access; "" for a random one.
+    hosts : tuple of str
+        As in `Access`.
+
+    Raises
+    ------
+    ConfigError
+        A given token is too short, or both are the same.
     """
     access = Access(view or secrets.token_urlsafe(24), control or secrets.token_urlsafe(24), hosts)
     for name, token in (("view", access.view), ("control", access.control)):
@@ -133,7 +157,9 @@ def host_name(host: str) -> str:
     host = host.strip().lower()
     if host.startswith("["):
         return host[1:].partition("]")[0]
-    return host if host.count(":") > 1 else host.partition(":")[0]
+    if host.count(":") > 1:  # an IPv6 address, which has no port without brackets
+        return host
+    return host.partition(":")[0]
 
 
 def is_loopback(address: str) -> bool:
@@ -189,8 +215,13 @@ def _refuse(handler: Any) -> NoReturn:
 def token_form(arguments: Mapping[str, Sequence[bytes]]) -> str:
     """Return a form that opens the requested view again, with the token that the user enters."""
     view = parse_qsl(address_of(arguments).query("").removeprefix("?"))
-    problem = "This token or host name is not valid." if token_of(arguments) else "This page needs a token."
-    view_fields = join(html(t'<input type="hidden" name="{name}" value="{value}">') for name, value in view)
+    problem = "This page needs a token."
+    if token_of(arguments):
+        problem = "This token or host name is not valid."
+    hidden_inputs = []
+    for name, value in view:
+        hidden_inputs.append(html(t'<input type="hidden" name="{name}" value="{value}">'))
+    view_fields = join(hidden_inputs)
     return html(
         t'<form method="get"><p><b>{problem}</b> Open the link that the server printed in its terminal, or paste the '
         t'token from that link.</p>{view_fields}<p><label>token <input name="token" type="password" size="30" required '

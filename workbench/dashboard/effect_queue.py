@@ -67,15 +67,19 @@ class EffectQuestion:
         """Its row in the list of interventions. A proposed change moves to that of its finding."""
         if isinstance(self.subject, str):
             return self.subject
-        return self.finding.incident if self.finding else self.subject.name
+        if self.finding:
+            return self.finding.incident
+        return self.subject.name
 
     @property
     def status(self) -> str:
         """Its progress or its problem in a sentence; empty once it is answered."""
         if not self.is_open:
             return self.problem
-        left_s = self.left_s
-        return f"{self.doing} …" if left_s is None else f"{self.doing}, about {about(max(left_s, 1))} left."
+        left_s = self.left_s  # read once, since the queue's thread may reset it
+        if left_s is None:
+            return f"{self.doing} …"
+        return f"{self.doing}, about {about(max(left_s, 1))} left."
 
     def close(self, problem: str = "") -> None:
         if self.is_open:
@@ -94,6 +98,13 @@ class EffectQuestion:
         finding: EffectFinding | None = None,
         band: CostBand | None = None,
     ) -> None:
+        """Take the progress of the answer; the parameters are the fields of the same names.
+
+        Raises
+        ------
+        CancelledError
+            Nobody waits for the answer any more.
+        """
         if not self.is_open or _is_exiting():
             raise CancelledError
         self.doing = doing
@@ -127,13 +138,29 @@ class EffectQueue:
     def ask(
         self, run: Path, subject: str | ProposedChange, horizon: int = 0, *, while_it_lasted: bool = False
     ) -> EffectQuestion:
-        """Return the open question about a subject, a new one, or one that is refused since too many are open."""
+        """Return the open question about a subject, a new one, or one that is refused since too many are open.
+
+        Parameters
+        ----------
+        run : Path
+            Folder of the run.
+        subject : str or ProposedChange
+            An incident to leave out, or a change to try.
+        horizon : int
+            Most merges that the answer should cover; 0 for the usual number.
+        while_it_lasted : bool
+            As for `workbench.effect`.
+        """
         with self._lock:
-            if same := [question for question in self.open_questions(run) if question.subject == subject]:
-                return same[0]
+            for open_question in self.open_questions(run):
+                if open_question.subject == subject:
+                    return open_question
             question = EffectQuestion(run, subject, horizon=horizon, while_it_lasted=while_it_lasted)
             earlier = self.open_questions()
-            failed = [old for old in self._questions if old.problem and (old.run, old.subject) != (run, subject)]
+            failed = []
+            for old in self._questions:
+                if old.problem and (old.run, old.subject) != (run, subject):  # a new try replaces its failure
+                    failed.append(old)
             self._questions = [*failed[-FAILURES_KEPT:], *earlier, question]
             if len(earlier) >= QUESTIONS_MAX:
                 question.close(f"At most {QUESTIONS_MAX} questions can be open at once. Wait for one, or cancel it.")
@@ -147,9 +174,12 @@ class EffectQueue:
         """Prepare workers for a likely question about a recorded run, if nothing else computes."""
         now_s = time.monotonic()
         is_warm = self._warmed is not None and self._warmed[0] == run and now_s < self._warmed[1] + WARM_AGAIN_S
-        if self.may_warm_up and not (is_warm or self.open_questions() or self._is_beside_run(run)):
-            self._warmed = run, now_s
-            self._thread.submit(self._warm_up, run, incident)
+        if not self.may_warm_up or is_warm:
+            return
+        if self.open_questions() or self._is_beside_run(run):
+            return
+        self._warmed = run, now_s
+        self._thread.submit(self._warm_up, run, incident)
 
     def stop(self) -> None:
         self.may_warm_up = False

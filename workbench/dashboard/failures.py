@@ -28,9 +28,11 @@ def cause_of(error: BaseException) -> str:
     """Return the type and the message of an error, and the module and line that raised it."""
     cause = f"{type(error).__name__}: {error}"[:CAUSE_CHARS_MAX]
     frames = list(traceback.walk_tb(error.__traceback__))
-    places = [f"{frame.f_globals.get('__name__')}, line {line}" for frame, line in frames]
-    places = [place for place in places if not place.startswith("importlib")]
-    return f"{cause}\nraised in {places[-1]}" if places else cause
+    for frame, line in reversed(frames):
+        place = f"{frame.f_globals.get('__name__')}, line {line}"
+        if not place.startswith("importlib"):  # its frames would hide which import failed
+            return f"{cause}\nraised in {place}"
+    return cause
 
 
 def failure_html(headline: str, cause: str) -> Markup:
@@ -64,7 +66,7 @@ class FailureNotice:
 
     def __init__(self) -> None:
         self._layout: Callable[[], pn.Column | None] = lambda: None
-        self._cause = ""
+        self._cause: str | None = None
 
     def attach(self, layout: pn.Column) -> None:
         """Choose the column in which errors are shown."""
@@ -84,9 +86,10 @@ class FailureNotice:
         notice = pn.pane.HTML(
             str(content), sizing_mode="stretch_width", margin=0, styles=NOTICE_STYLES, tags=[NOTICE_TAG]
         )
+        other_parts = [part for part in layout if NOTICE_TAG not in part.tags]
         # Last in the list and first by CSS: a browser that is still building the column's other children puts a new
         # child at the end, wherever the list has it.
-        layout[:] = [*(part for part in layout if NOTICE_TAG not in part.tags), notice]
+        layout[:] = [*other_parts, notice]
 
     def guarded(self, callback: Callable[..., Any]) -> Callable[..., Any]:
         """Return a function or coroutine function that does the same, and reports its errors instead of raising."""
@@ -108,6 +111,10 @@ class FailureNotice:
             except Exception as error:
                 self.report(error)
                 return None
-            return finish(result) if inspect.isawaitable(result) else result
+            if inspect.isawaitable(result):
+                return finish(result)
+            return result
 
-        return call_async if inspect.iscoroutinefunction(callback) else call
+        if inspect.iscoroutinefunction(callback):
+            return call_async
+        return call

@@ -36,7 +36,7 @@ class RunDirectories:
             number = 2
             while label in self._roots and self._roots[label] != real:
                 label = f"{real.name}-{number}"
-                number = number + 1
+                number += 1
             self._roots[label] = real
         self.left_out = 0
 
@@ -47,7 +47,10 @@ class RunDirectories:
     @property
     def new_runs(self) -> Path | None:
         """Folder for new runs: the first given folder that is not itself a run; None if there is none."""
-        return next((root for root in self._roots.values() if not _is_run(root) and not is_saved(root)), None)
+        for root in self._roots.values():
+            if not _is_run(root) and not is_saved(root):
+                return root
+        return None
 
     def names(self) -> list[str]:
         """Return the names of at most `LISTED_RUNS_MAX` runs, the newest first."""
@@ -61,7 +64,8 @@ class RunDirectories:
                 if _is_run(path):
                     changed_at[name] = changed_s(path)
                 elif depth < DEPTH_MAX:
-                    waiting += [(child, f"{name}/{child.name}", depth + 1) for child in _children(path)]
+                    for child in _list_subfolders(path):
+                        waiting.append((child, f"{name}/{child.name}", depth + 1))
         ordered = sorted(changed_at, key=lambda name: (-changed_at[name], name))
         self.left_out = max(0, len(ordered) - LISTED_RUNS_MAX)
         return ordered[:LISTED_RUNS_MAX]
@@ -69,16 +73,22 @@ class RunDirectories:
     def list_saved(self) -> list[Path]:
         """Return the Datasets that were given, and the studies in a given folder or one level below, outside runs."""
         saved = [root for root in self.roots if is_saved(root)]
-        folders = [folder for root in self.roots if not _is_run(root) for folder in (root, *_children(root))]
+        folders = []
+        for root in self.roots:
+            if not _is_run(root):
+                folders += [root, *_list_subfolders(root)]
         for folder in folders[:LOOKED_MAX]:
             with suppress(OSError):
-                paths = [] if _is_run(folder) else [path for path in folder.iterdir() if path.suffix in SAVED_SUFFIXES]
-                saved += sorted(path for path in paths if not path.is_symlink() and is_saved_study(path))
+                saved += _list_saved_studies(folder)
         return list(dict.fromkeys(saved))
 
     def path(self, name: str) -> Path:
-        """Return the folder of a run. Raises ConfigError: no run of that name lies below the given folders; links that
-        lead out of them do not count.
+        """Return the folder of a run.
+
+        Raises
+        ------
+        ConfigError
+            No run of that name lies below the given folders; links that lead out of them do not count.
         """
         label, _, rest = name.partition("/")
         root = self._roots.get(label)
@@ -105,8 +115,9 @@ class RunDirectories:
         """Return the page that a server's links open: that of a run if it alone was given, else the start page."""
         if len(given) != 1 or not _is_run(given[0]):
             return PageAddress()
-        page = LIVE if has_live_page(given[0]) else REPLAY
-        return PageAddress(page, self.name(given[0]))
+        if has_live_page(given[0]):
+            return PageAddress(LIVE, self.name(given[0]))
+        return PageAddress(REPLAY, self.name(given[0]))
 
     @property
     def description(self) -> str:
@@ -127,13 +138,27 @@ def _is_run(path: Path) -> bool:
     return folder.config.is_file() or folder.journal.is_file() or folder.tape.is_dir()
 
 
-def _children(path: Path) -> list[Path]:
+def _list_subfolders(path: Path) -> list[Path]:
+    """Return the folders in a folder, without links and hidden ones; none if it cannot be read."""
+    subfolders = []
     try:
-        return [
-            child for child in path.iterdir() if child.is_dir() and not child.is_symlink() and child.name[:1] != "."
-        ]
+        for child in path.iterdir():
+            if child.is_dir() and not child.is_symlink() and not child.name.startswith("."):
+                subfolders.append(child)
     except OSError:
         return []
+    return subfolders
+
+
+def _list_saved_studies(folder: Path) -> list[Path]:
+    """Return the Datasets of studies in a folder, without links. What lies in a run is no study."""
+    if _is_run(folder):
+        return []
+    studies = []
+    for path in folder.iterdir():
+        if path.suffix in SAVED_SUFFIXES and not path.is_symlink() and is_saved_study(path):
+            studies.append(path)
+    return sorted(studies)
 
 
 def has_live_page(path: Path) -> bool:
@@ -161,8 +186,8 @@ class BoundedCache:
 
     def __init__(self, name: str, most: int) -> None:
         self._file = user_cache() / name
-        self._most = most
-        self._new = False
+        self._entries_max = most
+        self._has_unwritten_changes = False
         self._entries: dict[str, Any] = {}
         with suppress(OSError, ValueError):
             self._entries = dict(json.loads(self._file.read_text(encoding="utf-8")))
@@ -173,14 +198,14 @@ class BoundedCache:
     def put(self, key: str, value: Any) -> None:
         self._entries.pop(key, None)
         self._entries[key] = value
-        self._new = True
-        while len(self._entries) > self._most:
+        self._has_unwritten_changes = True
+        while len(self._entries) > self._entries_max:
             del self._entries[next(iter(self._entries))]
 
     def write(self) -> None:
         """Write the file if something changed. If the disk is full, the next server starts with an older table."""
-        if self._new:
-            self._new = False
+        if self._has_unwritten_changes:
+            self._has_unwritten_changes = False
             with suppress(OSError):
                 self._file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
                 write_private(self._file, json.dumps(self._entries).encode())
@@ -192,4 +217,6 @@ DEMO = (Path(__file__).parents[1] / "examples" / "demo-tape").resolve()
 
 def demo_folder() -> list[Path]:
     """Return the demo tape's folder in a list, empty if it is absent."""
-    return [DEMO] if DEMO.is_dir() else []
+    if not DEMO.is_dir():
+        return []
+    return [DEMO]

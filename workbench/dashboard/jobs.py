@@ -49,13 +49,15 @@ class WhatIfRequest(NamedTuple):
 
     @property
     def name(self) -> str:
-        changes = [f"{key} = {value}" for key, value in self.changes]
-        return ", ".join([*changes, *(f"without {fault}" for fault in self.without)]) or "nothing changed"
+        phrases = [f"{key} = {value}" for key, value in self.changes]
+        phrases += [f"without {fault}" for fault in self.without]
+        return ", ".join(phrases) or "nothing changed"
 
     def arguments(self) -> list[str]:
         flags = [f"--set={key}={value}" for key, value in self.changes]
         flags += [f"--without={fault}" for fault in self.without]
-        flags += [f"--from-round={self.from_round}"] if self.from_round >= 0 and self.changes else []
+        if self.from_round >= 0 and self.changes:
+            flags.append(f"--from-round={self.from_round}")
         return [*flags, f"--seeds={self.seeds}"]
 
 
@@ -131,7 +133,10 @@ class WhatIfJob(Job):
 
     def run(self) -> None:
         super().run()
-        self.answer = f"✕ {page_words(self.error)}" if self.error else self._describe(self)
+        if self.error:
+            self.answer = f"✕ {page_words(self.error)}"
+        else:
+            self.answer = self._describe(self)
 
     @property
     def state(self) -> str:
@@ -157,6 +162,11 @@ def progress_text(line: str) -> str | None:
 
 
 def sentence_of(lines: Sequence[str]) -> str:
-    shown = [line for line in lines if line]
-    errors = [line.removeprefix(PREFIX) for line in shown if line.startswith(PREFIX)]
-    return (errors or shown or [""])[-1][:OUTPUT_MAX]
+    """Return why a command failed: its last error message, else its last line that is not empty, else ""."""
+    for line in reversed(lines):
+        if line.startswith(PREFIX):
+            return line.removeprefix(PREFIX)[:OUTPUT_MAX]
+    for line in reversed(lines):
+        if line:
+            return line[:OUTPUT_MAX]
+    return ""

@@ -54,12 +54,15 @@ class OpenedLayout(NamedTuple):
     @property
     def sentence(self) -> str:
         """The message for the user, as plain text."""
+        if not self.left_out:
+            return "The layout is loaded."
         kinds = []
         for kind, names in self.left_out.items():
-            more = f" and {len(names) - NAMED_MAX:,} more" if len(names) > NAMED_MAX else ""
-            kinds.append(f"{kind} ({', '.join(names[:NAMED_MAX])}{more})")
-        lacking = f" Not supported here, and ignored: {'; '.join(kinds)}." if kinds else ""
-        return f"The layout is loaded.{lacking}"
+            listed = ", ".join(names[:NAMED_MAX])
+            if len(names) > NAMED_MAX:
+                listed += f" and {len(names) - NAMED_MAX:,} more"
+            kinds.append(f"{kind} ({listed})")
+        return f"The layout is loaded. Not supported here, and ignored: {'; '.join(kinds)}."
 
 
 def open_layout(text: str, at: PageAddress, learners: Collection[int], figures: Collection[str] = ()) -> OpenedLayout:
@@ -78,16 +81,17 @@ def open_layout(text: str, at: PageAddress, learners: Collection[int], figures: 
     ConfigError
         The text is not a layout.
     """
-    layout = _decoded(text)
-    lists = [dict.fromkeys(getattr(layout.lanes, name)) for name in LISTS]
-    order, pinned, hidden = (tuple(learner for learner in ids if learner in learners) for ids in lists)
-    unknown = sorted({learner for ids in lists for learner in ids if learner not in learners})
-    left_out = {
-        "hidden panes": [PANE_TITLES.get(name, name) for name in dict.fromkeys(layout.hidden)],
-        "learners": [f"L{learner}" for learner in unknown],
-        "idle times": ["collapsed"] if layout.lanes.collapsed else [],
-    }
-    fields: dict[str, Any] = at._asdict() | {"lanes": LaneChoice(order, pinned, hidden).text, "figure": ""}
+    layout = _decode_layout(text)
+    lanes, unknown_learners = _keep_known_lanes(layout.lanes, learners)
+    left_out = {}
+    if layout.hidden:
+        left_out["hidden panes"] = [PANE_TITLES.get(name, name) for name in dict.fromkeys(layout.hidden)]
+    if unknown_learners:
+        left_out["learners"] = [f"L{learner}" for learner in unknown_learners]
+    if layout.lanes.collapsed:
+        left_out["idle times"] = ["collapsed"]
+
+    fields: dict[str, Any] = at._asdict() | {"lanes": lanes.text, "figure": ""}
     # The figure comes last: of two tabs with a choice, its own is opened.
     choices = (
         ("axis", "axis", AXES, ""),
@@ -102,10 +106,26 @@ def open_layout(text: str, at: PageAddress, learners: Collection[int], figures: 
             fields |= {key: value, "tab": tab or fields["tab"]}
         elif value:
             left_out[kind] = [value]
-    return OpenedLayout(PageAddress(**fields), layout.theme, {kind: names for kind, names in left_out.items() if names})
+    return OpenedLayout(address=PageAddress(**fields), theme=layout.theme, left_out=left_out)
 
 
-def _decoded(text: str) -> LayoutFile:
+def _keep_known_lanes(lanes: LaneChoice, learners: Collection[int]) -> tuple[LaneChoice, list[int]]:
+    """Return a choice of lanes with only these ``learners``, each once in a list, and the others that it named."""
+    known_lists = []
+    unknown_learners = set()
+    for name in LISTS:
+        known_learners = []
+        for learner in dict.fromkeys(getattr(lanes, name)):
+            if learner in learners:
+                known_learners.append(learner)
+            else:
+                unknown_learners.add(learner)
+        known_lists.append(tuple(known_learners))
+    order, pinned, hidden = known_lists
+    return LaneChoice(order, pinned, hidden), sorted(unknown_learners)
+
+
+def _decode_layout(text: str) -> LayoutFile:
     advice = "choose a layout.json saved by an earlier release"
     if len(text) > LENGTH_MAX:
         raise ConfigError(f"this file is too long for a layout; {advice}")

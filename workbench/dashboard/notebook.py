@@ -1,7 +1,6 @@
 """The replay page and the live page as Panel objects, for a notebook cell or a custom app."""
 
 from collections.abc import Iterable
-from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -33,7 +32,8 @@ DELETED = "The folder of this run was deleted or moved."
 
 def _session(page: str, path: Path, out: Path) -> Session:
     document = pn.state.curdoc
-    host = ServerHost(document) if document is not None and document.session_context else KernelHost()
+    is_served = document is not None and document.session_context
+    host = ServerHost(document) if is_served else KernelHost()
     site = Site(RunDirectories([out, path]), new_access())
     return Session(site, "control", "", PageAddress(page, path.name), host=host, embedded=True)
 
@@ -55,8 +55,10 @@ class _EmbedFrame:
         failures = session.host.failures
         failures.attach(self.layout)
         # Panel's exception handler belongs to the user here. Tabs that are closed are not in the layout.
-        components = (part.select(lambda item: hasattr(item, "on_message")) for part in (self.layout, *unshown))
-        for component in set(chain.from_iterable(components)):
+        components = set()
+        for part in (self.layout, *unshown):
+            components.update(part.select(lambda item: hasattr(item, "on_message")))
+        for component in components:
             if component.on_message is not None:
                 component.on_message = failures.guarded(component.on_message)
 
@@ -87,11 +89,15 @@ class Explorer(pn.viewable.Viewer):
         super().__init__()
         source = tape.encoding.get("source")
         path = Path(source or tape.name or "tape")
-        session = _session(REPLAY, path, Path(out or RUNS))._replace(role="control" if source else "view")
+        session = _session(REPLAY, path, Path(out or RUNS))
+        folder: Path | None = path
+        if not source:  # a tape in memory has no folder to make what-ifs from
+            session = session._replace(role="view")
+            folder = None
         self._view = ReplayView(session, Recording(path, tape), being_written(path), "light")
         parts = self._view.cell_parts()
         tabs = self._view.tabs.contents.values()
-        self._frame = _EmbedFrame(session, self._view.browser, parts, path if source else None, tabs)
+        self._frame = _EmbedFrame(session, self._view.browser, parts, folder, tabs)
         self.param.cursor.bounds = 0, self._view.recording.count - 1
         self.param.learner.objects = [None, *tape.wb.learners]
         self._view.moved = self._follow_view
@@ -114,7 +120,10 @@ class Explorer(pn.viewable.Viewer):
 
     def _move_view(self, *events: Any) -> None:
         state = self._view_state()
-        changed = {event.name: event.new for event in events if event.new != state[event.name]}
+        changed = {}
+        for event in events:
+            if event.new != state[event.name]:
+                changed[event.name] = event.new
         address = {}
         if "time_s" in changed:
             address["event"] = self._view.recording.at_time(changed["time_s"])
@@ -147,7 +156,10 @@ class Explorer(pn.viewable.Viewer):
 
         tape = self._view.recording.tape
         feed = TimelineFeed(self._view.recording)
-        start_s, end_s = feed.span_s if whole else feed.view_around(self.time_s, feed.usual_width_s)
+        if whole:
+            start_s, end_s = feed.span_s
+        else:
+            start_s, end_s = feed.view_around(self.time_s, feed.usual_width_s)
         time_s = min(max(self.time_s, start_s), end_s, feed.span_s[1])
         return TimelineOutput(tape, start_s, end_s, time_s=time_s, above=above)._repr_mimebundle_()
 

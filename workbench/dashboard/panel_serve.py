@@ -39,8 +39,10 @@ def access() -> Access:
     """
     flags = panel_flags(sys.orig_argv)  # Bokeh replaces sys.argv while an app runs
     origins = [*flags.allow_websocket_origin, *settings.allowed_ws_origin()]
-    hosts = tuple(dict.fromkeys([*LOOPBACK, *(host_name(origin) for origin in origins if "*" not in origin)]))
-    view, control = (os.environ.get(f"WORKBENCH_{name}_TOKEN", "") for name in ("VIEW", "CONTROL"))
+    origin_hosts = [host_name(origin) for origin in origins if "*" not in origin]
+    hosts = tuple(dict.fromkeys([*LOOPBACK, *origin_hosts]))
+    view = os.environ.get("WORKBENCH_VIEW_TOKEN", "")
+    control = os.environ.get("WORKBENCH_CONTROL_TOKEN", "")
     if view or control:
         tokens = new_access(view, control, hosts)
     else:
@@ -63,7 +65,9 @@ def panel_flags(argv: Sequence[str]) -> argparse.Namespace:
         parser.add_argument(flag, default="")
     flags, rest = parser.parse_known_args(argv)
     apps = [Path(word).stem for word in rest if word.endswith(".py")]
-    flags.app = apps[-1] if apps and "dashboard" not in apps else "dashboard"
+    flags.app = "dashboard"
+    if apps and "dashboard" not in apps:
+        flags.app = apps[-1]
     return flags
 
 
@@ -75,10 +79,15 @@ def app_url(flags: argparse.Namespace, host: str) -> str:
     """
     scheme = "https" if flags.ssl_certfile else "http"
     path = "/".join(filter(None, (flags.prefix.strip("/"), flags.app)))
-    return f"{scheme}://{'localhost' if is_loopback(host) else host}:{flags.port or _visited_port()}/{path}"
+    if is_loopback(host):
+        host = "localhost"
+    port = flags.port or _find_visited_port()
+    return f"{scheme}://{host}:{port}/{path}"
 
 
-def _visited_port() -> str:
+def _find_visited_port() -> str:
     """Return the port that ``--port 0`` chose, which only a request shows."""
     port = str(pn.state.headers.get("Host", "")).rpartition(":")[2]
-    return port if port.isdecimal() else "PORT"
+    if not port.isdecimal():
+        return "PORT"
+    return port

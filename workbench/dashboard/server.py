@@ -26,8 +26,7 @@ class Pages:
     """A server that listens but does not run yet.
 
     address: to listen at
-    port: 0: any that is free
-    port: the port that it listens on
+    port: to listen at, or 0 for any that is free; the attribute has the one that it listens on
     """
 
     def __init__(self, site: Site, address: str = "127.0.0.1", port: int = 0) -> None:
@@ -49,19 +48,22 @@ class Pages:
             ) from error
 
     def url(self, token: str, address: PageAddress | None = None) -> str:
-        host = "localhost" if is_loopback(self.address) else self.site.access.hosts[-1]
+        host = "localhost"
+        if not is_loopback(self.address):
+            host = self.site.access.hosts[-1]
         return f"http://{host}:{self.port}/{(address or PageAddress()).query(token)}"
 
     def elsewhere(self, token: str, address: PageAddress | None = None) -> list[str]:
         """Return instructions for a browser on another machine: over SSH and through JupyterHub."""
         lines = []
-        here = (address or PageAddress()).query(token)
-        if (place := os.environ.get("SSH_CONNECTION", "").split()) and is_loopback(self.address):
-            tunnel = f"ssh -N -L {self.port}:localhost:{self.port} {getuser()}@{place[2]}"
+        query = (address or PageAddress()).query(token)
+        ssh_connection = os.environ.get("SSH_CONNECTION", "").split()  # client, its port, server, its port
+        if ssh_connection and is_loopback(self.address):
+            tunnel = f"ssh -N -L {self.port}:localhost:{self.port} {getuser()}@{ssh_connection[2]}"
             lines.append(f"on your own machine, first type: {tunnel}")
         if prefix := os.environ.get("JUPYTERHUB_SERVICE_PREFIX"):
-            hub = hub_url() or "https://YOUR-HUB"
-            lines.append(f"through JupyterHub: {hub}{prefix}proxy/{self.port}/{here}")
+            hub = find_hub_url() or "https://YOUR-HUB"
+            lines.append(f"through JupyterHub: {hub}{prefix}proxy/{self.port}/{query}")
         return lines
 
     def run(self) -> None:
@@ -75,10 +77,12 @@ class Pages:
             self.site.close()
 
 
-def hub_url() -> str:
-    """Return scheme and host of the JupyterHub that this process belongs to, "" if they are not known."""
+def find_hub_url() -> str | None:
+    """Return scheme and host of the JupyterHub that this process belongs to; None if they are not known."""
     url = urlsplit(os.environ.get("JUPYTERHUB_PUBLIC_URL") or os.environ.get("JUPYTERHUB_HOST") or "")
-    return f"{url.scheme}://{url.netloc}" if url.netloc else ""
+    if not url.netloc:
+        return None
+    return f"{url.scheme}://{url.netloc}"
 
 
 def without_leavers(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:

@@ -32,6 +32,8 @@ from workbench.errors import ConfigError
 from workbench.tape import TapeError
 from workbench.views.markup import html
 
+logger = logging.getLogger(__name__)
+
 MAIN_PAGES = {START: "runs", NEW: "new experiment", SIMULATOR: "simulator"}
 """Pages that every header links to."""
 VIEW_ONLY = "view only"
@@ -64,24 +66,55 @@ class Session(NamedTuple):
     @property
     def share_token(self) -> str:
         """Token of the links that are copied for others: read-only, whatever this tab may do."""
-        return "" if self.embedded else self.site.access.view
+        if self.embedded:
+            return ""
+        return self.site.access.view
 
     def link(self, page: str, run: str = "", event: int = -1, others: tuple[str, ...] = ()) -> str:
-        axis = "tokens" if page == COMPARE else AXES[0]
-        return PageAddress(page, run, event, others=others, axis=axis).query(self.token)
+        """Return the address of a page with this tab's token; the parameters are fields of `PageAddress`."""
+        axis = AXES[0]
+        if page == COMPARE:
+            axis = "tokens"
+        return PageAddress(page=page, run=run, event=event, others=others, axis=axis).query(self.token)
 
     def header(self, name: str = "", badges: str | Sequence[str] = "", *links: tuple[str, str]) -> Any:
-        """Return the header of this tab's page; a page with a heading of its own gives no ``name``."""
-        badges = [badges] if isinstance(badges, str) else list(badges)
+        """Return the header of this tab's page.
+
+        Parameters
+        ----------
+        name : str
+            Title; a page with a heading of its own gives none.
+        badges : str or sequence of str
+            States that are shown beside the title.
+        *links : tuple of str
+            Text and address of each link that belongs to this page.
+        """
+        if isinstance(badges, str):
+            badges = [badges]
+        badges = list(badges)
         if self.embedded:
             return style.pane(style.header_html(name, badges, ()))
         if not self.may_control and VIEW_ONLY not in badges:
             badges.append(VIEW_ONLY)
-        pages = [(text, self.link(page)) for page, text in MAIN_PAGES.items() if page != NEW or self.may_control]
-        return style.pane(style.header_html(name, badges, links, pages, MAIN_PAGES.get(self.address.page, "")))
+        pages = []
+        for page, text in MAIN_PAGES.items():
+            if page != NEW or self.may_control:
+                pages.append((text, self.link(page)))
+        current = MAIN_PAGES.get(self.address.page, "")
+        return style.pane(style.header_html(name, badges, links, pages, current))
 
     async def start(self, browser: Browser, answer: Any, start: Callable[..., Path], *given: Any) -> bool:
-        """Start a run in another thread, open its page, and return whether it runs; if not, ``answer`` says why."""
+        """Start a run in another thread, open its page, and return whether it runs.
+
+        Parameters
+        ----------
+        browser : Browser
+            Goes to the live page.
+        answer : pane
+            Says why, if the run does not start.
+        start : callable
+            Starts the run with the arguments ``given``, and returns its folder.
+        """
         try:
             path = await wrap_future(self.site.command_pool.submit(start, *given))
         except (ConfigError, TapeError, OSError) as error:
@@ -119,7 +152,14 @@ def show(site: Site) -> Any:
     if role == "control" and set_cookie(site.access, request):
         token = document.template_variables["address_token"] = site.access.address_token
     address = address_of(request.arguments)
-    session = Session(site, role, token, address, unread(request.arguments, address), ServerHost(document))
+    session = Session(
+        site=site,
+        role=role,
+        token=token,
+        address=address,
+        unread=unread(request.arguments, address),
+        host=ServerHost(document),
+    )
     pn.config.exception_handler = session.host.failures.report  # of this session alone
     document.title = f"{session.address.run or 'runs'} – workbench"
     try:
@@ -140,13 +180,14 @@ def unread_banner(ignored: Sequence[str]) -> Any:
 
 
 def error_page_parts(session: Session, sentence: str, badge: str = "") -> list[Any]:
+    """Return the parts of a page that says in a ``sentence`` why a run cannot be shown."""
     next_step = html(t'<a href="{session.link(START)}">Choose another run</a>')
     return [session.header(session.address.run, badge), style.banner(sentence, next_step, bad=True), Browser()]
 
 
 def failure_parts(session: Session, error: Exception) -> list[Any]:
     """Log an unexpected error, and return the parts of a page that shows it."""
-    logging.getLogger(__name__).error("a page could not be made", exc_info=error)
+    logger.error("a page could not be made", exc_info=error)
     cause = failure_html("This page failed to load.", cause_of(error))
     return [session.header(session.address.run), style.pane(cause), Browser()]
 
@@ -154,8 +195,17 @@ def failure_parts(session: Session, error: Exception) -> list[Any]:
 def opening(
     session: Session, name: str, notice: str, read: Callable[[], Any], build_parts: Callable[[Any, str], list[Any]]
 ) -> Any:
-    """Return a page that says what it waits for, until it is made from what was ``read`` and from the browser's theme,
-    or an error takes its place.
+    """Return a page that says what it waits for, until its parts or an error take its place.
+
+    Parameters
+    ----------
+    session : Session
+    name, notice : str
+        Title of the page meanwhile, and what it waits for.
+    read : callable
+        Loads what the page shows, in the thread that reads tapes.
+    build_parts : callable
+        Returns the parts of the page from what was read, and from the browser's theme.
     """
     browser = Browser()
     theme = "light"

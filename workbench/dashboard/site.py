@@ -8,7 +8,6 @@ from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, suppress
 from functools import cache
 from importlib import import_module
-from itertools import chain, count
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
@@ -76,7 +75,9 @@ class Site:
         self.access = access
         self.trust = trust
         self._trust_flag = ["--trust"] if trust else []
-        self.tiny = QUESTIONS["run"].config.ending_at(seconds=FIRST_RUN_S) if tiny is None else tiny
+        if tiny is None:
+            tiny = QUESTIONS["run"].config.ending_at(seconds=FIRST_RUN_S)
+        self.tiny = tiny
         self.command_pool = ThreadPoolExecutor(2, "command")
         self.tape_pool = ThreadPoolExecutor(1, "tape")
         self.figure_pool = ThreadPoolExecutor(1, "figure")
@@ -95,21 +96,21 @@ class Site:
         self.resumes: dict[Path, Job] = {}
         self._lock = threading.Lock()
         self._closed = threading.Event()
-        self._target = ""
+        self._alert_target: str | None = None
 
     def _has_live_run(self) -> bool:
         with self._lock:
             return any(watcher.is_running for watcher in self._watchers.values())
 
     def watcher(self, path: Path) -> RunWatcher:
-        """Return the watcher of a run; attach to the run if there is none yet. Raises ConfigError: the run is not
-        running.
-        """
+        """Return the watcher of a run, attaching to it if need be. Raises ConfigError: it is not running."""
         from workbench.engine.launch import attach
 
         with self._lock:
             known = self._watchers.get(path)
-        return known if known is not None and known.is_running else self.watch(attach(path))
+        if known is not None and known.is_running:
+            return known
+        return self.watch(attach(path))
 
     def launch(
         self,
@@ -119,8 +120,23 @@ class Site:
         under: Path | None = None,
         name: str = "",
     ) -> Path:
-        """Start a run that does not depend on any page; return its folder, ``name`` or a numbered ``stem``. Raises
-        ConfigError: there is no folder for it, or a setting is invalid.
+        """Start a run that does not depend on any page, and return its folder.
+
+        Parameters
+        ----------
+        config : RunConfig
+        stem : str
+            Start of the numbered name of its folder; "" for the name of the preset.
+        faults : FaultPlan
+        under : Path or None
+            Simulated tape whose outages the run gets.
+        name : str
+            Name of the folder as the user typed it, in place of a numbered one.
+
+        Raises
+        ------
+        ConfigError
+            There is no folder for it, or a setting is invalid.
         """
         from workbench.engine.launch import launch
 
@@ -128,8 +144,12 @@ class Site:
         stem = stem or config.preset or "run"
         # As the form shows it: data_parallel would else merge more rarely.
         config = config.set(sync_interval=config.sync_interval)
-        with self._lock, reserved_folder(check_name(parent, name) if name else None, stem, parent) as folder:
-            run = launch(config, folder, detach=True, faults=faults, under=under, trust=self.trust)
+        with self._lock:
+            named_folder = None
+            if name:
+                named_folder = check_name(parent, name)
+            with reserved_folder(named_folder, stem, parent) as folder:
+                run = launch(config, folder, detach=True, faults=faults, under=under, trust=self.trust)
         self.watch(run)
         return run.path.resolve()
 
@@ -148,25 +168,34 @@ class Site:
         return self.launch(config.ending_at(seconds=UNDER_S), f"under-{tape.name}", under=tape)
 
     def sweep(self, toml: str, name: str = "", extends: bool = False) -> Path:
-        """Start a sweep and return its folder, which holds its file. A sweep with the same file continues, and with
-        ``extends`` the sweep ``name`` continues with this file in place of its own.
+        """Start a sweep and return its folder, which holds its file.
 
-        Raises ConfigError: there is no folder for it, or another sweep is running.
+        Parameters
+        ----------
+        toml : str
+            Text of the file. A sweep with the same file continues.
+        name : str
+            Name of the folder; "" for a numbered one.
+        extends : bool
+            Whether the sweep ``name`` continues with this file in place of its own.
+
+        Raises
+        ------
+        ConfigError
+            There is no folder for it, or another sweep is running.
         """
         parent = self._new_runs()
         with self._lock:
             if any(not job.over for job in self.sweeps.values()):
                 raise ConfigError("another sweep is running; wait until it is done, or stop it")
-            known = (path.parent for path in parent.glob(f"*/{SWEEP}") if _has_text(path, toml))
-            folder = self.swept(name) if extends else next((path for path in known if name in ("", path.name)), None)
+            folder = self.swept(name) if extends else _find_same_sweep(parent, toml, name)
             if folder is None and name:
                 folder = check_name(parent, name)
             with reserved_folder(folder, "sweep", parent) as folder:
                 folder.mkdir(exist_ok=True)
                 _store_sweep(folder / SWEEP, toml)
-            job = self.sweeps[folder.resolve()] = Job(
-                ["sweep", str(folder / SWEEP), "--out", str(folder), *self._trust_flag]
-            )
+            job = Job(["sweep", str(folder / SWEEP), "--out", str(folder), *self._trust_flag])
+            self.sweeps[folder.resolve()] = job
             threading.Thread(target=job.run, name="sweep", daemon=True).start()
         return folder.resolve()
 
@@ -180,7 +209,8 @@ class Site:
             return True
         with self._lock:
             jobs = [*self.sweeps.items(), *self.resumes.items()]
-            jobs += [(folder, fork) for fork in self._forks for folder in (fork.parent, fork.out)]
+            for fork in self._forks:
+                jobs += [(fork.parent, fork), (fork.out, fork)]
         return any(not job.over and path.is_relative_to(folder) for folder, job in jobs)
 
     def trusts_sweep(self, folder: Path) -> bool:
@@ -195,22 +225,37 @@ class Site:
         return folder
 
     def all_swept(self) -> list[str]:
+        """Return the names of the sweeps in the folder for new runs, the newest first."""
         parent = self.folders.new_runs
-        paths = [] if parent is None else sorted(parent.glob(f"*/{SWEEP}"), key=lambda path: -path.stat().st_mtime)
-        return [path.parent.name for path in paths]
+        if parent is None:
+            return []
+        files = sorted(parent.glob(f"*/{SWEEP}"), key=lambda file: -file.stat().st_mtime)
+        return [file.parent.name for file in files]
 
     def take_corpus(self, name: str, at: int, data: bytes) -> Path:
-        """Write a part of an uploaded text; return its path. Raises ConfigError: there is no folder for it, or it is
-        too large.
+        """Write a part of an uploaded text, and return the path of the text.
+
+        Parameters
+        ----------
+        name : str
+            Name of the file on the user's machine.
+        at : int
+            Offset of the part [bytes]; 0 begins a new text.
+        data : bytes
+
+        Raises
+        ------
+        ConfigError
+            There is no folder for it, or it is too large.
         """
         folder = self._new_runs() / ".texts"
         folder.mkdir(exist_ok=True)
-        path = folder / (re.sub(r"[^\w.-]+", "-", Path(name).name).lstrip(".")[-80:] or "text")
+        safe_name = re.sub(r"[^\w.-]+", "-", Path(name).name).lstrip(".")
+        path = folder / (safe_name[-80:] or "text")
         if at + len(data) > TEXT_MAX:
             raise ConfigError(f"{path.name} is larger than {TEXT_MAX >> 20} MB; give the path of a file instead")
         if not at:  # runs still need an earlier text of this name
-            numbered = (path.with_name(f"{number}-{path.name[-70:]}") for number in count(2))
-            self._uploads[path] = next(free for free in chain([path], numbered) if not os.path.lexists(free))
+            self._uploads[path] = _find_free_path(path)
         if path not in self._uploads:
             raise ConfigError(f"the beginning of {path.name} is missing; upload it again")
         path = self._uploads[path]
@@ -229,14 +274,26 @@ class Site:
     def fork(self, parent: Path, question: WhatIfRequest, describe: Callable[[WhatIfJob], str]) -> WhatIfJob:
         """Compute a what-if in a separate process, at most `FORKS_MAX` at once.
 
-        ``describe`` then puts the answer into words. Raises ConfigError: there is no folder for it.
+        Parameters
+        ----------
+        parent : Path
+            Folder of the recorded run.
+        question : WhatIfRequest
+        describe : callable
+            Puts the answer into words once the job is over.
+
+        Raises
+        ------
+        ConfigError
+            There is no folder for it.
         """
         target = self._new_runs()
         reservation = ExitStack()
         with self._lock:
             taken = {fork.out for fork in self._forks}
             out = reservation.enter_context(reserved_folder(None, f"{parent.name}-fork", target, taken))
-            self._forks.append(fork := WhatIfJob(parent, out, question, describe, self._trust_flag))
+            fork = WhatIfJob(parent, out, question, describe, self._trust_flag)
+            self._forks.append(fork)
         self.what_if_pool.submit(fork.run).add_done_callback(lambda _: reservation.close())
         return fork
 
@@ -254,7 +311,7 @@ class Site:
 
     def guard(self, target: str) -> None:
         """Watch all running runs, and send their alerts to a command or a webhook; "": do not."""
-        self._target = target
+        self._alert_target = target or None
         if target:
             threading.Thread(target=self._guard, name="guarding", daemon=True).start()
 
@@ -270,12 +327,14 @@ class Site:
                         self.watcher(path)
 
     def _on_alert(self, path: Path, alert: Alert) -> None:
-        if self._target:
-            threading.Thread(target=notify, args=(self._target, self.folders.name(path), alert), daemon=True).start()
+        if self._alert_target is not None:
+            arguments = (self._alert_target, self.folders.name(path), alert)
+            threading.Thread(target=notify, args=arguments, daemon=True).start()
 
     def recording(self, path: Path) -> Recording:
-        """Return a tape as it is now; reopen it only if something was written since. This waits for the disk. Raises
-        TapeError: it cannot be read.
+        """Return a tape as it is now; reopen it only if something was written since. This waits for the disk.
+
+        Raises TapeError: it cannot be read.
         """
         from workbench.dashboard.replay.recording import Recording
 
@@ -318,6 +377,24 @@ def import_in_turn(module: str) -> ModuleType:
     """
     with _IMPORTING:
         return import_module(module)
+
+
+def _find_free_path(path: Path) -> Path:
+    """Return a path if nothing is there, and else the first such one with a number before its name."""
+    free_path = path
+    number = 2
+    while os.path.lexists(free_path):
+        free_path = path.with_name(f"{number}-{path.name[-70:]}")
+        number += 1
+    return free_path
+
+
+def _find_same_sweep(parent: Path, toml: str, name: str) -> Path | None:
+    """Return the folder of a sweep whose file has this text, and that has the ``name`` if one is given."""
+    for file in parent.glob(f"*/{SWEEP}"):
+        if _has_text(file, toml) and name in ("", file.parent.name):
+            return file.parent
+    return None
 
 
 def _has_text(path: Path, text: str) -> bool:

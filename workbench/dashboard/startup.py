@@ -6,7 +6,7 @@ from urllib.parse import urlsplit
 
 from workbench.dashboard.auth import LOOPBACK, LastServerState, new_access
 from workbench.dashboard.folders import RunDirectories, demo_folder
-from workbench.dashboard.server import Pages, hub_url
+from workbench.dashboard.server import Pages, find_hub_url
 from workbench.dashboard.site import Site
 from workbench.errors import ConfigError
 
@@ -30,7 +30,8 @@ def open_dashboard(
         Whether code that is stored in a run may be executed.
     """
     allowed_hosts = list(LOOPBACK)
-    if hub_host := urlsplit(hub_url()).hostname:
+    hub_url = find_hub_url()
+    if hub_url is not None and (hub_host := urlsplit(hub_url).hostname):
         allowed_hosts.append(hub_host)
     last = LastServerState(folders)
     directories = RunDirectories([*folders, *demo_folder()])

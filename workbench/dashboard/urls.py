@@ -80,21 +80,27 @@ class PageAddress(NamedTuple):
     @property
     def deep(self) -> int:
         """Levels of causes and effects that are shown."""
-        return 1 if self.depth < 0 else self.depth
+        if self.depth < 0:
+            return 1
+        return self.depth
 
     @property
     def span_s(self) -> tuple[float, float] | None:
         """The chosen part of the run [s], None for none."""
-        return (self.low / 1e3, self.high / 1e3) if 0 <= self.low < self.high else None
+        if not 0 <= self.low < self.high:
+            return None
+        return self.low / 1e3, self.high / 1e3
 
     def query(self, token: str) -> str:
         """Return the address from its question mark on."""
-        usual = PageAddress()
-        asked: dict[str, str | int | tuple[str, ...]] = {TOKEN: token}
-        asked |= {key: value for key, value in self._asdict().items() if value != getattr(usual, key)}
-        if self.page == COMPARE:
-            asked["axis"] = self.axis
-        return "?" + urlencode(asked, doseq=True)
+        defaults = PageAddress()
+        arguments: dict[str, str | int | tuple[str, ...]] = {TOKEN: token}
+        for key, value in self._asdict().items():
+            if value != getattr(defaults, key):
+                arguments[key] = value
+        if self.page == COMPARE:  # there a missing axis means tokens, and not the default
+            arguments["axis"] = self.axis
+        return "?" + urlencode(arguments, doseq=True)
 
 
 def address_of(arguments: Mapping[str, Sequence[bytes | str]]) -> PageAddress:
@@ -102,21 +108,28 @@ def address_of(arguments: Mapping[str, Sequence[bytes | str]]) -> PageAddress:
 
     A comparison has all the runs that it names, in order.
     """
-    fields = {key: _field(key, usual, _argument(arguments, key)) for key, usual in PageAddress._field_defaults.items()}
-    runs, others = ([_text(value) for value in arguments.get(key, ())] for key in ("run", "others"))
+    fields = {}
+    for key, default in PageAddress._field_defaults.items():
+        fields[key] = _parse_field(key, default, _get_argument(arguments, key))
+    others = _list_arguments(arguments, "others")
     if fields["page"] == COMPARE:
-        fields["run"], *others = [*filter(None, runs), *others] or [""]
-        if fields["at"] < 0 and _argument(arguments, "axis") not in AXES:
+        runs = [*filter(None, _list_arguments(arguments, "run")), *others]
+        fields["run"], *others = runs or [""]
+        if fields["at"] < 0 and _get_argument(arguments, "axis") not in AXES:
             fields["axis"] = "tokens"
-    fields |= {"others": tuple(others)[: RUNS_READ_MAX - 1], "at": min(fields["at"], 1000)}
+    fields["others"] = tuple(others[: RUNS_READ_MAX - 1])
+    fields["at"] = min(fields["at"], 1000)
     return PageAddress(**fields)
 
 
-def _field(key: str, usual: Any, text: str) -> Any:
-    if isinstance(usual, int):
-        return int(text) if text.isascii() and text.isdecimal() and len(text) < 12 else usual
-    if key in ALLOWED:
-        return text if text in ALLOWED[key] else usual
+def _parse_field(key: str, default: Any, text: str) -> Any:
+    """Return the value of a field of `PageAddress`, or its ``default`` if the text is invalid."""
+    if isinstance(default, int):
+        if text.isascii() and text.isdecimal() and len(text) < 12:
+            return int(text)
+        return default
+    if key in ALLOWED and text not in ALLOWED[key]:
+        return default
     return text[: LONGEST.get(key)]
 
 
@@ -131,21 +144,31 @@ def unread(arguments: Mapping[str, Sequence[bytes | str]], read: PageAddress) ->
     >>> unread({"event": ["abc"], "axis": ["rank"]}, address_of({"event": ["abc"], "axis": ["rank"]}))
     ('event = abc',)
     """
-    given = {
-        key: _argument(arguments, key)
-        for key in PageAddress._fields
-        if key in arguments and key not in ("run", "others")
-    }
-    return tuple(f"{key} = {text[:UNREAD_MAX]}" for key, text in given.items() if text != str(getattr(read, key)))
+    invalid = []
+    for key in PageAddress._fields:
+        if key not in arguments or key in ("run", "others"):
+            continue
+        text = _get_argument(arguments, key)
+        if text != str(getattr(read, key)):
+            invalid.append(f"{key} = {text[:UNREAD_MAX]}")
+    return tuple(invalid)
 
 
 def token_of(arguments: Mapping[str, Sequence[bytes | str]]) -> str:
-    return _argument(arguments, TOKEN)
+    return _get_argument(arguments, TOKEN)
 
 
-def _argument(arguments: Mapping[str, Sequence[bytes | str]], key: str) -> str:
-    return _text((arguments.get(key) or [""])[-1])
+def _get_argument(arguments: Mapping[str, Sequence[bytes | str]], key: str) -> str:
+    """Return the last value that an address gives a key; "" if it gives none."""
+    values = arguments.get(key) or [""]
+    return _decode(values[-1])
 
 
-def _text(value: bytes | str) -> str:
-    return value.decode("utf-8", "replace") if isinstance(value, bytes) else value
+def _list_arguments(arguments: Mapping[str, Sequence[bytes | str]], key: str) -> list[str]:
+    return [_decode(value) for value in arguments.get(key, ())]
+
+
+def _decode(value: bytes | str) -> str:
+    if isinstance(value, bytes):
+        return value.decode("utf-8", "replace")
+    return value
