@@ -438,100 +438,11 @@ def collect_what_if_settings(
     """Return the given settings as a dict."""
 
 
-class RunKeywords(TypedDict, total=False):
+class RunKeywords(WhatIfKeywords, LiveKeywords, total=False):
     """Settings of a new run."""
 
     preset: PresetName | str
     """preset that the run began from"""
-    learners: SupportsFloat
-    """learners (M)"""
-    rounds: SupportsFloat | str | None
-    """length of the run in merges; a budget of tokens, epochs or time replaces it, unless you set both"""
-    sync_interval: SupportsFloat
-    """steps between two rounds of the same fragment (H)"""
-    fragments: SupportsFloat
-    """parts of the model that are merged in turn (P); unless you set it, fewer for a model with fewer tensors"""
-    overlap: SupportsFloat
-    """steps that an exchange may take without blocking a learner (tau)"""
-    quorum: SupportsFloat
-    """learners that must be ready before a round closes (K)"""
-    eligibility: Literal["fresh", "step", "paced"] | str
-    """clean learners that a round admits: step (those at its step), fresh (also those heard of since the first was
-    ready), paced (those heard of since the last merge of the fragment)"""
-    grace: Literal["none", "fixed", "adaptive", "all"] | Duration
-    """how long a round waits after its quorum: not at all, fixed, adaptive, or for all clean learners; a duration
-    such as 0.2 or 200ms sets fixed and grace_s"""
-    grace_s: Duration
-    """fixed grace [s]"""
-    grace_gamma: SupportsFloat
-    """adaptive grace: share of the time left by the overlap that is used"""
-    grace_cap_steps: SupportsFloat
-    """adaptive grace: longest wait [steps]"""
-    lead: SupportsFloat | Literal["none"] | None
-    """steps that a learner may run ahead of the oldest open round; none: it never waits"""
-    anchor: Literal["current", "base"] | str
-    """version that contributions are compared with: the current one, or the base of each"""
-    anchors_kept: SupportsFloat
-    """versions that the syncer keeps for anchor = base"""
-    merge: (
-        Literal[
-            "geometric_median",
-            "layerwise",
-            "mean",
-            "median",
-            "nonzero_mean",
-            "rda",
-            "rda_all",
-            "rda_embedding",
-            "rda_rows",
-            "sender_mean",
-            "trimmed_mean",
-        ]
-        | Part
-    )
-    """merge rule: mean, rda (norms and directions averaged separately), or one robust to corrupt contributions"""
-    weights: Literal["tokens2_per_step", "tokens", "uniform", "discounted"] | Part
-    """weight of a contribution: tokens squared over steps, tokens, uniform, or less the staler it is (discounted)"""
-    outer: Literal["delayed_nesterov", "heavy_ball", "momentum_lookahead", "nesterov", "optax", "sgd"] | Part
-    """outer optimiser"""
-    outer_learning_rate: SupportsFloat | Part
-    """learning rate of the outer optimiser, or an optax schedule over the run's rounds"""
-    outer_momentum: SupportsFloat
-    """momentum of the outer optimiser"""
-    fold: Literal["overwrite", "blend", "delay_corrected"] | Part
-    """how a learner applies an update"""
-    fold_alpha: SupportsFloat
-    """share of its own parameters that a learner keeps in a blend"""
-    fold_at: Literal["receipt", "due"] | str
-    """when a learner applies an update: on receipt, or when due"""
-    codec: (
-        Literal["bf16", "chunk_topk", "dct_topk", "f32", "int4", "int8", "one_bit", "scaled_topk", "topk", "two_bit"]
-        | Part
-    )
-    """encoding of contributions: f32 whole, the others as differences to the base version, in 2 bytes a parameter
-    (bf16), in 8 to 1 bits, or only the largest (topk)"""
-    fragmentation: Literal["balanced", "layer", "tensor", "strided"] | str
-    """how the model is cut into fragments"""
-    guard_nonfinite: bool
-    """refuse contributions that contain NaN or infinity"""
-    guard_norm: SupportsFloat
-    """refuse contributions whose norm is above this many times the usual; 0: never"""
-    guard_cosine: bool
-    """refuse contributions of a learner that pointed against the others in 3 rounds in a row"""
-    quarantine_after: SupportsFloat
-    """refused contributions in a row until a learner is quarantined; 0: never"""
-    global_batch: SupportsFloat
-    """sequences of all learners in a step; the others keep it constant when one is gone; 0: each has its own"""
-    accumulation_max: SupportsFloat
-    """micro-batches of inner.batch_size sequences that a learner takes of a global batch at most"""
-    heartbeat_s: Duration
-    """time between heartbeats [s]"""
-    heartbeat_limit_s: Duration
-    """silence after which a learner counts as lost [s]"""
-    pull_limit_min_s: Duration
-    """minimum timeout for a learner to answer a pull [s]"""
-    start_limit_s: Duration
-    """longest wait for all learners before the first round [s]; ten times that for one that is known to be loading"""
     connect_limit_s: Duration
     """time that a learner has to reach its syncer [s]"""
     recovery: Literal["peer", "checkpoint", "fresh"] | str
@@ -680,11 +591,6 @@ class RunKeywords(TypedDict, total=False):
     data.path, random for built-in data"""
     data_revision: SupportsFloat
     """revision of the rules that find a corpus's files and splits; a stored run keeps its own"""
-    inner_optimizer: Literal["adamw", "sgd", "muon"] | Part
-    """inner optimiser: adamw; sgd; muon for matrices with nadamw for the rest; any of optax, as lion(b1=0.95); or
-    FILE.py:NAME"""
-    inner_learning_rate: SupportsFloat
-    """peak learning rate; for a script the factor learner.rate_scale, 1 by default"""
     inner_min_lr_ratio: SupportsFloat
     """min LR ratio: final over peak learning rate"""
     inner_lr_schedule: Literal["cosine", "constant", "wsd"] | Part
@@ -703,10 +609,6 @@ class RunKeywords(TypedDict, total=False):
     """AdamW: weight decay of matrices"""
     inner_max_grad_norm: SupportsFloat
     """largest global norm of a gradient; 0: no clipping, the default for a custom optimiser or one of optax"""
-    inner_batch_size: SupportsFloat
-    """sequences per micro-batch"""
-    inner_gradient_accumulation_steps: SupportsFloat
-    """micro-batches per step"""
     inner_mesh: Text
     """devices of each learner by axis, as in data=4 or data=2,model=2: sequences are split over data, matrices
     over model; empty: one device"""
@@ -714,14 +616,6 @@ class RunKeywords(TypedDict, total=False):
     """wsd: share of the horizon over which the learning rate decays"""
     inner_donate: Literal["auto", "always", "never"] | str
     """update opt_state in place (buffer donation); auto: on accelerators, and on a CPU from 4M parameters"""
-    inner_payload: Literal["params", "gradient"] | str
-    """what a learner sends: params, after steps of its own optimiser; or its gradient, and the syncer runs the
-    inner optimiser in place of the outer one"""
-    inner_gradient_delay: SupportsFloat
-    """local steps after which a gradient is applied, as in an asynchronous pipeline"""
-    inner_scale_at: Literal["syncer", "learner"] | str
-    """who clips a gradient that is sent, and multiplies it by the learning rate: the syncer, after the merge; or
-    each learner, before its codec, as in DeMo"""
     inner_grad_reduction: Literal["step", "micro_batch"] | str
     """how often grads are summed over the mesh axis data: once a step, or in each micro-batch, as they always are
     for experts, custom models and custom data"""
@@ -734,20 +628,10 @@ class RunKeywords(TypedDict, total=False):
     inner_optimizer_tree: Literal["auto", "model", "flat"] | str
     """the params that a custom inner optimiser gets for a custom model: the model's own tree, or a flat dict of
     dotted names; auto: the one in which it finds its tensors"""
-    inner_lr_scale: SupportsFloat
-    """factor on the learning rate, also on that of a finished optimiser, a custom schedule or a script"""
     inner_meshes: Text
     """a mesh for each learner, as in 'data=1 data=2 data=2,model=2'; inner.mesh for learners not listed"""
     inner_batch_sizes: Iterable[SupportsFloat] | str
     """sequences per micro-batch for each learner, as in 8,16,32; inner.batch_size for learners not listed"""
-    until_tokens: SupportsFloat | str
-    """end after this many tokens, processed by all learners; 0: no limit"""
-    until_seconds: Duration
-    """end this long after the start of training [s]; 0: no limit"""
-    until_loss: SupportsFloat
-    """end at this validation loss, which may be negative [nats]; 0: no limit"""
-    until_epochs: SupportsFloat
-    """passes over the training set; a run stores them as until.tokens; 0: no limit"""
     virtual_step_s: Duration
     """mean duration of an inner step [s]"""
     virtual_step_model: Literal["fixed", "jitter", "heavy", "trace"] | str
@@ -772,8 +656,6 @@ class RunKeywords(TypedDict, total=False):
     """duration of a merge [s]"""
     virtual_far_s: Iterable[SupportsFloat] | str
     """added one-way delay of each learner's link [s], as in 0,0,0.3; 0 if not listed"""
-    virtual_syncer_bandwidth: SupportsFloat
-    """bytes per second of the syncer's link in each direction, which all learners share; 0: unlimited"""
     machine_threads: SupportsFloat | Literal["none"] | None
     """threads of each learner's CPU device (PJRT_NPROC); none: the cores shared out, in virtual time all"""
     machine_cores: Text
@@ -805,25 +687,8 @@ class RunKeywords(TypedDict, total=False):
     [s]; 0: never, as a debugger needs"""
     tensorboard: bool
     """write TensorBoard scalars to the run's folder tensorboard/ during training"""
-    max_staleness: SupportsFloat
-    """largest staleness at which a late contribution is still merged [versions]; 0: it is dropped, as in the paper"""
-    early_pull: bool
-    """pull far and slow learners ahead of the round, and all clean ones when an adaptive grace window ends"""
-    correct: Literal["heloco", "mixing", "none"] | Part
-    """correction of each contribution before the merge"""
-    pace: Literal["steps", "arrivals", "any_step"] | str
-    """when a fragment is merged: at its global step, after every K arrivals (asynchronous methods), or in turn
-    after any learner's step (the paper)"""
-    dynamic_steps: bool
-    """slower learners send after proportionally fewer steps (DyLU)"""
     first_round: SupportsFloat
     """with one fragment: global step of the first round; 0: after a whole sync_interval"""
-    topology: Literal["all_gather", "factored", "factored_layers", "instances", "pairs", "ring", "star"] | Part
-    """who averages with whom; all but the star are emulated by the syncer"""
-    trigger: Literal["always", "variance"] | Part
-    """whether a round that is due merges; rounds counts the others too"""
-    work: Literal["deadline", "equal_depth", "fixed", "norm_test", "optimal_deadlines", "pipeline"] | Part
-    """policy for live settings, or for each learner's batch, deadline and step time"""
     script_command: Sequence[Text]
     """command of the script, typed after --; empty: the built-in trainer"""
     script_cwd: Text
@@ -838,74 +703,12 @@ class RunKeywords(TypedDict, total=False):
     """factor on the N of {batch:N} in the command, which data_parallel and keep_global_batch set; 0: it stays text"""
     script_steps: SupportsFloat | Literal["none"] | None
     """value of {steps} in the command [global steps]; none: the run's length; 0: it stays text"""
-    update_codec: (
-        Literal["bf16", "chunk_topk", "dct_topk", "f32", "int4", "int8", "one_bit", "scaled_topk", "topk", "two_bit"]
-        | Part
-    )
-    """encoding of the syncer's updates: f32 whole, with any other codec as differences between versions, whose
-    error the syncer adds to the next one"""
-    capture_at: Literal["pull", "due"] | str
-    """which copy of a fragment a learner sends: its newest at the pull, or that of the step at which it was due"""
-    method: (
-        Literal[
-            "data_parallel",
-            "elastic_data_parallel",
-            "local_adam",
-            "local_sgd",
-            "diloco",
-            "streaming_diloco",
-            "decoupled",
-            "decoupled_paper",
-            "fedasync",
-            "fedbuff",
-            "async_local_sgd",
-            "heloco",
-            "muloco",
-            "sparseloco",
-            "demo",
-            "factored_gossip",
-            "noloco",
-            "fda",
-            "adloco",
-            "salf",
-            "adel_fl",
-            "ravnest",
-            "collapipe",
-        ]
-        | str
-    )
     # Whole groups
     model: Any
     data: Any
-    inner: Any
-    until: Any
-    virtual: Any
     machine: Any
     script: Any
     # Stored keys and aliases
-    m: SupportsFloat
-    workers: SupportsFloat
-    replicas: SupportsFloat
-    M: SupportsFloat
-    merges: SupportsFloat | str | None
-    period: SupportsFloat
-    h: SupportsFloat
-    sync_every: SupportsFloat
-    H: SupportsFloat
-    p: SupportsFloat
-    P: SupportsFloat
-    tau: SupportsFloat
-    k: SupportsFloat
-    K: SupportsFloat
-    grace_window: Literal["none", "fixed", "adaptive", "all"] | Duration
-    gamma: SupportsFloat
-    merge_weighting: Literal["tokens2_per_step", "tokens", "uniform", "discounted"] | Part
-    outer_rate: SupportsFloat | Part
-    outer_lr: SupportsFloat | Part
-    compression: (
-        Literal["bf16", "chunk_topk", "dct_topk", "f32", "int4", "int8", "one_bit", "scaled_topk", "topk", "two_bit"]
-        | Part
-    )
     snapshot_every: SupportsFloat
     snapshot_every_s: Duration
     snapshots_kept: SupportsFloat
@@ -922,11 +725,6 @@ class RunKeywords(TypedDict, total=False):
     validation: Any
     validation_data: Any
     data_validation_data: Any
-    optimizer: Literal["adamw", "sgd", "muon"] | Part
-    inner_rate: SupportsFloat
-    learning_rate: SupportsFloat
-    lr: SupportsFloat
-    inner_lr: SupportsFloat
     inner_final_fraction: SupportsFloat
     min_lr_ratio: SupportsFloat
     inner_schedule: Literal["cosine", "constant", "wsd"] | Part
@@ -941,13 +739,6 @@ class RunKeywords(TypedDict, total=False):
     max_grad_norm: SupportsFloat
     grad_clip: SupportsFloat
     inner_grad_clip: SupportsFloat
-    inner_batch: SupportsFloat
-    batch_size: SupportsFloat
-    micro_batch_size: SupportsFloat
-    inner_micro_batch_size: SupportsFloat
-    inner_accumulation: SupportsFloat
-    gradient_accumulation_steps: SupportsFloat
-    payload: Literal["params", "gradient"] | str
     slow: Iterable[SupportsFloat] | str
     virtual_loss: SupportsFloat
     packet_loss: SupportsFloat

@@ -61,9 +61,12 @@ def make_module() -> str:
         ("RunKeywords", "collect_run_settings", "of a new run", TYPED),
     ]
     lines = [HEADER, f"type PresetName = {_literal(PRESETS)}"]
+    keys_by_class: dict[str, list[str]] = {}
     for class_name, function_name, which, members in kinds:
         keys = [key for key in TYPED if key in members]
-        lines += _typed_dict(class_name, f"Settings {which}.", keys)
+        bases = {name: base_keys for name, base_keys in keys_by_class.items() if set(base_keys) <= set(keys)}
+        keys_by_class[class_name] = keys
+        lines += _typed_dict(class_name, f"Settings {which}.", keys, bases)
         lines += _collector(function_name, keys)
 
     command = [sys.executable, "-m", "ruff", "format", "--stdin-filename", str(MODULE)]
@@ -118,15 +121,18 @@ def _type_of(key: str) -> str:
     return " | ".join(types)
 
 
-def _typed_dict(name: str, docstring: str, keys: Sequence[str]) -> Iterator[str]:
-    yield f'class {name}(TypedDict, total=False):\n    """{docstring}"""\n'
+def _typed_dict(name: str, docstring: str, all_keys: Sequence[str], bases: dict[str, list[str]]) -> Iterator[str]:
+    """Yield a class with those of ``all_keys`` that it does not inherit; ``bases`` has each base's keys."""
+    inherited = [key for base_keys in bases.values() for key in base_keys]
+    keys = [key for key in all_keys if key not in inherited]
+    yield f'class {name}({", ".join(reversed(bases)) or "TypedDict"}, total=False):\n    """{docstring}"""\n'
     for key in keys:
         yield f"    {keyword_of(key)}: {_type_of(key)}"
         if key in SETTINGS:
             meaning = "\n    ".join(textwrap.wrap(SETTINGS[key].help, DOCSTRING_WIDTH))
             yield f'    """{meaning}"""'
     yield "    # Whole groups"
-    yield from (f"    {group}: Any" for group in _groups_of(keys))
+    yield from (f"    {group}: Any" for group in _groups_of(keys) if group not in _groups_of(inherited))
     yield "    # Stored keys and aliases"
     for key in keys:
         yield from (f"    {keyword}: {_type_of(key)}" for keyword in _other_keywords(key))
