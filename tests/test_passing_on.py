@@ -19,14 +19,17 @@ from workbench.cli import doctor
 from workbench.cli.doctor_report import Diagnostic
 from workbench.cli.main import main
 from workbench.config import from_toml
+from workbench.dashboard.components.event_text import preset_words
 from workbench.dashboard.replay import exports
 from workbench.dashboard.replay.recording import Recording
+from workbench.dashboard.replay.tabs import settings_html
 from workbench.dashboard.start.run_list import summaries
 from workbench.dashboard.start.run_table import RunTable
 from workbench.dashboard.urls import PageAddress
 from workbench.exporters.api import WRITERS
 from workbench.exporters.redaction import redact_tape
 from workbench.protocol.records import SUPERVISOR, Kind, process_of
+from workbench.views import cards
 
 PLANTED = b"hunter"
 KEYED = ["--max-tokens", "512", "--cfg", '{"api_key": "hunter-22"}', "--db=pg://ann:hunter-23@db.invalid", "--pwd"]
@@ -76,6 +79,20 @@ def write_files_of_run(run, out):
         (out / name).write_bytes(content)
 
 
+def write_displays(run, out, capsys):
+    """Write what a notebook, `inspect` and the pages show of a run's settings."""
+    tape = wb.open_tape(run)
+    config = from_toml(tape.attrs["config"]).set(preset="tiny-4")
+    displays = [repr(tape.wb.summary()), cards.tape_card(tape), config._repr_html_(), preset_words(config)]
+    displays += [settings_html(Recording(run)), repr(summaries([run], 60.0))]
+    for flags in ([], ["--json"]):
+        capsys.readouterr()
+        assert main(["inspect", str(run), *flags]) == 0
+        displays.append("".join(capsys.readouterr().out.split()))  # lines are wrapped
+    for number, text in enumerate(displays):
+        (out / f"display-{number}.txt").write_text(text)
+
+
 @pytest.mark.usefixtures("one_worker")
 def test_no_file_has_a_planted_key(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
@@ -98,6 +115,7 @@ def test_no_file_has_a_planted_key(tmp_path, monkeypatch, capsys):
     rows = summaries([*runs, eventful], 60.0)
     table = SimpleNamespace(listed=rows, summary=rows.get, paths=dict.fromkeys(rows), _goodput={})
     (out / "runs.csv").write_bytes(RunTable.to_csv(table))
+    write_displays(runs[0], out, capsys)
     monkeypatch.setattr(doctor, "CHECKS", {})
     monkeypatch.setattr(doctor, "try_training_step", lambda: Diagnostic("step", "failed", "http://a:hunter-27@proxy"))
     capsys.readouterr()
@@ -107,6 +125,7 @@ def test_no_file_has_a_planted_key(tmp_path, monkeypatch, capsys):
     contents = {str(file.relative_to(out)): unpacked(file) for file in out.rglob("*") if file.is_file()}
     assert [name for name, content in contents.items() if PLANTED in content or PLANTED.hex().encode() in content] == []
     assert all(b"--max-tokens" in contents[name] for name in ("study.nc", "runs.csv", "script/tape.nc", "study.html"))
+    assert all(b"--max-tokens" in contents[f"display-{number}.txt"] for number in (2, 4, 6, 7))
     assert b"refuses" in contents["eventful/tape.nc"] and b"@proxy" in contents["doctor.txt"]
     assert from_toml((runs[0] / "config.toml").read_text()).script.command == tuple(commands[0])
     with safe_open(out / "safetensors", "numpy") as file:

@@ -31,8 +31,8 @@ from workbench.analysis.tables import (
     tables_of,
     variable,
 )
-from workbench.config import RunConfig, diff
-from workbench.config.differences import starting_point
+from workbench.config import RunConfig
+from workbench.config.differences import show_changes, show_settings, starting_point
 from workbench.config.length import RunLength, RunProgress, Spent
 from workbench.errors import ConfigError
 from workbench.protocol.records import Kind
@@ -129,7 +129,8 @@ def facts(source: TableSource, *, written: bool = False) -> RunFacts:
     length = RunLength() if imported else RunLength.of(config)
     progress = measure_progress(tables, length)
     has_no_more = imported or (state == FINISHED and length.has_budget)
-    first = {key: None if imported else getattr(config, key) for key in SHOWN}
+    shown = show_settings(config)
+    first = {key: None if imported else shown[key] for key in SHOWN}
     changes = [change for change in settings_changed(tables) if not change.get("rolled_back")]
     live = {key: value for change in changes for key, value in change["values"].items()}
     return {
@@ -140,7 +141,7 @@ def facts(source: TableSource, *, written: bool = False) -> RunFacts:
         "preset": config.preset,
         "config": first,
         "config_last": {key: live.get(key, value) for key, value in first.items()},
-        "changed": {key: list(values) for key, values in diff(base, config).items()},
+        "changed": {key: list(values) for key, values in show_changes(base, config).items()},
         "state": state,
         "state_reason": tables.end_reason,
         "closed": closed,

@@ -10,12 +10,26 @@ from workbench.config.defaults import preset_defaults
 from workbench.config.derived import SCRIPT_CHECKPOINTS, SCRIPT_DEFAULTS
 from workbench.config.keys import flatten
 from workbench.config.schema import RunConfig
+from workbench.utils.keys.redactor import KeyRedactor
 
 
 def diff(a: RunConfig, b: RunConfig) -> dict[str, tuple[Any, Any]]:
     """Return the keys whose values differ, with the value in ``a`` and the value in ``b``."""
     values = flatten(b)
     return {key: (value, values[key]) for key, value in flatten(a).items() if value != values[key]}
+
+
+def show_settings(config: RunConfig) -> dict[str, Any]:
+    """Return all settings for anything that a person sees or passes on: without the keys in a command or an option."""
+    shown: dict[str, Any] = KeyRedactor(command=config.script.command).data(flatten(config))
+    return shown
+
+
+def show_changes(base: RunConfig, config: RunConfig) -> dict[str, tuple[Any, Any]]:
+    """Return `diff` with the values of `show_settings`."""
+    base_values = show_settings(base)
+    values = show_settings(config)
+    return {key: (base_values[key], values[key]) for key in diff(base, config)}
 
 
 def find_preset(config: RunConfig) -> RunConfig:

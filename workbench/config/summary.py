@@ -1,11 +1,8 @@
 """A configuration in short: its preset, and what differs from it."""
 
-from typing import Any
-
-from workbench.config.differences import diff, find_preset
-from workbench.config.keys import METHOD, as_typed, flatten
+from workbench.config.differences import diff, find_preset, show_settings
+from workbench.config.keys import METHOD, as_typed
 from workbench.config.schema import RunConfig
-from workbench.utils.keys.redactor import KeyRedactor
 
 
 def list_changed_keys(base: RunConfig, config: RunConfig) -> list[str]:
@@ -17,12 +14,8 @@ def list_changed_keys(base: RunConfig, config: RunConfig) -> list[str]:
 
 
 def format_values(config: RunConfig) -> dict[str, str]:
-    """Return the method and all settings as Python literals, by key.
-
-    Access keys, as in a script's command, are hidden, because a notebook stores its outputs.
-    """
-    values: dict[str, Any] = {METHOD: config.method, **flatten(config)}
-    values = KeyRedactor(command=config.script.command).data(values)
+    """Return the method and all settings as Python literals, by key."""
+    values = {METHOD: config.method, **show_settings(config)}
     return {key: repr(as_typed(key, value)) for key, value in values.items()}
 
 

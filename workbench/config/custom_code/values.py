@@ -10,6 +10,7 @@ from functools import partial
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
+from workbench.config.custom_code.variable_keys import TextWriter
 from workbench.errors import ConfigError
 from workbench.host.jax_internals import is_initializer
 from workbench.utils.signatures import read_signature
@@ -173,7 +174,7 @@ def literal_of(value: Any) -> str | None:
     if is_longer(value, ELEMENTS_MAX):
         return None
     try:
-        return _write_literal(value)
+        return _write_literal(value, TextWriter())
     except _NoLiteral:
         return None
 
@@ -182,23 +183,26 @@ class _NoLiteral(Exception):
     """A value is no constant, or holds something that is none."""
 
 
-def _write_literal(value: Any) -> str:
+def _write_literal(value: Any, texts: TextWriter) -> str:
     kind = type(value)
+    write_member = partial(_write_literal, texts=texts)
     if kind is float and not math.isfinite(value):
         return f'float("{value}")'
-    if value is None or kind in (bool, int, float, str, bytes):
+    if value is None or kind in (bool, int, float):
         return repr(value)
+    if kind in (str, bytes):
+        return texts.write(value)
     if kind in (tuple, list, set, frozenset):
-        return f"{kind.__name__}([{', '.join(map(_write_literal, value))}])"
+        return f"{kind.__name__}([{', '.join(map(write_member, value))}])"
     if kind is dict:
-        return write_dict(value, _write_literal)
+        return write_dict(value, write_member)
     if type(kind).__module__ == "numpy" and getattr(value, "isbuiltin", False):
         return f'numpy.dtype("{value.name}")'
 
     is_array = kind.__module__ == "numpy" and hasattr(value, "dtype")
     if not is_array or value.size > ARRAY_MAX or value.dtype.kind not in "biuf":
         raise _NoLiteral
-    array = f'numpy.array({_write_literal(value.tolist())}, "{value.dtype}")'
+    array = f'numpy.array({write_member(value.tolist())}, "{value.dtype}")'
     if value.ndim:
         return array
     return f"{array}[()]"

@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from typing import Any
 
-from workbench.config import PRESETS, RunConfig, diff
-from workbench.config.differences import starting_point
+from workbench.config import PRESETS, RunConfig
+from workbench.config.differences import show_changes, starting_point
 from workbench.config.keys import as_typed
 from workbench.config.script_trust import value_as_text
 from workbench.protocol.details import Detail
@@ -230,7 +230,7 @@ def preset_words(config: RunConfig) -> str:
         return f"preset {config.preset}"
 
     changes = []
-    for key, (_preset_value, value) in diff(starting_point(config), config).items():
+    for key, (_preset_value, value) in show_changes(starting_point(config), config).items():
         if key != "seed":
             changes.append(f"{key} = {value_as_text(as_typed(key, value))}")
     clauses = [f"preset {config.preset}", *changes[:NAMED_MAX]]

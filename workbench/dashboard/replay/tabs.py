@@ -7,9 +7,9 @@ from typing import Any
 
 from workbench.analysis.metrics.incidents import settings_changed
 from workbench.analysis.tables import tables_of
-from workbench.config import PRESETS, RunConfig, diff, flatten
+from workbench.config import PRESETS, RunConfig
 from workbench.config.capabilities import steps_in_process
-from workbench.config.differences import starting_point
+from workbench.config.differences import show_changes, show_settings, starting_point
 from workbench.config.keys import all_as_typed, as_typed
 from workbench.config.script_limits import why_ignored
 from workbench.dashboard.components import style
@@ -156,16 +156,16 @@ class EventsTab:
 def settings_html(recording: Recording) -> str:
     """Return the settings at the start of a run that differ from its preset, where it came from, and all as TOML."""
     attrs = recording.tape.attrs
-    toml = str(attrs.get("config") or "")
     origin = _origin_html(attrs)
-    if attrs.get("imported") or not toml.strip():
+    if attrs.get("imported") or not str(attrs.get("config") or "").strip():
         return html(t'<h2>Settings</h2><p class="quiet">This tape does not include the run settings.</p>{origin}')
 
     tables = tables_of(recording.tape)
     config = tables.config
+    settings = all_as_typed(show_settings(config))
     if not steps_in_process(config):  # a script ignores some of the stored settings
-        settings = all_as_typed(flatten(config))
-        toml = write_toml({key: value for key, value in settings.items() if not why_ignored(key)})
+        settings = {key: value for key, value in settings.items() if not why_ignored(key)}
+    toml = write_toml(settings)
 
     changes = ""
     change_rows = []
@@ -183,7 +183,7 @@ def _differences_html(config: RunConfig) -> str:
     """Return the settings that differ from the run's preset, or from the defaults."""
     base_name = config.preset if config.preset in PRESETS else "default"
     rows = []
-    for key, (base_value, value) in diff(starting_point(config), config).items():
+    for key, (base_value, value) in show_changes(starting_point(config), config).items():
         text = text_of(as_typed(key, value))
         if key != "script.command":  # it stays whole, since the reader may decide here whether to trust it
             text = text[:VALUE_MAX]

@@ -27,6 +27,7 @@ from workbench.analysis.run_summary import SHOWN, facts, measure_progress
 from workbench.analysis.tables import tables_of
 from workbench.config import RunConfig, from_toml
 from workbench.config.aliases import known_key
+from workbench.config.differences import show_settings
 from workbench.config.keys import all_as_typed, flatten, parse, quote_value
 from workbench.config.length import RunLength, Spent
 from workbench.config.typed_settings import TYPED
@@ -201,7 +202,7 @@ def _read_settings(path: Path) -> tuple[Mapping[str, Any], RunLength]:
 @lru_cache(KEPT_MAX)
 def _parse_settings(text: str) -> tuple[Mapping[str, Any], RunLength]:
     config = from_toml(text)
-    settings = {key: value for key, value in flatten(config).items() if key not in NOT_SETTINGS}
+    settings = {key: value for key, value in show_settings(config).items() if key not in NOT_SETTINGS}
     return settings, RunLength.of(config)
 
 

@@ -40,12 +40,16 @@ def names_key(name: str) -> bool:
     return _names_key(name[-NAME_LENGTH_MAX:])
 
 
-def list_variable_keys() -> list[str]:
-    """Return the keys in this process's environment."""
-    names = [name for name in os.environ if name != "PWD"]
-    certain = [os.environ.get(name, "") for name in names if names_key(name)]
-    likely = [os.environ.get(name, "") for name in names if _IN_VARIABLE.search(name)]  # GH_TOKEN_RO, TOKEN_BUDGET
-    return [*certain, *(value for value in likely if not _PATH_OR_NUMBER.fullmatch(value))]
+def find_variable_keys() -> dict[str, str]:
+    """Return the keys in this process's environment, by the names of their variables."""
+    keys = {}
+    for name in os.environ:
+        is_certain = names_key(name) and name != "PWD"
+        if is_certain or _IN_VARIABLE.search(name):  # GH_TOKEN_RO, but also TOKEN_BUDGET
+            value = os.environ.get(name, "")
+            if is_certain or not _PATH_OR_NUMBER.fullmatch(value):
+                keys[name] = value
+    return keys
 
 
 @functools.lru_cache(maxsize=4096)

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any
 
-from workbench.utils.keys.names import list_variable_keys
+from workbench.utils.keys.names import find_variable_keys
 from workbench.utils.keys.search import WORD_END, KeySpan, TextKind, find_keys
 
 HIDDEN = "…"
@@ -47,7 +47,7 @@ class KeyRedactor:
     def __init__(self, secrets: Iterable[str] = (), command: Sequence[str] = (), is_tagged: bool = False) -> None:
         line = WORD_END.join(command)
         keys = [line[start:end] for start, end in islice(find_keys(line, TextKind.COMMAND), COMMAND_KEYS_MAX)]
-        keys += list_variable_keys()
+        keys += find_variable_keys().values()
         self._known = {*filter(None, secrets), *(key for key in keys if len(key) >= KNOWN_LENGTH_MIN)}
         self._is_tagged = is_tagged
 

@@ -24,7 +24,6 @@ from workbench.tape import being_written
 from workbench.tape.notes import read_note
 from workbench.tape.run_files import folder_of
 from workbench.utils.formatting import moment
-from workbench.utils.keys.redactor import KeyRedactor
 from workbench.views import incident_text
 from workbench.views.alt_text import caption
 from workbench.views.markup import html, join
@@ -279,9 +278,8 @@ def _render_settings(run: RunFacts) -> Markup:
     base = "the defaults"
     if run["preset"]:
         base = f"the preset {run['preset']}"
-    # A command is redacted while its words are still apart, since they tell where an access key ends.
     # "changed" has for each setting the preset's value and the run's.
-    changed = KeyRedactor().data({key: value for key, (_, value) in run["changed"].items() if key != "preset"})
+    changed = {key: value for key, (_, value) in run["changed"].items() if key != "preset"}
     if not changed:
         return document.card("Settings", html(t"<p>Same as {base}.</p>"))
 
