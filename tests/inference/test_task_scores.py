@@ -256,6 +256,19 @@ def test_the_perplexity_of_a_missing_field_is_refused(run, tmp_path):
     assert wb.evaluate_tasks(run, write_perplexity(tmp_path, texts=["text"]))["value"].notnull().all()
 
 
+@pytest.mark.parametrize("setting", ["doc_to_text", "doc_to_target"])
+def test_a_word_that_names_no_field_is_refused(run, tmp_path, loaded, setting):
+    settings = {
+        "output_type": "loglikelihood",
+        "doc_to_text": "question",
+        "doc_to_target": "answer",
+        setting: "qestion",
+    }
+    task = local_tasks.write_task(tmp_path, "misspelt", [{"question": "sky:", "answer": "blue"}], **settings)
+    assert refusal_of(run, task) == "bad_task"
+    assert loaded == []
+
+
 def test_an_empty_data_file_is_named(run, tmp_path):
     with pytest.raises(wb.ConfigError, match="data file empty"):
         wb.evaluate_tasks(run, write_perplexity(tmp_path, texts=[]))

@@ -31,6 +31,7 @@ BOOTSTRAP_DRAWS = 1000
 SCORING_KEYS = ("output_type", "metric_list", "filter_list", "process_results", "repeats")
 """Settings of a task that decide its score, but not its requests."""
 NO_FILTER = "none"
+_FIELD_NAME = re.compile(r"[^\W\d][\w.-]*(?<![.-])")
 _ADDRESS = re.compile(r" at 0x[0-9a-f]+")
 
 
@@ -73,7 +74,7 @@ class TaskSuite:
             self._rewind()
             for name, task in self._tasks.items():
                 task.build_all_requests(limit=limit)
-                _refuse_missing_text_field(task)
+                _refuse_missing_fields(task, is_local=source.is_local)
                 if source.is_local:  # a published task must keep its published score, flaws included
                     _refuse_labels_outside_choices(task)
                 self.setups[name] = _describe_task(task)
@@ -164,18 +165,23 @@ def _refuse_unsupported(task: Any) -> None:
         read_decoding(task.get_config("generation_kwargs") or {}, task.task_name)
 
 
-def _refuse_missing_text_field(task: Any) -> None:
-    """Refuse the perplexity of a field that the documents lack, since lm-eval would score the field's name."""
-    if task.OUTPUT_TYPE != "loglikelihood_rolling":
-        return
-    field = task.get_config("doc_to_target")
-    request = task.instances[0]
-    if request.args == (field,) and field not in request.doc:
-        line = (
-            f"the task {task.task_name} has doc_to_target: {field}, but its documents have no such field; "
-            f"allowed: {', '.join(request.doc)}"
-        )
-        raise ConfigError(line, code="bad_task", key=task.task_name)
+def _refuse_missing_fields(task: Any, is_local: bool) -> None:
+    """Refuse a prompt or a target that is one word and no field, since lm-eval would use that word itself."""
+    settings = []
+    if is_local:
+        settings = ["doc_to_text", "doc_to_target"]
+    elif task.OUTPUT_TYPE == "loglikelihood_rolling":
+        settings = ["doc_to_target"]
+
+    document = task.instances[0].doc
+    for setting in settings:
+        field = task.get_config(setting)
+        if isinstance(field, str) and _FIELD_NAME.fullmatch(field) and field not in document:
+            line = (
+                f"the task {task.task_name} has {setting}: {field}, but its documents have no such field; "
+                f"allowed: {', '.join(document)}; for the word itself, write \"{{{{'{field}'}}}}\""
+            )
+            raise ConfigError(line, code="bad_task", key=task.task_name)
 
 
 def _refuse_labels_outside_choices(task: Any) -> None:
