@@ -59,7 +59,7 @@ def test_parquet_holds_durations_in_a_unit_of_its_own(tmp_path):
 def test_a_cell_in_quotes_may_span_lines(read, caplog):
     reason = '"GPU #3\nfell off\n\nthe bus\nagain"'
     log = read(f"node,why,start,end\na,{reason},2026-03-01,2026-03-02\nb,NIC,2026-03-02,2026-03-04\n")
-    assert (log.nodes, log.repairs_s.tolist(), caplog.messages) == (2, [86_400, 172_800], [])
+    assert (len(set(log.node)), log.repairs_s.tolist(), caplog.messages) == (2, [86_400, 172_800], [])
 
 
 @pytest.mark.parametrize(

@@ -64,7 +64,7 @@ def test_a_row_for_each_failure_is_read_as_well(tmp_path) -> None:
     (tmp_path / "lanl.csv").write_text(rows)
     log = wb.read_failures(tmp_path / "lanl.csv")
     assert log.repairs_s.tolist() == [2 * HOUR]
-    assert (log.nodes, log.counts["overlapping"], log.counts["without_end"]) == (2, 1, 1)
+    assert (log.nodes, log.counts["overlapping"], log.counts["without_end"]) == (None, 1, 1)
 
 
 def test_times_in_days_are_known_of_the_trace_that_has_them(tmp_path) -> None:

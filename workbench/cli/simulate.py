@@ -48,7 +48,9 @@ def add_simulate(parser: Parser) -> None:
     parser.flag("--quorum K", "learners that a round waits for (0: all)", int)
     parser.flag("--tokens N", "also report the days and the cost of training on N tokens, as in 1T")
     parser.flag("--log FILE", "failure log (CSV, JSON, Parquet) to take the failures and repair times from", Path)
-    parser.flag("--nodes N", "number of nodes of the logged cluster (default: those that the log names)", int)
+    parser.flag(
+        "--nodes N", "number of nodes of the logged cluster (needed unless the log lists healthy ones too)", int
+    )
     parser.flag("--node-chips N", "number of chips in each node of the logged cluster (default: 8)", int, 8)
     parser.flag("--log-unit UNIT", "unit of the log's times, if they are numbers: s, min, h, d, …")
     what = parser.add_mutually_exclusive_group()

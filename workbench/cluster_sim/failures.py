@@ -32,8 +32,8 @@ class FailureLog:
     ----------
     name : str
         Of the file.
-    nodes : int
-        Number of nodes in the log, failed or not.
+    nodes : int or None
+        Number of the cluster's nodes, failed or not; None if neither the caller nor the log tells it.
     start_s, end_s : ndarray (failure,)
         Seconds since the first row of the log; infinite for an unknown end.
     counts : dict of str to int
@@ -44,7 +44,7 @@ class FailureLog:
     """
 
     name: str
-    nodes: int
+    nodes: int | None
     days: float
     start_s: Array = field(repr=False)
     end_s: Array = field(repr=False)
@@ -60,13 +60,23 @@ class FailureLog:
     @property
     def per_node_day(self) -> float:
         """Interruptions of a node in a day."""
-        return len(self.start_s) / (self.nodes * self.days)
+        return len(self.start_s) / self._count_node_days()
 
     @property
     def away(self) -> float:
         """Mean share of the nodes that was away."""
         took = np.minimum(self.end_s, self.days * DAY_S) - self.start_s
-        return float(took.sum() / (self.nodes * self.days * DAY_S))
+        return float(took.sum() / (self._count_node_days() * DAY_S))
+
+    def _count_node_days(self) -> float:
+        if self.nodes is None:
+            raise ConfigError(
+                f"{self.name} names only nodes that failed, so it gives no failure rate; give the number of all nodes "
+                "of the logged cluster, as --nodes N (in Python, nodes=N of wb.read_failures)",
+                code="conflict",
+                key="nodes",
+            )
+        return self.nodes * self.days
 
     def fit(self, law: str = "weibull") -> RepairFit:
         """Fit a distribution to the repair times; open failures are censored.
@@ -100,7 +110,8 @@ class FailureLog:
         length_s = estimate_seconds(config) if in_s is None else in_s
         if not 0 < length_s < math.inf:
             raise ConfigError(f"a failure log cannot happen in {length_s:g} s; allowed: any time above 0")
-        names = _drawn(sorted(set(self.node.tolist())), config)
+        failed_nodes = sorted(set(self.node.tolist()))
+        names = _drawn(failed_nodes, config)
         scale = length_s / (self.days * DAY_S)
         ends_known = bool(np.isfinite(self.end_s).any())
         kills: list[dict[str, Any]] = []
@@ -113,7 +124,7 @@ class FailureLog:
         check_total(f"kills from {self.name}", len(kills), DRAWN_FAULTS_MAX, "faults", "take a part of the log")
         played = "".join(f"# L{learner} plays node {name!a}\n" for learner, name in enumerate(names))
         note = (
-            f"{self.name}: {_counted(len(self.start_s), 'failure')} among {_counted(self.nodes, 'node')} in "
+            f"{self.name}: {_counted(len(self.start_s), 'failure')} of {_counted(len(failed_nodes), 'node')} in "
             f"{self.days:.3g} days; {_counted(len(names), 'learner')} of {config.learners} play a node each, which "
             f"makes {_counted(len(kills), 'kill')} in {length_s:.4g} s of the run (--faults-in TIME for another length)"
         )

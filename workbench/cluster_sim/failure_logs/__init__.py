@@ -29,8 +29,8 @@ def read_failures(
     path : path
         CSV, JSON (a list, or one row per line), Parquet, or the output of ``sacct``.
     nodes : int, optional
-        Number of nodes of the cluster; by default the nodes in the log, which overestimates the failure rate if other
-        nodes never failed.
+        Number of nodes of the cluster; a failure rate needs it, unless the log also lists the nodes that never
+        failed, as a list of jobs or of states does.
     unit : str, optional
         Unit of numeric times: ns, us, ms, s, min, h or d. Seconds since 1970 need none. It also applies to durations
         whose unit neither the cell nor the header names.
@@ -90,4 +90,6 @@ def _log(name: str, failures: RawFailures, nodes: int | None, days: float | None
         raise ConfigError(f"all rows of {name} are of one moment; say what time it covers, as days=30")
     order = np.argsort(start, kind="stable")
     times = (start - first)[order], (end - first)[order]
-    return FailureLog(name, nodes or seen, days or span, *times, failures.counts, failures.node[order])
+    if nodes is None and failures.lists_healthy:
+        nodes = seen
+    return FailureLog(name, nodes, days or span, *times, failures.counts, failures.node[order])

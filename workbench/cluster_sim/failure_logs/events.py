@@ -56,7 +56,23 @@ def failures_of_table(table: FailureTable, unit: str | None) -> RawFailures:
     counts["unsorted"] = int((np.diff(times[np.isfinite(times)]) < 0).sum())
     all_times = np.concatenate([times, end])
     covers = float(np.nanmin(times)), float(all_times[np.isfinite(all_times)].max())
-    return RawFailures(nodes[kept], start[kept], end[kept], len(set(nodes)), counts, covers)
+    lists_healthy = state is not None and _lists_healthy(nodes, _read_states(table, state), set(nodes[kept]))
+    return RawFailures(nodes[kept], start[kept], end[kept], len(set(nodes)), counts, covers, lists_healthy)
+
+
+def _lists_healthy(nodes: Array, states: Array, failed_nodes: Collection[str]) -> bool:
+    """Return whether a log tells the state of nodes that never failed; ``nodes`` and ``states`` are (row,).
+
+    One ``up`` does not show that, since it may end a failure from before the log.
+    """
+    returned_nodes = set()
+    for node, state in zip(nodes.tolist(), states.tolist(), strict=True):
+        if node in failed_nodes or state not in UP | WELL:
+            continue
+        if state not in UP or node in returned_nodes:
+            return True
+        returned_nodes.add(node)
+    return False
 
 
 def _read_states(table: FailureTable, column: str) -> Array:

@@ -14,7 +14,7 @@ class RawFailures(NamedTuple):
     """Failures in the log's own times [s]; an end is NaN if unknown, infinite if the node stayed away.
 
     ``seen`` is the number of nodes in the log, ``counts`` as in `FailureLog`. The log ``covers`` the time from its
-    first to its last row.
+    first to its last row. It ``lists_healthy`` nodes if it also tells of those that never failed.
     """
 
     node: Array
@@ -23,6 +23,7 @@ class RawFailures(NamedTuple):
     seen: int
     counts: dict[str, int]
     covers: tuple[float, float]
+    lists_healthy: bool
 
 
 def joined_outages(failures: RawFailures) -> RawFailures:

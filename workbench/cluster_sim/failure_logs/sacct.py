@@ -109,7 +109,7 @@ def failures_of_jobs(table: FailureTable, unit: str | None = None) -> RawFailure
     node_of, failed_s, until_s, guesses = map(np.array, zip(*outages, strict=True))
     counts = {"ignored": len(nodes) - len(outages), "guessed": int(guesses.sum()), "rows": len(nodes)}
     covers = float(start.min()), float(np.nanmax([start, end]))
-    return RawFailures(node_of, failed_s, until_s, len(starts), NONE | counts, covers)
+    return RawFailures(node_of, failed_s, until_s, len(starts), NONE | counts, covers, lists_healthy=True)
 
 
 def _select_jobs(table: FailureTable, column_of: dict[str, str]) -> FailureTable:
