@@ -30,7 +30,7 @@ from workbench.config import load
 from workbench.datasets import DataLoader, open_text
 from workbench.datasets.prepare import data_warnings
 
-config = load(data={"path": sys.argv[1], "tokenizer": sys.argv[2]}, model={"context": 1024})
+config = load(data={"path": sys.argv[1], "tokenizer": sys.argv[2]}, model={"seq_len": 1024})
 began, began_cpu = time.perf_counter(), time.process_time()
 text = open_text(config.data)
 opening_cpu = time.process_time() - began_cpu

@@ -21,11 +21,11 @@ from workbench.cli.main import main
 from workbench.sweeps.training import faults_of
 
 RUNS = 100
-SMALL = {"layers": 2, "width": 16, "heads": 2, "kv_heads": 1, "mlp": 32, "context": 16}
+SMALL = {"layers": 2, "width": 16, "heads": 2, "kv_heads": 1, "mlp": 32, "seq_len": 16}
 
 
 def _trained(out: Path) -> Path:
-    config = wb.preset("tiny-4").set(model=SMALL, inner={"batch": 2}, eval_batches=1, checkpoint_every=0)
+    config = wb.preset("tiny-4").set(model=SMALL, inner={"batch_size": 2}, eval_batches=1, checkpoint_every=0)
     return wb.train_virtual(config, out=out, faults=faults_of(config, "mtbf=40s,kinds=kill")).path
 
 

@@ -26,7 +26,7 @@ from workbench.utils.environ import child_environment
 
 WIDE = {"layers": 6, "width": 512, "heads": 8, "kv_heads": 4, "mlp": 1600}
 MODELS = {
-    "20M on bytes": wb.preset("tiny-4").set(model=WIDE, inner={"batch": 4}),
+    "20M on bytes": wb.preset("tiny-4").set(model=WIDE, inner={"batch_size": 4}),
     "llama-20m": wb.preset("llama-20m"),
 }
 PEAKS = {"llama-20m": 0.9}

@@ -110,7 +110,9 @@ def cpu_s(function: Callable[[], object]) -> float:
 
 
 def measure(name: str, model: Callable[..., object], data: Callable[..., object]) -> list[Row]:
-    config = load(model=model, data=data, fragments=1, inner={"accumulation": 2, "optimizer": decay_matrices})
+    config = load(
+        model=model, data=data, fragments=1, inner={"gradient_accumulation_steps": 2, "optimizer": decay_matrices}
+    )
     program = TrainingProgram(config, open_text(config.data))
     weights = initial_weights(config)
     batch = program.batch(0, 1)

@@ -24,7 +24,7 @@ WAIT_MAX_NS = 1.5
 """Most that the device may wait in a merge, for each parameter of the fragment and each learner [ns]."""
 STEP_S = 0.143
 """Assumed step of ``llama-150m`` on a GPU."""
-MODEL = {"layers": 4, "width": 768, "heads": 12, "kv_heads": 12, "mlp": 2048, "context": 16}
+MODEL = {"layers": 4, "width": 768, "heads": 12, "kv_heads": 12, "mlp": 2048, "seq_len": 16}
 """Four fragments of 7.2M parameters."""
 FRAGMENTS = 4
 WARM_MERGES = 8

@@ -64,7 +64,7 @@ def train_alone(program: TrainingProgram, learner: int, steps: int, every: int) 
 def alone(arguments: argparse.Namespace) -> Path:
     """Each learner of the preset alone, as many own steps as asked for; written after every learner."""
     config = RunConfig(**PRESETS[arguments.preset], preset=arguments.preset, seed=arguments.seed)
-    config = replace(config, inner=replace(config.inner, horizon=arguments.steps, rate=arguments.rate))
+    config = replace(config, inner=replace(config.inner, decay_steps=arguments.steps, learning_rate=arguments.rate))
     program = TrainingProgram(config, open_text(config.data))
     program.warm_up()
     learners: list[dict[str, Any]] = []

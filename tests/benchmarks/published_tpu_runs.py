@@ -12,7 +12,7 @@ from workbench.config import RunConfig
 
 CHIPS = 8
 PEAK = 918e12
-SHAPE = {"layers": 32, "width": 4096, "heads": 32, "kv_heads": 8, "mlp": 14336, "context": 8192}
+SHAPE = {"layers": 32, "width": 4096, "heads": 32, "kv_heads": 8, "mlp": 14336, "seq_len": 8192}
 
 
 class PublishedRun(NamedTuple):
@@ -30,7 +30,7 @@ class PublishedRun(NamedTuple):
     @property
     def config(self) -> RunConfig:
         model = SHAPE | {"vocab": self.vocab, "tie_embeddings": False, "remat_policy": "keep_attention"}
-        inner = {"batch": CHIPS * self.sequences, "accumulation": 1, "mesh": f"data={CHIPS}"}
+        inner = {"batch_size": CHIPS * self.sequences, "gradient_accumulation_steps": 1, "mesh": f"data={CHIPS}"}
         return wb.preset("llama-1b").set(model=model, inner=inner)
 
 
