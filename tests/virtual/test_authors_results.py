@@ -128,7 +128,6 @@ def test_an_asynchronous_run_ends_at_their_servers_params(method, result, settin
     assert error(params, THEIRS[result]["params"]) < EQUAL
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("correction", "is_equal"), [("all_learners", True), ("salf", False)])
 def test_salf_ends_at_their_params_only_with_their_divisor(correction, is_equal, tmp_path):
     depths = np.array([list(map(int, depths)) for depths in THEIRS["salf"]["depths"].split()])  # (round, learner)
@@ -143,14 +142,12 @@ def test_salf_ends_at_their_params_only_with_their_divisor(correction, is_equal,
     assert distance < EQUAL if is_equal else distance > 0.05
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("plan", THEIRS["adel_fl"]["plans"])
 def test_the_optimal_deadlines_are_theirs(plan):
     depths = planned_depths(plan["learners"], plan["layers"], len(plan["depths"]), plan["mean_depth"])
     assert depths == pytest.approx(plan["depths"], rel=EQUAL)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("learners", "layers", "rounds", "mean_depth"), [(1, 1, 1, 1.0), (2, 1, 1000, 0.6), (64, 200, 1000, 300.0)]
 )
@@ -160,7 +157,6 @@ def test_optimal_deadlines_shrink_and_use_the_whole_time_at_any_size(learners, l
     assert (np.diff(depths) <= 0).all() and depths.min() >= DEPTH_MIN
 
 
-@pytest.mark.slow
 def test_the_steps_of_a_run_end_at_their_deadlines(tmp_path):
     plan = THEIRS["adel_fl"]["plans"][0]
     shares = FORWARD + (1 - FORWARD) * np.array(plan["depths"]) / plan["layers"]
@@ -175,7 +171,6 @@ def test_the_steps_of_a_run_end_at_their_deadlines(tmp_path):
     assert wb.replay(run).report.bit_exact
 
 
-@pytest.mark.slow
 def test_deadlines_that_leave_no_time_for_a_backward_pass_are_refused(tmp_path):
     config = wb.RunConfig().set(data="workbench_manual", method="adel_fl").set(work="optimal_deadlines(factor=0.3)")
     with pytest.raises(wb.ConfigError) as refused:
@@ -186,7 +181,6 @@ def test_deadlines_that_leave_no_time_for_a_backward_pass_are_refused(tmp_path):
 STAGES = {"inner.delay_per": "stage", "inner.gradient_delay": 2, "sync_interval": 6, "rounds": 4}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("donate", ["never", "always"])
 def test_three_stages_that_drain_end_at_ravnests_params(donate, tmp_path):
     schedule = {"inner.lr_schedule": "cosine", "inner.warmup_steps": 3}
@@ -194,7 +188,6 @@ def test_three_stages_that_drain_end_at_ravnests_params(donate, tmp_path):
     assert error(params, THEIRS["ravnest_stages"]["params"]) < EQUAL
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "key"),
     [
@@ -209,13 +202,11 @@ def test_stages_that_cannot_be_made_or_drained_are_refused(settings, key, tmp_pa
     assert refused.value.key == key
 
 
-@pytest.mark.slow
 def test_ravnest_differs_by_the_gradient_that_stays_in_flight_over_an_average():
     params, _ = train("ravnest", {"sync_interval": 12, "rounds": 4})
     assert error(params, THEIRS["ravnest"]["params"]) == pytest.approx(0.028, abs=0.001)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("case", THEIRS["adloco"]["requests"])
 def test_the_norm_test_asks_for_their_batch(case):
     count = case["learners"]
@@ -225,7 +216,6 @@ def test_the_norm_test_asks_for_their_batch(case):
     assert requested_batch(8, merge, case["eta"]) == case["batch"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("case", THEIRS["adloco"]["switches"])
 def test_a_batch_is_accumulated_like_theirs_and_rounded_up_to_a_power_of_two(case):
     rounded = 2 ** int(np.ceil(np.log2(case["batch"])))
@@ -248,7 +238,6 @@ def muon_params():
     return np.array(history)
 
 
-@pytest.mark.slow
 def test_muon_is_close_to_its_authors(muon_params):
     theirs = THEIRS["muon"]
     bias = slice(2)
@@ -259,7 +248,6 @@ def test_muon_is_close_to_its_authors(muon_params):
     assert error(muon_params[-1], theirs["params"]) == pytest.approx(0.014, abs=0.001)
 
 
-@pytest.mark.slow
 def test_muloco_has_another_muon_and_another_quantiser(muon_params):
     assert error(muon_params[-1], THEIRS["muloco"]["params"]) == pytest.approx(0.09, abs=0.001)
     values = np.random.RandomState(5).standard_normal(4096).astype(np.float32)

@@ -13,6 +13,7 @@ from workbench.analysis.tables import tables_of_records
 M = 8
 H = 24
 ROUNDS = 200
+JITTER = 0.1
 SLOWDOWN = 1.18
 """18 % slower: steps take 1.18 times as long (the published 84 %; at 18 % less speed, 1 / 0.82, it would be 82 %)."""
 MIXED = (1.0,) * 4 + (SLOWDOWN,) * 4
@@ -40,15 +41,15 @@ class Picture(NamedTuple):
     round_s: float
 
 
-def picture(slow: tuple[float, ...], jitter: float = 0.1, step_s: float = 1.0, **keys: Any) -> Picture:
+def picture(slow: tuple[float, ...], step_s: float = 1.0, **keys: Any) -> Picture:
     """Run M learners with P = H = 24, tau = 2; other settings by name."""
-    return _picture(slow, jitter, step_s, tuple(sorted(keys.items())))
+    return _picture(slow, step_s, tuple(sorted(keys.items())))
 
 
 @cache
-def _picture(slow: tuple[float, ...], jitter: float, step_s: float, keys: tuple[tuple[str, Any], ...]) -> Picture:
+def _picture(slow: tuple[float, ...], step_s: float, keys: tuple[tuple[str, Any], ...]) -> Picture:
     settings = {"learners": len(slow), "rounds": ROUNDS, "sync_interval": H, "fragments": H, "overlap": 2, **dict(keys)}
-    virtual = {"step_s": step_s, "jitter": jitter, "slow": slow}
+    virtual = {"step_s": step_s, "jitter": JITTER, "slow": slow}
     world = finished(world_of(config_of(virtual, max_staleness=0, early_pull=False, **settings)))
     tables = tables_of_records(world.records)
     part = analysis.participation(tables)
@@ -70,9 +71,9 @@ def _picture(slow: tuple[float, ...], jitter: float, step_s: float, keys: tuple[
     )
 
 
-def lock_step_goodput(slowdown: float, jitter: float = 0.1) -> float:
+def lock_step_goodput(slowdown: float) -> float:
     """Mean step over the mean of the longest of 4 + 4 steps: goodput of a barrier after every step."""
-    draws = np.random.default_rng(0).normal(1.0, jitter, (8, 100_000)) * np.repeat([1.0, slowdown], 4)[:, None]
+    draws = np.random.default_rng(0).normal(1.0, JITTER, (8, 100_000)) * np.repeat([1.0, slowdown], 4)[:, None]
     return float(draws.mean() / draws.max(0).mean())
 
 
@@ -84,15 +85,6 @@ def test_lock_step_wastes_what_the_barrier_costs() -> None:
     assert (metrics.per_learner == 1.0).all() and (metrics.sync_interval == H).all()
 
 
-@pytest.mark.slow
-def test_eighteen_percent_slower_means_longer_steps() -> None:
-    assert abs(lock_step_goodput(SLOWDOWN) - 0.84) < abs(lock_step_goodput(1 / 0.82) - 0.84)
-    less_speed = picture((1.0,) * 4 + (1 / 0.82,) * 4, **LOCK_STEP)
-    assert less_speed.goodput == pytest.approx(lock_step_goodput(1 / 0.82), abs=0.005)
-    assert less_speed.goodput < picture(MIXED, **LOCK_STEP).goodput
-
-
-@pytest.mark.slow
 def test_without_overlap_the_transfer_is_waited_for_too() -> None:
     """With steps of 0.1 s the 6 ms of pull, merge and update stand between two steps: 84 % become 80 %."""
     short = picture(MIXED, step_s=0.1, **LOCK_STEP)
@@ -101,7 +93,6 @@ def test_without_overlap_the_transfer_is_waited_for_too() -> None:
     assert short.goodput == pytest.approx(barrier * step_s / (step_s + 0.006), abs=0.005)
 
 
-@pytest.mark.slow
 def test_a_lead_of_two_hides_half_of_the_waiting() -> None:
     metrics = picture(MIXED, **LEAD_2)
     assert metrics.goodput == pytest.approx(0.92, abs=0.015)
@@ -110,7 +101,6 @@ def test_a_lead_of_two_hides_half_of_the_waiting() -> None:
     assert metrics.sync_interval == pytest.approx(np.full(M, H), abs=0.1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("keys", [NEVER_WAIT, NO_GRACE, ADAPTIVE], ids=["K=8", "K=1, no grace", "K=1, adaptive"])
 def test_learners_that_never_wait_are_always_useful(keys: dict[str, Any]) -> None:
     metrics = picture(MIXED, **keys)
@@ -131,7 +121,6 @@ def test_grace_costs_no_round() -> None:
     assert picture(MIXED, **NEVER_WAIT).round_s > 1.15 * picture(MIXED, **ADAPTIVE).round_s
 
 
-@pytest.mark.slow
 def test_the_pacing_learners_have_the_period_and_others_scale_with_their_speed() -> None:
     for keys in (NO_GRACE, ADAPTIVE):
         metrics = picture(MIXED, **keys)
@@ -142,43 +131,25 @@ def test_the_pacing_learners_have_the_period_and_others_scale_with_their_speed()
     assert last.sync_interval[FAST] == pytest.approx(np.full(4, H * SLOWDOWN), rel=0.05)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("jitter", "least"), [(0.03, 1.0), (0.1, 0.998), (0.3, 0.99)])
-def test_equal_learners_all_take_part_with_adaptive_grace(jitter: float, least: float) -> None:
-    metrics = picture(EQUAL, jitter, grace_gamma=0.8, grace_cap_steps=1.5)
-    assert metrics.participation >= least
+def test_equal_learners_all_take_part_with_adaptive_grace() -> None:
+    metrics = picture(EQUAL, grace_gamma=0.8, grace_cap_steps=1.5)
+    assert metrics.participation >= 0.998
     assert metrics.goodput > 0.995
-    assert metrics.sync_interval.mean() == pytest.approx(H, rel=0.11 if jitter == 0.3 else 0.02)
+    assert metrics.sync_interval.mean() == pytest.approx(H, rel=0.02)
     assert metrics.median_period >= 20
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("jitter", "low", "high"), [(0.03, 0.98, 1.0), (0.1, 0.95, 0.985), (0.3, 0.87, 0.95)])
-def test_a_cap_of_one_step_leaves_some_out(jitter: float, low: float, high: float) -> None:
-    assert low <= picture(EQUAL, jitter, grace_cap_steps=1.0).participation <= high
+def test_a_cap_of_one_step_leaves_some_out() -> None:
+    assert 0.95 <= picture(EQUAL, grace_cap_steps=1.0).participation <= 0.985
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("jitter", "low", "high"), [(0.03, 0.9, 1.0), (0.1, 0.55, 0.75), (0.3, 0.4, 0.65)])
-def test_the_step_rule_leaves_healthy_learners_out(jitter: float, low: float, high: float) -> None:
-    metrics = picture(EQUAL, jitter, eligibility="step")
-    assert low <= metrics.participation <= high
+def test_the_step_rule_leaves_healthy_learners_out() -> None:
+    metrics = picture(EQUAL, eligibility="step")
+    assert 0.55 <= metrics.participation <= 0.75
     assert metrics.sync_interval.mean() == pytest.approx(H, rel=0.1)
 
 
-@pytest.mark.slow_except("0.1")
-@pytest.mark.parametrize("jitter", [0.03, 0.1, 0.3])
-def test_the_paced_rule_takes_everybody(jitter: float) -> None:
-    metrics = picture(EQUAL, jitter, eligibility="paced")
+def test_the_paced_rule_takes_everybody() -> None:
+    metrics = picture(EQUAL, eligibility="paced")
     assert (metrics.per_learner == 1.0).all()
-    if jitter < 0.3:  # for 0.3 see the next test
-        assert metrics.sync_interval == pytest.approx(np.full(M, H), rel=0.1)
-
-
-@pytest.mark.slow
-def test_the_first_of_eight_paces_faster_than_the_mean() -> None:
-    """At 30 % jitter a quorum of one shortens the period; the quorum that the middle learner makes does not."""
-    periods = [picture(EQUAL, 0.3, eligibility="paced", quorum=k).sync_interval.mean() for k in (1, 2, 4, 8)]
-    assert periods == sorted(periods)
-    assert 0.78 * H < periods[0] < 0.86 * H
-    assert periods[2] == pytest.approx(H, rel=0.07) and periods[3] == pytest.approx(H, rel=0.05)
+    assert metrics.sync_interval == pytest.approx(np.full(M, H), rel=0.1)

@@ -53,7 +53,6 @@ def test_ledger_balances_and_every_state_is_the_donors(storm: list[Record]) -> N
     assert all(adopted.digest == left.digest for adopted, left in recoveries)
 
 
-@pytest.mark.slow
 def test_participation_is_that_of_a_run_without_faults(storm: list[Record]) -> None:
     share, each = storm_checks.shares(tables_of(storm))
     calm, _ = storm_checks.shares(tables_of(course(NO_FAULTS, LENGTH_NS // 5)))
