@@ -3,7 +3,7 @@
 from collections import Counter
 from pathlib import Path
 from statistics import median
-from typing import Any, NamedTuple
+from typing import Any
 
 import numpy as np
 
@@ -104,40 +104,3 @@ def shares(tables: Any) -> tuple[float, list[float]]:
     """Participation of the run, and of each learner."""
     participation = participation_of(tables)
     return float(participation.share), np.asarray(participation.per_learner).tolist()
-
-
-class Losses(NamedTuple):
-    """Validation losses of runs at one number of merged tokens: without faults, and in the storm."""
-
-    tokens: float
-    calm: list[float]
-    storm: list[float]
-    calm_final: list[float]
-    """Of the runs without faults at their ends, after more tokens."""
-
-    def assert_storm_within_spread(self) -> None:
-        """Assert that the storm's loss lies between those without faults at equal tokens and at the end.
-
-        It may be lower at equal tokens: merges in a storm hold fewer tokens, so more outer steps were made by then.
-        """
-        assert np.mean(self.storm) <= np.mean(self.calm) + self.spread, self
-        assert np.mean(self.storm) >= np.mean(self.calm_final) - self.spread, self
-
-    @property
-    def spread(self) -> float:
-        """Of the runs without faults."""
-        return max(self.calm) - min(self.calm)
-
-    def __str__(self) -> str:
-        return f"at {self.tokens:,.0f} merged tokens: without faults {self.calm}, in the storm {self.storm}"
-
-
-def losses_at_equal_tokens(calm: list[list[Record]], storm: list[list[Record]]) -> Losses:
-    """Each run's validation loss where the shortest of them was evaluated last."""
-    courses = [[of_kind(records, Kind.EVALUATED) for records in runs] for runs in (calm, storm)]
-    tokens = min(float(course[-1].tokens) for runs in courses for course in runs)
-    without, within = (
-        [float(np.interp(tokens, [r.tokens for r in course], [r.value for r in course])) for course in runs]
-        for runs in courses
-    )
-    return Losses(tokens, without, within, [course[-1].value for course in courses[0]])

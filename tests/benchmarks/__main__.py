@@ -38,11 +38,14 @@ BENCHMARKS = (
     "trial",
 )
 ASKED_FOR = (
+    "advice",
     "age",
     "ask",
     "bytes",
     "capacity",
     "corpus",
+    "equivalents",
+    "horizon",
     "life",
     "syncer_link",
     "syncer_memory",
@@ -56,11 +59,14 @@ ASKED_FOR = (
     "questions",
     "rejoin",
     "runs",
+    "soak",
     "step",
+    "storm",
     "study",
     "tasks",
     "timeline",
     "tuning",
+    "visitors",
     "what_if",
 )
 """Benchmarks that take many minutes: run only when they are named."""

@@ -28,8 +28,8 @@ from typing import Any, NamedTuple
 
 import workbench as wb
 from tests.benchmarks.footprint_meter import FootprintMeter, Usage
-from tests.benchmarks.rows import Row, print_rows
-from workbench.config.footprint import Work, estimate_footprint
+from tests.benchmarks.rows import Row, at_most, print_rows
+from workbench.config.footprint import Work, estimate_footprint, least_footprint
 from workbench.config.sizes import sizes_of
 from workbench.config.typed_settings import parse_sets
 
@@ -235,6 +235,8 @@ def rows_of(lives: Sequence[Life]) -> list[Row]:
             bound = ESTIMATE_OVER_PEAK_MIN if ratio < 1 else ESTIMATE_OVER_PEAK_MAX
             is_met = ESTIMATE_OVER_PEAK_MIN <= ratio <= ESTIMATE_OVER_PEAK_MAX
             rows.append(Row(f"  estimate over peak at {life.params / 1e6:.1f}M", ratio, "ratio", bound, is_met))
+            least_bytes = least_footprint(life.config, work, sizes_of(life.config)).host_bytes
+            rows.append(at_most("    lower bound over peak", least_bytes / life.peak_bytes(work), 1, "ratio"))
     return rows
 
 

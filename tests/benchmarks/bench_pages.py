@@ -2,7 +2,7 @@
 
 Run as ``python -m tests.benchmarks.bench_pages [PAIRS [WINDOW_S]]``.  The start page lists 300 runs.  The live
 page of a run of two learners is open and closed by turns; within a pair now the one, now the other comes first.
-With the argument ``ticks``, it measures only the CPU time of the live page's update, in about a minute.
+With the argument ``ticks``, it measures only the live page's update, in about a minute.
 """
 
 import os
@@ -22,11 +22,12 @@ from playwright.sync_api import sync_playwright
 from docs.make.pictures import served
 from tests.analysis.runs import CONFIG, simulated
 from tests.analysis.tapes import taped
-from tests.benchmarks.rows import Row, print_rows
+from tests.benchmarks import soak_server
+from tests.benchmarks.rows import Row, above, print_rows
 from tests.benchmarks.windows import Window, spread_of, watched
-from tests.dashboard import soak_server
 from tests.dashboard.tabs import ARGUMENTS, CHROMIUM
 from workbench.config import preset, to_toml
+from workbench.dashboard.live.page import CALM_S
 from workbench.engine.launch import launch
 from workbench.protocol.records import Kind
 from workbench.tape import Recorder
@@ -61,11 +62,15 @@ FIND = """
     return (performance.now() - began) / 1e3;
   };"""
 """Functions of a page: the first element of a selector, in shadow roots too; time from an act until it is seen [s]."""
+COUNT_FRAMES = """slider => {
+  window.frames_ = 0;
+  new MutationObserver(() => { window.frames_ += 1; }).observe(slider, { attributeFilter: ["aria-valuenow"] });
+}"""
 
 
 def run(pairs: int = PAIRS, window_s: float = WINDOW_S) -> list[Row]:
     """Measure start page and live page."""
-    with _open_folder_and_browser() as (folder, browser):
+    with open_folder_and_browser() as (folder, browser):
         return [
             *_start(folder / "many", browser),
             *_kills(folder / "kills", browser),
@@ -76,12 +81,12 @@ def run(pairs: int = PAIRS, window_s: float = WINDOW_S) -> list[Row]:
 
 def run_ticks() -> list[Row]:
     """Measure only the update of the live page."""
-    with _open_folder_and_browser() as (folder, browser):
+    with open_folder_and_browser() as (folder, browser):
         return _ticks(folder / "ticks", browser)
 
 
 @contextmanager
-def _open_folder_and_browser() -> Iterator[tuple[Path, Any]]:
+def open_folder_and_browser() -> Iterator[tuple[Path, Any]]:
     chromium = next(filter(None, map(shutil.which, CHROMIUM)), None)
     with tempfile.TemporaryDirectory() as name, sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=chromium, args=ARGUMENTS)
@@ -166,13 +171,18 @@ def _ticks(root: Path, browser: Any) -> list[Row]:
     with soak_server.measured(root) as server:
         page = _page(browser)
         page.goto(server.served.url(server.served.control, "live", f"{root.name}/{soak_server.NAME}"))
-        page.locator(".cell").first.wait_for()
+        page.locator(f'.cell[data-learner="{soak_server.LEARNERS - 1}"][data-state="training"]').wait_for()
+        page.get_by_role("slider", name="cursor").evaluate(COUNT_FRAMES)
         before = server.figures()
         time.sleep(WATCHED_S)
+        frames = page.evaluate("window.frames_")
         after = server.figures()
         page.close()
     tick_s = (after["tick_s"] - before["tick_s"]) / (after["ticks"] - before["ticks"])
-    return [_limited(f"CPU time of a tick with {soak_server.LEARNERS} learners", [tick_s], TICK_LIMIT_S)]
+    return [
+        _limited(f"CPU time of a tick with {soak_server.LEARNERS} learners", [tick_s], TICK_LIMIT_S),
+        above("  frames that the browser draws meanwhile", frames, 0.5 * WATCHED_S / CALM_S),
+    ]
 
 
 def _live(root: Path, browser: Any, pairs: int, window_s: float) -> list[Row]:

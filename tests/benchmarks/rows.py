@@ -12,7 +12,7 @@ class Row(NamedTuple):
     name, unit : str
     value : float
     budget : float or None
-        Least ratio that is accepted; None where none is set.
+        Limit of the value; None where none is set.
     met : bool
         Whether the budget is kept; True without one.
     """
@@ -22,6 +22,28 @@ class Row(NamedTuple):
     unit: str
     budget: float | None
     met: bool
+
+
+def figure(name: str, value: float, unit: str = "") -> Row:
+    """Return a row without a budget."""
+    return Row(name, value, unit, None, True)
+
+
+def at_least(name: str, value: float, budget: float, unit: str = "") -> Row:
+    return Row(name, value, unit, budget, bool(value >= budget))
+
+
+def at_most(name: str, value: float, budget: float, unit: str = "") -> Row:
+    return Row(name, value, unit, budget, bool(value <= budget))
+
+
+def above(name: str, value: float, budget: float, unit: str = "") -> Row:
+    return Row(name, value, unit, budget, bool(value > budget))
+
+
+def holds(claim: str, is_true: bool) -> Row:
+    """Return a row whose budget is that a claim is true."""
+    return at_least(claim, int(is_true), 1, "(1 is yes)")
 
 
 def print_rows(rows: Iterable[Any]) -> None:

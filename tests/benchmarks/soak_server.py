@@ -1,7 +1,6 @@
 """A server of pages that is measured: it watches a run that only seems to go on, and tells what it costs when asked.
 
-A line on its standard input asks; a line of JSON answers: its processor time and resident memory, its pages and its
-sessions.
+A line on its standard input asks; a line of JSON answers: its resident memory, its pages and its sessions.
 """
 
 import gc
@@ -25,7 +24,6 @@ from workbench.dashboard.auth import new_access
 from workbench.dashboard.folders import RunDirectories, demo_folder
 from workbench.dashboard.live import page as live_page
 from workbench.dashboard.live.watcher import RunWatcher
-from workbench.dashboard.replay import page as replay_page
 from workbench.dashboard.site import Site
 from workbench.engine.launch import Run
 from workbench.engine.telemetry import TelemetryBatch
@@ -161,8 +159,7 @@ class Measured(NamedTuple):
     def figures(self) -> dict[str, float]:
         """Return the server's measurements.
 
-        Processor time but that of its answers [s], resident memory [bytes], blocks of memory that Python objects take,
-        pages, sessions and ticks; the longest look at a tape, and the longest showing of one, since the last call [s].
+        Resident memory [bytes], blocks of memory that Python objects take, pages, sessions, ticks and their time [s].
         """
         self.server.stdin.write("\n")
         self.server.stdin.flush()
@@ -177,7 +174,7 @@ def measured(root: Path) -> Iterator[Measured]:
     (root / NAME / "config.toml").write_text(to_toml(RunConfig(learners=LEARNERS)), encoding="utf-8")
     with (root / "pages.log").open("w", encoding="utf-8") as errors:
         server = subprocess.Popen(
-            [sys.executable, "-m", "tests.dashboard.soak_server", str(root)],
+            [sys.executable, "-m", "tests.benchmarks.soak_server", str(root)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=errors,
@@ -216,16 +213,14 @@ def main(root: str) -> None:
     pages = Pages(site)
     site.get_ready()
     ticks = _timed(live_page.LiveView, "_tick")
-    looks = _timed(replay_page.ReplayView, "_read")
-    shows = _timed(replay_page.ReplayView, "_show")
     print(pages.port, site.access.control, site.access.view, flush=True)
-    threading.Thread(target=_answer, args=(pages, ticks, looks, shows), daemon=True).start()
+    threading.Thread(target=_answer, args=(pages, ticks), daemon=True).start()
     pages.run()
 
 
 def _timed(owner: type, name: str) -> list[float]:
-    """Measure the calls of a method: how many, thread time of all, and of the longest since the last answer [s]."""
-    times = [0.0, 0.0, 0.0]
+    """Measure the calls of a method: how many, and the thread time of all [s]."""
+    times = [0.0, 0.0]
     method = getattr(owner, name)
 
     def measured(*arguments: Any, **named: Any) -> Any:
@@ -234,7 +229,7 @@ def _timed(owner: type, name: str) -> list[float]:
             return method(*arguments, **named)
         finally:
             took = time.thread_time() - began
-            times[:] = times[0] + 1, times[1] + took, max(times[2], took)
+            times[:] = times[0] + 1, times[1] + took
 
     setattr(owner, name, measured)
     return times
@@ -250,14 +245,12 @@ def _list_object_types() -> list[type]:
     return list(map(type, objects))
 
 
-def _answer(pages: Any, ticks: list[float], looks: list[float], shows: list[float]) -> None:
+def _answer(pages: Any, ticks: list[float]) -> None:
     me = psutil.Process()
     for _ in sys.stdin:
         gc.collect()
-        used = me.cpu_times()
         names = [kind.__name__ for kind in _list_object_types()]
         metrics = {
-            "cpu_s": used.user + used.system - time.thread_time(),
             "rss": me.memory_info().rss,
             "blocks": sys.getallocatedblocks(),
             "pages": sum(name in ("LiveView", "ReplayView", "_CompareView") for name in names),
@@ -266,10 +259,7 @@ def _answer(pages: Any, ticks: list[float], looks: list[float], shows: list[floa
             "sessions": len(pages._server.get_sessions("/")),
             "ticks": ticks[0],
             "tick_s": ticks[1],
-            "look_most_s": looks[2],
-            "show_most_s": shows[2],
         }
-        looks[2] = shows[2] = 0.0
         print(json.dumps(metrics), flush=True)
 
 

@@ -1,12 +1,8 @@
-"""The grid's runs: configurations that fit the question, and one of each kind made small."""
-
-import math
+"""The configurations of the grid's runs fit its questions."""
 
 import pytest
 
-from tests.benchmarks.cases import CASES, STEPS, Case, chosen, config_of, run
-
-SMALL = {"model.layers": 1, "model.width": 16, "model.heads": 2, "model.kv_heads": 1, "model.mlp": 32}
+from tests.benchmarks.cases import CASES, STEPS, Case, chosen, config_of
 
 
 def case_of(mode: str, label: str) -> Case:
@@ -33,16 +29,3 @@ def test_joint_batch_is_that_of_all_learners_together() -> None:
     joint = config_of(case_of("joint", "batch 32"), STEPS, 0)
     apart = config_of(case_of("decoupled", "H 12"), STEPS, 0)
     assert joint.inner.batch_size == apart.learners * apart.inner.batch_size
-
-
-@pytest.mark.parametrize(("mode", "label"), [("joint", "batch 32"), ("decoupled", "H 8"), ("synchronous", "H 24")])
-def test_a_small_run_of_each_kind_learns(mode: str, label: str) -> None:
-    case = case_of(mode, label)
-    done = run(case._replace(changes={**case.changes, **SMALL}), 48, 0)
-    assert done["val_loss"] < math.log(256)
-    assert abs(done["val_loss_wide"] - done["val_loss"]) < 0.3
-    if mode == "synchronous":
-        assert (done["merges"], done["mean_contributors"], done["mean_c_steps"]) == (2, 4.0, 24.0)
-    if mode == "decoupled":
-        assert done["merges"] == 48
-        assert 3.5 < done["mean_contributors"] <= 4

@@ -1,20 +1,25 @@
 """An hour of a mirrored run: random kills, a slow link, a store that answers 503, and two hosts lost with their disks.
 
-WORKBENCH_SOAK_MINUTES sets another length. ``pytest -m slow -s`` prints what happens, and the memory of each process.
+WORKBENCH_SOAK_MINUTES sets another length. It prints what happens, and the memory of each process. It needs ``minio``.
 """
 
+import io
 import json
 import os
 import random
+import tempfile
 import time
 from collections import defaultdict
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, redirect_stdout, suppress
+from pathlib import Path
 from statistics import median
+from unittest import mock
 
 import psutil
-import pytest
 
 import workbench as wb
+from tests.benchmarks.pace import paced_learners
+from tests.benchmarks.rows import Row, at_least, at_most, figure, holds
 from tests.engine import multihost_helpers
 from tests.engine.mirror.busy_store import busy_store
 from tests.engine.mirror.mirror_helpers import MirroredRun
@@ -150,21 +155,24 @@ class Soak:
         return growths
 
 
-@pytest.mark.slow
-@pytest.mark.timeout(LENGTH_S + 3600)
-@pytest.mark.skipif(MINIO is None, reason=WITHOUT_MINIO)
-def test_an_hour_of_faults_balances_replays_and_keeps_its_memory(real_processes, tmp_path, monkeypatch, capsys):
-    monkeypatch.setattr(multihost_helpers, "STEP_S", str(STEP_S))
+def is_balanced(folder: Path) -> bool:
+    with redirect_stdout(io.StringIO()) as output:
+        exit_code = main(["inspect", str(folder), "ledger", "--json"])
+    return exit_code == 0 and json.loads(output.getvalue())["balanced"]
+
+
+def measure(folder: Path) -> list[Row]:
     settings = {"learners": LEARNERS, "quorum": 1, "sync_interval": 12, "checkpoint_every_s": 45.0}
     with (
-        object_store(tmp_path) as store,
+        paced_learners(),
+        mock.patch.object(multihost_helpers, "STEP_S", str(STEP_S)),
+        object_store(folder) as store,
         busy_store(store.port, BUSY_SHARE, seed=0) as proxy,
         only_aws(s3_environment(proxy.server_port, *store.secrets)),
         slow_link(BYTES_PER_S) as link,
-        capsys.disabled(),
     ):
         url = store.url("soak")
-        with MirroredRun(tmp_path, url, LEASE_S, **settings) as run, ExitStack() as at_exit:
+        with MirroredRun(folder, url, LEASE_S, **settings) as run, ExitStack() as at_exit:
             soak = Soak(run, proxy, link)
             at_exit.callback(soak.print_memory)  # also if the run fails
             until(lambda: run.primary.status().get("address"), "the syncer listens")
@@ -178,17 +186,27 @@ def test_an_hour_of_faults_balances_replays_and_keeps_its_memory(real_processes,
                     soak.fail_over()
             wb.attach(soak.host.folder).stop()
             codes = [command.ended() for command in (soak.host.command, soak.standby.command, *run.learners)]
-        growths = soak.growths()
         tape = wb.open_tape(url)
         records = tape.wb.records()
-        print(f"{len(records)} events; {soak.kills} learners killed; exit codes {codes}")
-        report = wb.replay(tape).report
-        assert report.bit_exact
-        assert rerun_machines(tape).equal
+        takeovers = sum("cut" in record.detail for record in of_kind(records, Kind.SYNCER_STARTED))
+        return [
+            figure("events", len(records)),
+            figure("learners killed", soak.kills),
+            at_least("requests that the store refused", proxy.answers[503], 1),
+            holds("a standby took over twice", takeovers == 2),
+            at_most("commands that ended with an error", sum(code != 0 for code in codes), 0),
+            holds("the replay is bit-exact", wb.replay(tape).report.bit_exact),
+            holds("the state machines decide the same again", rerun_machines(tape).equal),
+            holds("the ledger balances", is_balanced(soak.host.folder)),
+            *(
+                at_most(f"growth of memory, {name} {pid}", growth, GROWTH_MAX, "x")
+                for (name, pid), growth in soak.growths().items()
+            ),
+        ]
 
-    assert main(["inspect", str(soak.host.folder), "ledger", "--json"]) == 0
-    assert json.loads(capsys.readouterr().out)["balanced"]
-    assert codes == [0] * (LEARNERS + 2)
-    assert len([record for record in of_kind(records, Kind.SYNCER_STARTED) if "cut" in record.detail]) == 2
-    assert proxy.answers[503] > 0
-    assert {process: growth for process, growth in growths.items() if growth > GROWTH_MAX} == {}
+
+def run() -> list[Row]:
+    if MINIO is None:
+        raise SystemExit(WITHOUT_MINIO)
+    with tempfile.TemporaryDirectory() as folder:
+        return measure(Path(folder))
