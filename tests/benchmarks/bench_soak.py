@@ -95,7 +95,9 @@ class Soak:
 
     def kill_a_learner(self):
         """Kill any learner but L0, whose memory is watched for the whole run."""
-        learner = self.rng.randrange(1, LEARNERS)
+        self.restart_learner(self.rng.randrange(1, LEARNERS))
+
+    def restart_learner(self, learner):
         assert self.run.learners[learner].process.poll() is None, self.run.learners[learner].output
         self.kills += 1
         self.run.learners[learner].kill()
@@ -116,6 +118,7 @@ class Soak:
         until(lambda: self.host.mirror().get("standby") is False, "the standby takes over")
         self.note("the standby took over")
         self.settle()
+        self.restart_learner(SLOW_LEARNER)  # it connects by address, so it cannot follow a takeover
 
     def sample(self):
         pids = [*self.host.pids(), *(learner.process.pid for learner in self.run.learners)]
