@@ -27,6 +27,7 @@ def test_constructors_and_files_take_both_spellings():
     assert RunConfig(checkpoint_every=7, inner=InnerConfig(learning_rate=0.01)) == stored
     assert from_toml("checkpoint_every = 7\n[inner]\nlearning_rate = 0.01\n") == stored
     assert from_toml("snapshot_every = 7\n[inner]\nrate = 0.01\n") == stored
+    assert copy.replace(stored, period=24).sync_interval == copy.replace(stored, sync_interval=24).sync_interval == 24
     assert given_keys(stored) == {"checkpoint_every", "inner.learning_rate"}
 
 

@@ -4,6 +4,7 @@ Run ids and cache keys are digests of these spellings, so they never change. Onl
 translates; everywhere else a setting has its documented key.
 """
 
+import dataclasses
 import functools
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -95,12 +96,14 @@ def accept_stored_names[ConfigT](group: str = "") -> Callable[[type[ConfigT]], t
             setattr(cls, name, _OtherName(stored_name, default))
             setattr(cls, stored_name, _OtherName(name, default))
         init = cls.__init__
+        all_names = {field.name for field in dataclasses.fields(cls)}  # type: ignore[arg-type]
 
         @functools.wraps(init)
         def init_with_stored_names(self: ConfigT, /, *args: Any, **values: Any) -> None:
             for stored_name in field_names.keys() & values.keys():
                 name = field_names[stored_name]
-                if name in values:
+                is_replace = all_names <= values.keys()  # `copy.replace` passes every field, and then the new value
+                if name in values and not is_replace:
                     line = f"{stored_name} and {name} are the same setting; give one"
                     raise ConfigError(line, code="conflict", key=name)
                 values[name] = values.pop(stored_name)
