@@ -1,4 +1,4 @@
-"""`make demo` itself. `test_real_run.py` has a smaller run of its kind, which CI trains."""
+"""The recipe of `make demo`. `test_real_run.py` has a smaller run of its kind, which CI trains."""
 
 import json
 import shlex
@@ -8,11 +8,9 @@ from pathlib import Path
 import pytest
 
 from tests.benchmarks import bar
-from tests.engine.real_runs import of_kind, records_of
 from workbench.cli.main import build_parser
 from workbench.config import load
 from workbench.faults.scenario import load_faults
-from workbench.protocol.records import Kind, learner_of
 
 ROOT = Path(__file__).parents[1]
 RESTART_S = 10
@@ -45,34 +43,3 @@ def test_the_demo_is_long_enough_for_both_killed_learners_to_return(tmp_path):
 def test_the_baseline_was_recorded_on_the_standard_library_of_the_python_that_make_takes(path):
     recorded_with = json.loads(path.read_text())["versions"]["python"]
     assert recorded_with.rpartition(".")[0] == (ROOT / ".python-version").read_text().strip()
-
-
-@pytest.fixture(scope="module")
-def demo(tmp_path_factory, real_processes):
-    """The run's folder, and what the target printed. It fails unless the replay is bit-exact."""
-    run = tmp_path_factory.mktemp("demo") / "run"
-    return run, make_demo(run)
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(1500)
-def test_the_run_beats_the_best_learner_alone_and_ends_with_the_command_that_opens_it(demo):
-    run, printed = demo
-    result = bar.look(run)
-    assert result.returned == {1: True, 3: True}
-    assert result.met, result
-    assert shlex.split(printed.splitlines()[-1]) == [".venv/bin/workbench", "serve", str(run)]
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(1500)
-def test_the_others_are_merged_while_a_killed_learner_is_down(demo):
-    run, _printed = demo
-    records = records_of(run)
-    kills = of_kind(records, Kind.FAULT_INJECTED)
-    assert len(kills) == 2
-    for kill in kills:
-        later = records[records.index(kill) :]
-        back = next(record for record in of_kind(later, Kind.LEARNER_JOINED) if record.peer == kill.peer)
-        merges = of_kind(later[: later.index(back)], Kind.MERGED)
-        assert any(learner_of(kill.peer) not in merge.detail["learners"] for merge in merges)

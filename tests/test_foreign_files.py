@@ -186,19 +186,6 @@ def name_of(case):
     return case.__name__ if callable(case) else getattr(case, "command", case)
 
 
-@pytest.mark.slow_except(
-    "train --clock virtual --config tiny.toml --out mine",
-    "train --clock virtual --config tiny.toml --out runs/unbegun",
-    "resume runs/stopped",
-    "sweep grid.toml --out mine",
-    "sweep grid.toml --out runs/run",
-    "what-if runs/run --set quorum=1 --out mine",
-    "replay runs/run --out runs/run/slots --force",
-    "export runs/run --format csv --out exports/csv --force",
-    "export runs/run --format hf --out exports/hf --force",
-    "delete",
-    "rename",
-)
 @pytest.mark.parametrize("case", [*COMMANDS, *BUTTONS], ids=name_of)
 def test_planted_files_stay(case, root, tmp_path, capsys):
     planted = plant(root, tmp_path / "elsewhere")
@@ -277,7 +264,6 @@ def test_an_interrupted_what_if_removes_only_its_answers(root, tmp_path):
     assert not Path("answers/seed-0/journal").exists()
 
 
-@pytest.mark.slow
 def test_a_sweep_that_trains_a_run_again_keeps_and_names_other_files(root, caplog):
     Path("runs/stopped/logs/why.md").write_text("mine")
     clear(root / "runs/stopped")

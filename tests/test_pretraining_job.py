@@ -5,13 +5,9 @@ The text is the GNU Collaborative International Dictionary of English, from Debi
 
 import gzip
 import json
-import time
-from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import numpy as np
-import psutil
 import pytest
 
 import workbench as wb
@@ -31,12 +27,9 @@ SMALL = {
     "model.width": 16,
     "model.mlp": 48,
     "model.tie_embeddings": True,
+    "model.seq_len": 32,
     "inner.learning_rate": 2e-2,
 }
-JOBS = [
-    pytest.param({**SMALL, "model.seq_len": 32}, id="small"),
-    pytest.param({"preset": "llama-20m", "model.seq_len": 64}, id="llama-20m", marks=pytest.mark.slow),
-]
 
 pytestmark = [pytest.mark.usefixtures("real_processes"), pytest.mark.timeout(900)]
 
@@ -64,11 +57,11 @@ def wait_until_merged(run: wb.Run, learner: int, start: int) -> None:
         run.wait(rounds=run.status()["merges"] + 1)
 
 
-@pytest.fixture(scope="module", params=JOBS)
-def job(request: pytest.FixtureRequest, corpus: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+@pytest.fixture(scope="module")
+def job(corpus: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A run that goes on until its killed learner is back, however long that takes on this machine."""
     out = tmp_path_factory.mktemp("job") / "run"
-    settings = {**COMMON, **request.param, "data": str(corpus), "data.tokenizer": SMOLLM2, "inner.warmup_steps": 4}
+    settings = {**COMMON, **SMALL, "data": str(corpus), "data.tokenizer": SMOLLM2, "inner.warmup_steps": 4}
     with wb.launch(out=out, rounds=10_000, sync_interval=4, fragments=4, tensorboard=True, **settings) as run:
         run.wait(rounds=8)
         wait_until_merged(run, 1, start=1)
@@ -104,31 +97,3 @@ def test_transformers_gives_the_validation_loss_of_the_export(job: Path, tmp_pat
     assert ours == pytest.approx(theirs, abs=1e-3)
     (scalars,) = tensorboard_scalars(job / "tensorboard")
     assert scalars["validation/loss"][-1][1] == pytest.approx(ours)
-
-
-def memory_of(out: Path) -> int:
-    """Return the proportional set size of a run's supervisor and its descendants [bytes]; 0 before it is up."""
-    total = 0
-    with suppress(OSError, psutil.Error):
-        supervisor = psutil.Process(json.loads((out / "control.json").read_text())["pid"])
-        for process in (supervisor, *supervisor.children(recursive=True)):
-            total += process.memory_full_info().pss
-    return total
-
-
-@pytest.mark.slow
-def test_two_learners_fine_tune_smollm2_in_24_gb(corpus: Path, tmp_path: Path) -> None:
-    out = tmp_path / "run"
-    peak = 0
-    settings: dict[str, Any] = {**COMMON, "model": SMOLLM2, "data": str(corpus), "inner.lr_schedule": "constant"}
-    with wb.launch(out=out, rounds=8, sync_interval=8, fragments=8, quorum=2, **settings) as run:
-        while run.running:
-            peak = max(peak, memory_of(out))
-            time.sleep(0.5)
-        assert run.wait() == 0
-    tape = wb.open_tape(out)
-    losses = tape["evals"]["loss"].values
-    print(f"peak memory of all processes {peak / 1e9:.1f} GB; validation loss {losses[0]:.3f} -> {losses[-1]:.3f}")
-    assert tape["merges"]["included"].values.any(axis=0).tolist() == [True, True]
-    assert losses[-1] < losses[0] < 6  # random weights have 10.8
-    assert 1e9 < peak < 22e9

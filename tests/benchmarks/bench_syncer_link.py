@@ -17,8 +17,7 @@ import workbench as wb
 from tests.benchmarks.rows import Row, print_rows
 from tests.engine.multihost_helpers import ByHand
 from tests.engine.real_runs import of_kind, records_of, tiny, until
-from tests.engine.remote.test_shaped_links import count_params, narrowed, slowly
-from tests.engine.remote.test_two_networks import NEAR, connected_hosts
+from tests.engine.remote.namespaces import NEAR, connected_hosts, count_params, narrowed, slowly
 from workbench.analysis.metrics.lost_work import lost_work
 from workbench.analysis.tables import tables_of
 from workbench.engine.run import Run

@@ -19,7 +19,7 @@ def words(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, real_processes: None)
     return ["bench", "--config", str(tmp_path / "tiny.toml"), "--seconds", "0.2"]
 
 
-@pytest.mark.slow
+@pytest.mark.not_quick
 def test_bench_measures_one_learner_and_all_at_once(
     words: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str], run_json: Callable[..., dict[str, Any]]
 ) -> None:

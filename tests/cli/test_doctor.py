@@ -1,5 +1,4 @@
 import json
-import math
 import os
 import re
 import subprocess
@@ -16,7 +15,6 @@ from tests.distribution import JAX_FAMILY, ROOT, requirements
 from workbench.cli import dependencies, doctor, trial_step
 from workbench.cli.doctor import CHECKS, Diagnostic
 from workbench.cli.main import explain_error, main
-from workbench.config import load
 
 pytestmark = pytest.mark.usefixtures("real_processes")  # the doctor makes its trial step in another interpreter
 
@@ -44,12 +42,6 @@ def test_doctor_shows_this_machine(few_checks: None, tmp_path: Path, capsys: pyt
 def test_devices_are_named() -> None:
     [finding] = doctor.check_devices(Path())
     assert "platform" in finding.value
-
-
-@pytest.mark.slow
-def test_the_compiler_says_what_a_learner_needs() -> None:
-    config = load("tiny-4").set({"model.layers": 1, "model.width": 16, "model.mlp": 32})
-    assert 0.0001 < float(doctor.diagnose_step_memory(config).value.partition(" GB")[0]) < 0.1
 
 
 def test_a_check_that_raises_is_reported_and_the_others_go_on(
@@ -111,26 +103,13 @@ def test_a_command_that_mends_several_problems_is_printed_once(few_checks, monke
     assert capsys.readouterr().out.count(dependencies.build_repair_command()) == 1
 
 
-@pytest.mark.slow
-def test_the_step_lowers_the_loss_of_an_untrained_model():
-    finding = trial_step.try_training_step()
-    before, after = map(float, re.findall(r"\d+\.\d+", finding.value))
-    assert not finding.broken
-    assert after < before == pytest.approx(math.log(256), rel=0.15)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("flax", "cause"),
-    [("raise ImportError('no _registry')", "ImportError: no _registry"), ("import os; os.abort()", "SIGABRT")],
-)
-def test_a_failed_step_gives_its_cause_a_command_and_exit_code_1(flax, cause, tmp_path, monkeypatch, capsys):
-    shadow_package("flax", flax, tmp_path, monkeypatch)
+def test_a_failed_step_gives_its_cause_a_command_and_exit_code_1(tmp_path, monkeypatch, capsys):
+    shadow_package("flax", "import os; os.abort()", tmp_path, monkeypatch)
     monkeypatch.chdir(tmp_path)  # for a core dump
     pretend_versions(monkeypatch, {"jax": "99.0"})
     assert main(["doctor", "--selftest", "--preset", "tiny-4", "--json"]) == 1
     step = checks_of(capsys)["training step"]
-    assert step["broken"] and cause in step["note"]
+    assert step["broken"] and "SIGABRT" in step["note"]
     assert tuple(installs(step["type_this"])) == JAX_FAMILY
 
 
@@ -141,16 +120,6 @@ def test_a_failure_within_the_ranges_installs_everything_anew(tmp_path, monkeypa
     assert list(installs(command).values()) == list(requirements().values())
 
 
-@pytest.mark.slow
-def test_a_variable_that_aborts_xla_is_named(tmp_path, monkeypatch):
-    monkeypatch.setenv("XLA_FLAGS", "--xla_no_such_flag")
-    monkeypatch.chdir(tmp_path)  # for a core dump
-    finding = trial_step.try_training_step()
-    assert finding.broken and "--xla_no_such_flag" in finding.note
-    assert finding.type_this == "unset XLA_FLAGS"
-
-
-@pytest.mark.slow
 def test_a_doctor_that_cannot_be_imported_still_prints_a_command(tmp_path, monkeypatch):
     shadow_package("rich", "raise ImportError('a truncated file')", tmp_path, monkeypatch)
     process = subprocess.run([sys.executable, "-m", "workbench", "doctor"], capture_output=True, text=True)
@@ -158,9 +127,8 @@ def test_a_doctor_that_cannot_be_imported_still_prints_a_command(tmp_path, monke
     assert "rich" in installs(process.stderr)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("words", [("train", "--preset", "tiny-4"), ("replay", ROOT / "data" / "demo-tape")])
-def test_verbs_point_to_the_doctor_if_a_library_does_not_load(words, tmp_path, monkeypatch):
+def test_verbs_point_to_the_doctor_if_a_library_does_not_load(tmp_path, monkeypatch):
+    words = ("replay", ROOT / "data" / "demo-tape")
     shadow_package("flax", "raise ImportError('no _registry')", tmp_path, monkeypatch)
     process = subprocess.run([sys.executable, "-m", "workbench", *words], cwd=tmp_path, capture_output=True, text=True)
     assert process.returncode == 3

@@ -27,7 +27,6 @@ def test_llama_1b_fits_a_v6e_and_gets_a_range_of_utilisation(capsys):
     assert 16 * 2**30 < estimate["memory_bytes"] < estimate["limit_bytes"]  # twice the params, and Adam's moments
 
 
-@pytest.mark.slow
 def test_a_model_that_does_not_fit_gets_the_settings_with_which_it_does(capsys, monkeypatch):
     monkeypatch.setitem(TARGETS, "v5e", TARGETS["v5e"]._replace(memory=2.8e9))
     words = ["v5e", "--set", "model.layers=1", "--set", "model.seq_len=100", "--set", "model.vocab=64000"]

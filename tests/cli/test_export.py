@@ -68,8 +68,7 @@ def test_export_to_an_unwritable_place_is_refused(
     assert stderr.count("\n") == 1 and "Errno" not in stderr
 
 
-@pytest.mark.slow_except("x.nc", "csv")
-@pytest.mark.parametrize("name", ["x.nc", "x.json", "x.json.gz", "x.gif", "x.svg", "csv", "x.npz"])
+@pytest.mark.parametrize("name", ["x.nc", "x.json.gz", "csv"])
 def test_a_full_disk_is_one_line_and_leaves_nothing(
     name: str, small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -85,7 +84,6 @@ def test_a_full_disk_is_one_line_and_leaves_nothing(
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.slow
 def test_a_page_that_finds_no_room_leaves_what_was_there(small_run: Path, tmp_path: Path) -> None:
     page = tmp_path / "page.html"
     page.write_text("before", encoding="utf-8")

@@ -299,7 +299,6 @@ def test_flags_that_do_not_go_together_are_one_line(
     assert err.count("\n") == 1
 
 
-@pytest.mark.slow
 def test_train_prints_what_inspect_knows(
     small_words: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -323,7 +322,6 @@ def test_legend_of_the_learner_table_wraps_as_one_paragraph(
     assert len(legend[0]) <= 80 < len(f"{legend[0]} {legend[1].split()[0]}"), "it wraps only where the line is full"
 
 
-@pytest.mark.slow
 def test_a_quorum_that_was_awaited_is_not_lost(capsys: pytest.CaptureFixture[str]) -> None:
     kinds = ("starved", "stalled", "quorums_lost", "own_stops", "own_ends", "settings_changed", "syncer_restarts")
     incidents: dict[str, Any] = {name: [] for name in kinds} | {"quorum_lost_s": 0.0, "quorum_awaited_s": 13.2}
@@ -334,7 +332,6 @@ def test_a_quorum_that_was_awaited_is_not_lost(capsys: pytest.CaptureFixture[str
     assert "lost" not in out
 
 
-@pytest.mark.slow
 def test_the_ledger_of_a_failover_fits_a_terminal_without_a_broken_word() -> None:
     fates = {"merged": 46434, "overwritten": 9287, "not_merged": 107, "blended": 0, "lost": 32, "rolled_back": 3968}
     fates["local"] = 44

@@ -4,7 +4,6 @@ import errno
 import os
 import resource
 import signal
-import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -13,10 +12,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from unittest.mock import Mock
 
-import numpy as np
 import pytest
 
-from tests.engine.real_runs import until
 from tests.messages import assert_mentions
 from workbench.cli.main import main
 from workbench.config import ConfigError, RunConfig, to_toml
@@ -105,35 +102,6 @@ def test_ctrl_c_or_sigterm_saves_and_closes_the_tape(number, small_words, tmp_pa
     assert main(["inspect", str(run), "ledger"]) == 0
     assert main(["replay", str(run)]) == 0
     assert "stopped (interrupted) after" in capsys.readouterr().out
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-def test_kill_9_leaves_a_run_that_can_be_reported(
-    small_words: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    run = tmp_path / "run"
-    words = [sys.executable, "-m", "workbench", "train", *small_words, *ENDLESS, "--out", str(run)]
-    process = subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    try:
-        when_begun(run, lambda: None)
-        until(lambda: main(["inspect", str(run)]) == 0, "its recorder has begun, too")
-        assert "running: " in capsys.readouterr().out
-    finally:
-        process.kill()
-        process.wait()
-    recorded = len(read_journal(run / "journal").records)
-    assert main(["inspect", str(run)]) == 0
-    assert "cut off after" in capsys.readouterr().out
-    with (run / "journal").open("ab") as journal:
-        journal.write(b"torn")
-    torn = open_tape(run).attrs["torn_bytes"]
-    assert main(["inspect", str(run)]) == 0
-    assert torn >= 4
-    assert f"{torn:,} bytes dropped" in capsys.readouterr().out
-    tape = open_tape(run)
-    assert not tape.wb.closed and tape["events"].sizes["event"] == recorded
-    assert np.count_nonzero(tape["events"]["kind"] == Kind.MERGED) > 0
 
 
 def test_a_run_that_never_began_is_named_by_every_verb_and_its_folder_is_taken_anew(

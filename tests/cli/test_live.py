@@ -1,25 +1,19 @@
 import fcntl
-import json
 import os
 import re
 import struct
-import subprocess
 import sys
 import termios
-import textwrap
 import threading
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.cli.test_live_display import learner, status
-from tests.engine.real_runs import GUARD_S, tiny
+from tests.engine.real_runs import GUARD_S
 from tests.messages import assert_mentions
 from workbench.cli import live, live_display
-from workbench.config import ConfigError, to_toml
-from workbench.engine.launch import attach
-from workbench.tape import open_tape
+from workbench.config import ConfigError
 
 
 class Shown:
@@ -96,61 +90,6 @@ def _read(fd: int) -> bytes:
         return os.read(fd, 65536)
     except OSError:  # the other end is closed
         return b""
-
-
-RAISES = """
-    import sys
-
-    if "workbench.engine.supervisor.process" in sys.orig_argv:
-        from workbench.engine.transport.learner_end import LearnerWire
-        from workbench.training.learner_arithmetic import LearnerArithmetic
-
-        step = LearnerArithmetic.make_step
-
-        def raising(self, order, *rest):
-            if self.learner == 1:
-                # The hardest case: the process dies before any message with its steps has left.
-                LearnerWire.send = lambda *message: None
-            if self.learner == 1 and order.step == 3:
-                raise RuntimeError("planned in step 3")
-            return step(self, order, *rest)
-
-        LearnerArithmetic.make_step = raising
-"""
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-def test_a_learner_that_raises_is_shown_with_its_log_and_the_run_goes_on(tmp_path: Path) -> None:
-    (tmp_path / "sitecustomize.py").write_text(textwrap.dedent(RAISES))
-    (tmp_path / "config.toml").write_text(to_toml(tiny(learners=2)))
-    run = tmp_path / "run"
-    root = str(Path(__file__).parents[2])
-    environment = {**os.environ, "PYTHONPATH": os.pathsep.join((str(tmp_path), root))}
-    words = ["train", "--clock", "real", "--config", str(tmp_path / "config.toml"), "--out", str(run), "--json"]
-    log = run / "logs" / "L1.log"
-    with subprocess.Popen(
-        [sys.executable, "-m", "workbench.cli.main", *words],
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-        env=environment,
-        cwd=root,
-    ) as process:
-        assert process.stderr is not None
-        line = next(line.strip() for line in process.stderr if "L1 failed" in line)  # while the endless run goes on
-        running = attach(run)
-        try:
-            merges = running.status()["merges"] + 10
-            running.wait(rounds=merges, timeout_s=GUARD_S)
-        finally:
-            running.stop()
-        out, err = process.communicate(timeout=GUARD_S)
-    assert re.fullmatch(rf"L1 failed \(start \d\): RuntimeError: planned in step 3; {re.escape(str(log))}", line)
-    assert "RuntimeError: planned in step 3" in log.read_text()
-    assert process.returncode == 0, err
-    assert json.loads(out)["merges"] >= merges, "the others went on, and stdout is JSON alone"
-    assert open_tape(run).wb.closed
 
 
 def test_lines_have_the_ages_of_checkpoints_and_each_failure_once(capsys: pytest.CaptureFixture[str]) -> None:

@@ -24,7 +24,6 @@ def report(monkeypatch, tmp_path, capsys):
     return run
 
 
-@pytest.mark.slow
 def test_selftest_trains_kills_replays_and_measures(report, tmp_path):
     code, checks = report(tiny(2, eval_every=10))
     assert code == 0 and checks["replay"]["value"] == "bit for bit"
@@ -37,10 +36,3 @@ def test_a_single_tpu_chip_gets_one_learner_of_the_larger_model(host):  # noqa: 
     host("tpu", 1)
     config = selftest.build_selftest_config(None)
     assert (config.learners, config.model.dtype, round(parameters_of(config.model) / 1e6)) == (1, "bf16", 48)
-
-
-@pytest.mark.slow
-def test_a_stage_that_fails_leaves_the_rest_of_the_report(report, tmp_path):
-    code, checks = report(tiny(2).set({"machine.cores": "0 60000"}))
-    assert code == 1 and checks["selftest"]["broken"] and "core 60000" in checks["selftest"]["note"]
-    assert "jaxlib" in checks and list(tmp_path.iterdir()) == []

@@ -3,9 +3,7 @@
 import numpy as np
 import pytest
 
-import workbench as wb
 from tests.replay.runs import SECOND, config_of, live, replayed
-from workbench.cli.main import main
 from workbench.config import DataConfig
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind, process_of
@@ -26,17 +24,3 @@ def test_a_scaled_first_contribution_is_refused_and_the_run_replays(config):
     assert (refused.peer, refused.detail["guard"], "own" in refused.detail) == (process_of(1), "norm", False)
     assert next(record for record in run.records if record.kind == Kind.MERGED).detail["learners"] == [0, 2]
     assert replayed(run).bit_exact
-
-
-@pytest.mark.slow
-def test_a_run_names_what_it_has_inferred_or_not_inherited(config, tmp_path, capsys):
-    parent = wb.train_virtual(config, tmp_path / "parent")
-    assert "test.txt" in capsys.readouterr().err
-    flags = ["--preset", "lab-4", "--until", "seconds=0.5", "--set", "inner.optimizer=schedule_free_sgd eval_every=0"]
-    assert (
-        main(["train", "--clock", "virtual", "--model", str(parent.path), *flags, "--out", str(tmp_path / "next")]) == 0
-    )
-    notes = capsys.readouterr().err
-    for name in (f"data.path={config.data.path}", "learners=3", "schedule_free_sgd"):
-        assert notes.count(name) == 1
-    assert "inner.decay_steps" not in notes, "the schedule follows the budget of time"

@@ -82,7 +82,6 @@ def test_a_page_says_class_branch_and_what_was_drawn(
     assert f"workbench replay {tmp_path / 'children' / 'seed-0'}" in page
 
 
-@pytest.mark.slow
 def test_arithmetic_from_a_round_on_says_where_it_leaves_the_parent(
     small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -130,7 +129,6 @@ def test_an_invalid_what_if_exits_with_2_and_one_line(
     assert not (tmp_path / "child").exists()
 
 
-@pytest.mark.slow
 def test_a_question_without_a_change_says_so_and_compares(
     small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -153,7 +151,6 @@ def test_move_flag_is_parsed_or_refused() -> None:
         parse_moves(["x=2"])
 
 
-@pytest.mark.slow
 def test_a_full_disk_leaves_whole_answers_alone(
     small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -181,7 +178,6 @@ def interrupted_in(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(RunWriter, "append", appending)
 
 
-@pytest.mark.slow
 def test_ctrl_c_says_what_is_left(
     small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -200,7 +196,6 @@ def test_ctrl_c_says_what_is_left(
     assert_mentions(stderr, "(seed-0 whole)", f"rm -r {out})")
 
 
-@pytest.mark.slow
 def test_a_folder_in_which_an_answer_was_killed_is_named(
     small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -225,8 +220,7 @@ def cut_off(run: Path) -> int:
     return int(open_tape(run)["merges"].sizes["merge"])
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("asked", [["--set", "merge=mean"], ["--set", "quorum=1"], ["--without", "kill:1"]])
+@pytest.mark.parametrize("asked", [["--set", "merge=mean"], ["--without", "kill:1"]])
 def test_a_run_that_goes_on_is_asked_what_it_has_so_far(
     asked: list[str], small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -1,11 +1,9 @@
-"""A tour of every page, tab and figure, for any installation: the lock's, or a plain one with other libraries.
+"""A tour of every page and tab, for any installation: the lock's, or a plain one with other libraries.
 
-Pages, tabs and figures are read from the product. One that has no entry here fails the tour.
+Pages and tabs are read from the product. One that has no entry here fails the tour.
 """
 
-import inspect
 import shutil
-from annotationlib import Format
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlencode
@@ -13,7 +11,6 @@ from urllib.parse import urlencode
 import pytest
 
 import workbench as wb
-from tests.dashboard.jupyter_lab import opened_notebook
 from tests.dashboard.plots import wait_for_plots
 from tests.dashboard.tabs import until_equal
 from tests.engine.real_runs import tiny
@@ -111,67 +108,3 @@ def choose_each_figure(page, count):
     for name in others:
         select.select_option(name)
         plots = wait_for_plots(body, count, f"the figure {name}", replaced=plots[-1].name)
-
-
-FIRST_CELL = f"""
-from importlib import resources
-import pandas as pd, xarray as xr
-from IPython.display import HTML, display
-import workbench as wb
-from workbench.views.static import svg_text
-
-tape = wb.open_tape({str(DEMO)!r})
-runs = wb.example_map("grace")
-one_regime = runs.isel(stragglers=2)
-methods = pd.read_csv(resources.files("workbench") / "examples" / "method-curves.csv")
-gains = tape.wb.usefulness()
-gains["loss_gain"] = gains["cosine"]  # measuring them would replay the run
-"""
-SLOW_SCRIPT = """
-from workbench.dashboard.components.select import Select
-Select._esm = "await new Promise(resolve => setTimeout(resolve, 500));" + Select._esm
-"""
-"""Makes a script of the tab of curves load as slowly as on a busy machine; what arrives meanwhile must not be lost."""
-FIGURE_CELL = "figure = wb.views.{name}({source})\ndisplay(figure, HTML(svg_text(figure)))"
-"""Shows a figure as Bokeh draws it, and as matplotlib does."""
-SOURCES = {
-    "effect": "one_regime",
-    "loss_against_costs": "methods[(methods.scenario == methods.scenario[0]) & (methods.method == 'decoupled')]",
-    "loss_gain": "gains",
-    "regime_map": "runs.isel(stragglers=[2, 3], grace_window=[0, 2])",
-    "tokens_saved": "one_regime",
-    "trend": repr(str(TREND)),
-}
-"""Argument of each figure that is not drawn from a tape."""
-PANELS = {"loss_against_costs": 2, "training_curves": CURVES}
-"""Number of plots of the figures that have several."""
-
-
-def list_figures():
-    """Return the names of the functions of `workbench.views` that return a HoloViews object."""
-    functions = {name: getattr(wb.views, name) for name in wb.views.__all__ if name != "FIGURES"}
-    names = [
-        name
-        for name, function in functions.items()
-        if "hv." in inspect.signature(function, annotation_format=Format.STRING).return_annotation
-    ]
-    assert {*wb.views.FIGURES, *SOURCES, *PANELS} <= set(names)
-    return names
-
-
-def draw_figures(tab, folder):
-    """Assert that each figure, and the curves of a tape's pane, draw in a JupyterLab; then close the tab."""
-    names = list_figures()
-    figure_cells = [FIGURE_CELL.format(name=name, source=SOURCES.get(name, "tape")) for name in names]
-    cells = [FIRST_CELL + SLOW_SCRIPT, "tape.wb.explore()", *figure_cells]
-    with opened_notebook(tab.page, folder, cells) as notebook:
-        notebook.run(0)
-        pane = notebook.run(1)
-        wait_for_plots(pane, 1, "the pane of a tape")
-        pane.get_by_role("tab", name="curves").press("Enter")
-        wait_for_plots(pane, 1 + REPLAY_TABS["curves"], "the curves in the pane of a tape")
-        for cell, name in enumerate(names, start=2):
-            wait_for_plots(notebook.run(cell), PANELS.get(name, 1) + 1, f"wb.views.{name}")
-            notebook.command("notebook:clear-cell-output")  # each figure on the page slows the next one
-        tab.page.close()
-    assert tab.strangers(notebook.port) == []

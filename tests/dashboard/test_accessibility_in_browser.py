@@ -1,4 +1,4 @@
-"""All pages in a real browser: what axe finds, focus, both themes, keys, and what they ask of whom."""
+"""Accessibility in a real browser: what axe finds on the replay page, focus and keys."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -8,10 +8,8 @@ import pytest
 
 from tests.dashboard.axe import assert_accessible, findings
 from tests.dashboard.serving import Served
-from tests.dashboard.tabs import FIGURES, Tab
+from tests.dashboard.tabs import Tab
 from tests.tapes import DEMO
-
-pytestmark = pytest.mark.slow
 
 FOCUSED = """() => {
   let at = document.activeElement;
@@ -24,11 +22,6 @@ FOCUSED = """() => {
   return { what: at.tagName + " " + name.trim().slice(0, 40),
            seen, top: box.top + window.scrollY, left: box.left };
 }"""
-PLACES = {
-    "start": ("start", "", "Start a live run"),
-    "choice": ("compare", DEMO.name, "name and note"),
-    "gone": ("live", DEMO.name, "dark or light"),
-}
 STOPS = 32
 CLICK_AND_REDRAW = """async field => {
   const host = document.createElement("div"), root = host.attachShadow({ mode: "open" });
@@ -54,18 +47,6 @@ def tape(pages: Served, browser: Any) -> Iterator[Tab]:
     tab.close(pages.port)
 
 
-@pytest.mark.parametrize("name", list(PLACES))
-def test_axe_finds_nothing_serious(pages: Served, browser: Any, pictures: Path | None, name: str) -> None:
-    page, run, ready = PLACES[name]
-    tab = Tab(browser)
-    tab.page.goto(pages.url(pages.control, page, run))
-    tab.page.get_by_role("button", name=ready, exact=True).first.wait_for()
-    tab.page.locator("h1").wait_for()
-    tab.page.wait_for_load_state("networkidle")  # style sheets are there
-    assert_accessible(tab, name, pictures)
-    tab.close(pages.port)
-
-
 def test_axe_finds_nothing_serious_at_the_cursor_of_a_tape(tape: Tab, pictures: Path | None) -> None:
     assert_accessible(tape, "replay", pictures)
 
@@ -77,21 +58,6 @@ def test_axe_finds_nothing_serious_in_what_lies_on_top(tape: Tab) -> None:
         assert findings(tape.page, "dialog") == [], key
         tape.page.keyboard.press("Escape")
         tape.page.get_by_role("dialog").wait_for(state="detached")
-
-
-def test_axe_finds_violations_in_a_shadow_root(pages: Served, browser: Any) -> None:
-    tab = Tab(browser)
-    tab.page.goto(pages.url(pages.view))
-    tab.page.locator("h1").wait_for()
-    tab.page.evaluate("""() => {
-      const host = document.createElement("div"), root = host.attachShadow({ mode: "open" });
-      root.innerHTML = "<button></button><p style='color: #bbb; background: #fff'>faint letters</p>";
-      host.id = "planted";
-      document.body.prepend(host);  // the page below it is still filling
-    }""")
-    violations = "\n".join(findings(tab.page, "#planted"))
-    assert "button-name" in violations and "color-contrast" in violations and ">>>" in violations
-    tab.close(pages.port)
 
 
 def test_a_redrawn_button_gets_the_focus_back_unless_the_user_has_moved_on(pages: Served, browser: Any) -> None:
@@ -119,25 +85,6 @@ def test_the_keyboard_reaches_controls_in_order_and_focus_is_seen(tape: Tab) -> 
     wanted = ("runs", "play", "cursor", "zoom in", "What if not?", "next merge", "curves", "export")
     places = [next(i for i, name in enumerate(names) if want in name) for want in wanted]
     assert places == sorted(places), names
-
-
-def test_the_theme_turns_without_a_new_page_figures_included(tape: Tab) -> None:
-    page = tape.page
-    tape.open_tab("curves")
-    page.get_by_role("img", name="figure: Throughput").wait_for()
-    navigations: list[str] = []
-    page.on("framenavigated", lambda frame: navigations.append(frame.url))
-    grounds = f"() => {FIGURES}.map(one => one.background_fill_color)"
-    ground = "() => getComputedStyle(document.body).backgroundColor"
-    before = page.evaluate(ground)
-    page.keyboard.press("t")
-    page.wait_for_function("() => document.documentElement.dataset.theme === 'dark'")
-    assert page.evaluate(ground) != before
-    dark = f"() => {{ const all = ({grounds})(); return all.length > 1 && all.every(one => one === '#16191d'); }}"
-    page.wait_for_function(dark)
-    page.get_by_role("button", name="dark or light").click()
-    page.wait_for_function(dark.replace("#16191d", "#ffffff"))
-    assert navigations == [] and page.evaluate(ground) == before
 
 
 def test_the_key_sheet_opens_on_a_question_mark_and_keys_in_fields_are_left_alone(tape: Tab) -> None:

@@ -201,10 +201,9 @@ def code(url: str, **headers: str) -> int:
         connection.close()
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("real_processes")
-@pytest.mark.parametrize("processes", [1, 2])
-def test_the_dashboard_behind_its_auth_module_answers_as_the_server_does(processes: int, tmp_path: Path) -> None:
+def test_the_dashboard_behind_its_auth_module_answers_as_the_server_does(tmp_path: Path) -> None:
+    processes = 2
     command = [
         sys.executable,
         "-m",

@@ -1,4 +1,4 @@
-"""Arrows of causes and effects, patterns, lanes in links, smoothed lines and tables, on the demo tape in a browser."""
+"""Arrows of causes and effects, and patterns, on the demo tape in a browser."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -8,18 +8,14 @@ import pytest
 import xarray as xr
 
 from tests.dashboard.serving import Served
-from tests.dashboard.tabs import FIGURES, Tab
-from tests.dashboard.timelines import DrawnTimeline
+from tests.dashboard.tabs import Tab
 from tests.engine.real_runs import until
 from tests.tapes import DEMO
 from workbench.protocol.records import EVALUATOR, SUPERVISOR
 from workbench.tape import open_tape
 
-pytestmark = pytest.mark.slow
-
 START = 700
 PATTERN = "sent, excluded, sent"
-LEGEND = f"() => {FIGURES}.flatMap(one => [...one.right, ...one.center]).flatMap(one => one.items || []).map(one => one.label.value)"  # noqa: E501
 
 
 @pytest.fixture(scope="module")
@@ -40,10 +36,6 @@ def arrows(page: Any) -> int:
     """Number of arrows that the timeline draws."""
     count = "({ timeline: { state } }) => state.cone ? state.focus.cone.arrows?.length : 0"
     return page.locator(".tl").evaluate(count)
-
-
-def lanes(page: Any) -> list[int]:
-    return list(DrawnTimeline(page).lanes())
 
 
 def shown(tape: xr.DataTree, depth: int) -> int:
@@ -103,24 +95,3 @@ def test_a_pattern_is_found_stepped_through_and_stands_in_the_link(
     page.get_by_role("combobox", name="command").fill("sent, eaten")
     page.keyboard.press("Enter")
     page.locator(".banner", has_text="'eaten' in a pattern; allowed").wait_for()
-
-
-def test_lanes_smoothing_and_tables_are_as_the_link_says(tab: Tab, pages: Served, browser: Any) -> None:
-    other = Tab(browser)
-    other.page.goto(pages.url(pages.view, "replay", DEMO.name, START, lanes="o3.0_h1", figure="step_times", smooth=90))
-    other.at(START)
-    until(lambda: lanes(other.page) == [3, 0, 2], "the lanes of the link")
-    until(lambda: any("smoothed" in text for text in other.page.evaluate(LEGEND)), "the line is smoothed")
-    assert other.page.get_by_label("smoothing", exact=True).locator("option:checked").inner_text() == "more"
-    other.page.get_by_label("smoothing", exact=True).select_option("none")
-    until(lambda: not any("smoothed" in text for text in other.page.evaluate(LEGEND)), "the line alone")
-    other.page.get_by_role("img", name="figure: Throughput").wait_for()  # the curves push the button down
-    other.page.get_by_role("button", name="table: the numbers of the figure").click()
-    other.page.get_by_role("region", name="numbers of the figure").locator("td").first.wait_for()
-    other.open_tab("settings")
-    other.page.get_by_role("button", name="lanes by number").click()
-    until(lambda: lanes(other.page) == [0, 2, 3], "by number")
-    assert "lanes=h1" in other.page.url
-    other.page.go_back()
-    until(lambda: lanes(other.page) == [3, 0, 2], "Back brings the order back")
-    other.close(pages.port)

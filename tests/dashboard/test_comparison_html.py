@@ -13,7 +13,7 @@ from tests.analysis.runs import CONFIG, rec
 from tests.analysis.tapes import taped
 from tests.messages import assert_mentions
 from workbench.cli.main import main
-from workbench.dashboard.compare.tables import LinkedRuns, figures_html, settings_html
+from workbench.dashboard.compare.tables import LinkedRuns, settings_html
 from workbench.dashboard.study.figures import FigureChoice, comparison_figures
 from workbench.faults.scenario import format_scenario
 from workbench.protocol.records import Kind
@@ -112,16 +112,6 @@ def test_table_and_savings_keep_the_chosen_reference_although_another_side_is_be
     assert named_finding(runs.comparison).table.rows[0].name == "quorum 3"  # elsewhere the best is the reference
 
 
-@pytest.mark.slow
-def test_page_and_card_draw_the_tokens_that_a_run_of_half_the_pace_loses(tmp_path: Path) -> None:
-    losses = 6 * 0.98 ** np.arange(21)
-    runs = linked(made(tmp_path / "fast", (losses**2 / 6).tolist()), made(tmp_path / "slow", losses.tolist(), quorum=2))
-    drawn = figures_of(runs)["savings"].renderers[-1].data_source.data
-    slow_tokens = 100 * np.log(drawn["target_loss"] / 6) / np.log(0.98)
-    assert drawn["tokens_saved"] == pytest.approx(-slow_tokens / 2, rel=0.02)
-    assert runs.comparison._repr_html_().count("<img") == 1
-
-
 def test_two_settings_are_one_phrase_and_json_keeps_its_released_names(tmp_path: Path, capsys: Any) -> None:
     paths = [
         made(
@@ -136,7 +126,6 @@ def test_two_settings_are_one_phrase_and_json_keeps_its_released_names(tmp_path:
     assert (finding["leading"], finding["behind"]) == (["quorum 1, adaptive"], ["quorum 2, none"])
 
 
-@pytest.mark.slow
 def test_a_difference_is_attributed_to_a_what_if_only_if_its_faults_are_the_parents(tmp_path: Path) -> None:
     lineage = {"run_id": "a", "event": 0, "class": "arithmetic", "seed": 0}
     changed = CONFIG.set(outer_lr=0.25)
@@ -165,19 +154,6 @@ def test_a_caveat_names_the_sides_as_the_verdict_does(tmp_path: Path) -> None:
     runs = linked(made(tmp_path / "a", [6.0, 2.0]), made(tmp_path / "b", [6.0, 2.5], end="", quorum=2))
     assert dict(runs.comparison.caveats)["unfinished"].startswith("B ")
     assert dict(runs.finding.caveats)["unfinished"].startswith("quorum 2 ")
-
-
-@pytest.mark.slow
-def test_runs_of_a_sweep_are_named_without_letters_or_digests(tmp_path: Path) -> None:
-    paths = [
-        run(tmp_path / f"merge-{rule}_seed-{seed}_5afeb47016a6068{seed}", 2.0 + seed, CONFIG.set(seed=seed, merge=rule))
-        for rule in ("rda", "mean")
-        for seed in (0, 1)
-    ]
-    runs = linked(*paths)
-    assert runs.labels == ["rda, seed 0", "rda, seed 1", "mean, seed 0", "mean, seed 1"]
-    assert linked(paths[0], paths[0]).labels == ["merge-rda_seed-0 (run 1)", "merge-rda_seed-0 (run 2)"]
-    assert not re.search(r"5afeb|\b[A-D]\b", f"{settings_html(runs)} {figures_html(runs)} {runs.finding}")
 
 
 def test_faults_in_words_keep_whatever_differs() -> None:

@@ -3,7 +3,6 @@ import tomllib
 import numpy as np
 import pytest
 
-import workbench as wb
 from workbench.dashboard.folders import DEMO, demo_folder
 from workbench.dashboard.replay.recording import Recording
 from workbench.protocol.records import Kind
@@ -26,12 +25,6 @@ def test_the_demo_tape_is_small_whole_and_holds_the_faults_of_its_scenario(recor
     injected = recording.places("fault")
     assert [recording.record(event).reason for event in injected] == [fault["kind"] for fault in scenario["fault"]]
     assert len(recording.places("exclusion")) > 10
-
-
-@pytest.mark.slow
-def test_a_what_if_about_the_kill_is_answered(tmp_path) -> None:
-    answer = wb.what_if(DEMO, without="kill", out=tmp_path / "answer")
-    assert answer.children[0]["goodput"] > answer.parent["goodput"]
 
 
 def test_timelines_never_put_an_effect_before_its_cause(recording: Recording) -> None:

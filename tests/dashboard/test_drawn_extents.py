@@ -111,7 +111,6 @@ def test_swimlanes_cover_a_stall_but_not_the_steps_after_it(run):
     assert stopped.array()[0, [0, 2]] == pytest.approx(run.faults[1])
 
 
-@pytest.mark.slow
 def test_the_canvas_has_each_frame_and_label_at_its_time(run, browser, tmp_path):
     tab = Tab(browser, offline=True)
     path = tmp_path / "timeline.html"

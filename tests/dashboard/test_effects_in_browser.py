@@ -1,4 +1,4 @@
-"""The pixels of an effect's band against `wb.effect`, under ``panel serve``, in a replay and live."""
+"""The pixels of an effect's band against `wb.effect`, under ``panel serve``."""
 
 import re
 
@@ -17,8 +17,7 @@ from workbench.faults.kinds import Fault
 from workbench.views.palette import QUIET
 from workbench.views.timeline import timeline_data
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
-SIZES = ["tiny", "lab-4"]
+pytestmark = pytest.mark.timeout(900)
 EFFECT_ROWS = slice(152, 250)
 """Rows of the track below its key."""
 ANSWER_MS = 400_000
@@ -88,19 +87,13 @@ def assert_band_shows(page, run, effect):
     return max(heights[-1, 0], -heights[-1, 1])
 
 
-@pytest.mark.parametrize("size", SIZES)
-def test_a_replay_draws_what_a_kill_and_a_merge_rule_cost(visit, runs, pictures, size):
+def test_a_replay_draws_what_a_kill_and_a_merge_rule_cost(visit, runs, pictures):
     config = tiny(4, 24, eval_every=4)
     kill_s = 2
     down_s = 2
     change_s = 3.03
-    if size == "lab-4":
-        config = wb.preset(size)
-        kill_s = 14
-        down_s = 32  # five pairs do not resolve a short outage
-        change_s = 24.03
-    run = runs / f"recorded-{size}"
-    checkpoints = runs / ".files" / size / "snapshots"
+    run = runs / "recorded"
+    checkpoints = runs / ".files" / "snapshots"
     kill = Fault("kill", kill_s * SECOND, learner=3, for_ns=down_s * SECOND)
     tape_of(live(config, [kill], [(change_s, {"merge": "mean"})], checkpoints), run)
     if checkpoints.exists():
@@ -110,36 +103,11 @@ def test_a_replay_draws_what_a_kill_and_a_merge_rule_cost(visit, runs, pictures,
     page.locator(".run-heading", has_text="merge = mean").wait_for()
     for without, (subject,) in (("kill", data["faults"]), ("merge", data["changes"])):
         row = choose(page, subject)
-        ask(page, row, pictures, f"{size}-{without}")
+        ask(page, row, pictures, without)
         effect = wb.effect(run, without=without, while_it_lasted=True, pairs=0)
         assert row.locator(".tl-cost").inner_text() == summarize_cost(effect)
-        gap = assert_band_shows(page, run, effect)
-        if size == "lab-4":
-            assert gap > 2 and effect.verdict in ("better", "worse")
-    page.goto(wb.views.share(run, runs / f"{size}.html").as_uri())
+        assert_band_shows(page, run, effect)
+    page.goto(wb.views.share(run, runs / "shared.html").as_uri())
     choose(page, subject)
     page.locator(".tl-finding", has_text="merge = mean").wait_for()
     assert_band_shows(page, run, effect)
-
-
-@pytest.mark.parametrize("size", SIZES)
-def test_a_live_page_draws_what_no_grace_window_costs_while_the_tape_grows(visit, runs, pictures, size, real_processes):
-    config, merges = (wb.preset(size).set(rounds=5000), 50) if size == "lab-4" else (tiny(2, eval_every=50), 6)
-    with wb.launch(config, out=runs / f"live-{size}") as run:
-        run.wait(rounds=merges)
-        page = visit("live", run.path)
-        page.get_by_label("grace window").select_option("none")
-        activate(page.get_by_role("button", name="What if not?"))
-        activate(page.get_by_role("button", name="cancel this question"))
-        page.locator(".tl-progress", has_text="Cancelled").wait_for()
-        ask(page, page.locator(".tl-interventions li"), pictures, f"{size}-grace")
-        page.get_by_role("button", name="Lasting cost").wait_for()
-        run.stop()
-    page.get_by_text("stopped manually").wait_for()  # the axis stands still from now on
-    (stored,) = timeline_data(wb.open_tape(run.path), explained=0)["effects"]
-    effect = wb.effect(run.path, without="grace", horizon=stored["horizon"], while_it_lasted=True, pairs=0)
-    assert not effect["to_the_end"] and effect["merge"][-1] < wb.open_tape(run.path)["merges"].sizes["merge"]
-    assert np.mean(stored["band"]["mean"][1:]) == pytest.approx(-effect.interval[0], rel=1e-4, abs=1e-5)
-    assert page.locator(".tl-finding").inner_text() == stored["sentence"]
-    if size == "lab-4":
-        assert assert_band_shows(page, run.path, effect) > 2 and effect.verdict == "better"

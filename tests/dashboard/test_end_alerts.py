@@ -66,7 +66,6 @@ def test_a_run_in_virtual_time_that_stalled(tmp_path):
     assert kinds(watch, run) == ["failed"]
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("real_processes")
 def test_a_killed_run_reaches_the_command(tmp_path, monkeypatch):
     monkeypatch.setattr(sites, "GUARD_EVERY_S", 0.1)

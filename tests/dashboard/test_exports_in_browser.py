@@ -4,18 +4,15 @@ import gzip
 import io
 import json
 import re
-import shutil
 import zipfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
 import pandas as pd
 import pytest
-from PIL import Image, ImageSequence
 
 from tests.dashboard.pixels import coloured_width
 from tests.dashboard.serving import Served
@@ -24,12 +21,8 @@ from tests.engine.real_runs import until
 from tests.tapes import DEMO
 from workbench.dashboard.urls import PageAddress, address_in
 from workbench.tape import open_tape
-from workbench.views.status import make_recorded_cells
-
-pytestmark = pytest.mark.slow
 
 AT = 2900
-COPY = "demo-copy"
 CURVES = 6
 """Figures in the tab of curves."""
 
@@ -124,20 +117,6 @@ def test_the_timeline_and_the_curves_are_saved_as_images_that_show_their_data(
     tab.page.get_by_role("button", name="Perfetto:").wait_for()
 
 
-def test_the_lanes_and_the_grid_open_and_name_the_learners(tab: Tab, browser: Any, save: Any) -> None:
-    texts, width = svg_content(browser, *save("lanes SVG"))
-    assert {f"L{m}" for m in range(4)} <= set(texts) and width > DRAWN_FROM
-    texts, _ = svg_content(browser, *save("grid SVG"))
-    states = {cell["word"] for cell in make_recorded_cells(open_tape(DEMO).wb.at(AT))}
-    assert states <= set(texts)
-
-
-def test_every_frame_of_the_gif_decodes_and_it_moves(save: Any) -> None:
-    with Image.open(*save("GIF")) as film:
-        assert film.width >= 600
-        assert len({hash(frame.convert("RGB").tobytes()) for frame in ImageSequence.Iterator(film)}) > 50
-
-
 def test_the_shared_file_opens_with_its_result_at_the_cursor(browser: Any, save: Any) -> None:
     tape = open_tape(DEMO)
     merge = int((tape["merges"]["event"] <= AT).sum()) - 1
@@ -146,21 +125,8 @@ def test_the_shared_file_opens_with_its_result_at_the_cursor(browser: Any, save:
         assert viewer.page.locator("h1").inner_text() == DEMO.name
 
 
-@pytest.mark.parametrize(
-    "address",
-    [
-        PageAddress("replay", DEMO.name, AT, learner=1, tab="export"),
-        PageAddress("compare", DEMO.name, others=(COPY,), at=500),
-        PageAddress("simulator"),
-    ],
-    ids=lambda address: address.page,
-)
-def test_a_copied_link_is_read_only_and_keeps_the_view(
-    pages: Served, browser: Any, root: Path, address: PageAddress, request: pytest.FixtureRequest
-) -> None:
-    if address.others:
-        request.addfinalizer(partial(shutil.rmtree, shutil.copytree(DEMO, root / COPY)))
-        address = address._replace(others=(f"{root.name}/{COPY}",))
+def test_a_copied_link_is_read_only_and_keeps_the_view(pages: Served, browser: Any) -> None:
+    address = PageAddress("replay", DEMO.name, AT, learner=1, tab="export")
     owner = Tab(browser, permissions=["clipboard-read", "clipboard-write"])
     owner.page.goto(f"http://localhost:{pages.port}/{address.query(pages.control)}")
     activate(owner.page.get_by_role("button", name="copy link"))

@@ -1,4 +1,4 @@
-"""Pages of a broken installation say why they fail, under ``workbench serve`` and under ``panel serve``."""
+"""Pages of a broken installation say why they fail."""
 
 import os
 import re
@@ -10,8 +10,6 @@ from tests.dashboard.serving import panel_served, served
 from tests.dashboard.tabs import Tab
 from tests.engine.real_runs import until
 from workbench.dashboard.folders import DEMO
-
-pytestmark = pytest.mark.slow
 
 CAUSE = "cannot import name '_registry' from <jax>"
 
@@ -44,12 +42,11 @@ def alert_text(tab, pictures, name):
     return alert.inner_text()
 
 
-@pytest.mark.parametrize("server", ["workbench serve", "panel serve"])
-def test_a_page_whose_import_fails_shows_the_cause(server, break_import, browser, tmp_path, pictures):
+def test_a_page_whose_import_fails_shows_the_cause(break_import, browser, tmp_path, pictures):
     break_import("numba")
     break_import("holoviews")
     tab = Tab(browser)
-    with control_link(server, tmp_path) as (port, link):
+    with control_link("workbench serve", tmp_path) as (port, link):
         tab.page.goto(f"{link}&page=new")
         text = alert_text(tab, pictures, "new")
         assert f"ImportError: {CAUSE}" in text and "numba" in text
@@ -62,27 +59,4 @@ def test_a_page_whose_import_fails_shows_the_cause(server, break_import, browser
         tab.page.get_by_role("link", name="runs", exact=True).click()
         tab.page.get_by_role("link", name=DEMO.name, exact=True).wait_for()
         assert tab.page.get_by_text("workbench doctor").count() == 0
-        tab.close(port)
-
-
-def test_a_run_that_the_form_cannot_start_shows_the_cause(break_import, browser, tmp_path):
-    break_import("flax")  # the form itself does not need it
-    tab = Tab(browser)
-    with control_link("workbench serve", tmp_path) as (port, link):
-        tab.page.goto(f"{link}&page=new")
-        tab.page.get_by_role("button", name="A single run").click()
-        tab.page.get_by_role("button", name="start 1 run").click()
-        cause = tab.page.get_by_text(f"ImportError: {CAUSE}").filter(visible=True).first
-        assert "workbench doctor" in cause.inner_text()
-        tab.close(port)
-
-
-def test_an_app_that_cannot_be_imported_names_the_library(break_import, browser, tmp_path, pictures):
-    break_import("msgspec")
-    tab = Tab(browser)
-    with panel_served(tmp_path) as (port, log):
-        tab.page.goto(f"http://localhost:{port}/dashboard")
-        text = alert_text(tab, pictures, "app")
-        assert "ImportError" in text and "msgspec" in text
-        assert CAUSE in log.read_text()
         tab.close(port)

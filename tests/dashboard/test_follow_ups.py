@@ -42,7 +42,6 @@ def press(site, button, role="control", study="runs/rules"):
     return view
 
 
-@pytest.mark.slow_except("-seeds0")
 @pytest.mark.parametrize(
     ("line", "seeds"),
     [("", range(10)), ("seed = 7\nseeds=1 # few\n", [7, 8, 9]), ("seeds = [\n9,\n4]\n", [9, 4, 10, 11])],
@@ -54,7 +53,6 @@ def test_added_seeds_follow_those_that_are_trained(tmp_path, line, seeds):
     assert plan_sweep(file).seeds == list(seeds) and file.read_text().startswith(QUESTION)
 
 
-@pytest.mark.slow_except("False")
 @pytest.mark.parametrize("tune", [False, True])
 def test_the_button_counts_the_runs_that_other_code_has_trained(tmp_path, monkeypatch, tune):
     (tmp_path / SWEEP).write_text(FILE)
@@ -68,14 +66,12 @@ def test_the_button_counts_the_runs_that_other_code_has_trained(tmp_path, monkey
     assert f"({8 + len(trials)} runs" in with_more_seeds(FILE, plan, tmp_path).label
 
 
-@pytest.mark.slow
 def test_seeds_are_added_in_place_and_not_while_a_sweep_trains(site):
     assert not press(site, ADD_SEEDS)._refusal.visible
     assert press(site, ADD_SEEDS)._refusal.visible
     assert (list(site.sweeps), plan_sweep(site.swept("rules") / SWEEP).seeds) == ([site.swept("rules")], [0, 1, 2, 3])
 
 
-@pytest.mark.slow
 def test_tuning_is_a_new_study_with_the_same_question(site):
     press(site, TUNE)
     (folder,) = site.sweeps

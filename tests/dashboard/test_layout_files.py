@@ -51,7 +51,6 @@ def test_truncated_and_foreign_files_are_refused():
             open_layout(text, AT, range(4), RUN_FIGURES)
 
 
-@pytest.mark.slow
 def test_the_replay_page_loads_a_file_by_the_command_of_old_releases(browser, pages, pictures):
     tab = Tab(browser)
     page = tab.page

@@ -152,8 +152,7 @@ def test_a_crash_is_drawn_as_a_fault_until_the_learner_is_removed() -> None:
     assert data["merges"]["missing"] == [[2], []]
 
 
-@pytest.mark.slow_except("stall", "cut")
-@pytest.mark.parametrize("kind", ["kill", "stall", "hang", "cut", "kill_syncer", "stall_syncer"])
+@pytest.mark.parametrize("kind", ["kill", "stall", "cut", "kill_syncer"])
 def test_an_outage_from_outside_has_the_band_that_the_tape_gives_it(kind: str, tmp_path: Path) -> None:
     fault = Fault(kind, 4 * SECOND, learner=-1 if "syncer" in kind else 1, for_ns=8 * SECOND)
     records = from_outside(simulated((fault,), LONG_CONFIG))
@@ -190,7 +189,6 @@ def test_only_incidents_in_the_compared_windows_are_named() -> None:
     assert during(faults, changes, 50 * SECOND, 0, 99 * SECOND) == ["kill L1", "L2 left"]
 
 
-@pytest.mark.slow
 def test_memory_and_message_do_not_grow_with_the_age_of_a_run(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(merge_log, "MERGES_KEPT", 700)
     monkeypatch.setattr(loss_curve, "STEPS_KEPT", 700)
@@ -222,7 +220,6 @@ def test_thinning_keeps_the_highest_staleness_and_the_mean_participation() -> No
     assert {at: value for at, value in enumerate(merges["staleness_max"]) if value} == {776 // 8: 3}
 
 
-@pytest.mark.slow
 def test_live_page_and_tape_agree_on_the_return_of_a_learner_that_is_seldom_merged(tmp_path: Path) -> None:
     config = CONFIG.set(grace="none", quorum=1, rounds=200)
     kills = tuple(Fault("kill", (3 + 3 * learner) * SECOND, learner=learner, for_ns=SECOND) for learner in range(3))

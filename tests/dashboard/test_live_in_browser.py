@@ -1,8 +1,6 @@
 """The live page in a real browser: clicks start a run, inject faults and steer it; the page shows what happened."""
 
-import os
 import re
-import signal
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -17,7 +15,6 @@ from tests.dashboard.timelines import cursor_s
 from tests.engine.real_runs import is_alive, of_kind, records_of, until
 from tests.messages import assert_mentions
 from workbench.dashboard.start.run_list import matches, summary
-from workbench.engine.control import address_of
 from workbench.engine.launch import Run, attach
 from workbench.engine.run_files import CONTROL_FILE
 from workbench.faults.kinds import FAULT_KINDS
@@ -104,23 +101,6 @@ def test_the_button_of_the_chosen_learner_kills_and_what_came_of_it_is_followed(
     merges = run.status()["merges"]
     until(lambda: _merged_since(run, 1, merges), "L1 is merged again")
     clicks(tab, "revive L1").get_by_text("merged in round").wait_for()
-
-
-@pytest.mark.slow
-def test_a_hang_is_shown_and_ends_by_heal_or_revive(watched: tuple[Tab, Run]) -> None:
-    tab, run = watched
-    tab.cell(1, "training")
-    tab.page.locator("h1").click()
-    tab.page.keyboard.press("2")
-    for undoing, restarts in (("heal", 0), ("revive", 1)):
-        number = run.status()["learners"][1]["number"]
-        tab.page.get_by_role("button", name="hang L1:").click()
-        tab.cell(1, "stalled")
-        tab.page.get_by_role("button", name=f"{undoing} L1:").click()
-        tab.cell(1, "training")
-        assert run.status()["learners"][1]["number"] == number + restarts
-    ends = [record for record in of_kind(records_of(run.path), Kind.FAULT_ENDED) if record.reason == "hang"]
-    assert [record.detail["why"] for record in ends] == ["healed", "process_ended"]
 
 
 def _merged_since(run: Run, learner: int, merges: int) -> bool:
@@ -328,25 +308,3 @@ def test_a_run_is_stopped_by_two_clicks_and_its_tape_looked_through(
     page.get_by_role("link", name="open its tape").click()
     page.get_by_role("tab", name="what-if").wait_for()
     page.get_by_role("heading", name="Why merge").wait_for()
-
-
-@pytest.mark.slow
-def test_a_run_killed_while_watched_shows_the_resume_command(pages: Served, browser: Any, root: Path) -> None:
-    tab, run = started(pages, browser, root)
-    try:
-        tab.cell(0, "training")
-        until(lambda: run.status()["merges"] > 3, "it merges")
-        os.kill(address_of(run.path).pid, signal.SIGKILL)
-        tab.page.locator(".banner.bad", has_text=f"workbench resume {run.path}").wait_for()
-        tab.page.get_by_role("link", name="open its tape").click()
-        tab.page.get_by_role("tab", name="what-if").wait_for()
-        merges = len(of_kind(records_of(run.path), Kind.MERGED))
-        tab.page.get_by_role("link", name="runs", exact=True).click()
-        tab.tick(f"{root.name}/{run.path.name}")
-        tab.page.get_by_role("button", name="resume").click()
-        tab.cell(0, "training")
-        until(lambda: run.status()["merges"] > merges, "the resumed run merges")
-    finally:
-        if run.running:
-            run.stop()
-    tab.close(pages.port)

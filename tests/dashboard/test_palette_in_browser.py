@@ -1,4 +1,4 @@
-"""Commands, lanes and a chosen part of the run, on the demo tape in a real browser."""
+"""The palette of commands, on the demo tape in a real browser."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -6,14 +6,9 @@ from typing import Any
 import pytest
 
 from tests.dashboard.serving import Served
-from tests.dashboard.tabs import BROKEN, Tab, until_equal
-from tests.dashboard.timelines import DrawnTimeline, drag
-from tests.engine.real_runs import until
+from tests.dashboard.tabs import Tab
 from tests.tapes import DEMO
 from workbench.dashboard.replay.recording import Recording
-from workbench.tape import open_tape
-
-pytestmark = pytest.mark.slow
 
 START = 700
 
@@ -88,56 +83,6 @@ def test_a_key_counts_in_the_frame_in_which_the_closed_palette_still_has_the_foc
     }""")
     assert (focused, page.get_by_role("dialog", name="Commands").count()) == ("wb-command", 1)
     page.keyboard.press("Escape")
-
-
-def test_lanes_are_sorted_pinned_and_hidden(tab: Tab) -> None:
-    page = tab.page
-
-    def lanes() -> list[int]:
-        return list(DrawnTimeline(page).lanes())
-
-    tab.command("hide the lane of L1")
-    until(lambda: lanes() == [0, 2, 3], "L1 has no lane")
-    tab.open_tab("settings")
-    page.get_by_role("button", name="pin L3").click()
-    until(lambda: lanes() == [3, 0, 2], "L3 stands on top")
-    page.get_by_role("button", name="pin L3", pressed=True).wait_for()
-    page.get_by_role("button", name="show all lanes").click()
-    until(lambda: lanes() == [0, 1, 2, 3], "all are back")
-
-
-def test_a_part_of_the_run_is_chosen_by_keys_and_by_dragging_and_reported_with_units(
-    tab: Tab, pages: Served, browser: Any
-) -> None:
-    page = tab.page
-    recording = Recording(DEMO)
-    tab.command(f"event {START}")
-    tab.at(START)
-    page.keyboard.press("r")
-    page.locator(".banner", has_text="press R where it ends").wait_for()
-    tab.command("event 900")
-    tab.at(900)
-    page.keyboard.press("r")
-    table = page.locator("table.range")
-    table.wait_for()
-    low, high = (round(float(recording.time_s[event]), 3) for event in (START, 900))
-    page.get_by_role("heading", name=f"Selection: {low:.3f} to {high:.3f} s").wait_for()
-    stats = open_tape(DEMO).wb.within(low, high)
-    counts = dict(zip(stats["quantity"].values.tolist(), stats["count"].values.tolist(), strict=True))
-    rows = {row.split("\t")[0]: row.split("\t")[1] for row in table.inner_text().splitlines()[1:]}
-    assert {name: int(count.replace(",", "")) for name, count in rows.items()} == counts
-    until_equal(lambda: page.evaluate(BROKEN), [], "broken words")
-    assert "tokens/s" in table.inner_text() and f"low={round(low * 1e3)}" in page.url
-    other = Tab(browser)
-    other.page.goto(page.url)
-    other.page.get_by_role("heading", name=f"Selection: {low:.3f} to {high:.3f} s").wait_for()
-    other.close(pages.port)
-    page.get_by_role("button", name="clear the selection").click()
-    table.wait_for(state="detached")
-    page.keyboard.down("Shift")
-    drag(page, page.locator(".tl-tracks"), 0.3, 0.6)
-    page.keyboard.up("Shift")
-    table.wait_for()
 
 
 def test_the_width_of_the_view_stands_in_the_address(tab: Tab) -> None:

@@ -4,8 +4,6 @@ import re
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.dashboard.serving import Served, panel_served
 from tests.dashboard.tabs import Tab
 from tests.dashboard.timelines import assert_first_screen
@@ -68,7 +66,6 @@ def test_the_timeline_is_on_the_first_screen_every_load_has_its_style_and_a_stop
     page.close()
 
 
-@pytest.mark.slow
 def test_the_refusal_with_status_403_has_a_token_field_too(pages: Served, browser: Any) -> None:
     page = Tab(browser).page
     assert page.goto(pages.url("wrong")).status == 403

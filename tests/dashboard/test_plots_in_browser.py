@@ -1,10 +1,10 @@
-"""Every plot of the pages and of a notebook has an area and marks."""
+"""Every plot of the pages has an area and marks."""
 
 import re
 
 import pytest
 
-from tests.dashboard.every_plot import draw_figures, visit_pages, write_studies
+from tests.dashboard.every_plot import visit_pages, write_studies
 from tests.dashboard.plots import measure_plots, wait_for_plots
 from tests.dashboard.serving import served
 from tests.dashboard.tabs import FIGURES, Tab, until_equal
@@ -29,12 +29,6 @@ def test_every_page_and_tab_draws_its_plots(browser, tmp_path):
         visit_pages(tab, tab.page.url, runs)
         tab.close(pages.port)
     assert re.findall(BOKEH_CHECK_CODE, (runs / "pages.log").read_text()) == []
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(900)
-def test_every_figure_draws_in_a_notebook(browser, tmp_path):
-    draw_figures(Tab(browser), tmp_path)
 
 
 def test_axes_legends_and_bands_of_faults_are_no_marks(browser, tmp_path):

@@ -5,11 +5,7 @@ from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
 
-import pytest
-
 from tests.dashboard.tabs import Tab
-
-pytestmark = pytest.mark.slow
 
 
 def test_the_page_names_the_missing_headers(browser, pages, pictures):

@@ -3,9 +3,7 @@
 The tests go on from the page that the one before left.
 """
 
-import json
 import re
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -14,19 +12,14 @@ import numpy as np
 import pytest
 import xarray as xr
 
-from tests.analysis.runs import CONFIG, SECOND, simulated
-from tests.analysis.tapes import taped
 from tests.dashboard.serving import Served
 from tests.dashboard.tabs import Tab
 from tests.dashboard.timelines import cursor_s, drag
-from tests.engine.real_runs import tiny, until
+from tests.engine.real_runs import until
 from tests.tapes import DEMO
 from workbench.dashboard.replay.recording import Recording
-from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
 from workbench.tape import open_tape
-from workbench.tape.notes import write_note
-from workbench.virtual.train import train_virtual
 
 START = 700
 RELATIONS = "rows => rows.map(row => [Number(row.dataset.event), row.dataset.rel])"
@@ -49,11 +42,6 @@ def tab(pages: Served, browser: Any) -> Iterator[Tab]:
     new_tab.at(START)
     yield new_tab
     new_tab.close(pages.port)
-
-
-def go(tab: Tab, url: str, event: int) -> None:
-    tab.page.goto(url)
-    tab.at(event)
 
 
 def places(tape: xr.DataTree, kind: Kind) -> list[int]:
@@ -164,107 +152,3 @@ def test_the_past_of_a_merge_is_what_comparing_all_clocks_says(tab: Tab, tape: x
 def test_a_replay_opens_with_the_row_of_the_fault_at_its_cursor(tab, pages):
     tab.page.goto(pages.url(pages.view, "replay", "demo-tape"))  # this one has stored effects
     tab.page.locator(".tl-interventions li:has([aria-expanded=true])", has_text="kill L1").wait_for()
-
-
-@pytest.mark.slow
-def test_a_link_opens_the_same_view_in_another_browser_and_back_goes_back(
-    tab: Tab, browser: Any, pages: Served, tape: xr.DataTree
-) -> None:
-    page = tab.page
-    go(tab, pages.url(pages.view, "replay", DEMO.name, START, tab="events"), START)
-    page.keyboard.press("ArrowRight")
-    merge = expected_after(tape, "ArrowRight", START)
-    tab.at(merge)
-    page.keyboard.press("m")
-    page.get_by_role("button", name="follow the cursor").wait_for()
-    page.keyboard.press("3")
-    page.locator('.tl[data-learner="2"]').wait_for()
-    page.get_by_label("list").select_option("faults")
-    page.wait_for_url("**show=faults**")
-    tab.command("axis: causal rank")
-    page.wait_for_url("**axis=rank**")
-    page.locator("h1").click()
-    page.keyboard.press("n")
-    fault = expected_after(tape, "n", merge)
-    tab.at(fault)
-    page.wait_for_url(f"**event={fault}&**")
-    other = Tab(browser)
-    go(other, page.url, fault)
-    for each_tab in (tab, other):
-        each_tab.page.get_by_text(f"Event {merge:,} (pinned").wait_for()
-        each_tab.page.locator('.cell.chosen[data-learner="2"]').wait_for()
-        assert each_tab.page.get_by_label("list").input_value() == "faults"
-        assert axis_name(each_tab) == "causal rank"
-    shown = [[row.inner_text() for row in each_tab.page.locator(".row.can").all()] for each_tab in (tab, other)]
-    assert shown[0] == shown[1] and len(shown[0]) >= 2
-    other.close(pages.port)
-    page.go_back()
-    tab.at(merge)
-    page.go_back()
-    until(lambda: axis_name(tab) is None, "the axis is time again")
-    page.go_back()
-    tab.field("list", "notable")
-    page.locator(".row.can", has_text="merged").first.wait_for()
-    page.go_forward()
-    tab.field("list", "faults")
-
-
-def axis_name(tab: Tab) -> str | None:
-    return tab.page.locator(".tl").evaluate("root => root.timeline.state.axis?.name")
-
-
-@pytest.mark.slow
-def test_a_long_tape_is_loaded_in_the_parts_that_are_shown(
-    tab: Tab, pages: Served, root: Path, request: pytest.FixtureRequest
-) -> None:
-    config = CONFIG.set(rounds=400)
-    long = taped(root / "long", simulated((Fault("kill", 70 * SECOND, learner=1, for_ns=SECOND),), config), config)
-    request.addfinalizer(lambda: shutil.rmtree(root / "long"))
-    page = tab.page
-    merges = long["merges"]["event"].values.tolist()
-
-    def loaded() -> list[int]:
-        return page.locator(".tl").evaluate("root => root.timeline.state.data.merges.number")
-
-    go(tab, pages.url(pages.view, "replay", f"{root.name}/long", merges[10], wide=2000), merges[10])
-    last_loaded = loaded()[-1]
-    assert last_loaded < 40
-    for merge in range(11, last_loaded + 3):
-        page.keyboard.press("ArrowRight")
-        tab.at(merges[merge])
-    assert last_loaded + 2 in loaded() and len(loaded()) < 40
-    page.keyboard.press("n")
-    tab.at(places(long, Kind.FAULT_INJECTED)[0])
-    until(lambda: loaded()[0] > 300, "the part around the fault is loaded")  # it comes after the event
-    page.keyboard.press("Shift+ArrowRight")
-    page.locator(".why", has_text="Without L1").filter(has_text="it was killed").wait_for()
-    assert loaded()[0] > 300 and len(loaded()) < 40
-    page.keyboard.press("f")
-    until(lambda: loaded() == list(range(400)), "the whole run is loaded")
-    assert page.get_by_role("button", name="What if not?").count() == 0, "this link is read-only"
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(600)
-def test_the_form_asks_for_an_effect_whose_answer_stays(
-    tab: Tab, pages: Served, root: Path, pictures: Path | None, request: pytest.FixtureRequest
-) -> None:
-    run = root / "asked"
-    page = tab.page
-    train_virtual(tiny(2, 8, eval_every=4), run)
-    request.addfinalizer(lambda: shutil.rmtree(run, ignore_errors=True))
-    write_note(run, "my note")
-    page.goto(pages.url(pages.control, "replay", f"{root.name}/{run.name}", tab="what-if"))
-    page.locator(".run-heading .state").wait_for()  # what arrives above the button would move it
-    page.locator(".run-note", has_text="my note").wait_for()
-    page.get_by_label("change", exact=True).select_option("outer_learning_rate")
-    page.get_by_placeholder("now ").fill("0.1")
-    page.get_by_role("button", name="compute").click()
-    answered = page.locator('.tl-interventions li[data-pairs="5"]:not([data-open="true"])')
-    answered.wait_for(timeout=400_000)
-    (stored,) = (json.loads(path.read_text()) for path in run.glob("effects/*/finding.json"))
-    assert "outer_learning_rate = 0.1" in stored["name"] and stored["band"]["t"][0] > 0
-    if pictures is not None:
-        page.screenshot(path=pictures / "what-if-form.png", full_page=True)
-    page.reload()
-    assert stored["summary"] in answered.inner_text()

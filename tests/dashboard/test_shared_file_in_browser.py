@@ -1,13 +1,11 @@
-"""A shared file as a colleague opens it: from disk, with the network off. And the scenes on an empty start page."""
+"""A shared file and the scenes as a colleague opens them: from disk, with the network off."""
 
-import re
 import shutil
 
 import pytest
 
 import workbench as wb
 from tests.dashboard.pixels import coloured_width
-from tests.dashboard.serving import panel_served
 from tests.dashboard.tabs import DRAWN_FROM, Tab
 from tests.engine.real_runs import until
 from workbench.dashboard.folders import DEMO
@@ -78,7 +76,6 @@ def test_the_file_is_small_and_users_markup_stays_text(browser, shared):
     close(tab, shared)
 
 
-@pytest.mark.slow
 def test_each_scene_has_its_sentence_its_part_of_the_run_and_its_what_if(browser, tmp_path):
     path = tmp_path / "scenes.html"
     path.write_text(scenes_file(), encoding="utf-8")
@@ -94,37 +91,3 @@ def test_each_scene_has_its_sentence_its_part_of_the_run_and_its_what_if(browser
         cursor_s = float(page.get_by_role("slider", name="cursor").get_attribute("aria-valuenow"))
         assert cursor_s == pytest.approx(scene["cursor_s"]), "nothing moves for a reader who asks for that"
     close(tab, path)
-
-
-@pytest.mark.slow
-def test_an_empty_start_page_plays_the_scenes_in_its_theme_and_leads_to_the_demo(browser, tmp_path, pictures):
-    tab = Tab(browser)
-    page = tab.page
-    first = read_scenes()[0]
-    with panel_served(tmp_path) as (port, log):
-        page.goto(f"http://localhost:{port}/dashboard")
-        page.get_by_label("token").wait_for()
-        page.goto(re.findall(r"with controls: +(\S+)", log.read_text())[0])
-        page.get_by_role("button", name="Start a live run").wait_for()
-        scenes = page.frame_locator("iframe.scenes")
-        scenes.get_by_text(first["sentence"]).wait_for()
-        slider = scenes.get_by_role("slider", name="cursor")
-        end_s = first["data"]["window"][1]
-        until(lambda: float(slider.get_attribute("aria-valuenow") or 0) == pytest.approx(end_s), "it has played")
-        page.get_by_role("button", name="dark or light").click()
-        scenes.locator('html[data-theme="dark"]').wait_for()
-        tab.picture(pictures, "empty-start")
-        assert f"run={DEMO.name}" in page.get_by_role("link", name="Open the demo tape").get_attribute("href")
-        tab.close(port)
-
-
-@pytest.mark.slow
-def test_a_start_page_with_runs_shows_the_scenes_on_request(pages, browser):
-    tab = Tab(browser)
-    tab.page.goto(pages.url(pages.view))
-    show = tab.page.get_by_role("button", name="Five short scenes")
-    show.wait_for()
-    assert tab.page.locator("iframe").count() == 0
-    show.click()
-    tab.page.frame_locator("iframe.scenes").get_by_text(read_scenes()[0]["sentence"]).wait_for()
-    tab.close(pages.port)

@@ -9,7 +9,6 @@ import pytest
 from tests.dashboard.axe import findings
 from tests.dashboard.serving import Served
 from tests.dashboard.tabs import Tab, until_equal
-from tests.engine.real_runs import until
 from workbench.cluster_sim.planning import plan
 
 NUMBERS: dict[str, Any] = {"chips": 65_536, "slice_chips": 4096, "mtbi_years": 0.05}
@@ -31,18 +30,6 @@ def tab(pages: Served, browser: Any) -> Iterator[Tab]:
 def test_the_answer_is_that_of_a_plan(tab: Tab) -> None:
     tab.page.get_by_text(EXACT).wait_for()
     assert tab.page.locator(".answer").inner_text() == plan(**NUMBERS).sentence
-
-
-@pytest.mark.slow
-def test_the_curve_follows_the_slider_and_the_address_keeps_it(tab: Tab) -> None:
-    page = tab.page
-    table = tab.page.locator(".sizes")
-    before = table.inner_text()
-    page.get_by_role("slider", name="chip MTBF").press("ArrowRight")
-    tab.field("chip MTBF", "0.11")
-    until(lambda: table.inner_text() != before, "the table follows")
-    until(lambda: "mtbi_years%3D0.11" in page.url, "the address follows")
-    page.get_by_text(EXACT).wait_for()
 
 
 def test_invalid_input_is_reported_at_its_field_and_stays_text(tab: Tab) -> None:

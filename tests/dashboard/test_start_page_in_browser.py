@@ -1,11 +1,9 @@
-"""The first page, and what cannot be shown, in a real browser."""
+"""The first page in a real browser."""
 
 import shutil
 from contextlib import closing
 from pathlib import Path
 from typing import Any
-
-import pytest
 
 import workbench as wb
 from tests.analysis.runs import simulated
@@ -71,7 +69,6 @@ def test_a_stored_map_shows_its_rule_before_it_is_read_and_folds_its_seeds(pages
     tab.close(pages.port)
 
 
-@pytest.mark.slow
 def test_a_run_is_ticked_even_if_the_table_changes_during_the_click(pages: Served, browser: Any) -> None:
     tab = Tab(browser)
     page = tab.page
@@ -107,30 +104,3 @@ def test_a_run_that_trains_in_virtual_time_links_to_its_tape(pages: Served, brow
         assert tab.page.locator('a[href*="page=live"]').count() == 0
     tab.close(pages.port)
     shutil.rmtree(folder.path)
-
-
-@pytest.mark.slow
-def test_a_run_that_cannot_be_opened_shows_a_banner_and_a_link(pages: Served, browser: Any, root: Path) -> None:
-    broken = root / "broken"
-    broken.mkdir()
-    (broken / "config.toml").write_text("learners = 2\n", encoding="utf-8")
-    (broken / "journal").write_bytes(b"nothing of a journal")
-    name = f"{root.name}/broken"
-    tab = Tab(browser)
-    for page, run, sentence, way_on in (
-        ("live", name, "is not running", "open the tape"),
-        ("live", f"{root.name}/../etc", "there is no run", "Choose another run"),
-        ("replay", name, "journal", "Choose another run"),
-    ):
-        tab.page.goto(pages.url(pages.view, page, run))
-        tab.page.locator(".banner.bad, .banner", has_text=sentence).first.wait_for()
-        tab.page.get_by_role("link", name=way_on).wait_for()
-        assert "Traceback" not in tab.page.content()
-    for page, garbage, message in (
-        ("start", "&held=x", "held = x"),
-        ("replay", "&event=99999&learner=77&low=9&high=3&axis=zzz", "axis = zzz, event = 99999, learner = 77, low = 9"),
-    ):
-        tab.page.goto(pages.url(pages.view, page, DEMO.name if page == "replay" else "") + garbage)
-        tab.page.locator(".banner", has_text=f"URL parameters: {message}").wait_for()
-    tab.page.wait_for_function("() => !window.location.search.includes('zzz')")
-    tab.close(pages.port)

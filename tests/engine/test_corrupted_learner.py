@@ -16,7 +16,7 @@ from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
 from workbench.tape import open_tape
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_processes")]
+pytestmark = pytest.mark.usefixtures("real_processes")
 
 BAD = 3
 FLIPS = 12

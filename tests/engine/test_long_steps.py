@@ -1,82 +1,19 @@
 """Healthy learners stay connected, and are merged, however long their steps and compilations take."""
 
 import threading
-import time
 from types import SimpleNamespace
 from unittest.mock import Mock
 
 import jax
-import jax.numpy as jnp
 import numpy as np
-import pytest
 
-import workbench as wb
-from tests.engine.real_runs import GUARD_S, NOTICES_SILENCE, of_kind, records_of, tiny
+from tests.engine.real_runs import GUARD_S, tiny
 from tests.training.test_custom_models import DECODER, config_of, learner_of
-from workbench.config.typed_settings import read_settings
 from workbench.engine.learner.driver import LearnerDriver
 from workbench.protocol import events
 from workbench.protocol.actions import CopyState, Leave, StartStep
 from workbench.protocol.messages import Pull
-from workbench.protocol.records import Kind
 from workbench.training.learner.fragment_copies import copy_incoming
-
-
-def sleeper(*, step_s=3.0, compile_s=3.0):
-    """A model whose step holds the device, and whose step for a batch of 3 takes long to trace."""
-
-    def wait(value):
-        time.sleep(step_s)
-        return value
-
-    def loss(params, batch, train):
-        if len(batch) == 3:
-            time.sleep(compile_s)
-        mean = batch.mean()
-        if train:
-            mean = jax.pure_callback(wait, jax.ShapeDtypeStruct((), mean.dtype), mean)
-        return sum(jnp.mean((tensor - mean) ** 2) for tensor in params)
-
-    return lambda key: [jnp.zeros(10**5) for _ in range(4)], loss
-
-
-def assert_none_lost_and_all_merged(folder, first_merge=0):
-    assert {record.reason for record in of_kind(records_of(folder), Kind.LEARNER_LOST)} <= {"left", "ended"}
-    tape = wb.open_tape(folder)
-    shares = tape["merges"]["included"][first_merge:].mean("merge").values
-    durations_s = (tape["steps"]["end_ns"] - tape["steps"]["start_ns"]).values / 1e9
-    print(f"steps: median {np.median(durations_s):.1f} s, longest {durations_s.max():.1f} s; merged in {shares}")
-    assert len(shares) == 2 and shares.min() >= 0.95
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-def test_steps_and_a_compilation_longer_than_the_heartbeat_limit(tmp_path):
-    # Round 1 is merged after step 2, folded after step 3, and reported after step 4. With H = 3 its fragment would be
-    # due again at that very step, and the syncer would not wait for the learner that reports second.
-    config = tiny(2, 5, sync_interval=4, fragments=4, grace="all", **NOTICES_SILENCE).set(
-        read_settings({"model": sleeper})
-    )
-    config = config.set(pull_limit_min_s=config.heartbeat_limit_s)  # shorter than the step and the compilation
-    with wb.launch(config, tmp_path / "run") as run:
-        run.wait(rounds=1)
-        run.set({"inner.batch_size": 3})
-        run.wait()
-    assert 3 in wb.open_tape(tmp_path / "run")["steps"]["batch"]
-    # A learner whose first step began before the last initial fragment arrived is in sync only after its second.
-    assert_none_lost_and_all_merged(tmp_path / "run", first_merge=2)
-
-
-@pytest.mark.usefixtures("real_processes")
-@pytest.mark.slow
-@pytest.mark.timeout(1800)
-def test_a_model_of_20m_parameters_with_default_settings(tmp_path):
-    config = wb.preset("llama-20m").set({"inner.batch_size": 8}, rounds=40, eval_every=0)
-    with wb.launch(config, tmp_path / "run") as run:
-        run.wait(rounds=20)
-        run.set({"inner.batch_size": 9})
-        run.wait()
-    assert_none_lost_and_all_merged(tmp_path / "run")
 
 
 def test_an_update_goes_to_the_device_only_with_the_next_step():

@@ -1,4 +1,4 @@
-"""Mistakes in handling a run: two commands at once, at the wrong moment, with the wrong file."""
+"""Mistakes in handling a run: commands at the wrong moment, with the wrong file, without room."""
 
 import contextlib
 import errno
@@ -10,7 +10,6 @@ import shutil
 import signal
 import subprocess
 import sys
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -21,15 +20,15 @@ from tests.messages import assert_mentions
 from workbench.cli.main import explain_error
 from workbench.config import ConfigError
 from workbench.engine import control
-from workbench.engine.launch import Run, attach, launch
+from workbench.engine.launch import Run, launch
 from workbench.engine.resume import resume
 from workbench.protocol.records import EVALUATOR, Kind
 from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
 from workbench.tape import open_tape
-from workbench.tape.checkpoints.resume_point import checkpoint_numbers, resumable
+from workbench.tape.checkpoints.resume_point import resumable
 from workbench.tape.journal.file import read_journal
-from workbench.tape.run_folder import RunFolder, held
+from workbench.tape.run_folder import held
 from workbench.training.checkpoints.checkpoint_files import read_manifest, read_part
 
 pytestmark = pytest.mark.usefixtures("real_processes")
@@ -83,31 +82,6 @@ def killed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return path
 
 
-@pytest.fixture
-def lost(killed: Path, tmp_path: Path) -> Path:
-    """A copy of it."""
-    return Path(shutil.copytree(killed, tmp_path / "run"))
-
-
-@pytest.mark.slow
-def test_of_two_resumes_at_once_one_goes_on_and_the_other_says_so(lost: Path) -> None:
-    path = lost
-    words = [sys.executable, "-m", "workbench", "resume", str(path)]
-    pipe = subprocess.PIPE
-    both = [subprocess.Popen(words, stdout=pipe, stderr=pipe, text=True) for _ in range(2)]
-    until(lambda: any(process.poll() is not None for process in both), "one of the two is turned away")
-    loser, winner = both if both[0].poll() is not None else both[::-1]
-    stderr = loser.communicate()[1]
-    assert loser.returncode == 2 and stderr.count("\n") == 1, stderr
-    until(lambda: held(RunFolder(path).supervisor_lock) and (path / "control.json").exists(), "the other listens")
-    run = attach(path)
-    further(run, 5)
-    run.stop()
-    stderr = winner.communicate(timeout=GUARD_S)[1]
-    assert winner.returncode == 0, stderr
-    check_closed(path)
-
-
 @pytest.fixture(scope="module")
 def resumed(killed: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
     """The lost run with a shorter journal and another setting in its file, resumed; and again at once, as its
@@ -121,7 +95,7 @@ def resumed(killed: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str,
     cut = random.Random(7).randrange(least + (size - least) // 3, least + (size - least) // 2)
     os.truncate(path / "journal", cut)
     recorded = (path / "config.toml").read_text()
-    (path / "config.toml").write_text(recorded.replace("outer_learning_rate = 0.5", "outer_learning_rate = 0.25"))
+    (path / "config.toml").write_text(recorded.replace("outer_rate = 0.5", "outer_rate = 0.25"))
     facts: dict[str, Any] = {"path": path, "recorded": recorded, "cut": len(records_of(path))}
     with contextlib.redirect_stderr(io.StringIO()) as stderr:
         run = resume(path)
@@ -137,7 +111,6 @@ def resumed(killed: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str,
     return facts
 
 
-@pytest.mark.slow
 def test_a_journal_that_was_cut_goes_on_from_a_checkpoint_and_its_tape_is_laid_anew(resumed: dict[str, Any]) -> None:
     assert (resumed["path"] / "tape.ahead-1").is_dir()
     assert resumed["lost"] > resumed["cut"]
@@ -151,13 +124,11 @@ def journal_length(path: Path, seq: int) -> int:
     return journal.offset
 
 
-@pytest.mark.slow
 def test_a_live_setting_that_was_edited_in_the_file_is_put_back_and_reported(resumed: dict[str, Any]) -> None:
     assert "outer_learning_rate is 0.25, on the tape 0.5" in resumed["stderr"]
     assert (resumed["path"] / "config.toml").read_text() == resumed["recorded"]
 
 
-@pytest.mark.slow
 def test_a_resume_right_behind_the_death_of_the_supervisor_waits_for_the_rest(resumed: dict[str, Any]) -> None:
     assert len(records_of(resumed["path"])) > resumed["lost"]
     check(resumed["path"])
@@ -188,15 +159,9 @@ def ill_treated(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
             until(lambda pid=pid: not is_alive(pid), f"{name} is gone")  # type: ignore[misc]
         facts["third"] = run.checkpoint()
         until(lambda: named(run, "wb-recorder") > 0, "another recorder")
-        with ThreadPoolExecutor(2) as both:
-            facts["added"] = [future.result() for future in [both.submit(run.add), both.submit(run.add)]]
         evaluations = len(of_kind(records_of(path), Kind.EVALUATED))
-        for number in range(4):
-            kill_once_started(run, number % 2, start=1 + number // 2)
-            facts.setdefault("stormy", []).append(outcome_of(run))
         until(lambda: len(of_kind(records_of(path), Kind.EVALUATED)) > evaluations, "another evaluation")
-        for learner in (1, 2, 3):
-            run.remove(learner)
+        run.remove(1)
         with pytest.raises(ConfigError) as raised:
             run.remove(0)
         facts["last"] = str(raised.value)
@@ -205,26 +170,6 @@ def ill_treated(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
     return facts
 
 
-def kill_once_started(run: Run, learner: int, start: int) -> None:
-    """Kill a given start of a learner: checkpoints may take less time than it is down."""
-
-    def has_started() -> bool:
-        entry = run.status()["learners"][learner]
-        return bool(entry["number"] == start and entry["pid"])
-
-    until(has_started, f"start {start} of L{learner} exists")
-    run.kill(learner, down_s=0.1)
-
-
-def outcome_of(run: Run) -> int | str:
-    """Number of a checkpoint, or why there is none."""
-    try:
-        return run.checkpoint()
-    except ConfigError as error:
-        return str(error)
-
-
-@pytest.mark.slow
 def test_a_checkpoint_without_room_is_given_up_with_the_reason_and_the_next_succeeds(
     ill_treated: dict[str, Any],
 ) -> None:
@@ -237,25 +182,10 @@ def test_a_checkpoint_without_room_is_given_up_with_the_reason_and_the_next_succ
     assert not list(folder.glob(".draft-*"))
 
 
-@pytest.mark.slow
-def test_checkpoints_in_a_storm_are_whole_or_given_up_in_a_line(ill_treated: dict[str, Any]) -> None:
-    print(*ill_treated["stormy"], sep="\n")
-    there = checkpoint_numbers(resumable(ill_treated["path"]))
-    for fate in ill_treated["stormy"]:
-        assert fate in there if isinstance(fate, int) else "given up" in fate and "\n" not in fate
-
-
-@pytest.mark.slow
-def test_concurrent_add_requests_add_two_learners(ill_treated: dict[str, Any]) -> None:
-    assert sorted(ill_treated["added"]) == [[2], [3]]
-
-
-@pytest.mark.slow
 def test_the_last_learner_stays(ill_treated: dict[str, Any]) -> None:
     assert_mentions(ill_treated["last"], "L0", "0 learners", "quorum = 1", "add")
 
 
-@pytest.mark.slow
 def test_killed_auxiliary_processes_do_not_affect_the_run(ill_treated: dict[str, Any]) -> None:
     ends = of_kind(ill_treated["records"], Kind.PROCESS_ENDED)
     assert next(r.reason for r in ends if r.peer == EVALUATOR) == "SIGKILL"

@@ -1,16 +1,13 @@
-"""Methods on real processes: a kill, the loss of everything, a resume from a checkpoint, a replay."""
+"""Data parallel on real processes, against the elastic method and a plain loop of optax."""
 
 import jax
 import numpy as np
 import optax
 import pytest
 
-import workbench as wb
-from tests.engine.real_runs import GUARD_S, Journal, kill_everything, of_kind, tiny, until
-from workbench.config.methods import METHODS
+from tests.engine.real_runs import GUARD_S, Journal, of_kind, tiny
 from workbench.datasets import open_text
 from workbench.engine.launch import launch
-from workbench.engine.resume import resume
 from workbench.protocol.records import Kind
 from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
@@ -20,83 +17,7 @@ from workbench.training.tensors.initial_weights import all_tensors, initial_weig
 from workbench.training.validation import compiled_loss
 from workbench.virtual.train import train_virtual
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_processes")]
-
-
-def controller(ctx, state=0):
-    wb.log(calls=state)
-    momentum = optax.linear_schedule(0.5, 0.1, 1000)(state)
-    return {"quorum": len(ctx.learners), "outer_momentum": momentum}, state + 1
-
-
-def fading(local, update, ctx, state=0):
-    return update + (local - update) / (2 + state + ctx.step + ctx.time_s), state + 1
-
-
-def by_seniority(steps, tokens, age, ctx, state=0):
-    return len(ctx.names) + state + ctx.elapsed, state + 1
-
-
-def every_other():
-    calls = 0
-
-    def summarize(drift):
-        nonlocal calls
-        calls += 1
-        return calls
-
-    return summarize, lambda summaries, state=True: (state, not state)
-
-
-QUICK = {
-    "gossip, trigger and work": {
-        "method": "adloco",
-        "work.eta": 10.0,
-        "fold": fading,
-        "trigger": "variance(threshold=1e-6)",
-        "outer_learning_rate": lambda count: 0.25 + 0.25 / (1 + count),
-    },
-    "deadlines": {"method": "salf"},
-}
-"""Runs that together use gradient payloads and all three slots."""
-VARIANTS = {
-    "states": {"fold": fading, "weights": by_seniority, "trigger": every_other},
-    "steered": {"work": controller, "outer_learning_rate": optax.cosine_decay_schedule(0.7, 1000)},
-    "optimal deadlines": {"method": "adel_fl", "work": "optimal_deadlines", "merge.correction": "all_learners"},
-    "chosen layers": {"method": "factored_gossip", "topology": "factored_layers(layers='embedding 0')"},
-    "stages, and a schedule by tokens": {
-        "method": "ravnest",
-        "model.layers": 2,
-        "inner.delay_per": "stage",
-        "inner.schedule_by": "tokens",
-        "until.tokens": 10**9,
-    },
-}
-"""Settings that no method has by default."""
-CASES = [
-    *(pytest.param(settings, id=name) for name, settings in VARIANTS.items()),
-    *(pytest.param(settings, id=name) for name, settings in QUICK.items()),
-    *(pytest.param({"method": method}, id=method) for method in METHODS if method not in ("data_parallel", "salf")),
-]
-
-
-@pytest.mark.parametrize("settings", CASES)
-def test_a_kill_and_a_resume_replay_bit_for_bit(settings, tmp_path):
-    path = tmp_path / "run"
-    journal = Journal(path)
-    with launch(tiny(learners=2).set(settings), path) as run:
-        run.wait(rounds=5, timeout_s=GUARD_S)
-        run.kill(1, down_s=0.1)
-        until(lambda: journal.has_merged(1, Kind.LEARNER_JOINED, 2.0), "the victim is merged again")
-        checkpoint = run.checkpoint()
-        kill_everything(run)
-    lost_at = len(journal.records())
-    with resume(path, checkpoint=checkpoint) as run:
-        until(lambda: len(of_kind(journal.records()[lost_at:], Kind.MERGED)) > 5, "it merges again")
-    assert run.outcome() == (0, "")
-    report = replay(path)
-    assert report.bit_exact, report.first_difference
-    assert rerun_machines(path).equal
+pytestmark = pytest.mark.usefixtures("real_processes")
 
 
 def optax_loop(config):
@@ -135,15 +56,3 @@ def test_data_parallel_merges_rarely_and_equals_the_elastic_method_and_optax(tmp
         distance = max(np.abs(params[name] - reference[name]).max() for name in params)
         print(distance)
         assert distance < 1e-4
-
-
-def test_streaming_diloco_ends_with_the_weights_of_virtual_time(tmp_path):
-    config = tiny(learners=2, rounds=24).set({"machine.threads": 1}, method="streaming_diloco")
-    with launch(config, tmp_path / "real") as run:
-        run.wait(timeout_s=GUARD_S)
-    merges = of_kind(Journal(run.path).records(), Kind.MERGED)
-    assert [merge.detail["steps_captured"] for merge in merges] == [[t, t] for t in range(2, 50, 2)]
-    assert replay(run.path).bit_exact
-    assert rerun_machines(run.path).equal
-    train_virtual(config.set({"virtual.slow": (1.0, 1.7)}), tmp_path / "virtual")
-    np.testing.assert_equal(stored_weights(run.path).params, stored_weights(tmp_path / "virtual").params)

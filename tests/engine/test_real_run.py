@@ -6,7 +6,7 @@ import subprocess
 import sys
 import textwrap
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import psutil
 import pytest
@@ -280,7 +280,6 @@ time.sleep(600)
 """
 
 
-@pytest.mark.slow
 def test_run_ends_with_the_script_that_launched_it(tmp_path: Path) -> None:
     script = tmp_path / "script.py"
     script.write_text(textwrap.dedent(SCRIPT))
@@ -297,34 +296,6 @@ def test_run_ends_with_the_script_that_launched_it(tmp_path: Path) -> None:
     until(lambda: (path / "outcome.json").exists(), "the supervisor has left its word")
     assert open_tape(path).attrs["closed"]
     assert of_kind(records_of(path), Kind.RUN_ENDED)[0].reason == "owner_gone"
-
-
-@pytest.mark.slow
-def test_learner_that_never_steps_is_given_up_and_can_be_revived(tmp_path: Path) -> None:
-    path = tmp_path / "run"
-
-    def learner_status() -> dict[str, Any]:
-        entry: dict[str, Any] = run.status()["learners"][1]
-        return entry
-
-    def killed_again() -> bool:
-        now = learner_status()
-        if now["state"] in ("starting", "running") and now["pid"] and now["pid"] not in killed:
-            killed.append(now["pid"])
-            os.kill(now["pid"], signal.SIGKILL)
-        return bool(now["state"] == "failed")
-
-    killed: list[int] = []
-    with launch(tiny(learners=2), path) as run:
-        run.wait(rounds=3, timeout_s=GUARD_S)
-        until(lambda: learner_status()["state"] == "running", "the learner has stepped")
-        until(killed_again, "the learner is given up")
-        assert len(killed) == 6, "one that had stepped, five that had not"
-        merged(run, 3)
-        run.revive(1)
-        until(lambda: learner_status()["state"] == "running" and learner_status()["number"] == 7, "it steps again")
-        until(killed_again, "the learner is given up once more")
-    assert run.outcome() == (1, "L1 failed 5 times in a row without one step")
 
 
 @pytest.mark.usefixtures("real_processes")

@@ -15,7 +15,7 @@ from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
 from workbench.tape.checkpoints.resume_point import rest_for, resumable
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_processes")]
+pytestmark = pytest.mark.usefixtures("real_processes")
 
 MS = 10**6
 SECOND = 10**9

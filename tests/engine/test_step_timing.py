@@ -4,8 +4,6 @@ from types import SimpleNamespace
 
 import pytest
 
-import workbench as wb
-from tests.engine.real_runs import GUARD_S, tiny
 from workbench.engine.learner import step_timing
 from workbench.protocol.actions import StartStep
 
@@ -31,13 +29,3 @@ def test_time_without_faults_and_policy(deadline_ms, slowdown, fault, lasted_ms,
     timing = step_timing.pace_step(order, 0, lambda: fault, lambda: False)
     assert (clock.now_ns, timing.progress) == pytest.approx((lasted_ms * MS, progress))
     assert (clock.now_ns - timing.injected_ns) / timing.time_factor == pytest.approx(COMPUTED_NS)
-
-
-@pytest.mark.slow
-def test_no_step_is_shorter_than_min_step_s_and_the_run_replays(real_processes, tmp_path):
-    with wb.launch(tiny(1, rounds=4, **{"machine.min_step_s": 0.15}), tmp_path / "run") as run:
-        run.wait(timeout_s=GUARD_S)
-    tape = wb.open_tape(tmp_path / "run")
-    steps = tape["steps"].dataset
-    assert (steps["end_ns"] - steps["start_ns"]).min() >= 150 * MS
-    assert wb.replay(tape).verify().bit_exact

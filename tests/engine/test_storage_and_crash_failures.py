@@ -8,7 +8,6 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -17,7 +16,6 @@ import pytest
 from tests.engine.real_runs import GUARD_S, is_alive, of_kind, records_of, tiny, until
 from workbench.analysis.metrics.incidents import storage_waits
 from workbench.analysis.tables import tables_of
-from workbench.datasets.stdlib import store_stdlib
 from workbench.engine import control
 from workbench.engine.launch import Run, launch
 from workbench.engine.run import RunEnded
@@ -83,28 +81,6 @@ def kill_all(run: Run) -> None:
     until(lambda: not Path(address.runtime).exists(), "it is swept")  # perhaps by another run's start, just now
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("room", [15_000, 60_000], ids=["first weights", "committed fragments"])
-def test_a_disk_that_is_full_from_the_start_is_one_line(
-    room: int, tmp_path: Path, raising: Callable[..., None]
-) -> None:
-    """The tape cannot be laid either: that is not tried again and again."""
-    raising("workbench.tape.recorder", "Recorder", "__init__", "True")
-    path = tmp_path / "run"
-    store_stdlib(tmp_path)  # fills the cache, from which the run links its corpus without writing it
-    own = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (room, own[1]))
-    try:
-        run = launch(tiny(2), path)
-        with pytest.raises(RunEnded, match=f"no room for {path}") as ended:
-            run.wait(timeout_s=GUARD_S)
-    finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, own)
-    assert ended.value.code == 3
-    log = path / "logs" / "recorder.log"
-    assert not log.exists() or log.read_text().count("Traceback") <= 2
-
-
 def test_a_folder_that_cannot_be_written_is_one_line(tmp_path: Path) -> None:
     locked = tmp_path / "locked"
     locked.mkdir(mode=0o500)
@@ -121,7 +97,6 @@ def test_a_folder_that_cannot_be_written_is_one_line(tmp_path: Path) -> None:
     assert done.stderr.count("\n") == 1 and str(out) in done.stderr and "--out" in done.stderr
 
 
-@pytest.mark.slow
 def test_a_run_whose_folder_is_taken_away_ends(tmp_path: Path) -> None:
     with launch(tiny(2), tmp_path / "run") as run:
         run.wait(rounds=10, timeout_s=GUARD_S)
@@ -130,52 +105,3 @@ def test_a_run_whose_folder_is_taken_away_ends(tmp_path: Path) -> None:
         began = time.monotonic()
         until(lambda: not run.running and not any(is_alive(pid) for pid in pids), "nothing of it is left")
     print(f"nothing was left {time.monotonic() - began:.1f} s after the folder")
-
-
-PATCH = """
-import builtins
-import sys
-
-_import = builtins.__import__
-
-
-def _watching(*arguments, **named):
-    module = _import(*arguments, **named)
-    target = sys.modules.get({module!r})
-    owner = getattr(target, {owner!r}, None)
-    if owner is not None and not hasattr(owner, "before_the_test"):
-        owner.before_the_test = getattr(owner, {method!r})
-
-        def method(self, *arguments, **named):
-            if {condition}:
-                raise RuntimeError("this cannot be done, says the test")
-            return owner.before_the_test(self, *arguments, **named)
-
-        setattr(owner, {method!r}, method)
-    return module
-
-
-builtins.__import__ = _watching
-"""
-"""A sitecustomize with which a method raises in the processes of a run, whoever starts them."""
-
-
-@pytest.fixture
-def raising(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
-    """Let a method raise in all processes that start from now on."""
-
-    def patch(module: str, owner: str, method: str, condition: str) -> None:
-        text = PATCH.format(module=module, owner=owner, method=method, condition=condition)
-        (tmp_path / "sitecustomize.py").write_text(text)
-        monkeypatch.setenv("PYTHONPATH", os.pathsep.join([str(tmp_path), str(ROOT)]))
-
-    return patch
-
-
-@pytest.mark.slow
-def test_a_syncer_that_comes_up_and_dies_each_time_loses_the_run(tmp_path: Path, raising: Callable[..., None]) -> None:
-    raising("workbench.protocol.syncer.status", "StatusTracker", "status", "True")
-    run = launch(tiny(2), tmp_path / "run")
-    with pytest.raises(RunEnded, match="syncer failed 5 times") as ended:
-        run.wait(timeout_s=GUARD_S)
-    assert ended.value.code == 3

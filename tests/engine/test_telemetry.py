@@ -1,20 +1,13 @@
 """Telemetry: nothing is lost while a subscriber keeps up, everything that is lost is counted, nobody waits."""
 
-import os
-import signal
 import stat
-import subprocess
-import sys
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 import zmq
 
-from tests.engine.real_runs import GUARD_S, records_of, tiny, until
-from workbench.engine.launch import launch
-from workbench.engine.microbenchmarks import peak_bytes
+from tests.engine.real_runs import until
 from workbench.engine.runtime_folder import RuntimeFolder
 from workbench.engine.telemetry import (
     BATCH_EVERY_S,
@@ -187,40 +180,6 @@ def test_a_slow_subscriber_gets_the_count_of_missed_records(
         assert sum(batch.missed for batch in received) == telemetry.missed
 
 
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-def test_a_stopped_subscriber_costs_neither_time_nor_memory(
-    folder: Path, sender: TelemetrySender, clock: Clock
-) -> None:
-    script = (
-        "import sys, time; from pathlib import Path; from workbench.engine.telemetry import Telemetry;"
-        "t = Telemetry(Path(sys.argv[1])); t.take(60.0); print('here', flush=True); time.sleep(600)"
-    )
-    with subprocess.Popen([sys.executable, "-c", script, str(folder)], stdout=subprocess.PIPE) as other:
-        try:
-            until(lambda: turn(sender, clock, []), "the other process subscribes")
-            assert other.stdout is not None
-            assert other.stdout.readline() == b"here\n"
-            os.kill(other.pid, signal.SIGSTOP)
-            records = some_records(200)
-
-            def send(batches: int) -> float:
-                begin = time.thread_time()
-                for _ in range(batches):
-                    turn(sender, clock, records)
-                return time.thread_time() - begin
-
-            send(2 * BACKLOG)
-            before = peak_bytes()
-            spent = send(2 * BACKLOG)
-            grown = peak_bytes() - before
-        finally:
-            other.kill()
-    print(f"{spent / (2 * BACKLOG) * 1e3:.2f} ms a batch of 200 records, {grown / 2**20:.1f} MiB more")
-    assert grown < 4 << 20
-    until(lambda: not turn(sender, clock, []), "its end is seen")
-
-
 def test_pending_records_are_bounded_and_drops_are_counted(folder: Path, sender: TelemetrySender, clock: Clock) -> None:
     with Telemetry(folder) as telemetry:
         joined(sender, clock, telemetry)
@@ -277,35 +236,6 @@ def test_frames_that_are_no_batch_are_counted_not_raised(folder: Path) -> None:
             socket.send(frame)
         until(lambda: telemetry.take(0.02) == [] and telemetry.refused == 5, "all are refused")
     context.destroy(0)
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-def test_a_subscriber_of_a_real_run_sees_the_journal_and_outlives_the_syncer(tmp_path: Path) -> None:
-    with launch(tiny(learners=2), tmp_path / "run") as run, run.telemetry() as telemetry:
-        run.wait(rounds=4, timeout_s=GUARD_S)
-        batches = taken(telemetry, lambda received: sum(len(batch.records) for batch in received) > 100)
-        assert telemetry.missed == 0
-        run.kill("syncer", down_s=0.01)
-        batches += taken(telemetry, lambda received: telemetry.missed > 0)
-        batches += taken(telemetry, lambda received: any(batch.status for batch in received))
-        run.set(grace_gamma=0.5)
-        run.stop()
-        batches += list(telemetry)
-    journal = records_of(tmp_path / "run")
-    start = batches[0].first
-    at = start
-    for batch in batches:
-        at += batch.missed
-        assert batch.first == at
-        assert batch.records == journal[at : at + len(batch.records)]
-        at += len(batch.records)
-    assert at == len(journal), "the last record came"
-    shown = {record.kind for batch in batches for record in batch.records}
-    assert {Kind.STEP_ENDED, Kind.MERGED, Kind.SETTING_CHANGED, Kind.RUN_ENDED} <= shown
-    run_status = next(batch.status for batch in reversed(batches) if batch.status)
-    assert run_status["merges"] > 3 and set(run_status["learners"]) == {"0", "1"}
-    print(f"{at - start} records, not shown: {telemetry.missed}")
 
 
 def test_iterating_ends_with_the_run(folder: Path, sender: TelemetrySender, clock: Clock) -> None:

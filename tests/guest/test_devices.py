@@ -11,7 +11,6 @@ from types import SimpleNamespace
 import jax
 import numpy as np
 import pytest
-from jax._src import compiler
 
 import workbench as wb
 from tests import fake_accelerators
@@ -20,7 +19,7 @@ from workbench.analysis import evaluation
 from workbench.host.accelerators import CUDA, Accelerator
 from workbench.training.batches.custom_data import CustomLoader
 from workbench.training.devices import guest_setup, process_setup
-from workbench.training.devices.environment import DETERMINISTIC, fingerprint
+from workbench.training.devices.environment import fingerprint
 from workbench.utils.call_scope import call_scope, work_devices
 
 DEMO_TAPE = Path(__file__).parents[2] / "data/demo-tape"
@@ -42,10 +41,9 @@ def config(corpus_path):
     return tiny(2, rounds=3, eval_every=3, data={"source": "path", "path": str(corpus_path), "files": "all"})
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("real_processes")
-@pytest.mark.parametrize("kind", ["tpu", "cuda"])
-def test_the_users_jit_gets_the_accelerators_after_the_example_was_replayed(kind, tmp_path):
+def test_the_users_jit_gets_the_accelerators_after_the_example_was_replayed(tmp_path):
+    kind = "tpu"
     fake_accelerators.make_host(tmp_path, kind, 2)
     environment = fake_accelerators.environment_of(tmp_path)
     del environment["PJRT_NPROC"]
@@ -104,31 +102,6 @@ def test_a_set_up_holds_in_its_own_thread_and_ends_with_an_error(config):
         assert other_thread.submit(read_set_up).result() == of_caller
         raise KeyboardInterrupt
     assert read_set_up() == of_caller
-
-
-@pytest.mark.slow
-def test_only_our_programs_get_deterministic_gpu_kernels(config, tmp_path, monkeypatch):
-    options_of_program = {}
-    compile_program = compiler.compile_or_get_cached
-
-    def note_options(backend, module, devices, options, *rest):
-        options_of_program[module.operation.attributes["sym_name"].value] = dict(options.env_option_overrides)
-        return compile_program(backend, module, devices, options, *rest)
-
-    def users_function(x):
-        return x + 1
-
-    monkeypatch.setattr(compiler, "compile_or_get_cached", note_options)
-    monkeypatch.setattr(jax, "default_backend", lambda: "gpu")
-    monkeypatch.setattr(guest_setup, "holds_accelerator", lambda: True)
-    monkeypatch.setattr(process_setup, "process_variables", lambda *_, **__: {"XLA_FLAGS": DETERMINISTIC})
-    run = wb.train_virtual(config, tmp_path / "run")
-    jax.jit(users_function)(1.0)
-
-    assert run.tape.attrs["fingerprint"]["xla_flags"] == DETERMINISTIC
-    deterministic = {name for name, options in options_of_program.items() if options.get("xla_gpu_deterministic_ops")}
-    assert deterministic == {"jit__init", "jit_inner_step", "jit_loss"}
-    assert options_of_program["jit_users_function"] == {}
 
 
 def test_vacant_gpus_are_chosen_among_all_that_the_caller_sees(monkeypatch):

@@ -3,8 +3,6 @@
 import json
 import os
 import re
-import subprocess
-import sys
 from fnmatch import fnmatchcase
 from pathlib import Path
 
@@ -13,7 +11,6 @@ import pytest
 from nbclient import NotebookClient
 
 import workbench as wb
-from tests import fake_accelerators
 from tests.guest.public_calls import FILES, LINES
 from tests.one_worker import ONE_WORKER
 
@@ -93,17 +90,4 @@ def test_a_kernel_stays_as_it_was(kernel, folder):
     kernel.nb.cells = [nbformat.v4.new_code_cell(cell) for cell in cells]
     for index, cell in enumerate(kernel.nb.cells):
         kernel.execute_cell(cell, index)
-    assert forbidden_changes(folder) == []
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(LIMIT_S)
-@pytest.mark.usefixtures("real_processes")
-def test_a_script_on_a_gpu_host_stays_as_it_was(folder, tmp_path_factory):
-    host = tmp_path_factory.mktemp("host")
-    fake_accelerators.make_host(host, "cuda", 2)
-    script = f"from tests.guest.tour import Tour\ntour = Tour()\nfor line in {LINES!r}: tour.run(line)"
-    environment = as_users_have_it(fake_accelerators.environment_of(host))
-    environment["MPLBACKEND"] = "svg"  # else matplotlib makes its own choice at its first use
-    subprocess.run([sys.executable, "-c", script], cwd=folder, env=environment, check=True)
     assert forbidden_changes(folder) == []

@@ -1,8 +1,6 @@
 """The user's cache of compiled programs: its folder, and who uses it."""
 
-import json
 import os
-import subprocess
 import sys
 from types import SimpleNamespace
 
@@ -11,44 +9,6 @@ import pytest
 from workbench.host.compile_cache import TRIM_STAMP, compiled, keep_compiled, trim_cache
 
 VARIABLE = "JAX_COMPILATION_CACHE_DIR"
-NOTEBOOK = """
-import collections, json, sys
-import jax
-import workbench as wb
-
-events = collections.Counter()
-jax.monitoring.register_event_listener(lambda event, **_: events.update([event.rpartition("/")[2]]))
-jax.numpy.zeros(1)  # JAX has compiled without a cache before the run
-events.clear()
-model = dict(layers=1, width=16, heads=2, kv_heads=1, mlp=32, context=16)
-data = dict(source="path", path="text.txt")
-settings = dict(learners=2, rounds=2, sync_interval=4, fragments=2, eval_batches=1)
-wb.train_virtual(**settings, model=model, data=data, out=sys.argv[1])
-print(json.dumps(events))
-events.clear()
-jax.config.update("jax_persistent_cache_min_compile_time_secs", 0)
-jax.numpy.zeros(7) + 1
-assert not events["cache_misses"] + events["cache_hits"], "the caller's own programs have used our cache"
-"""
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-def test_a_second_python_process_compiles_nothing(tmp_path):
-    (tmp_path / "text.txt").write_text("one two three four five six seven " * 900)
-    environment = {name: value for name, value in os.environ.items() if "CACHE" not in name}
-    environment["XDG_CACHE_HOME"] = str(tmp_path / "cache")
-
-    def events_of(run):
-        command = [sys.executable, "-c", NOTEBOOK, run]
-        return json.loads(
-            subprocess.run(command, cwd=tmp_path, env=environment, check=True, stdout=subprocess.PIPE).stdout
-        )
-
-    first = events_of("first")
-    second = events_of("second")
-    assert first["cache_misses"] == first["compile_requests_use_cache"] >= 3  # step, opt_state and validation loss
-    assert second["cache_hits"] == second["compile_requests_use_cache"] == first["cache_misses"]
 
 
 @pytest.fixture

@@ -10,7 +10,6 @@ from tests.engine.real_runs import until
 from workbench.host.process_usage import read_counters
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("timeout_s", [None, 600.0])
 def test_a_thread_that_downloads_waits_for_input_and_one_at_a_lock_does_not(timeout_s):
     released = threading.Event()

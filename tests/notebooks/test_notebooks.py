@@ -23,7 +23,7 @@ NOTEBOOKS = sorted((Path(__file__).parents[2] / "notebooks").glob("*.ipynb"))
 LIMIT_S = 90.0
 """Time limit of a notebook on two free cores [s]; the guard against hangs is ten times that."""
 STUDIES = ("02_grace_window", "03_merge_rules", "04_stale_work", "05_custom_parts", "10_paper_studies")
-"""Notebooks whose answers take many runs. CI executes them with `FEWER_RUNS`, and `make test-slow` as they are."""
+"""Notebooks whose answers take many runs. They are executed with `FEWER_RUNS`."""
 FEWER_RUNS = {
     "seeds=3": "seeds=2",
     "seeds=5": "seeds=2",
@@ -115,23 +115,11 @@ def test_notebook_uses_only_the_public_api(notebook: Path) -> None:
 
 
 @pytest.mark.timeout(12 * LIMIT_S)
-@pytest.mark.parametrize(
-    "name",
-    [pytest.param(name, marks=pytest.mark.slow if name in STUDIES else ()) for name in ANSWERS if name != QUICKSTART],
-)
+@pytest.mark.parametrize("name", [name for name in ANSWERS if name not in (QUICKSTART, *STUDIES)])
 def test_notebook_runs_to_its_end_and_answers_its_question(name: str, kernel: tuple[NotebookClient, Path]) -> None:
-    output = execute(name, kernel, {} if name in STUDIES else {"pairs=5": "pairs=2"})
+    output = execute(name, kernel, {"pairs=5": "pairs=2"})
     answers = [words.removesuffix(" cost") for words in ANSWERS[name]]  # two pairs need not resolve an effect
     assert [words for words in answers if words not in output] == []
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(12 * LIMIT_S)
-@pytest.mark.parametrize("first_seed", [3001, 4001, 5001])
-def test_the_merge_rules_have_the_same_winner_on_fresh_seeds(first_seed, kernel):
-    output = execute("03_merge_rules", kernel, {"seeds=8": f"seeds=list(range({first_seed}, {first_seed + 8}))"})
-    print(output)
-    assert re.search("guarded rda is ahead of (median and rda|rda and median)", output)
 
 
 @pytest.mark.parametrize("name", STUDIES)

@@ -97,7 +97,6 @@ def test_almost_nothing_is_drawn_with_ranges_and_a_word(name: str, run: Any) -> 
         assert len(str(word["text"][0])) > 8
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", [*FIGURES, "training_curves"])
 def test_figures_are_drawn_on_canvas(name: str) -> None:
     panels = drawn(getattr(views, name)(faulty())).select({"type": Plot})
@@ -125,7 +124,6 @@ def test_figures_that_need_a_tape_refuse_a_dataset(name: str) -> None:
         getattr(views, name)(xr.Dataset())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", FIGURES)
 def test_a_hundred_thousand_steps_stay_few_points(name: str) -> None:
     run = long()
@@ -185,7 +183,6 @@ def test_swimlanes_show_steps_stops_faults_and_what_came_late() -> None:
     assert any(getattr(glyph, "hatch_pattern", None) == "/" for glyph in glyphs)
 
 
-@pytest.mark.slow
 def test_each_learner_has_its_colour_in_the_lanes() -> None:
     figure = drawn(views.swimlanes(faulty(), learners=[2, 0]))
     steps = next(item for item in figure.legend[0].items if item.label.value == "step").renderers[0].data_source.data

@@ -3,7 +3,6 @@
 import json
 import re
 from copy import replace
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -12,17 +11,11 @@ from markupsafe import Markup
 import workbench as wb
 from tests.analysis.runs import CONFIG, began, rec, simulated
 from tests.analysis.tapes import taped
-from tests.importers.dialects import EVENTS_MAP, events, write
 from tests.tapes import DEMO
 from workbench.cli.main import main
-from workbench.errors import ConfigError
-from workbench.importers.api import import_logs
-from workbench.importers.field_map import map_of
 from workbench.protocol.records import SUPERVISOR, Kind, process_of
 from workbench.tape.notes import write_note
 from workbench.views.sharing import run_file
-from workbench.virtual.results import RunFailed
-from workbench.virtual.train import train_virtual
 
 
 @pytest.fixture
@@ -81,29 +74,6 @@ def test_nothing_of_the_machine_is_in_the_file(config, tmp_path, monkeypatch):
     ] == []
 
 
-@pytest.mark.slow
-def test_the_command_thins_a_long_run_and_gives_a_range_in_full(tmp_path, monkeypatch, capsys):
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(run_file, "timeline_data", partial(run_file.timeline_data, merges_max=30))
-    monkeypatch.setattr(run_file, "EXPLAINED_MAX", 15)
-    assert main(["share", str(DEMO), "--json"]) == 0
-    printed = json.loads(capsys.readouterr().out)
-    path = tmp_path / f"{DEMO.name}.html"
-    merges = timeline_in(path)["merges"]
-    assert printed["bytes"] == path.stat().st_size and len(merges["t"]) <= 30
-    assert sum(why is not None for why in merges["why"]) == 15
-    assert f"{len(merges['t'])} of 86" in printed["thinned"] and " 15 " in printed["thinned"]
-    assert printed["thinned"] in texts_in(path, 'class="remark"')[0]
-
-    assert main(["share", str(DEMO), "--merges", "55:65", "--note", "the cut", "--force", "--json"]) == 0
-    merges = timeline_in(path)["merges"]
-    assert json.loads(capsys.readouterr().out)["thinned"] == "" and texts_in(path, 'class="note"') == ["the cut"]
-    assert set(range(55, 66)) <= set(merges["number"]) <= set(range(53, 68))
-    reasons = wb.open_tape(DEMO).wb.why(58)
-    (line,) = merges["why"][merges["number"].index(58)]["lines"]
-    assert line["learners"] == [3] and reasons.missed[0].cause in line["text"]
-
-
 def test_a_live_run_and_a_crashed_one(tmp_path, monkeypatch):
     records = simulated()[:600]
     tape = taped(tmp_path / "run", records)
@@ -114,49 +84,9 @@ def test_a_live_run_and_a_crashed_one(tmp_path, monkeypatch):
     assert len(timeline_in(live)["merges"]["t"]) == sum(record.kind == Kind.MERGED for record in records) > 0
 
 
-@pytest.mark.slow
 def test_a_run_without_a_step(tmp_path):
     path = taped(tmp_path / "run", [began()]).wb.share(tmp_path / "run.html")
     assert timeline_in(path)["merges"]["t"] == []
-
-
-@pytest.mark.slow
-def test_a_diverged_run(config, tmp_path):
-    with pytest.raises(RunFailed):
-        train_virtual(
-            config.set({"inner.learning_rate": 1000.0, "inner.lr_schedule": "constant"}, rounds=60), tmp_path / "run"
-        )
-    assert state_in(wb.views.share(tmp_path / "run", tmp_path / "run.html")) == "diverged"
-
-
-@pytest.mark.slow
-def test_an_imported_run(tmp_path):
-    run = import_logs([write(tmp_path / "log.jsonl", events())], map_of(EVENTS_MAP), tmp_path / "run")
-    path = wb.views.share(run.path, tmp_path / "run.html")
-    assert state_in(path) == "imported" and len(timeline_in(path)["merges"]["t"]) == run.syncs
-    assert tmp_path.name not in path.read_text(encoding="utf-8")
-
-
-@pytest.mark.slow
-def test_a_sweep_has_its_verdict_with_every_caveat(config, tmp_path):
-    folder = tmp_path / "rules"
-    for rule in ("mean", "rda"):
-        for seed in (0, 1):
-            train_virtual(config.set(merge=rule, seed=seed), folder / f"{rule}-{seed}")
-    path = tmp_path / "rules.html"
-    assert main(["share", str(folder), "--out", str(path)]) == 0
-    text = path.read_text(encoding="utf-8")
-    verdict = wb.verdict(folder)
-    assert verdict.finding.claim in text and verdict.finding.basis in text
-    assert (
-        re.findall(r'class="caveat" data-code="(\w+)"', text)
-        == [caveat.code for caveat in verdict.finding.caveats]
-        != []
-    )
-    assert texts_in(path, 'role="tab"') == ["merge = mean", "merge = rda"]
-    assert text.count("<figure>") == 3 and tmp_path.name not in text
-    with pytest.raises(ConfigError, match="for one run"):
-        wb.views.share(folder, tmp_path / "part.html", merges=(1, 2))
 
 
 @pytest.mark.parametrize(

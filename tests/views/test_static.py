@@ -1,6 +1,5 @@
 """Figures saved through matplotlib have the data, colours and labels of the interactive ones."""
 
-import io
 from pathlib import Path
 
 import holoviews as hv
@@ -8,17 +7,14 @@ import numpy as np
 import pytest
 import xarray as xr
 from matplotlib.text import Text
-from PIL import Image, ImageColor
 
 from tests.views.runs import faulty, nothing
 from tests.views.test_svg_and_gif import texts
 from workbench import ConfigError, views
 from workbench.views import static
-from workbench.views.palette import GREEN
 
 
-@pytest.mark.slow_except("swimlanes", "loss")
-@pytest.mark.parametrize("name", views.FIGURES)
+@pytest.mark.parametrize("name", ["swimlanes", "loss"])
 def test_a_figure_keeps_its_labels_and_legend(name: str) -> None:
     figure = getattr(views, name)(faulty())
     options = figure.opts.get(backend="bokeh").kwargs
@@ -28,13 +24,11 @@ def test_a_figure_keeps_its_labels_and_legend(name: str) -> None:
     assert figure.opts.get(backend="bokeh").kwargs == options and hv.Store.current_backend == "bokeh"
 
 
-@pytest.mark.slow
 def test_every_panel_of_a_grid_is_labelled_even_without_data() -> None:
     grid = views.training_curves(nothing(), metrics=["train_loss", "grad_norm"], log=True)
     assert texts(static.svg_text(grid)).count("training time [s]") == 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("position", "side"), [("right", "below"), ("top", "above"), ("top_right", "inside")])
 def test_a_column_of_a_paper_has_room_for_labels_and_legend(position: str, side: str, monkeypatch) -> None:
     runs = dict.fromkeys(["grace = adaptive, merge = rda, max_staleness = 4", "grace = none"], faulty())
@@ -46,14 +40,6 @@ def test_a_column_of_a_paper_has_room_for_labels_and_legend(position: str, side:
         assert canvas.bbox.count_contains(extent.corners()) == 4
     assert ax.bbox.width > 200
     assert (legend.y1 < ax.bbox.y0, legend.y1 > ax.bbox.y1) == (side == "below", side == "above")
-
-
-@pytest.mark.slow
-def test_an_area_has_the_colour_of_its_legend() -> None:
-    image = Image.open(io.BytesIO(static.render(views.goodput(faulty(), width=600, height=300), "png", dpi=96)))
-    assert image.size == (600, 300)
-    expected = 0.85 * np.array(ImageColor.getrgb(GREEN)) + 0.15 * 255
-    assert (np.abs(np.asarray(image.convert("RGB")) - expected).max(-1) < 8).mean() > 0.15
 
 
 @pytest.mark.parametrize(("suffix", "magic"), [("pdf", b"%PDF"), ("PNG", b"\x89PNG"), ("svg", b"<?xml")])

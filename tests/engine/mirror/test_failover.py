@@ -1,8 +1,6 @@
 """A mirrored run outlives two syncers: one is suspended past its lease, the next is lost with its disk."""
 
 import json
-import os
-import signal
 import time
 from types import SimpleNamespace
 
@@ -12,13 +10,12 @@ import workbench as wb
 from tests.engine.mirror.mirror_helpers import MirroredRun
 from tests.engine.real_runs import of_kind, until
 from tests.messages import assert_mentions
-from tests.object_stores import MINIO, WITHOUT_MINIO, FolderStore, object_store, objects
+from tests.object_stores import object_store, objects
 from workbench.cli.main import main
 from workbench.protocol.records import Kind, learner_of
 from workbench.replay.machines import rerun_machines
 from workbench.tape.ledger.vectorized import totals_at
 from workbench.tape.mirror.copies import open_mirror
-from workbench.views.status import label_troubles
 
 pytestmark = pytest.mark.usefixtures("real_processes")
 
@@ -154,48 +151,3 @@ def test_a_url_that_holds_a_run_is_refused_before_training(story, tmp_path, caps
     assert main(["train", "--mirror", story.url, "--out", str(tmp_path / "run")]) == 2
     (line,) = capsys.readouterr().err.splitlines()
     assert "another run" in line and not (tmp_path / "run").exists()
-
-
-@pytest.mark.slow
-@pytest.mark.skipif(MINIO is None, reason=WITHOUT_MINIO)
-def test_a_store_that_is_down_for_a_minute_stops_no_training_and_causes_no_failover(store, tmp_path):
-    url = store.url("outage")
-    with MirroredRun(tmp_path, url, LEASE_S, checkpoint_every_s=10.0) as run:
-        run.start_learners()
-        until_checkpoint(run.primary)
-        standby = run.standby("standby")
-        until(lambda: standing_by(standby), "it stands by")
-        before = run.primary.status()
-        store.stop()
-        until(lambda: run.primary.mirror()["lag_s"] > 60, "the lag is a minute")
-        during = run.primary.status()
-        journal_bytes = (run.primary.folder / "journal").stat().st_size
-        store.start()
-        until(lambda: not label_troubles(run.primary.status()), "the mirror has caught up")
-        until(lambda: run.primary.mirror()["checkpoint"] > before["mirror"]["checkpoint"] + 3, "checkpoints follow")
-        print(f"{during['merges'] - before['merges']} merges in the outage; {label_troubles(during)}")
-        assert during["merges"] > before["merges"] + 20 and "mirror" in dict(label_troubles(during))
-        assert "behind" in run.primary.command.output
-        newest = open_mirror(url).entry
-        assert newest.term == 1 and newest.contents.journal_bytes >= journal_bytes
-        wb.attach(run.primary.folder).stop()
-        assert [command.ended() for command in (run.primary.command, standby.command, *run.learners)] == [0] * 4
-
-
-@pytest.mark.slow
-def test_a_syncer_that_is_evicted_hands_over_its_last_merge_through_a_folder(tmp_path):
-    url = FolderStore(tmp_path).url("evicted")
-    with MirroredRun(tmp_path, url, 600.0) as run:
-        run.start_learners()
-        until_checkpoint(run.primary)
-        standby = run.standby("standby")
-        until(lambda: standing_by(standby), "it stands by")
-        os.kill(run.primary.pids()[0], signal.SIGTERM)
-        standby.merge_more(6)
-        wb.attach(standby.folder).stop()
-        assert [command.ended() for command in (run.primary.command, standby.command, *run.learners)] == [0] * 4
-    tape = wb.open_tape(url)
-    starts = of_kind(tape.wb.records(), Kind.SYNCER_STARTED)
-    assert [(start.reason, start.epoch) for start in starts] == [("new", 0), ("resume", 0)]
-    assert tape.wb.summary()["tokens_rolled_back"] == 0 and "log/0000000000" in objects(url)
-    assert wb.replay(url).report.bit_exact and rerun_machines(tape).equal

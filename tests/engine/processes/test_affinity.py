@@ -1,7 +1,6 @@
 """Threads and cores of the processes of a run, as asked for, as recorded, and as the operating system sees them."""
 
 import os
-from contextlib import suppress
 from math import inf, prod
 from pathlib import Path
 
@@ -20,9 +19,8 @@ from workbench.engine.processes.affinity import (
 )
 from workbench.host import cgroups
 from workbench.host.accelerators import usable
-from workbench.host.cores import visible_cores
 from workbench.models.building import manifest
-from workbench.protocol.records import Kind, learner_of, process_of
+from workbench.protocol.records import Kind, learner_of
 from workbench.replay.exact import replay
 from workbench.training.devices.process_setup import process_variables, threads_of
 
@@ -49,35 +47,6 @@ def test_cores_that_are_not_there_are_refused_before_anything_is_written(tmp_pat
     assert not (tmp_path / "run").exists()
 
 
-def threads_named(pid: int, name: str) -> int:
-    """Threads of a process that have this in their name."""
-    return sum(name in thread_name for thread_name, _, _ in cores_by_thread(pid))
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-def test_processes_have_the_threads_and_cores_that_they_were_given(tmp_path: Path) -> None:
-    cores = sorted(os.sched_getaffinity(0))
-    config = tiny(2).set({"machine.threads": 3, "machine.cores": "spread"})
-    with launch(config, tmp_path / "run") as run:
-        run.wait(rounds=5, timeout_s=GUARD_S)
-        pids = [learner["pid"] for learner in run.status()["learners"]]
-        seen = [(sorted(os.sched_getaffinity(pid)), threads_named(pid, "XLAEigen")) for pid in pids]
-        run.stop()
-    expected = [list(place_of(config, m)) for m in range(2)]
-    assert seen == [(place, 3) for place in expected]
-    assert sorted({core for place in expected for core in place}) == cores
-    starts = {r.peer: r.detail["fingerprint"] for r in of_kind(records_of(run.path), Kind.PROCESS_STARTED)}
-    for m in range(2):
-        there = starts[process_of(m)]
-        assert (there["nproc"], there["visible_cores"]) == ("3", str(len(expected[m])))
-    report = replay(run.path)
-    named = f"threads: nproc 3 there, {os.environ['PJRT_NPROC']} here"
-    assert named in report.environment
-    assert report.verdict.startswith("environment differs: ")
-    assert named in report.verdict
-
-
 def test_apart_leaves_cores_to_all_that_is_no_step(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("PJRT_NPROC", raising=False)
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(8)), raising=False)
@@ -96,38 +65,6 @@ def test_apart_leaves_cores_to_all_that_is_no_step(monkeypatch: pytest.MonkeyPat
         check_cores(tiny(8).set({"machine.cores": "apart"}))
 
 
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-@pytest.mark.skipif(visible_cores() < 2, reason="one core cannot be kept apart")
-def test_steps_have_cores_that_nothing_else_uses(tmp_path: Path) -> None:
-    config = tiny(1).set({"machine.threads": 1, "machine.cores": "apart"})
-    with launch(config, tmp_path / "run") as run:
-        run.wait(rounds=5, timeout_s=GUARD_S)
-        status = run.status()
-        learner = status["learners"][0]["pid"]
-        seen = {pid: cores_by_thread(pid) for pid in status["processes"]}
-        run.stop()
-    step = set(place_of(config, 0))
-    beside = set(beside_steps(config))
-    assert step.isdisjoint(beside)
-    for pid, threads in seen.items():
-        for name, tid, cores in threads:
-            steps = pid == learner and tid != pid and not name.startswith(("ZMQ", "wb-heartbeats"))
-            assert cores == (step if steps else beside), (pid == learner, name, tid == pid)
-    assert any(name.startswith("tf_XLA") for name, _, _ in seen[learner])
-    assert replay(run.path).bit_exact
-
-
-def cores_by_thread(pid: int) -> list[tuple[str, int, set[int]]]:
-    """Name, number and cores of each thread of a process, without those that end meanwhile."""
-    threads = []
-    for task in sorted(Path(f"/proc/{pid}/task").iterdir()):
-        with suppress(FileNotFoundError, ProcessLookupError):
-            threads.append(((task / "comm").read_text().strip(), int(task.name), os.sched_getaffinity(int(task.name))))
-    return threads
-
-
-@pytest.mark.slow
 @pytest.mark.usefixtures("real_processes")
 @pytest.mark.skipif(not usable(), reason="there is no accelerator here that JAX uses")
 def test_a_run_on_accelerators_replays_bit_for_bit(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from tests.engine.multihost_helpers import ByHand
 from tests.engine.real_runs import of_kind, records_of, until
-from tests.engine.remote.test_two_networks import ip
+from tests.engine.remote.namespaces import ip
 from workbench.config import from_toml
 from workbench.protocol.records import Kind, Record, learner_of, process_of
 from workbench.training.tensors.initial_weights import fragmentation_of
@@ -95,12 +95,6 @@ class SwitchedRun:
         rule = ("root", "tbf", "rate", rate, "burst", "8kb", "latency", "200ms")
         for namespace, device in ((self._hosts[host], "card"), (self._switch, f"port{host}")):
             subprocess.run(["tc", "-n", namespace, "qdisc", "replace", "dev", device, *rule], check=True)
-
-    def set_isolated(self, is_isolated):
-        """Let the switch drop all frames between learners, as a firewall does, or pass them again."""
-        for host in range(LEARNERS):
-            state = "on" if is_isolated else "off"
-            ip("-n", self._switch, "link", "set", f"port{host}", "type", "bridge_slave", "isolated", state)
 
     def count_copies(self):
         """Return what each card has received and sent so far, in copies of the params."""

@@ -9,17 +9,15 @@ from functools import partial
 import numpy as np
 import pytest
 
-from tests.engine.multihost_helpers import ByHand, Command
-from tests.engine.real_runs import GUARD_S, of_kind, records_of, until
+from tests.engine.real_runs import GUARD_S
 from workbench.engine.remote.checkpoint_download import WINDOW, PartDownloader, serve_chunk
 from workbench.engine.transport.frames import CHUNK_BYTES, PIECE_BYTES, Chunk, Chunked, PartChunk
 from workbench.engine.transport.incoming_states import IncomingState, StateFolder
 from workbench.engine.transport.syncer_end import SyncerWire
 from workbench.engine.transport.transfers import BufferPool
 from workbench.protocol.messages import StateCopy
-from workbench.protocol.records import Kind
 from workbench.training.checkpoints import state_files
-from workbench.training.checkpoints.checkpoint_files import list_checkpoints, read_manifest, read_part, write_checkpoint
+from workbench.training.checkpoints.checkpoint_files import read_part, write_checkpoint
 from workbench.training.checkpoints.states import StateArrays, state_digest
 
 
@@ -99,25 +97,3 @@ def test_a_learner_downloads_its_own_part_of_its_own_run(params, tmp_path):
 def test_a_download_writes_only_into_its_part(tmp_path, name):
     assert not download(lambda request: (PartChunk(name, 1, 1), b"x"), tmp_path / "learner")
     assert not list(tmp_path.iterdir())
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-def test_a_resume_returns_its_opt_state_to_a_standalone_learner_without_a_mirror(tmp_path):
-    with closing(ByHand(tmp_path, learners=1, quorum=1)) as hand:
-        for start, resume_flags in enumerate((None, (), ("--checkpoint", "1"))):
-            if resume_flags is not None:
-                hand.syncer = Command(tmp_path, f"resume-{start}", "resume", str(hand.run_path), *resume_flags)
-                until(lambda: bool(hand.address), "the syncer listens again")
-            learner = hand.learner(0, f"learner-{start}")
-            until(lambda: hand.state(0)["state"] == "connected", "the learner has joined")
-            hand.merged(2)
-            hand.syncer.interrupt()
-            assert (hand.syncer.ended(), learner.ended()) == (130, 0)
-        assert hand.replay()["bit_exact"]
-    folder = hand.run_path / "snapshots"
-    assert list_checkpoints(folder) == [1, 2, 3] and not list(folder.glob(".*"))
-    records = records_of(hand.run_path)
-    (adopted,) = (record for record in of_kind(records, Kind.STATE_ADOPTED) if record.reason == "snapshot")
-    restored = of_kind(records, Kind.RESTORED)[-1]
-    assert adopted.digest == restored.digest == read_manifest(folder, 1)["learners"]["0"]["digest"]

@@ -104,11 +104,11 @@ def test_the_way_to_the_service_of_jax_stays_open_without_it() -> None:
                 way.recv(1)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("real_processes")
 def test_a_learner_is_lost_with_one_of_its_hosts_and_the_others_train_on(port: int, tmp_path: Path) -> None:
-    # The replay also shows that both hosts had the frozen tensors, which are in no fragment.
-    hand = ByHand(tmp_path, lead=12, codec="bf16", **{"inner.mesh": "data=2", "model.frozen": "embedding,*.mlp.*"})
+    (tmp_path / "own.py").write_text(CUSTOM_PARTS)  # a custom model is traced only after the hosts have met
+    parts = ["model=own.py:linear", "data=own.py:points"]
+    hand = ByHand(tmp_path, lead=12, fragments=1, parts=parts, codec="bf16", **{"inner.mesh": "data=2"})
     over = ("--coordinator", f"tcp://127.0.0.1:{port}", "--host")
     try:
         hand.learner(1, "alone")
@@ -122,23 +122,6 @@ def test_a_learner_is_lost_with_one_of_its_hosts_and_the_others_train_on(port: i
         assert first.ended() == 3
         assert f"host 1 ({name}) is gone" in first.last
         until(lambda: hand.state(0)["state"] == "lost", "the learner is lost")
-        hand.merged(3)
-    finally:
-        hand.close()
-    assert hand.replay()["bit_exact"]
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-def test_a_learner_with_a_custom_model_trains_across_hosts(port: int, tmp_path: Path) -> None:
-    (tmp_path / "own.py").write_text(CUSTOM_PARTS)
-    parts = ["model=own.py:linear", "data=own.py:points"]
-    hand = ByHand(tmp_path, learners=1, fragments=1, parts=parts, **{"inner.mesh": "data=2"})
-    over = ("--coordinator", f"tcp://127.0.0.1:{port}", "--host")
-    try:
-        hand.learner(0, "first", *over, "0/2")
-        hand.learner(0, "second", *over, "1/2")
-        hand.stepping(0, 1)
         hand.merged(3)
     finally:
         hand.close()

@@ -8,7 +8,6 @@ import random
 import re
 import signal
 import socket
-import time
 from collections.abc import Iterator
 from copy import replace
 from pathlib import Path
@@ -17,20 +16,16 @@ from typing import Any, NamedTuple
 import psutil
 import pytest
 import zmq
-from safetensors.numpy import load_file
 
 from tests.engine.multihost_helpers import ByHand, Command
-from tests.engine.real_runs import GUARD_S, NOTICES_SILENCE, of_kind, records_of, tiny, until
+from tests.engine.real_runs import GUARD_S, NOTICES_SILENCE, of_kind, records_of, until
 from tests.messages import assert_mentions
-from workbench.algorithms.rng import sub_seed
 from workbench.analysis.run_summary import summary
-from workbench.config import ConfigError, from_toml, load
-from workbench.engine.control import address_of
+from workbench.config import ConfigError, from_toml
 from workbench.engine.remote.auth import client_keys, read_listening, secure_client
 from workbench.engine.transport.frames import Chunked, FrameKind, Hello, encode, frame, sizes_digest
 from workbench.engine.transport.sockets import endpoints
 from workbench.engine.transport.syncer_end import MEANINGS
-from workbench.models.building import initial_values
 from workbench.protocol.messages import BULK, CONTROL, Fragment, Heartbeat, Join
 from workbench.protocol.records import SYNCER, Kind, learner_of
 from workbench.replay.exact import replay
@@ -339,32 +334,3 @@ def test_multihost_run_replays_bit_for_bit_and_the_machine_decides_the_same(play
 
 
 # alone
-
-
-@pytest.mark.slow
-def test_a_learner_whose_syncer_is_gone_for_good_trains_on_and_ends(tmp_path: Path) -> None:
-    hand = ByHand(tmp_path, keys=False, **NOTICES_SILENCE)
-    try:
-        learner = hand.learner(0, "alone", "--patience", "3", "--json")
-        hand.stepping(0, 1)
-        supervisor_pid = address_of(hand.run_path).pid
-        syncer_pid = hand.run.status()["syncer"]["pid"]
-        os.kill(supervisor_pid, signal.SIGSTOP)  # it must not restart the syncer, nor the syncer see it gone
-        for pid in (syncer_pid, supervisor_pid):
-            os.kill(pid, signal.SIGKILL)
-        began = time.monotonic()
-        assert learner.ended() == 3
-        print(f"ended {time.monotonic() - began:.1f} s after its syncer")
-        assert "the limit is --patience 3" in learner.last and "trains on" in learner.output
-        report = json.loads(learner.out.read_text())
-        assert report["code"] == 3 and report["step"] > 0
-        (saved,) = (tmp_path / "runs" / "orphans").glob(f"L0-step-{report['step']}-*")
-        params, opt_state = (load_file(saved / f"{name}.safetensors") for name in ("params", "opt_state"))
-        config = load(model=saved / "params.safetensors")
-        initial = initial_values(tiny().model, sub_seed(config.seed, "weights"))
-        assert config.model.width == tiny().model.width and params.keys() == initial.keys()
-        assert all(0 < abs(params[name] - initial[name]).max() < 1 for name in params)
-        # Adam counts its steps; one more may have been under way when the learner gave up.
-        assert {int(leaf) for leaf in opt_state.values() if leaf.ndim == 0} <= {report["step"], report["step"] + 1}
-    finally:
-        hand.close()

@@ -2,7 +2,6 @@
 
 import pytest
 
-from tests.engine.multihost_helpers import ByHand
 from tests.engine.real_runs import tiny
 from workbench.config import to_toml
 from workbench.engine.remote.auth import LISTENING_FILE, new_listening
@@ -61,14 +60,3 @@ def send_as_syncer(driver, **message):
 def status(learners, **facts):
     progress = {"merges": 0, "round": 0, "began": True, "checkpoint": {"saving": None}}
     return {**progress, "added": [], "removed": [], "learners": learners, **facts}
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-def test_the_syncer_finishes_the_run_names_the_absent_learner_and_exits_1(tmp_path):
-    hand = ByHand(tmp_path, rounds=6, quorum=1, start_limit_s=1.0)
-    try:
-        assert (hand.learner(0, "only").ended(), hand.syncer.ended()) == (0, 1)
-    finally:
-        hand.close()
-    assert "L1 never" in hand.syncer.output

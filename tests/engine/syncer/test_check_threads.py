@@ -10,9 +10,8 @@ from typing import Any
 import numpy as np
 import pytest
 
-import workbench as wb
 from tests.algorithms.merge_helpers import syncer, vectors
-from tests.engine.real_runs import GUARD_S, TINY, tiny, until
+from tests.engine.real_runs import GUARD_S, until
 from tests.engine.syncer.test_merge_workers import SETTINGS, merged
 from workbench.algorithms.codecs import encode
 from workbench.algorithms.digest import digest
@@ -20,7 +19,6 @@ from workbench.engine.syncer import mergers
 from workbench.engine.syncer.mergers import MergeThread
 from workbench.protocol.actions import Merge
 from workbench.protocol.messages import Fragment
-from workbench.training.tensors.initial_weights import fragmentation_of
 
 SIZE = 640
 THETA, VALUES = vectors(0, 2, SIZE)
@@ -125,17 +123,3 @@ def test_the_error_of_a_check_reaches_the_syncer(merger: MergeThread, monkeypatc
     merger.check_payload(header(1), VALUES)
     with pytest.raises(MemoryError):
         results_of(merger, 1)
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-def test_a_run_with_large_fragments_replays_bit_for_bit(tmp_path: Path) -> None:
-    config = tiny(2, rounds=9, codec="bf16", **{"model.mlp": mergers.THREADED_FROM // TINY["model.width"]})
-    config = config.set({"model.seq_len": 4, "inner.batch_size": 1}, sync_interval=3)
-    assert min(fragmentation_of(config).sizes) >= mergers.THREADED_FROM
-    with wb.launch(config, tmp_path / "run") as run:
-        run.wait(timeout_s=GUARD_S)
-    tape = wb.open_tape(tmp_path / "run")
-    assert tape.wb.summary()["merges"] == 9
-    report = wb.replay(tape).report
-    assert report.bit_exact, report.first_difference

@@ -5,12 +5,10 @@ import signal
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from tests.engine.twins.harness import VICTIM, ClusterRun, WatchedRun
+from tests.engine.twins.harness import VICTIM, WatchedRun
 
 LASTS_S = 5.0
 """Length of the faults that end by themselves: well over the heartbeat limit, and well below the limit of a hang."""
-RESTART_S = 0.5
-"""Time after which the supervisor restarts a process that has crashed."""
 
 
 class Twin(NamedTuple):
@@ -49,36 +47,5 @@ def block_data(watched: WatchedRun) -> None:
     switch.unlink()
 
 
-def block_step_for_good(watched: WatchedRun) -> None:
-    (watched.switches / f"step-{VICTIM}-once").touch()
-
-
-def kill_local_learner(watched: WatchedRun) -> None:
-    os.kill(watched.run.status()["learners"][VICTIM]["pid"], signal.SIGKILL)
-
-
-def kill_syncer(watched: WatchedRun) -> None:
-    os.kill(watched.run.status()["syncer"]["pid"], signal.SIGKILL)
-
-
-def kill_standalone_learner(cluster: ClusterRun) -> None:
-    cluster.learners[VICTIM].kill()
-
-
-def preempt_standalone_learner(cluster: ClusterRun) -> None:
-    cluster.learners[VICTIM].process.terminate()
-
-
-def partition_hosts(cluster: ClusterRun) -> None:
-    with cluster.swallowing_packets():
-        cluster.sleep_until(cluster.now() + LASTS_S)
-
-
 STALL = Twin("suspension", "L1", suspend_learner, {"kind": "stall", "learner": VICTIM, "for_s": LASTS_S})
 HANG = Twin("hang", "L1", block_data, {"kind": "hang", "learner": VICTIM, "for_s": LASTS_S})
-ENDLESS_HANG = Twin("hang", "L1", block_step_for_good, {"kind": "hang", "learner": VICTIM, "for_s": 0})
-CUT = Twin("partition", "L1", partition_hosts, {"kind": "cut", "learner": VICTIM, "for_s": LASTS_S})
-KILL = Twin("death", "L1", kill_standalone_learner, {"kind": "kill", "learner": VICTIM, "down_s": 0})
-CRASH = Twin("death", "L1", kill_local_learner, {"kind": "kill", "learner": VICTIM, "down_s": RESTART_S})
-PREEMPTION = Twin("preemption", "L1", preempt_standalone_learner, {"kind": "preempt", "learner": VICTIM, "down_s": 0})
-KILLED_SYNCER = Twin("death", "syncer", kill_syncer, {"kind": "kill_syncer", "down_s": RESTART_S})

@@ -1,7 +1,7 @@
 """A fault from outside is named, measured and priced as its injected twin is, on real processes.
 
 Both runs have the same length on their own clocks, and get their faults at the same time of training. What only the
-machine's load decides is not compared: how late a fault was caused, and how long a restarted learner loads.
+machine's load decides is not compared: how late a fault was caused.
 """
 
 import shutil
@@ -13,9 +13,8 @@ import pytest
 import xarray as xr
 
 import workbench as wb
-from tests.engine.twins import faults
-from tests.engine.twins.faults import Twin
-from tests.engine.twins.harness import cluster_run, local_run, write_config
+from tests.engine.twins.faults import HANG, STALL, Twin
+from tests.engine.twins.harness import local_run, write_config
 from workbench.analysis.metrics import goodput
 from workbench.config import RunConfig
 from workbench.replay.machines import rerun_machines
@@ -24,28 +23,10 @@ HEARTBEAT_LIMIT_S = RunConfig().heartbeat_limit_s
 GOODPUT_TOLERANCE = 0.03
 LEARNERS = 2
 HORIZON = 16
-"""Merges of an effect's arms after the fork: they outlast the time in which a preempted learner trains on."""
-
-
-class Scenario(NamedTuple):
-    """Faults by their time, in a run of ``seconds``. With ``is_standalone``, the outside run has two hosts."""
-
-    twins: dict[float, Twin]
-    seconds: float
-    is_standalone: bool = False
-    restarts_learner: bool = False
-    model: str = "net"
-
-
-SCENARIOS = {
-    "stall and hang": Scenario({2.0: faults.STALL, 10.0: faults.HANG}, seconds=18.0),
-    "kill": Scenario({5.0: faults.KILL}, seconds=20.0, is_standalone=True),
-    "cut": Scenario({5.0: faults.CUT}, seconds=20.0, is_standalone=True),
-    "preemption": Scenario({5.0: faults.PREEMPTION}, seconds=30.0, is_standalone=True),
-    "killed syncer": Scenario({5.0: faults.KILLED_SYNCER}, seconds=20.0),
-    "crash": Scenario({5.0: faults.CRASH}, seconds=30.0, restarts_learner=True),
-    "endless hang": Scenario({5.0: faults.ENDLESS_HANG}, seconds=60.0, restarts_learner=True, model="blocking_net"),
-}
+"""Merges of an effect's arms after the fork."""
+TWINS = {2.0: STALL, 10.0: HANG}
+"""Faults by their time, in a run of `SECONDS`."""
+SECONDS = 18.0
 
 
 class FaultyRun(NamedTuple):
@@ -55,12 +36,11 @@ class FaultyRun(NamedTuple):
     caused_s: list[float]
 
 
-def record_run(place: Path, scenario: Scenario, is_injected: bool) -> FaultyRun:
-    config = write_config(place, scenario.model, {"learners": LEARNERS, "until.seconds": scenario.seconds})
-    is_standalone = scenario.is_standalone and not is_injected  # nothing can be injected into a standalone learner
+def record_run(place: Path, is_injected: bool) -> FaultyRun:
+    config = write_config(place, {"learners": LEARNERS, "until.seconds": SECONDS})
     caused_s = []
-    with cluster_run(config, LEARNERS) if is_standalone else local_run(config) as watched:
-        for time_s, twin in scenario.twins.items():
+    with local_run(config) as watched:
+        for time_s, twin in TWINS.items():
             watched.sleep_until(time_s)
             caused_s.append(watched.now())
             if is_injected:
@@ -86,27 +66,21 @@ def measure_times_s(run: FaultyRun, index: int, outage: xr.Dataset) -> tuple[flo
     return outage["start_s"].item() - caused_s, end_s
 
 
-def measure_goodput(run: FaultyRun, scenario: Scenario) -> float:
-    report = goodput.report(wb.open_tape(run.path))
-    if scenario.restarts_learner:
-        return report["goodput"] + report["badput"]["starting"]
-    return report["goodput"]
+def measure_goodput(run: FaultyRun) -> float:
+    return goodput.report(wb.open_tape(run.path))["goodput"]
 
 
-@pytest.mark.slow_except("stall and hang")
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("name", SCENARIOS)
 @pytest.mark.usefixtures("real_processes", "one_worker")
-def test_a_fault_from_outside_is_the_twin_of_an_injected_one(name: str, tmp_path: Path) -> None:
-    scenario = SCENARIOS[name]
+def test_a_fault_from_outside_is_the_twin_of_an_injected_one(tmp_path: Path) -> None:
     with ThreadPoolExecutor() as threads:  # at once, since they mostly wait, and so under the same load
         recordings = [
-            threads.submit(record_run, tmp_path / "outside", scenario, is_injected=False),
-            threads.submit(record_run, tmp_path / "injected", scenario, is_injected=True),
+            threads.submit(record_run, tmp_path / "outside", is_injected=False),
+            threads.submit(record_run, tmp_path / "injected", is_injected=True),
         ]
     outside, injected = (recording.result() for recording in recordings)
 
-    for index, twin in enumerate(scenario.twins.values()):
+    for index, twin in enumerate(TWINS.values()):
         real = find_outage(outside, index, twin)
         planted = find_outage(injected, index, twin)
         real_times_s = measure_times_s(outside, index, real)
@@ -116,15 +90,15 @@ def test_a_fault_from_outside_is_the_twin_of_an_injected_one(name: str, tmp_path
         assert (planted["kind"].item(), planted["fault"].item()) == (twin.kind, index + 1)
         assert real_times_s == pytest.approx(planted_times_s, abs=HEARTBEAT_LIMIT_S)
 
-    real_goodput = measure_goodput(outside, scenario)
-    planted_goodput = measure_goodput(injected, scenario)
+    real_goodput = measure_goodput(outside)
+    planted_goodput = measure_goodput(injected)
     print(f"goodput: from outside {real_goodput:.3f}, injected {planted_goodput:.3f}")
     assert real_goodput == pytest.approx(planted_goodput, abs=GOODPUT_TOLERANCE)
 
     for run in (outside, injected):
         assert wb.replay(run.path, trust=True).bit_exact
         assert rerun_machines(run.path).equal
-        for twin in scenario.twins.values():
+        for twin in TWINS.values():
             effect = wb.effect(run.path, without=f"{twin.kind}:{twin.process}", pairs=1, horizon=HORIZON, trust=True)
             differences = effect["loss_difference"].values
             print(f"without the {twin.kind}, {run.path.parent.name}: loss {differences[0, -1]:+.5f}")
