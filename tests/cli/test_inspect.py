@@ -351,13 +351,11 @@ def test_the_ledger_of_a_failover_fits_a_terminal_without_a_broken_word() -> Non
     assert {"processed", "overwritten", "59,872"} <= set(drawn.get().split())
 
 
-def test_changed_settings_are_shown_by_their_documented_keys_and_json_keeps_the_stored_ones(
-    small_run: Path, terminal: Callable[..., str]
-) -> None:
+def test_changed_settings_are_shown_by_their_documented_keys(small_run: Path, terminal: Callable[..., str]) -> None:
     card = open_tape(small_run).wb._repr_html_()
     for text in (terminal(str(small_run)), card):
         assert_mentions(text, "model.seq_len", "inner.batch_size")
-        assert "model.seq_len" not in text
+        assert "model.context" not in text
     changed = json.loads(terminal(str(small_run), "--json", width=10**6))["run"]["changed"]
     assert (changed["model.seq_len"][1], changed["inner.batch_size"][1]) == (16, 2)
 
