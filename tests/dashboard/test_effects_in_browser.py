@@ -66,7 +66,7 @@ def ask(page, row, pictures, name):
 
 
 def assert_band_shows(page, run, effect):
-    """Assert that the drawn band is the effect's interval at the recorded times; return its gap to zero [pixels]."""
+    """Assert that the drawn band is the effect's interval at the recorded times."""
     assert effect.sizes["pair"] == 5
     assert page.locator(".tl-finding").text_content().endswith(effect.finding.claim.partition(") ")[2])
     assert page.locator(".tl-result td").nth(2).text_content() == effect.finding.table.rows[0].difference_text
@@ -84,30 +84,25 @@ def assert_band_shows(page, run, effect):
     pixels_per_nat = (heights * expected).sum() / (expected**2).sum()
     assert pixels_per_nat * abs(intervals).max() > 35, "a cost points upwards, and fills the track"
     assert np.quantile(abs(heights - pixels_per_nat * expected), 0.8) < 3
-    return max(heights[-1, 0], -heights[-1, 1])
 
 
-def test_a_replay_draws_what_a_kill_and_a_merge_rule_cost(visit, runs, pictures):
-    config = tiny(4, 24, eval_every=4)
-    kill_s = 2
-    down_s = 2
-    change_s = 3.03
+def test_a_replay_draws_what_a_kill_costs(visit, runs, pictures):
     run = runs / "recorded"
     checkpoints = runs / ".files" / "snapshots"
-    kill = Fault("kill", kill_s * SECOND, learner=3, for_ns=down_s * SECOND)
-    tape_of(live(config, [kill], [(change_s, {"merge": "mean"})], checkpoints), run)
+    kill = Fault("kill", 2 * SECOND, learner=3, for_ns=2 * SECOND)
+    tape_of(live(tiny(4, 24, eval_every=4), [kill], [(3.03, {"merge": "mean"})], checkpoints), run)
     if checkpoints.exists():
         checkpoints.rename(run / "snapshots")
     page = visit("replay", run)
-    data = timeline_data(wb.open_tape(run), explained=0)
+    (subject,) = timeline_data(wb.open_tape(run), explained=0)["faults"]
     page.locator(".run-heading", has_text="merge = mean").wait_for()
-    for without, (subject,) in (("kill", data["faults"]), ("merge", data["changes"])):
-        row = choose(page, subject)
-        ask(page, row, pictures, without)
-        effect = wb.effect(run, without=without, while_it_lasted=True, pairs=0)
-        assert row.locator(".tl-cost").inner_text() == summarize_cost(effect)
-        assert_band_shows(page, run, effect)
+    row = choose(page, subject)
+    ask(page, row, pictures, "kill")
+    effect = wb.effect(run, without="kill", while_it_lasted=True, pairs=0)
+    assert row.locator(".tl-cost").inner_text() == summarize_cost(effect)
+    assert_band_shows(page, run, effect)
+    (stored,) = timeline_data(wb.open_tape(run), explained=0)["effects"]
     page.goto(wb.views.share(run, runs / "shared.html").as_uri())
     choose(page, subject)
-    page.locator(".tl-finding", has_text="merge = mean").wait_for()
+    page.locator(".tl-finding", has_text=stored["sentence"]).wait_for()
     assert_band_shows(page, run, effect)

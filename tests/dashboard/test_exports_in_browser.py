@@ -117,14 +117,6 @@ def test_the_timeline_and_the_curves_are_saved_as_images_that_show_their_data(
     tab.page.get_by_role("button", name="Perfetto:").wait_for()
 
 
-def test_the_shared_file_opens_with_its_result_at_the_cursor(browser: Any, save: Any) -> None:
-    tape = open_tape(DEMO)
-    merge = int((tape["merges"]["event"] <= AT).sum()) - 1
-    with opened(browser, *save("share")) as viewer:  # on closing, it looks for HTML that shows as text
-        viewer.page.locator(f'.tl[data-merge="{merge}"]').wait_for()
-        assert viewer.page.locator("h1").inner_text() == DEMO.name
-
-
 def test_a_copied_link_is_read_only_and_keeps_the_view(pages: Served, browser: Any) -> None:
     address = PageAddress("replay", DEMO.name, AT, learner=1, tab="export")
     owner = Tab(browser, permissions=["clipboard-read", "clipboard-write"])

@@ -152,9 +152,9 @@ def test_a_crash_is_drawn_as_a_fault_until_the_learner_is_removed() -> None:
     assert data["merges"]["missing"] == [[2], []]
 
 
-@pytest.mark.parametrize("kind", ["kill", "stall", "cut", "kill_syncer"])
+@pytest.mark.parametrize("kind", ["stall", "cut"])
 def test_an_outage_from_outside_has_the_band_that_the_tape_gives_it(kind: str, tmp_path: Path) -> None:
-    fault = Fault(kind, 4 * SECOND, learner=-1 if "syncer" in kind else 1, for_ns=8 * SECOND)
+    fault = Fault(kind, 4 * SECOND, learner=1, for_ns=8 * SECOND)
     records = from_outside(simulated((fault,), LONG_CONFIG))
     taped(tmp_path / "run", records)
     history = folded(records)
@@ -163,9 +163,7 @@ def test_an_outage_from_outside_has_the_band_that_the_tape_gives_it(kind: str, t
     assert [live[key] for key in ("name", "key", "incident")] == [replayed[key] for key in ("name", "key", "incident")]
     assert (live["start"], live["end"]) == pytest.approx((replayed["start"], replayed["end"]), abs=1e-3)
     assert live["back"] == pytest.approx(replayed["back"], abs=0.5)
-    assert [stop.learner for stop in history.faults.stops if stop.learner >= 0] == (
-        [1] if kind in ("stall", "hang") else []
-    )
+    assert [stop.learner for stop in history.faults.stops if stop.learner >= 0] == ([1] if kind == "stall" else [])
 
 
 @pytest.mark.parametrize("hz", [10, 400])

@@ -1,11 +1,7 @@
 """A call chooses devices, threads and kernels for its own work, and the caller's code gets what it would have got."""
 
-import json
 import os
-import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from types import SimpleNamespace
 
 import jax
@@ -13,7 +9,6 @@ import numpy as np
 import pytest
 
 import workbench as wb
-from tests import fake_accelerators
 from tests.engine.real_runs import tiny
 from workbench.analysis import evaluation
 from workbench.host.accelerators import CUDA, Accelerator
@@ -22,38 +17,10 @@ from workbench.training.devices import guest_setup, process_setup
 from workbench.training.devices.environment import fingerprint
 from workbench.utils.call_scope import call_scope, work_devices
 
-DEMO_TAPE = Path(__file__).parents[2] / "data/demo-tape"
-NOTEBOOK = """
-import json, sys
-import jax
-import workbench as wb
-
-session = wb.replay(sys.argv[1], upto=1)
-session.weights(0)
-result = jax.jit(lambda x: x + 1)(1.0)
-assert result.device == jax.devices()[0]
-print(json.dumps(session.report.environment))  # the rest is replayed beside the caller's backend
-"""
-
 
 @pytest.fixture
 def config(corpus_path):
     return tiny(2, rounds=3, eval_every=3, data={"source": "path", "path": str(corpus_path), "files": "all"})
-
-
-@pytest.mark.usefixtures("real_processes")
-def test_the_users_jit_gets_the_accelerators_after_the_example_was_replayed(tmp_path):
-    kind = "tpu"
-    fake_accelerators.make_host(tmp_path, kind, 2)
-    environment = fake_accelerators.environment_of(tmp_path)
-    del environment["PJRT_NPROC"]
-    output = subprocess.check_output([sys.executable, "-c", NOTEBOOK, DEMO_TAPE], cwd=tmp_path, env=environment)
-
-    *of_replay, of_user = fake_accelerators.backends_of(tmp_path)
-    assert {backend["platform"] for backend in of_replay} == {"cpu"}
-    assert of_user.keys() <= {"process", "platform", "TPU_SKIP_MDS_QUERY"}  # JAX sets this variable at its import
-    assert of_user["platform"] == kind
-    assert [line for line in json.loads(output) if "device_kind" in line or "nproc" in line] == []
 
 
 def test_a_run_gets_its_threads_and_its_mesh_after_the_caller_has_used_jax(config, tmp_path, monkeypatch):

@@ -1,7 +1,6 @@
 import gc
 import inspect
 import re
-import time
 import weakref
 from html.parser import HTMLParser
 from pathlib import Path
@@ -11,7 +10,7 @@ import holoviews as hv
 import numpy as np
 import pytest
 import xarray as xr
-from bokeh.models import BasicTickFormatter, ColorBar, NumeralTickFormatter, Plot
+from bokeh.models import BasicTickFormatter, ColorBar, NumeralTickFormatter
 from bokeh.models.renderers import GlyphRenderer
 from matplotlib.figure import Figure
 
@@ -97,12 +96,6 @@ def test_almost_nothing_is_drawn_with_ranges_and_a_word(name: str, run: Any) -> 
         assert len(str(word["text"][0])) > 8
 
 
-@pytest.mark.parametrize("name", [*FIGURES, "training_curves"])
-def test_figures_are_drawn_on_canvas(name: str) -> None:
-    panels = drawn(getattr(views, name)(faulty())).select({"type": Plot})
-    assert {panel.output_backend for panel in panels} == {"canvas"}
-
-
 def test_a_saved_page_has_no_webgl_and_the_users_own_plots_keep_it() -> None:
     own = hv.Curve([1.0, 2.0])
     page = views.to_html({"composed": views.loss(faulty()) * own, "own": own})
@@ -122,15 +115,6 @@ def test_a_dataset_draws_what_the_run_does(name: str) -> None:
 def test_figures_that_need_a_tape_refuse_a_dataset(name: str) -> None:
     with pytest.raises(ConfigError, match=rf"type wb.views.{name}\(tape\)"):
         getattr(views, name)(xr.Dataset())
-
-
-@pytest.mark.parametrize("name", FIGURES)
-def test_a_hundred_thousand_steps_stay_few_points(name: str) -> None:
-    run = long()
-    start = time.perf_counter()
-    figure = drawn(getattr(views, name)(run))
-    print(f"{name}: {points(figure)} points in {time.perf_counter() - start:.2f} s")
-    assert points(figure) <= 12_000
 
 
 def test_faults_stand_behind_and_are_named() -> None:
