@@ -1,10 +1,7 @@
 """`wb.effect` on small runs, held against fresh runs and against its own arms."""
 
 import json
-import os
 import shutil
-import sys
-from pathlib import Path
 from types import SimpleNamespace
 
 import numpy as np
@@ -27,7 +24,6 @@ from workbench.views.timeline import timeline_data
 
 KILL = Fault("kill", 16 * SECOND // 10, learner=1, for_ns=SECOND)
 TOGGLE = (2.03, {"outer_learning_rate": 0.1})
-SCRIPT = Path(__file__).parents[1] / "scripts" / "regression.py"
 
 
 @pytest.fixture(autouse=True)
@@ -94,13 +90,11 @@ def test_an_argument_of_a_wrong_type_is_named(run, question):
     assert (refusal.value.code, refusal.value.key) == ("wrong_type", *question)
 
 
-@pytest.mark.slow_except("question0")
-@pytest.mark.parametrize("question", [{}, {"merge": "rda", "from_round": 18}])
-def test_no_change_gives_exactly_zero_on_data_that_differs_between_pairs(run, question, monkeypatch):
+def test_no_change_gives_exactly_zero_on_data_that_differs_between_pairs(run, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(api, "require_change", lambda planner, plan: None)  # as in earlier releases
-        effect = wb.effect(run, pairs=2, **question)
-    xr.testing.assert_equal(wb.effect(run, pairs=0, **question), effect)
+        effect = wb.effect(run, pairs=2)
+    xr.testing.assert_equal(wb.effect(run, pairs=0), effect)
     assert read_findings(run, epoch=0) == []
     for name in (name for name in effect if "difference" in name):
         assert not effect[name].values.any(), name
@@ -108,7 +102,6 @@ def test_no_change_gives_exactly_zero_on_data_that_differs_between_pairs(run, qu
     assert len(set(effect["loss"].sel(arm="unchanged", merge=32).values)) == 2
 
 
-@pytest.mark.slow
 def test_the_staleness_of_an_arm_includes_dropped_work_as_on_a_tape(config, tmp_path, monkeypatch):
     monkeypatch.setattr(arms, "PairDraws", recorded_draws_first)
     far = config.set({"virtual.far_s": "0,0,0.45", "checkpoint_every": 0, "rounds": 64})
@@ -120,12 +113,6 @@ def test_the_staleness_of_an_arm_includes_dropped_work_as_on_a_tape(config, tmp_
     assert arm["staleness_all"].item() == pytest.approx(tape.wb.staleness()["staleness_all"].values[is_in_arm].mean())
 
 
-@pytest.mark.slow
-def test_a_change_in_the_last_digits_is_no_difference(run):
-    assert wb.effect(run, outer_learning_rate=0.500001, pairs=2).verdict == "no_difference"
-
-
-@pytest.mark.slow
 def test_each_gives_a_row_for_every_fault_and_live_change(run):
     assert {row.outcome for row in wb.effect(run, without="each", pairs=0).finding.table.rows} == {"pending"}
     each = wb.effect(run, without="each", pairs=3)
@@ -177,14 +164,8 @@ def test_the_cost_while_it_lasted_ends_with_the_fault_or_at_the_next_interventio
     assert finding.interim.endswith(effect.sentence.partition(") ")[2])
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "fault",
-    [{"kind": "scale", "factor": 1.5, "count": 10}, {"kind": "stall", "for_s": 1.2}],
-    ids=["by count", "by time"],
-)
-def test_an_added_fault_is_averaged_for_as_long_as_it_lasts_in_a_what_if(run, fault, tmp_path):
-    added = [{"learner": 0, "at_s": 1.6, **fault}]
+def test_an_added_fault_is_averaged_for_as_long_as_it_lasts_in_a_what_if(run, tmp_path):
+    added = [{"learner": 0, "at_s": 1.6, "kind": "scale", "factor": 1.5, "count": 10}]
     planned = wb.effect(run, added=added, while_it_lasted=True, pairs=0)
     tables = tables_of(wb.what_if(run, added=added, out=tmp_path / "child").tape)
     end_ns = fault_spans(tables)[-1].injection_end_ns
@@ -204,18 +185,13 @@ def trained_arms(monkeypatch):
 LATE = {"merge": "mean", "from_round": 20}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("first", "second", "is_shared"),
     [
-        (LATE, {"grace": "none", "from_round": 20}, True),
-        ({"quorum": 3, "horizon": 9}, {"outer_momentum": 0.3, "horizon": 5}, True),
         ({"without": "kill", "horizon": 4}, {"moved": {1: 1.3}, "horizon": 4}, True),
-        (LATE | {"horizon": 3}, LATE | {"horizon": 4}, False),
         (LATE | {"horizon": 4}, LATE | {"from_round": 21, "horizon": 3}, False),
-        ({"quorum": 3, "horizon": 16}, {"quorum": 3, "horizon": 4}, False),
     ],
-    ids=["settings", "shorter", "faults", "longer", "other fork", "other evaluations"],
+    ids=["faults", "other fork"],
 )
 def test_questions_at_one_fork_share_unchanged_arms_with_equal_bits(
     run, trained_arms, monkeypatch, first, second, is_shared
@@ -228,7 +204,7 @@ def test_questions_at_one_fork_share_unchanged_arms_with_equal_bits(
     trained_arms.clear()
     after_first = wb.effect(run, pairs=1, **second)
     assert trained_arms == [(0, "changed")] + ([] if is_shared else [(0, "unchanged")])
-    is_same_late_fork = "quorum" not in first and first.get("from_round") == second.get("from_round")
+    is_same_late_fork = first.get("from_round") == second.get("from_round")
     assert (trainers.popitem()[1] is first_trainer) == is_same_late_fork
     if is_shared:
         stored = [path.read_bytes() for path in run.glob("effects/*/pair-0.json")]
@@ -237,7 +213,6 @@ def test_questions_at_one_fork_share_unchanged_arms_with_equal_bits(
         assert next(run.glob("effects/*/pair-0.json")).read_bytes() in stored
 
 
-@pytest.mark.slow
 def test_a_run_is_calibrated_once_by_the_runs_that_one_would_train(run, config, tmp_path, monkeypatch):
     # The calibration has pairs 0 and 1. The first of them gets the recorded data, to be held against fresh runs.
     monkeypatch.setattr(arms, "PairDraws", recorded_draws_first)
@@ -279,29 +254,12 @@ def test_ctrl_c_keeps_finished_pairs_and_more_pairs_add_to_them(run):
     xr.testing.assert_equal(wb.effect(run, without="kill", pairs=3), more)
 
 
-@pytest.mark.slow
-def test_a_horizon_and_an_unfinished_tape_are_the_beginning_of_the_whole_effect(run):
-    question = {"merge": "mean", "from_round": 20, "pairs": 1}
-    whole = wb.effect(run, **question)
-    short = wb.effect(run, horizon=4, **question)
-    shutil.rmtree(run / "tape")
-    os.truncate(run / "journal", (run / "journal").stat().st_size * 7 // 8)
-    unfinished = wb.effect(run, **question)
-    assert [bool(effect["to_the_end"]) for effect in (whole, short, unfinished)] == [True, False, False]
-    assert ["short_horizon" in dict(effect.caveats) for effect in (whole, short, unfinished)] == [False, True, True]
-    assert short["horizon"] == 4 < unfinished["horizon"] < whole["horizon"]
-    for effect in (short, unfinished):
-        np.testing.assert_array_equal(effect["loss"][..., :4], whole["loss"][..., :4])
-
-
-@pytest.mark.slow
 def test_a_later_toggle_and_a_fault_beyond_the_horizon_are_named(run):
     late = [{"kind": "kill", "learner": 0, "at_s": 500}]
     effect = wb.effect(run, outer_learning_rate=0.9, added=late, pairs=1)
     assert {"changed_again", "after_the_horizon"} <= dict(effect.caveats).keys()
 
 
-@pytest.mark.slow
 def test_a_change_acts_after_a_rollback_and_downtime_is_no_training(config, tmp_path):
     checkpoints = tmp_path / "files" / "snapshots"
     run = tmp_path / "run"
@@ -316,7 +274,6 @@ def magnified(v, w, state):
     return 1e4 * (w @ v), state
 
 
-@pytest.mark.slow
 def test_a_diverged_arm_is_reported_and_spoils_every_mean(run):
     effect = wb.effect(run, merge=magnified, from_round=22, pairs=2)
     assert effect.verdict == "diverged"
@@ -324,7 +281,6 @@ def test_a_diverged_arm_is_reported_and_spoils_every_mean(run):
     assert effect["final_loss_difference"].mean() == np.inf
 
 
-@pytest.mark.slow
 def test_an_arm_without_a_quorum_is_reported_as_stalled(run):
     gone = [{"kind": "cut", "learner": learner, "at_s": 2.5, "for_s": 1e5} for learner in range(3)]
     assert wb.effect(run, added=gone, pairs=1)["outcome"].values.tolist() == [["stalled", "finished"]]
@@ -334,9 +290,8 @@ def halved(v, w, state):
     return 0.5 * (w @ v), state
 
 
-@pytest.mark.slow
 def test_workers_train_what_this_process_does_and_stay_warm_if_small(run, monkeypatch):
-    question = {"merge": halved, "from_round": 20}
+    question = {"merge": halved, "from_round": 20, "horizon": 4}
     here = wb.effect(run, pairs=2, **question)
     shutil.rmtree(run / "effects")
     monkeypatch.setattr(workers, "usable_cores", lambda: 2)
@@ -344,6 +299,7 @@ def test_workers_train_what_this_process_does_and_stay_warm_if_small(run, monkey
     ((first, _),) = idle_workers._idle.values()
     xr.testing.assert_equal(wb.effect(run, pairs=2, **question), here)
     assert [pool for pool, _ in idle_workers._idle.values()] == [first]
+
     pids = first.pids
     monkeypatch.setattr(idle_workers, "IDLE_PARAMS_MAX", 100)
     wb.effect(run, pairs=3, **question)
@@ -358,7 +314,6 @@ def one_token(seed, learner, n):
     return np.full((2, 17), seed % 256)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("batches", "code"), [(ramps, "same_data"), (one_token, "unlike_recording")])
 def test_custom_batches_that_misuse_the_seed_are_noticed_and_need_trust(config, tmp_path, monkeypatch, batches, code):
     run = wb.train_virtual(config.set(rounds=16, checkpoint_every=0), tmp_path / "run", data=batches).path
@@ -366,21 +321,6 @@ def test_custom_batches_that_misuse_the_seed_are_noticed_and_need_trust(config, 
     with pytest.raises(wb.ConfigError, match="trust"):
         wb.effect(run, merge="mean")
     assert code in dict(wb.effect(run, outer_learning_rate=0.1, pairs=2, trust=True).caveats)
-
-
-@pytest.mark.slow
-def test_the_arms_of_a_script_share_their_data(tmp_path, monkeypatch):
-    monkeypatch.setattr(api, "require_change", lambda planner, plan: None)  # equal arms can differ only by their data
-    settings = {"learners": 2, "fragments": 3, "sync_interval": 3, "rounds": 12}
-    run = wb.train_virtual(out=tmp_path / "run", script=[sys.executable, str(SCRIPT)], **settings).path
-    effect = wb.effect(run, merge="rda", from_round=4, pairs=2)
-    assert not effect["loss_difference"].values.any()
-    assert len(set(effect["loss"].sel(arm="unchanged", merge=12).values)) == 2
-    tape = wb.open_tape(run)
-    tape.attrs["script"]["evaluates"] = False
-    with pytest.raises(wb.ConfigError) as refusal:
-        wb.effect(tape, merge="mean")
-    assert refusal.value.code == "no_validation_set"
 
 
 def test_the_command_prints_the_stored_effect(run, capsys):

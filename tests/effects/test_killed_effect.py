@@ -30,7 +30,6 @@ wb.effect("run", merge=endless_merge, pairs=2)
 """
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("real_processes")
 def test_the_workers_of_an_effect_end_with_its_killed_process(tmp_path):
     wb.train_virtual(tiny(learners=2, rounds=6, eval_every=3, **{"machine.call_limit_s": 0}), tmp_path / "run")

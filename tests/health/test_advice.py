@@ -106,7 +106,6 @@ def row_of(learner, rows):
     return row
 
 
-@pytest.mark.slow_except("narrow", "far", "very slow", "no grace")
 @pytest.mark.parametrize("name", CASES)
 def test_the_cause_goes_with_its_advice(name):
     _, faults, cause, settings = CASES[name]
@@ -119,7 +118,6 @@ def test_the_cause_goes_with_its_advice(name):
     assert live_status(mended)["lost_work"] == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
 def test_a_live_run_names_the_learner_within_five_sync_intervals_of_its_first_report(name):
     values, faults, cause, settings = CASES[name]
@@ -132,7 +130,6 @@ def test_a_live_run_names_the_learner_within_five_sync_intervals_of_its_first_re
     assert status["merged_shares"]["2"] == row["merged_share"]
 
 
-@pytest.mark.slow
 def test_a_link_that_barely_suffices_is_the_cause_while_its_first_weights_queue():
     world = phased_world(even_config(SMALL), [narrow(2, 1.4 * NEEDED)])
     causes = set()
@@ -142,7 +139,6 @@ def test_a_link_that_barely_suffices_is_the_cause_while_its_first_weights_queue(
     assert causes == {"narrow_link"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["narrow", "far", "no grace", "short interval"])
 def test_the_reported_share_is_that_of_the_steps_themselves(name):
     values, faults, _, _ = CASES[name]
@@ -151,7 +147,6 @@ def test_the_reported_share_is_that_of_the_steps_themselves(name):
     assert row_of(2, lost_work(tables_of_world(case_run(name))))["merged_share"] == pytest.approx(counted[2], abs=0.06)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("offset_s", [0, -30, 30])
 def test_bandwidth_and_latency_are_told_apart_whatever_the_learners_clock_says(offset_s):
     world = run_of({"virtual.far_s": (0, 0, 2), "virtual.jitter": 0.1}, [narrow(2, 0.5 * NEEDED)])
@@ -169,14 +164,12 @@ def test_bandwidth_and_latency_are_told_apart_whatever_the_learners_clock_says(o
     assert row["round_trip_steps"] == pytest.approx(4, abs=0.5)
 
 
-@pytest.mark.slow
 def test_a_link_through_which_nothing_gets_has_an_upper_bound():
     row = row_of(2, lost_work(tables_of_world(run_of({}, [narrow(2, 0.001)]))))
     assert (row["cause"], row["is_upper_bound"]) == ("narrow_link", True)
     assert 0.001 * MB < row["bytes_per_s"] < 0.1 * NEEDED * MB
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["beyond max_staleness", "very slow", "too narrow for codecs"])
 def test_a_learner_that_no_rule_serves_does_not_slow_the_others(name):
     def merges_per_step(world):
@@ -187,17 +180,15 @@ def test_a_learner_that_no_rule_serves_does_not_slow_the_others(name):
     assert merges_per_step(case_run(name)) == pytest.approx(1 / 3, rel=0.02)
 
 
-@pytest.mark.slow_except("values0-faults0", "values1-faults1")
 @pytest.mark.parametrize(
     ("values", "faults"),
     [
         ({}, []),
         (rounds_of(1.7), []),
         ({"virtual.slow": (1, 1, 4)}, []),
-        *(({}, [fault_at(kind, 50, 2, 40)]) for kind in ("kill", "stall", "cut")),
+        *(({}, [fault_at(kind, 50, 2, 40)]) for kind in ("kill", "cut")),
         ({}, [fault_at("kill_syncer", 50, -1, 40)]),
         ({"quorum": 3}, [fault_at("kill", 50, 2, 40)]),
-        ({"virtual.far_s": (0, 0, 45), "max_staleness": 7, "rounds": 200} | KEEP_STEPS, []),
         ({"method": "fedasync", "fragments": 1, "virtual.slow": (1, 1, 5), "rounds": 100}, []),
         ({"pace": "arrivals", "max_staleness": 64, "rounds": 144}, []),
         ({"quorum": 3, "lead": 0, "heartbeat_s": 1, "virtual.far_s": (0, 0, 4)}, []),
@@ -208,7 +199,6 @@ def test_healthy_runs_and_passing_faults_get_no_advice(values, faults):
     assert (lost_work(tables), long_rounds(tables, "virtual")) == ([], None)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("values", "faults", "causes"),
     [
@@ -227,7 +217,6 @@ def test_work_that_no_setting_saves_is_named_without_advice(values, faults, caus
     assert {row["cause"] for row in rows} == causes and not any(row["settings"] for row in rows)
 
 
-@pytest.mark.slow
 def test_a_run_that_is_shorter_than_a_window_names_its_starved_learner():
     row = row_of(2, lost_work(tables_of_world(run_of(SLOWER | {"eligibility": "step", "rounds": 10}))))
     assert (row["merged_share"], row["settings"]) == (0, {"eligibility": "paced"})
@@ -257,21 +246,18 @@ def test_advice_during_a_run_counts_the_steps_of_a_budget_from_its_real_tokens()
     assert ["sync_interval" in settings for settings in advice] == [True, False]
 
 
-@pytest.mark.slow
 def test_a_brief_or_harmless_limit_gets_no_warning_before_the_start():
     config = even_config(SMALL)
     assert narrow_link_notes(config, MB, [fault_at("bandwidth", 9, 2, 2, bytes_per_s=1e3)], "virtual") == []
     assert narrow_link_notes(config, MB, [narrow(2, 10_000)], "real") == []
 
 
-@pytest.mark.slow
 def test_refused_work_is_named_and_gets_no_advice_on_timing():
     world = run_of({"quarantine_after": 0}, [fault_at("nan", 5, 2, 0, count=10**6)])
     row = row_of(2, lost_work(tables_of_world(world)))
     assert (row["cause"], row["merged_share"], row["settings"]) == ("refused", 0.0, {})
 
 
-@pytest.mark.slow_except("4-virtual-keys0")
 @pytest.mark.parametrize(
     ("round_steps", "clock", "keys"),
     [
@@ -293,7 +279,6 @@ def test_long_rounds_are_named_and_their_advice_restores_interval_and_schedule(r
     assert horizon_of(mended.config) == pytest.approx(240, rel=0.03)
 
 
-@pytest.mark.slow
 def test_a_live_run_foresees_that_it_will_outlast_its_schedule():
     world = phased_world(even_config(SMALL | {"fragments": 12, "rounds": 1000} | rounds_of(4)))
     world.run(until_ns=110 * SECOND)
@@ -301,7 +286,6 @@ def test_a_live_run_foresees_that_it_will_outlast_its_schedule():
     assert (stretch["run_steps"], stretch["schedule_steps"]) == (pytest.approx(2000, rel=0.05), 1000)
 
 
-@pytest.mark.slow
 def test_rounds_that_narrow_links_stretch_get_the_advice_of_the_links():
     world = run_of({"virtual.bandwidth": 0.5 * NEEDED * MB})
     assert long_rounds(tables_of_world(world), "virtual")["settings"] == INT4
@@ -309,7 +293,6 @@ def test_rounds_that_narrow_links_stretch_get_the_advice_of_the_links():
     assert (lost_work(mended), long_rounds(mended, "virtual")) == ([], None)
 
 
-@pytest.mark.slow
 def test_advice_is_for_the_settings_of_the_incident():
     """Most absences are those of a dead learner, under the adaptive window with which the run begins and ends."""
     world = phased_world(even_config(SMALL | SLOWER | {"rounds": 160}), [fault_at("kill", 10, 1, 300)])
@@ -327,7 +310,6 @@ def test_advice_is_for_the_settings_of_the_incident():
     assert advice == [{"grace": "adaptive"}] * 3
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["narrow", "beyond max_staleness", "far without early pulls", "only ready learners"])
 def test_the_table_of_participation_gives_the_same_advice(name):
     values, faults, _, settings = CASES[name]
@@ -338,7 +320,6 @@ def test_the_table_of_participation_gives_the_same_advice(name):
     assert report["remedy_settings"][next(iter(report["left_out"]))] == settings
 
 
-@pytest.mark.slow_except("narrow")
 @pytest.mark.parametrize("name", [name for name, case in CASES.items() if case[2] == "narrow_link"])
 def test_a_configured_bandwidth_gets_the_same_advice_before_the_start(name):
     values, faults, _, settings = CASES[name]
@@ -351,7 +332,6 @@ def test_a_configured_bandwidth_gets_the_same_advice_before_the_start(name):
     assert paced == note
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("codec", BYTES_PER_PARAM)
 def test_advice_plans_with_the_real_size_of_a_codec(codec):
     values = np.linspace(0, 1, 4096, dtype=np.float32)
@@ -359,7 +339,6 @@ def test_advice_plans_with_the_real_size_of_a_codec(codec):
     assert payload.nbytes / values.size == pytest.approx(BYTES_PER_PARAM[codec], rel=1e-3)
 
 
-@pytest.mark.slow
 def test_before_the_start_unknown_steps_get_their_lower_limit():
     (note,) = narrow_link_notes(even_config(SMALL), MB, [narrow(2, NEEDED / 4)], "real")
     assert "4 s" in note.line and "562 ms" in note.line

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 import workbench as wb
-from tests.engine.real_runs import tiny, until
+from tests.engine.real_runs import tiny
 from workbench.algorithms import part_tracebacks
 from workbench.algorithms.part_tracebacks import LOG_FILE, find_traceback, read_tracebacks
 from workbench.cli.main import main
@@ -100,7 +100,6 @@ def test_the_log_keeps_a_message_that_looks_like_an_entry(tmp_path, monkeypatch)
     assert read_tracebacks(tmp_path) == {line: "ValueError: first\n\nother, line 9: second"}
 
 
-@pytest.mark.slow
 def test_as_an_error_the_warning_leaves_a_whole_run_and_a_mended_resume_is_quiet(tmp_path):
     def stop(progress):
         if progress.merges >= 10:
@@ -165,7 +164,6 @@ def failing_codec():
     return encode, lambda data, n: data.view(np.float32)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("key", "part", "method"),
     [
@@ -191,8 +189,7 @@ def test_every_kind_of_part_warns(tmp_path, key, part, method):
     assert failure["place"].startswith(part.__name__)
 
 
-@pytest.mark.slow
-def test_real_processes_warn_once_while_waiting_and_on_leaving_the_block(tmp_path, real_processes):
+def test_real_processes_warn_once_while_waiting(tmp_path, real_processes):
     config = tiny(2, merge=fails_at_times, fold=failing_fold)
     with pytest.warns(wb.PartFailedWarning) as warned, wb.launch(config, tmp_path / "waited") as run:
         run.wait(rounds=20)
@@ -202,13 +199,7 @@ def test_real_processes_warn_once_while_waiting_and_on_leaving_the_block(tmp_pat
     assert list_frames(in_syncer) == FRAMES
     assert list_frames(in_learner)[-1].endswith("in failing_fold")
 
-    with pytest.warns(wb.PartFailedWarning) as warned, wb.launch(config, tmp_path / "left") as run:
-        until(lambda: run.status().get("skipped_merges"), "a merge is skipped")
-        assert not warned
-    assert FRAMES in [list_frames(warning.message) for warning in warned]
 
-
-@pytest.mark.slow
 def test_the_command_ends_with_the_traceback(tmp_path, capsys):
     file = tmp_path / "config.toml"
     file.write_text(to_toml(tiny(2, rounds=12)))

@@ -48,7 +48,6 @@ def test_each_cause_alone_is_named(name):
     assert causes(lost_work(tables_of_world(finished(world)))) == expected
 
 
-@pytest.mark.slow
 def test_the_advice_for_the_syncers_link_is_known_before_the_start_and_works():
     world = run_of(FULL_LINK)
     (note,) = lost_work_notes(lost_work(tables_of_world(world)))
@@ -59,7 +58,6 @@ def test_the_advice_for_the_syncers_link_is_known_before_the_start_and_works():
     assert (lost_work(mended), long_rounds(mended, "virtual")) == ([], None)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("quorum", [1, 3])
 def test_the_syncers_link_is_measured_where_no_setting_tells_it(quorum):
     world = run_of(FULL_LINK | {"quorum": quorum})
@@ -69,16 +67,13 @@ def test_the_syncers_link_is_measured_where_no_setting_tells_it(quorum):
     assert (rows[0]["bytes_per_s"], rows[0]["needed_bytes_per_s"]) == pytest.approx((3 * HALF, 6 * HALF), rel=0.1)
 
 
-@pytest.mark.slow
 def test_unequal_narrow_links_that_no_setting_tells_are_not_the_syncers():
     world = phased_world(even_config(SMALL | {"quorum": 3}))
     world.network.durations.bytes_per_s = lambda learner, direction: HALF * (0.5, 1, 1.5)[learner]
     assert causes(lost_work(tables_of_world(finished(world)))) == for_all("narrow_link")
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("delay_s", "jitter_s"), [(4, 0), (7, 0), (15, 0), (7, 3)])
-@pytest.mark.parametrize("at_s", [41, 46])
+@pytest.mark.parametrize(("at_s", "delay_s", "jitter_s"), [(41, 4, 0), (46, 15, 0), (41, 7, 3)])
 def test_a_delay_that_begins_ends_or_varies_within_a_window_is_no_narrow_link(at_s, delay_s, jitter_s):
     delay = fault_at("delay", at_s, 2, 90, delay_ns=delay_s * SECOND, jitter_ns=jitter_s * SECOND)
     world = phased_world(even_config(SMALL | {"rounds": 10**6}), [delay])

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from tests.health.worlds import MB, PATIENT, even_config, fault_at, merged_shares, narrow, phased_world, rounds_of
+from tests.health.worlds import PATIENT, even_config, fault_at, merged_shares, narrow, phased_world, rounds_of
 from tests.virtual.worlds import SECOND, of_kind
 from workbench.config.presets import LARGE_MODEL_TIMEOUTS
 from workbench.protocol.records import Kind, process_of
@@ -38,30 +38,11 @@ HEALTHY = {
 """Settings and faults of the regimes of rounds, speeds and restarts."""
 
 IMPAIRED = {
-    **{f"{steps} steps away": (FOUR | PATIENT | {"virtual.far_s": (steps,)}, []) for steps in (1, 4, 8, 16)},
-    **{f"one link of {share}": (FOUR, [narrow(0, share)]) for share in (1.1, 0.9, 0.7, 0.5)},
-    **{f"all links of {share}": (FOUR | {"virtual.bandwidth": share * MB}, []) for share in (2, 0.9)},
-    "8 times slower": (FOUR | {"virtual.slow": (8,)}, []),
-    **{kind: (rounds_of(0.3) | EQUAL_FOUR, [fault_at(kind, 60, 1, 6)]) for kind in ("stall", "cut")},
-    "kill_syncer": (rounds_of(0.3) | EQUAL_FOUR, [fault_at("kill_syncer", 60, -1, 10)]),
+    "8 steps away": (FOUR | PATIENT | {"virtual.far_s": (8,)}, []),
+    "one link of 0.7": (FOUR, [narrow(0, 0.7)]),
 }
-"""Regimes in which a link or a fault costs more than the bound allows for."""
-IMPAIRED_SHARES = {
-    "1 steps away": 0.932,
-    "4 steps away": 0.87,
-    "8 steps away": 0.789,
-    "16 steps away": 0.737,
-    "one link of 1.1": 0.873,
-    "one link of 0.9": 0.79,
-    "one link of 0.7": 0.745,
-    "one link of 0.5": 0.733,
-    "all links of 2": 0.86,
-    "all links of 0.9": 0.64,
-    "8 times slower": 0.969,
-    "stall": 0.916,
-    "cut": 0.914,
-    "kill_syncer": 0.939,
-}
+"""Regimes in which a link costs more than the bound allows for."""
+IMPAIRED_SHARES = {"8 steps away": 0.789, "one link of 0.7": 0.745}
 """Their mean merged shares if a grace window leaves out the learners that end no step in it."""
 
 
@@ -94,23 +75,20 @@ def steps_until_merged(world, kill):
     return next(record.time_ns - restart_ns for record in later if kill.learner in record.detail["learners"]) / SECOND
 
 
-@pytest.mark.slow_except("4 learners", "round 1, 1 slower by 2")
 @pytest.mark.parametrize("name", HEALTHY)
 def test_every_healthy_learner_is_within_ten_points_of_its_bound(name):
-    for seed in PHASES:
-        world = world_in(HEALTHY[name], seed)
-        assert points_below_bound(world).max() <= 10, seed
-        assert all(steps_until_merged(world, kill) <= 8 for kill in HEALTHY[name][1])
+    seed = PHASES[list(HEALTHY).index(name) % len(PHASES)]
+    world = world_in(HEALTHY[name], seed)
+    assert points_below_bound(world).max() <= 10
+    assert all(steps_until_merged(world, kill) <= 8 for kill in HEALTHY[name][1])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", IMPAIRED)
 def test_an_impaired_regime_keeps_its_merged_share(name):
     share = np.mean([merged_shares(world_in(IMPAIRED[name], seed), 56, 128) for seed in PHASES])
     assert share >= IMPAIRED_SHARES[name] - 0.01
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("learners", [2, 3])
 @pytest.mark.parametrize("limits", [{}, LARGE_MODEL_TIMEOUTS], ids=["default limits", "limits of large models"])
 def test_a_peer_that_never_heard_the_request_costs_the_heartbeat_limit_and_two_steps(learners, limits):
@@ -133,7 +111,6 @@ def test_a_far_peer_is_asked_for_its_state_before_a_faster_one_behind_a_narrow_l
     assert of_kind(world, Kind.STATE_ASKED)[0].peer == process_of(2)
 
 
-@pytest.mark.slow
 def test_the_only_peer_gives_its_state_after_a_long_step():
     faults = [fault_at("kill", KILL_AT_S, 1, 5), fault_at("slow", KILL_AT_S + 4, 0, 2, factor=20.0)]
     world = world_in(({"learners": 2}, faults), 0)

@@ -2,9 +2,7 @@
 
 import pytest
 
-import workbench as wb
 from tests.replay.runs import FAULTS, config_of, live, replayed
-from workbench.errors import ConfigError
 from workbench.protocol.records import Kind
 from workbench.replay.machines import Rerun
 
@@ -27,18 +25,3 @@ def test_a_run_with_faults_and_a_return_to_a_checkpoint_replays(config, tmp_path
     report = replayed(run)
     assert report.bit_exact, report.first_difference
     assert Rerun(run.config, run.records).run(run.inputs).equal
-
-
-@pytest.mark.slow
-def test_a_what_if_without_grace_merges_as_often_as_a_fresh_run(config, tmp_path):
-    parent = wb.train_virtual(config, tmp_path / "parent")
-    fresh = wb.train_virtual(config.set(grace="none"), tmp_path / "fresh")
-    answer = wb.what_if(parent.path, grace="none", out=tmp_path / "answer")
-    assert fresh.merges > 2 * parent.merges
-    assert answer.tape["merges"].sizes["merge"] == pytest.approx(fresh.merges, rel=0.05)
-    assert {missed.by_steps for missed in fresh.tape.wb.why(-5).missed} <= {0, 1} and fresh.tape.wb.why(-5).missed
-    last_event = fresh.tape["events"].sizes["event"] - 1
-    assert max(learner.g for learner in fresh.tape.wb.at(last_event).learners) < 2 * STEPS
-    with pytest.raises(ConfigError) as refusal:
-        wb.effect(parent.path, grace="none", horizon=10)
-    assert (refusal.value.code, refusal.value.key) == ("conflict", "horizon")

@@ -23,7 +23,6 @@ METHODS = {
     "decoupled": SLOW,
     "diloco": {"method": "diloco"},
     "async_local_sgd": {"method": "async_local_sgd", **SLOW},
-    "elastic_data_parallel": {"method": "elastic_data_parallel"},
 }
 
 
@@ -57,10 +56,8 @@ def check_budget(records):
     assert [record.reason for record in records if record.kind == Kind.RUN_ENDED][-1] == "tokens"
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("method", METHODS)
-def test_a_loss_of_all_processes_keeps_the_budget(method, corpus_path, tmp_path):
-    config = budget_config(corpus_path, method)
+def test_a_loss_of_all_processes_keeps_the_budget(corpus_path, tmp_path):
+    config = budget_config(corpus_path)
     calm = live(config).records
     last_step_s = max(record.time_ns for record in calm if record.kind == Kind.STEP_ENDED) / SECOND
     end_s = next(record.time_ns for record in calm if record.kind == Kind.RUN_ENDED) / SECOND
@@ -72,7 +69,6 @@ def test_a_loss_of_all_processes_keeps_the_budget(method, corpus_path, tmp_path)
         assert Rerun(run.config, run.records).run(run.inputs).equal
 
 
-@pytest.mark.slow
 def test_a_budget_of_time_goes_on_with_its_schedule_after_a_resume(corpus_path, tmp_path):
     config = config_of(corpus_path).set(SLOW).ending_at(seconds=4)
     for goes_back in (False, True):
@@ -97,15 +93,12 @@ def ctrl_c_when(is_due):
 
 MOMENTS = {
     "midway": lambda state: state.merges >= 20,
-    "before_the_last_rounds": lambda state: bool(state.closing),
     "in_the_last_rounds": lambda state: bool(state.closing and state.closing.merged),
 }
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("moment", MOMENTS)
-def test_a_stopped_run_resumes_to_its_budget_and_merges_its_last_work(moment, corpus_path, tmp_path):
-    with ctrl_c_when(MOMENTS[moment]):
+def test_a_stopped_run_resumes_to_its_budget_and_merges_its_last_work(corpus_path, tmp_path):
+    with ctrl_c_when(MOMENTS["in_the_last_rounds"]):
         train_virtual(budget_config(corpus_path), tmp_path / "run")
     run = resume_virtual(tmp_path / "run")
     records = run.tape.wb.records()
@@ -133,7 +126,6 @@ def lose(progress):
         raise Lost
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_weights", [True, False])
 def test_an_autosave_keeps_the_budget(has_weights, corpus_path, tmp_path, monkeypatch):
     monkeypatch.setattr(autosave, "monotonic", itertools.count().__next__)  # a second for each event

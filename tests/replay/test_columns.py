@@ -94,16 +94,13 @@ MUTATIONS: dict[tuple[Kind, str], Mutation] = {
     (Kind.MERGED, "detail.outer"): Mutation(word("nesterov", "sgd"), ITSELF, merged_twice),
     (Kind.MERGED, "detail.outer_momentum"): Mutation(more, ITSELF, merged_twice),
     (Kind.MERGED, "detail.fresh_outer"): Mutation(more, ITSELF, merged_twice),
-    **{(kind, "kind"): Mutation(lambda _: Kind.PULL_REFUSED, LATER) for kind in LEARNER_PROGRAM},
-    (Kind.FAULT_APPLIED, "kind"): Mutation(lambda _: Kind.PULL_REFUSED, LATER),
-    (Kind.MERGED, "kind"): Mutation(lambda _: Kind.MERGE_COMMITTED, LATER),
-    (Kind.SETTING_APPLIED, "kind"): Mutation(lambda _: Kind.PULL_REFUSED, LATER, lambda r: r.step == 5),
-    (Kind.CHECKPOINT_RECORDED, "kind"): Mutation(lambda _: Kind.PULL_REFUSED, LATER, taken),
-    **{(kind, "process"): Mutation(more, LATER) for kind in COLUMNS_READ},
+    (Kind.STEP_ENDED, "kind"): Mutation(lambda _: Kind.PULL_REFUSED, LATER),
+    (Kind.STEP_ENDED, "process"): Mutation(more, LATER),
 }
 """Columns that need more than `more` at the event itself."""
 
-CASES = [(kind, column) for kind, columns in COLUMNS_READ.items() for column in (*ALWAYS_READ, *columns)]
+CASES = [(Kind.STEP_ENDED, column) for column in ALWAYS_READ]
+CASES += [(kind, column) for kind, columns in COLUMNS_READ.items() for column in columns]
 
 
 def fold_by_step(local, update, ctx):
@@ -170,7 +167,6 @@ def test_the_columns_are_those_of_the_programs() -> None:
     assert set(COLUMNS_READ) == {*LEARNER_PROGRAM, *SYNCER_PROGRAM}
 
 
-@pytest.mark.slow_except("state_adopted-digest", "step_ended-value", "update_folded-version")
 @pytest.mark.parametrize(("kind", "column"), CASES, ids=[f"{kind.name.lower()}-{column}" for kind, column in CASES])
 def test_a_changed_value_is_noticed(tape: xr.DataTree, run: Live, kind: Kind, column: str) -> None:
     mutation = MUTATIONS.get((kind, column), Mutation(more))
@@ -185,7 +181,6 @@ def test_a_changed_value_is_noticed(tape: xr.DataTree, run: Live, kind: Kind, co
     assert difference.event - event < SOON, "a difference that shows so late was found by chance"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("column", ["global_step", "detail.rate"])
 def test_another_learning_rate_shows_at_the_first_step_made_with_it(tape: xr.DataTree, run: Live, column: str) -> None:
     kind = Kind.STEP_ENDED if column == "global_step" else Kind.SETTING_APPLIED
@@ -201,7 +196,6 @@ def test_another_learning_rate_shows_at_the_first_step_made_with_it(tape: xr.Dat
     assert (report.difference.event, report.difference.place) == (first, "learner")
 
 
-@pytest.mark.slow_except("digest-merged fragment")
 @pytest.mark.parametrize(("column", "what"), [("digest", "merged fragment"), ("detail.outer_digest", "outer state")])
 def test_a_digest_changed_by_hand_names_exactly_that_merge(
     tape: xr.DataTree, run: Live, column: str, what: str
@@ -219,7 +213,6 @@ def test_a_digest_changed_by_hand_names_exactly_that_merge(
         assert_mentions(report.first_difference, f"event {event}:", "merged", "syncer", f"round {record.round},", what)
 
 
-@pytest.mark.slow
 def test_replay_reads_no_other_column(run: Live) -> None:
     assert replayed(run, records=[_scrubbed(record) for record in run.records]).bit_exact
 

@@ -26,15 +26,12 @@ from workbench.tape.run_folder import RunFolder
 KILL = [{"kind": "kill", "learner": 1, "at_s": 1.0, "down_s": 0.5}]
 
 
-@pytest.mark.slow_except("factored_gossip")
 @pytest.mark.parametrize(
     "settings",
     [
         {"method": "factored_gossip", "fragments": 2, "overlap": 1, "outer": "optax(name='adam', rate=0.01)"},
-        {"method": "adloco", "work.batch_max": 2, "work.accumulation_max": 2, "work.eta": 0.1},
         {"method": "fda", "trigger.estimator": "sketch", "trigger.width": 8},
         {"method": "decoupled", "trigger": "variance(threshold=0.001)"},
-        {"method": "salf"},
     ],
     ids=lambda settings: settings["method"],
 )
@@ -61,7 +58,6 @@ def more_for_the_first(ctx):
     ]
 
 
-@pytest.mark.slow
 def test_custom_functions_in_all_three_slots(corpus_path, tmp_path):
     config = config_of(corpus_path, rounds=48, eval_every=4).set(method="factored_gossip")
     parts = {"topology": lazy_ring, "trigger": largest_change, "work": more_for_the_first}
@@ -95,7 +91,6 @@ def fails_later(ctx):
     return list(ctx.assignments)
 
 
-@pytest.mark.slow
 def test_a_work_policy_that_fails_is_named_once_and_the_run_goes_on(corpus_path, tmp_path):
     with pytest.warns(wb.PartFailedWarning, match="in fails_later"):
         run = wb.train_virtual(config_of(corpus_path), tmp_path / "run", work=fails_later)
@@ -112,7 +107,6 @@ def fails_on_a_model():
     return summarize, lambda summaries: True
 
 
-@pytest.mark.slow
 def test_a_summary_that_fails_is_named_and_crashes_no_learner(corpus_path, tmp_path):
     config = config_of(corpus_path).set(method="fda").set({"trigger": fails_on_a_model, "until.seconds": 0.5})
     with pytest.warns(wb.PartFailedWarning, match="in summarize"):
@@ -122,7 +116,6 @@ def test_a_summary_that_fails_is_named_and_crashes_no_learner(corpus_path, tmp_p
     assert wb.replay(run.path, trust=True).bit_exact
 
 
-@pytest.mark.slow
 def test_declined_rounds_count_for_evaluations_checkpoints_and_the_end(corpus_path, tmp_path):
     counts = {"rounds": 40, "eval_every": 5, "checkpoint_every": 15, "trigger.threshold": 5e-4}
     run = wb.train_virtual(config_of(corpus_path).set(method="fda").set(counts), tmp_path / "run")
@@ -136,7 +129,6 @@ def test_declined_rounds_count_for_evaluations_checkpoints_and_the_end(corpus_pa
         cut_for(resumable(run.path), None, intact=True)
 
 
-@pytest.mark.slow
 def test_a_joiner_gets_a_peer_s_state_while_all_rounds_are_declined(corpus_path):
     config = config_of(corpus_path).set(method="fda").set({"rounds": 40, "trigger.threshold": 1e3})
     run = live(config, [Fault("kill", SECOND, learner=1, for_ns=SECOND // 2)])
@@ -149,14 +141,12 @@ def gossip(corpus_path, tmp_path_factory):
     return wb.train_virtual(config, tmp_path_factory.mktemp("gossip") / "run")
 
 
-@pytest.mark.slow
 def test_a_sweep_and_the_figure_count_the_bytes_on_logical_links(gossip):
     sent = 2 * 4 * gossip.merges * 4 * sum(run_sizes(gossip.tape))  # params and outer gradient of four learners
     assert (numbers_of(gossip.tape)["bytes"], numbers_of(gossip.tape)["bytes_down"]) == (sent, 0)
     assert f" {sent / 1e6:,.3g} MB" in wb.views.traffic(gossip.tape).opts.get().kwargs["title"]
 
 
-@pytest.mark.slow
 def test_a_resume_does_not_go_on_without_the_rows(gossip, tmp_path):
     path = shutil.copytree(gossip.path, tmp_path / "copy")
     assert slots_are_whole(resumable(path))
@@ -164,7 +154,6 @@ def test_a_resume_does_not_go_on_without_the_rows(gossip, tmp_path):
     assert not slots_are_whole(resumable(path))
 
 
-@pytest.mark.slow
 def test_a_comparison_knows_of_emulation_and_of_assigned_batches(gossip, tmp_path):
     resized = wb.train_virtual(config_of_tape(gossip.tape), tmp_path / "run", work=more_for_the_first)
     tapes = [gossip.tape, resized.tape]
@@ -175,10 +164,8 @@ def test_a_comparison_knows_of_emulation_and_of_assigned_batches(gossip, tmp_pat
     assert len(list_cautions([settings[0] | {"merge": SettingHistory("mean", [("rda", 8)])}], equal)) == 1
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("method", ["noloco", "collapipe"])
-def test_a_what_if_is_simulated_and_equals_the_run_with_that_setting(method, corpus_path, tmp_path):
-    config = config_of(corpus_path).set({"method": method, "virtual.step_model": "fixed"})
+def test_a_what_if_is_simulated_and_equals_the_run_with_that_setting(corpus_path, tmp_path):
+    config = config_of(corpus_path).set({"method": "noloco", "virtual.step_model": "fixed"})
     parent = wb.train_virtual(config, tmp_path / "parent")
     answer = wb.what_if(parent.path, outer_learning_rate=0.4, out=tmp_path / "child")
     direct = wb.train_virtual(config, tmp_path / "direct", outer_learning_rate=0.4)

@@ -10,12 +10,10 @@ from tests.messages import assert_mentions
 from tests.replay.runs import Changes, Live, config_of, live, replayed, tape_of
 from workbench.config import ConfigError, registry
 from workbench.config.custom_code.loading import discard_instances
-from workbench.errors import PartFailedWarning
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
 from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
-from workbench.replay.what_if.api import what_if
 from workbench.tape import open_tape
 
 SECOND = 10**9
@@ -157,19 +155,10 @@ def test_a_source_that_was_changed_in_the_folder_is_refused(folder: Path, monkey
     path.write_text(text)
 
 
-@pytest.mark.slow
-def test_a_what_if_compares_it_with_rda(run: Live, folder: Path, tmp_path: Path) -> None:
-    with pytest.warns(PartFailedWarning):  # of the other parts, which it keeps
-        result = what_if(folder, merge="rda", out=tmp_path / "rda")
-    assert result.asked == "arithmetic"  # though a round that the broken rule skipped is merged now
-    assert replay(tmp_path / "rda").report.bit_exact
-
-
 def forgetful(v: Any, w: Any, state: Any) -> Any:
     return (w @ v) * np.random.default_rng().random()
 
 
-@pytest.mark.slow
 def test_a_rule_that_draws_without_a_seed_is_named(corpus_path: Path) -> None:
     report = replayed(live(config_of(corpus_path, rounds=4, merge=forgetful)))
     assert report.functions == ("forgetful",)

@@ -83,7 +83,6 @@ def test_recomputed_and_exported_weights_and_a_warm_start_are_the_stored_ones(ru
     assert_equal(load_file(resolve_pretrained(config.set({"model.pretrained": str(run)})).model.pretrained), expected)
 
 
-@pytest.mark.slow
 def test_a_checkpoint_a_later_evaluation_and_the_loss_gain_agree(run, loss_of, tmp_path):
     run = shutil.copytree(run, tmp_path / "run")
     weights = wb.load_weights(run, checkpoint=2)
@@ -95,13 +94,11 @@ def test_a_checkpoint_a_later_evaluation_and_the_loss_gain_agree(run, loss_of, t
     assert merge_losses(tape, [merges - 1], False, None, None)[merges - 1].after == loss_of(weights.params)
 
 
-@pytest.mark.slow
 def test_the_evaluator_process_reads_them(run):
     answer = Evaluator(run).answer({"evaluate": 1, "versions": [ROUNDS // 4] * 4, "tokens": 0})
     assert answer["loss"] == last_loss(wb.open_tape(run))
 
 
-@pytest.mark.slow
 def test_a_what_if_sees_a_change_of_only_the_average(run, loss_of, tmp_path):
     answer = both(run, tmp_path, from_round=ROUNDS, **{"outer.decay": 0.9})
     parent = wb.open_tape(run)
@@ -111,7 +108,6 @@ def test_a_what_if_sees_a_change_of_only_the_average(run, loss_of, tmp_path):
     assert loss_of(answer.tape.wb.weights()) == last_loss(answer.tape) != last_loss(parent)
 
 
-@pytest.mark.slow
 def test_damaged_ones_are_refused_and_send_a_resume_back(run, tmp_path):
     run = shutil.copytree(run, tmp_path / "run")
     assert slots_are_whole(resumable(run))
@@ -122,7 +118,6 @@ def test_damaged_ones_are_refused_and_send_a_resume_back(run, tmp_path):
     assert wb.load_weights(run, averaged=False).merges == ROUNDS
 
 
-@pytest.mark.slow
 def test_they_survive_a_return_to_a_checkpoint_and_follow_a_live_change(corpus_path, tmp_path):
     config = config_of(corpus_path, eval_every=4).set(outer="optax(name='schedule_free_sgd', rate=0.5)")
     run = live(
@@ -134,7 +129,6 @@ def test_they_survive_a_return_to_a_checkpoint_and_follow_a_live_change(corpus_p
     assert replayed(run).bit_exact
 
 
-@pytest.mark.slow
 def test_an_old_run_is_judged_at_its_training_params(config, monkeypatch):
     build = merging._build_merge_settings
     monkeypatch.setattr(merging, "_build_merge_settings", lambda *given: build(*given) | {"keeps_eval_params": False})
@@ -144,7 +138,6 @@ def test_an_old_run_is_judged_at_its_training_params(config, monkeypatch):
     assert replayed(run).bit_exact
 
 
-@pytest.mark.slow
 def test_the_offsets_of_an_inner_optimiser_are_added_or_left_out(run):
     tensor = {"shape": [1], "dtype": "float32", "kind": "vector", "fragment": 0}
     manifest = {"bias": tensor, "eval_offset:bias": tensor | {"kind": "statistic"}}

@@ -17,7 +17,6 @@ ROWS = [{key: names[i % len(names)] for key, names in NAMES.items()} for i in ra
 """Parts of each run; together they hold all."""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("parts", ROWS, ids=lambda parts: "-".join(parts.values()))
 def test_a_lost_run_goes_on_as_if_nothing_had_been_and_replays(
     parts: dict[str, str], corpus_path: Path, tmp_path: Path
@@ -32,7 +31,6 @@ def test_a_lost_run_goes_on_as_if_nothing_had_been_and_replays(
     assert report.bit_exact and report.final_digest == whole.digest, report.first_difference
 
 
-@pytest.mark.slow_except("diloco", "decoupled", "fedbuff", "heloco")
 @pytest.mark.parametrize("method", METHODS)
 def test_a_method_goes_on_after_a_loss_and_replays(method: str, corpus_path: Path, tmp_path: Path) -> None:
     config = config_of(corpus_path, rounds=32).set(method=method)

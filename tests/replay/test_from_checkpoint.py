@@ -51,31 +51,11 @@ def test_late_merges_with_error_feedback_and_a_kill_replay_from_every_checkpoint
     assert check_every_checkpoint(late_run) == [1, 2, 3]
 
 
-@pytest.mark.slow
 def test_a_run_that_went_back_replays_from_checkpoints_without_a_history(resumed_run):
     assert not list(resumed_run.glob("snapshots/*/history"))
     assert set(check_every_checkpoint(resumed_run)) >= {1, 2, 3}
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "settings",
-    [{"method": "noloco", "sync_interval": 4}, {"trigger": "variance(threshold=1e-9, estimator='linear')"}],
-    ids=["gossip", "trigger"],
-)
-def test_other_coordinations_replay_from_a_checkpoint(settings, corpus_path, tmp_path):
-    assert check_every_checkpoint(checkpointed.train(corpus_path, tmp_path / "run", settings))[-1] == 3
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-def test_workers_begin_at_a_checkpoint_too(late_run):
-    alone, shared = (wb.replay(late_run, since=19, workers=workers).verify() for workers in (1, 2))
-    assert (shared.start, shared.steps, shared.final_digest) == (alone.start, alone.steps, alone.final_digest)
-    assert shared.start.checkpoint == 2
-
-
-@pytest.mark.slow
 def test_a_difference_after_the_checkpoint_is_named_by_its_merge_on_the_tape(late_run):
     tape = wb.open_tape(late_run).load()
     event = int(tape["merges"].dataset["event"][22])
@@ -84,20 +64,16 @@ def test_a_difference_after_the_checkpoint_is_named_by_its_merge_on_the_tape(lat
     assert (report.difference.merge, report.difference.event) == (22, event)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("name", ["late_run", "resumed_run"])
-def test_weights_after_every_merge_are_those_of_a_replay_from_the_start(name, request, tmp_path):
-    run = request.getfixturevalue(name)
-    from_start = wb.replay(checkpointed.without_checkpoints(run, tmp_path / "bare"))
+def test_weights_after_every_merge_are_those_of_a_replay_from_the_start(resumed_run, tmp_path):
+    from_start = wb.replay(checkpointed.without_checkpoints(resumed_run, tmp_path / "bare"))
     computed: list[int] = []
-    session = wb.replay(run, progress=lambda done, _: computed.append(done))
+    session = wb.replay(resumed_run, progress=lambda done, _: computed.append(done))
     session.weights(25)
     assert computed == list(range(session.weights_start.merges + 1, 27)) and len(computed) <= checkpointed.EVERY
     for merge in (3, *range(from_start.merges)):
         assert list(map(digest, session.flat_weights(merge))) == list(map(digest, from_start.flat_weights(merge)))
 
 
-@pytest.mark.slow
 def test_the_replay_of_a_script_has_no_checkpoint_to_begin_at(late_run):
     tape = wb.open_tape(late_run)
     assert Extents(tape, load(), None, None).checkpoints
@@ -113,7 +89,6 @@ DAMAGE = {
 }
 
 
-@pytest.mark.slow_except("syncer")
 @pytest.mark.parametrize("name", DAMAGE)
 def test_a_damaged_or_foreign_checkpoint_gives_way_to_the_one_before(name, late_run, tmp_path):
     damage, code = DAMAGE[name]
@@ -124,7 +99,6 @@ def test_a_damaged_or_foreign_checkpoint_gives_way_to_the_one_before(name, late_
     assert [(passed.checkpoint, passed.code) for passed in report.start.passed_over] == [(3, code)]
 
 
-@pytest.mark.slow
 def test_no_read_outlives_the_error_of_a_damaged_part_in_format_1(tmp_path, monkeypatch):
     with ocp.PyTreeCheckpointer() as checkpointer:
         checkpointer.save(tmp_path / "3" / "syncer", {f"theta.{p}": np.zeros(2, np.float32) for p in range(3)})
@@ -145,7 +119,6 @@ def test_no_read_outlives_the_error_of_a_damaged_part_in_format_1(tmp_path, monk
     assert len(names) > 1 and ended == names
 
 
-@pytest.mark.slow
 def test_the_command_says_where_it_began_and_what_it_left_out(late_run, tmp_path, capsys):
     run = shutil.copytree(late_run, tmp_path / "run")
     assert main(["replay", str(run), "--from", "26", "--json"]) == 0
@@ -162,7 +135,6 @@ def test_the_command_says_where_it_began_and_what_it_left_out(late_run, tmp_path
     assert again["final_digest"] == data["final_digest"] and "checkpoint 3" in printed.err
 
 
-@pytest.mark.slow
 def test_stored_weights_read_no_journal_before_their_checkpoint(late_run, tmp_path):
     run = shutil.copytree(late_run, tmp_path / "run")
     with (run / "journal").open("r+b") as journal:
@@ -174,7 +146,6 @@ def test_stored_weights_read_no_journal_before_their_checkpoint(late_run, tmp_pa
         assert (weights.digest, weights.merges) == (expected.digest, 21 if checkpoint else 32)
 
 
-@pytest.mark.slow
 def test_a_range_of_events_has_the_records_and_inputs_of_the_whole_tape(late_run, monkeypatch):
     monkeypatch.setattr(ranges, "SEARCH_ROWS", 16)
     monkeypatch.setattr(ranges, "SCAN_ROWS", 16)

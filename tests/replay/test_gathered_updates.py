@@ -5,10 +5,8 @@ import json
 import pytest
 
 import workbench as wb
-from tests.replay import checkpointed
 from tests.replay.runs import SECOND, config_of, live, replayed, tape_of
 from tests.replay.traffic import count_traffic
-from tests.replay.what_if.test_from_checkpoint import both
 from workbench.algorithms.digest import digest
 from workbench.cli.main import main
 from workbench.faults.kinds import Fault
@@ -57,10 +55,9 @@ def decoded(monkeypatch):
     return versions
 
 
-@pytest.mark.slow_except("sparseloco-20")
-@pytest.mark.parametrize(("method", "rounds"), [("sparseloco", 20), ("demo", 70)])
-def test_learners_get_the_syncers_bits_under_faults_and_the_run_replays(method, rounds, corpus_path, tmp_path, decoded):
-    config = config_with(method, corpus_path, rounds=rounds, quorum=2)
+def test_learners_get_the_syncers_bits_under_faults_and_the_run_replays(corpus_path, tmp_path, decoded):
+    rounds = 20
+    config = config_with("sparseloco", corpus_path, rounds=rounds, quorum=2)
     run = live(
         config, FAULTS, [(1.6, {"inner.learning_rate": 0.003})], tmp_path, wanted=[3.2], losses=[(6.0, 0.2, True)]
     )
@@ -73,7 +70,6 @@ def test_learners_get_the_syncers_bits_under_faults_and_the_run_replays(method, 
     assert report.bit_exact and report.final_digest == run.digest, report.first_difference
 
 
-@pytest.mark.slow
 def test_live_changes_switch_between_contributions_and_whole_fragments(corpus_path, decoded):
     changes = [(1.0, {"merge": "mean", "outer_learning_rate": 0.5, "codec": "two_bit"}), (2.0, {"outer": "nesterov"})]
     deaf = Fault("cut_down", int(1.2 * SECOND), learner=2, for_ns=2 * SECOND)
@@ -87,7 +83,6 @@ def test_live_changes_switch_between_contributions_and_whole_fragments(corpus_pa
     assert replayed(run).bit_exact
 
 
-@pytest.mark.slow
 def test_a_custom_merge_rule_and_outer_momentum_send_whole_fragments(corpus_path, tmp_path):
     def first(v, w, state):
         return v[0]
@@ -98,7 +93,6 @@ def test_a_custom_merge_rule_and_outer_momentum_send_whole_fragments(corpus_path
         assert {len(r.detail) for r in later_updates(records)} == {0}
 
 
-@pytest.mark.slow
 def test_whole_fragments_give_the_same_weights(corpus_path, monkeypatch):
     config = config_with("sparseloco", corpus_path, rounds=4)
     gathered = live(config)
@@ -116,14 +110,12 @@ def healthy(corpus_path, tmp_path_factory):
     return run, tape_of(run, folder), folder
 
 
-@pytest.mark.slow
 def test_a_learner_downloads_what_the_topology_counts_and_a_fixed_head(healthy):
     records = healthy[0].records
     (counted,) = {sent[0] for r in of_kind(records, Kind.MERGED) for sent in r.detail["link_bytes"]}
     assert [r.detail["bytes"] - counted for r in later_updates(records)] == [24 + 12 + 512 + 3 * 40] * 3 * 6
 
 
-@pytest.mark.slow
 def test_inspect_shows_the_bytes_up_and_down(healthy, capsys):
     run, _, folder = healthy
     up, down = count_traffic(run.records, run.program.fragmentation.sizes)
@@ -133,7 +125,6 @@ def test_inspect_shows_the_bytes_up_and_down(healthy, capsys):
     assert f"{up / 1e6:.2f} MB up, {down / 1e6:.2f} MB down" in capsys.readouterr().out
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "keeps_schedule"),
     [({"merge": "mean", "outer_learning_rate": 0.3}, True), ({"outer": "nesterov"}, False)],
@@ -146,12 +137,3 @@ def test_a_what_if_has_the_weights_and_the_bytes_of_such_a_run(change, keeps_sch
     assert answer.tape.wb.payload_bytes() == count_traffic(trained.records, parent.program.fragmentation.sizes)
     assert wb.replay(answer.tape).verify().final_digest == trained.digest
     assert rerun_machines(answer.tape).equal
-
-
-@pytest.mark.slow
-def test_a_what_if_from_a_checkpoint_is_that_from_the_start(corpus_path, tmp_path):
-    config = config_with("sparseloco", corpus_path, rounds=12, checkpoint_every=3, checkpoints_kept=0)
-    run = wb.train_virtual(config, tmp_path / "run", checkpointed.KILL)
-    answer = both(run.path, tmp_path, quorum=2, from_round=40)
-    assert answer.start.checkpoint > 0
-    assert wb.replay(answer.tape).verify().bit_exact

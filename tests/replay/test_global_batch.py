@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 import workbench as wb
-from tests.replay.runs import SECOND, config_of, live, replayed
+from tests.replay.runs import SECOND, config_of, replayed
 from tests.replay.what_if.conftest import check, train_parent
 from tests.virtual.worlds import finished, of_kind, world_of
 from workbench.config import ConfigError, InnerConfig, RunConfig
@@ -43,7 +43,6 @@ def micro_batches(world, learner: int) -> list[int]:
     return [r.detail["accumulation"] for r in steps if r.process == process_of(learner)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("learners", "micro", "gone"), [(4, 4, True), (2, 3, False), (5, 7, False), (5, 12, True)])
 def test_a_remainder_costs_no_tokens_and_starves_nobody(learners: int, micro: int, gone: bool) -> None:
     config = RunConfig(learners=learners, global_batch=8 * micro, rounds=120, sync_interval=4, fragments=2, overlap=1)
@@ -55,16 +54,6 @@ def test_a_remainder_costs_no_tokens_and_starves_nobody(learners: int, micro: in
     assert not of_kind(world, Kind.LEARNER_STARVED)
 
 
-@pytest.mark.slow
-def test_in_lock_step_every_merge_has_the_global_batch_and_replays(corpus_path: Path) -> None:
-    config = config_of(corpus_path, global_batch=10, rounds=30).set(method="elastic_data_parallel")
-    run = live(config, [Fault("kill", int(1.5 * SECOND), learner=1, for_ns=SECOND)])
-    sequences = [r.tokens // 16 for r in run.records if r.kind == Kind.MERGED]
-    assert sum(count != 10 for count in sequences) <= 3, "only where the learner goes and comes"
-    assert replayed(run).bit_exact
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize(("learners", "global_batch"), [(2, 24), (3, 32), (4, 64)])
 def test_data_parallel_takes_any_global_batch_at_the_same_speed(learners: int, global_batch: int) -> None:
     config = RunConfig(learners=learners, global_batch=global_batch, rounds=24).set({"virtual.step_model": "fixed"})

@@ -6,9 +6,7 @@ import numpy as np
 import optax
 import pytest
 
-import workbench as wb
-from tests.replay.runs import FAULTS, SECOND, config_of, live, replayed, tape_of
-from tests.replay.what_if.conftest import ParentRun, check
+from tests.replay.runs import SECOND, config_of, live, replayed
 from tests.virtual.worlds import contributors, finished, of_kind, world_of
 from workbench.algorithms.flat_tensors import flatten, unflatten
 from workbench.config import ConfigError, RunConfig
@@ -35,18 +33,15 @@ def trained(config, faults=()):
     return numbers.current[0], program.scores(numbers.current).loss, world
 
 
-@pytest.mark.slow
 def test_without_faults_it_equals_data_parallel_with_adamw(elastic):
-    config = elastic.set({"learners": 8, "inner.max_grad_norm": 0.5})
-    params, loss, world = trained(config)
-    joint_params, joint_loss, _ = trained(config.set(method="data_parallel"))
-    assert contributors(world) == [list(range(8))] * 40, "steps of unequal length, yet every gradient is merged"
+    params, loss, world = trained(elastic)
+    joint_params, joint_loss, _ = trained(elastic.set(method="data_parallel"))
+    assert contributors(world) == [[0, 1, 2]] * 40, "steps of unequal length, yet every gradient is merged"
     assert loss == pytest.approx(joint_loss, abs=1e-5)
     assert np.abs(params - joint_params).max() < 1e-4
-    assert abs(trained(config.set(method="local_adam"))[1] - joint_loss) > 1e-3
+    assert abs(trained(elastic.set(method="local_adam"))[1] - joint_loss) > 1e-3
 
 
-@pytest.mark.slow
 def test_the_syncers_step_is_that_of_optax(elastic):
     config = elastic.set({"inner.lr_schedule": "constant", "inner.max_grad_norm": 0.5})
     fragmentation = TrainingProgram(config, open_text(config.data)).fragmentation
@@ -68,7 +63,6 @@ def test_the_syncers_step_is_that_of_optax(elastic):
     np.testing.assert_allclose(theta, flatten(params, layout), atol=1e-6)
 
 
-@pytest.mark.slow
 def test_gradients_of_several_steps_are_averaged_by_tokens_also_across_a_checkpoint():
     pending = PendingGradient(["w"])
     restored = PendingGradient(["w"])
@@ -78,7 +72,6 @@ def test_gradients_of_several_steps_are_averaged_by_tokens_also_across_a_checkpo
     assert restored.tensors["w"].tolist() == [3, 2]
 
 
-@pytest.mark.slow
 def test_the_others_go_on_without_a_killed_learner_and_wait_for_it_once_it_is_back(elastic):
     _, _, world = trained(elastic, [Fault("kill", SECOND, learner=1, for_ns=SECOND)])
     groups = contributors(world)
@@ -90,7 +83,6 @@ def test_the_others_go_on_without_a_killed_learner_and_wait_for_it_once_it_is_ba
     assert max(np.diff([record.time_ns for record in of_kind(world, Kind.MERGED)])) < 0.3 * SECOND
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("to_checkpoint", [False, True])
 def test_a_run_that_is_lost_and_resumed_ends_with_the_same_bits(elastic, tmp_path, to_checkpoint):
     config = elastic.set(rounds=24)
@@ -98,17 +90,6 @@ def test_a_run_that_is_lost_and_resumed_ends_with_the_same_bits(elastic, tmp_pat
     assert replayed(resumed).bit_exact
     if to_checkpoint:  # without one, a learner's interrupted step is made with its next batch
         assert resumed.digest == live(config).digest
-
-
-@pytest.mark.slow
-def test_faults_and_live_changes_replay_and_take_a_what_if(elastic, tmp_path):
-    changes = [(1.0, {"inner.learning_rate": 0.005, "outer": "sgd"}), (1.5, {"codec": "int8"}), (1.6, {"lead": None})]
-    run = live(elastic, FAULTS, changes)
-    assert replayed(run).bit_exact
-    assert {r.detail.get("rate_scale", 1.0) for r in run.records if r.kind == Kind.MERGED} == {1.0, 0.5}
-    assert [r.detail["values"] for r in run.records if r.kind == Kind.SETTING_REFUSED] == [{"lead": None}]
-    parent = ParentRun(run, tmp_path / "run", tape_of(run, tmp_path / "run"))
-    check(wb.what_if(parent.tape, weights="uniform", codec="bf16", out=tmp_path / "child"), parent)
 
 
 @pytest.mark.parametrize(

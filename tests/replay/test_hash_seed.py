@@ -15,8 +15,6 @@ from workbench.protocol.records import Kind, Record
 from workbench.tape import open_tape
 from workbench.virtual.train import train_virtual
 
-pytestmark = pytest.mark.slow
-
 SCRIPT = """
 import sys
 from pathlib import Path

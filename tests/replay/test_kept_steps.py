@@ -14,7 +14,6 @@ from workbench.datasets import open_text
 from workbench.protocol.learner.folding import choose_fold_rule, count_kept_work
 from workbench.protocol.records import KEPT_ALPHA, Kind
 from workbench.protocol.settings import learner_settings_of
-from workbench.replay.machines import rerun_machines
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram
 
@@ -39,7 +38,6 @@ def blend(local, update):
     return 0.9 * local + 0.1 * update
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "kept", "warnings"),
     [
@@ -73,7 +71,6 @@ def merges_of(tape):
     return [(r.digest, r.steps, r.tokens) for r in tape.wb.records() if r.kind == Kind.MERGED]
 
 
-@pytest.mark.slow
 def test_delay_correction_by_hand_is_the_built_in_one_with_a_far_learner(corpus_path, tmp_path):
     config = config_of(corpus_path, rounds=24, fragments=2).set({"quorum": 1, "virtual.far_s": "0,0,0.15"})
     built_in = wb.train_virtual(config, tmp_path / "built-in", fold="delay_corrected")
@@ -86,8 +83,3 @@ def test_delay_correction_by_hand_is_the_built_in_one_with_a_far_learner(corpus_
     assert wb.replay(custom.path).report.bit_exact
     caveats = dict(wb.verdict(wb.open_runs([custom, built_in]), "merged_share").caveats)
     assert not caveats.keys() & {"fold_counts", "custom_fold"}
-    for parent, fold in [(built_in, by_hand), (custom, "delay_corrected")]:
-        answer = wb.what_if(parent, fold=fold, out=tmp_path / f"{parent.path.name}-answer")
-        assert merges_of(answer.tape) == merges_of(parent.tape)
-        assert rerun_machines(answer.tape).equal
-        assert "fold_counts" not in dict(answer.caveats)

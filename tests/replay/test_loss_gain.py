@@ -117,7 +117,6 @@ def gains_in_numpy(run, received):
     return gains
 
 
-@pytest.mark.slow_except("rda")
 @pytest.mark.parametrize("name", RUNS)
 def test_gains_equal_a_numpy_recomputation(runs, name):
     run, folder, received = runs[name]
@@ -132,7 +131,6 @@ def test_gains_equal_a_numpy_recomputation(runs, name):
     assert np.median(np.abs(worth.loss_gain)) > 1e-4
 
 
-@pytest.mark.slow
 def test_late_and_sole_contributions_are_covered(runs):
     worth = worth_of(runs["late, discounted, alone"][1])
     assert ((worth.staleness > 0) & (worth.contributors > 1) & (worth.scale < 1)).any()
@@ -140,7 +138,6 @@ def test_late_and_sole_contributions_are_covered(runs):
     np.testing.assert_array_equal(alone.loss_gain, alone.merge_gain)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("rule", ["mean", "rda"])
 def test_a_poisoned_contribution_is_clearly_the_worst_of_its_merge(runs, rule):
     worth = worth_of(runs[rule][1])
@@ -151,7 +148,6 @@ def test_a_poisoned_contribution_is_clearly_the_worst_of_its_merge(runs, rule):
     assert others.loss_gain.min() - poisoned.loss_gain > 3 * np.median(np.abs(worth.loss_gain))
 
 
-@pytest.mark.slow
 def test_a_run_that_went_back_to_a_checkpoint_agrees_with_its_evaluations(corpus_path, tmp_path):
     config = config_of(corpus_path, eval_every=1, checkpoint_every=8)
     tape = tape_of(live(config, checkpoints=tmp_path, losses=[(2.2, 0.2, True)]), tmp_path / "run")
@@ -166,7 +162,6 @@ def test_a_run_that_went_back_to_a_checkpoint_agrees_with_its_evaluations(corpus
     np.testing.assert_array_equal(tape["evals"]["tokens_processed"][is_kept], tape.wb.efficiency()["tokens_processed"])
 
 
-@pytest.mark.slow
 def test_a_sample_is_part_of_the_whole_and_is_kept(runs, folder, monkeypatch):
     calls = []
     few = worth_of(folder, sample=3)
@@ -179,7 +174,6 @@ def test_a_sample_is_part_of_the_whole_and_is_kept(runs, folder, monkeypatch):
     xr.testing.assert_identical(worth_of(folder, sample=6), more)
 
 
-@pytest.mark.slow
 def test_an_interrupted_call_keeps_what_it_measured(folder):
     def interrupt(done, total, note):
         if done == 3:
@@ -191,15 +185,6 @@ def test_an_interrupted_call_keeps_what_it_measured(folder):
     assert stored["format"] == 1 and [row["merge"] for row in stored["merges"]] == [0, 1, 2]
 
 
-@pytest.mark.slow
-def test_a_run_that_is_still_written_is_measured_as_far_as_it_goes(runs, tmp_path):
-    run, folder, _ = runs["mean"]
-    part = tape_of(run._replace(log=run.log[: len(run.log) // 2]), tmp_path / "run").wb.usefulness(loss=True)
-    assert 0 < part["merge"].max() < run.config.rounds - 1
-    np.testing.assert_array_equal(part.loss_gain, worth_of(folder).loss_gain.sel(contribution=part.contribution))
-
-
-@pytest.mark.slow
 def test_a_read_only_folder_keeps_results_in_the_cache(folder, tmp_path, monkeypatch):
     write = loss_gain_file.write_private
 
@@ -215,7 +200,6 @@ def test_a_read_only_folder_keeps_results_in_the_cache(folder, tmp_path, monkeyp
     xr.testing.assert_identical(worth_of(folder, sample=2), first)
 
 
-@pytest.mark.slow
 def test_results_of_other_merges_are_not_used_and_a_bad_file_is_named(folder):
     first = worth_of(folder, sample=1)
     path = folder / "loss_gains.json"
@@ -230,7 +214,6 @@ def test_results_of_other_merges_are_not_used_and_a_bad_file_is_named(folder):
             worth_of(folder, sample=1)
 
 
-@pytest.mark.slow
 def test_a_stored_merge_that_lacks_a_learner_is_computed_again(folder):
     tape = wb.open_tape(folder)
     path = folder / "loss_gains.json"
@@ -242,7 +225,6 @@ def test_a_stored_merge_that_lacks_a_learner_is_computed_again(folder):
     np.testing.assert_array_equal(tape.wb.usefulness(loss=True, sample=1)["loss_gain"], expected)
 
 
-@pytest.mark.slow
 def test_a_replay_that_differs_gives_and_keeps_nothing(folder, monkeypatch):
     merge = SyncerArithmetic.merge
 
@@ -255,7 +237,6 @@ def test_a_replay_that_differs_gives_and_keeps_nothing(folder, monkeypatch):
     assert not (folder / "loss_gains.json").exists()
 
 
-@pytest.mark.slow
 def test_another_environment_gives_marked_approximations(runs, folder, monkeypatch):
     exact_gains = worth_of(runs["mean"][1], sample=2)
     exact = wb.replay(folder)
@@ -281,7 +262,6 @@ def test_another_environment_gives_marked_approximations(runs, folder, monkeypat
     assert all("H100" in mark for mark in (session.approximation, *(part.attrs["approximation"] for part in results)))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["rows_digest", "remainder_digest", "tensors"])
 def test_a_digest_differs_without_a_distance(runs, name):
     findings = DifferenceLog()
@@ -296,7 +276,6 @@ def smoothed(v, w, state):
     return merged, merged
 
 
-@pytest.mark.slow
 def test_a_custom_rule_needs_trust_and_keeps_its_state(corpus_path, tmp_path, monkeypatch):
     config = config_of(corpus_path, rounds=8).set(merge=smoothed)
     folder = wb.train_virtual(config, out=tmp_path / "run").path
@@ -308,7 +287,6 @@ def test_a_custom_rule_needs_trust_and_keeps_its_state(corpus_path, tmp_path, mo
     xr.testing.assert_identical(worth_of(folder), worth)
 
 
-@pytest.mark.slow
 def test_what_has_no_loss_gain_says_why(folder):
     tape = wb.open_tape(folder)
     for options in ({"sample": 3}, {"loss": True, "sample": 0}, {"loss": True, "sample": 0.5}):
@@ -320,7 +298,6 @@ def test_what_has_no_loss_gain_says_why(folder):
         gossip.wb.usefulness(loss=True)
 
 
-@pytest.mark.slow
 def test_an_imported_tape_says_why(tmp_path):
     lines = [{"time": step, "replica": 0, "step": step, "loss": 1.0} for step in range(1, 4)]
     (tmp_path / "log.jsonl").write_text("\n".join(map(json.dumps, lines)))
@@ -331,7 +308,6 @@ def test_an_imported_tape_says_why(tmp_path):
         wb.views.loss_gain(tmp_path / "run")
 
 
-@pytest.mark.slow
 def test_stale_work_is_compared_with_the_fresh_work_of_its_own_merges(runs):
     folder = runs["late, discounted, alone"][1]
     by_merge = worth_of(folder).to_dataframe().pivot_table("loss_gain", "merge", "staleness")

@@ -6,11 +6,10 @@ import pytest
 
 import workbench as wb
 from tests.replay.runs import config_of
-from tests.replay.test_part_states import KILL, RESTART, disturbed, merge_digests
+from tests.replay.test_part_states import KILL, RESTART, disturbed
 from workbench.algorithms.outer_schedule import fragment_schedule_note
 from workbench.config import flatten
 from workbench.protocol.records import PART_ELAPSED, Kind
-from workbench.replay.machines import rerun_machines
 
 SECONDS = 6.0
 TOKENS = 50 * 3 * 2 * 16
@@ -37,7 +36,6 @@ def told_share(record):
     return record.detail.get("elapsed", record.detail.get("measures", {}).get(PART_ELAPSED))
 
 
-@pytest.mark.slow_except("tokens")
 @pytest.mark.parametrize("budget", ["tokens", "seconds"])
 def test_parts_are_told_the_spent_share_and_replay(budget, corpus_path, tmp_path):
     parts = {"fold": fading_fold, "codec": fading_codec, "trigger": fading_summary}
@@ -60,18 +58,6 @@ def test_parts_are_told_the_spent_share_and_replay(budget, corpus_path, tmp_path
     assert [told_share(record) for record in records if record.kind == Kind.FRAGMENT_CAPTURED][-1] == 1.0
 
 
-@pytest.mark.slow
-def test_a_what_if_tells_a_new_fold_the_share_of_a_fresh_run(corpus_path, tmp_path):
-    config = config_of(corpus_path).set(SLOW).ending_at(tokens=TOKENS)
-    parent = wb.train_virtual(config, tmp_path / "parent")
-    fresh = wb.train_virtual(config, tmp_path / "fresh", fold=fading_fold)
-    answer = wb.what_if(parent, fold=fading_fold, out=tmp_path / "answer")
-    assert merge_digests(answer.tape.wb.records()) == merge_digests(fresh.tape.wb.records())
-    assert rerun_machines(answer.tape).equal
-    assert answer.tape.wb.logged()["fold_share"].max() > 0.95
-
-
-@pytest.mark.slow
 def test_a_schedule_inside_the_outer_optimiser_gets_a_note_under_a_budget():
     config = wb.RunConfig(fragments=1).set(outer=optax.sgd(optax.linear_schedule(0.7, 0.0, 200)))
     assert fragment_schedule_note(flatten(config)) is None

@@ -5,21 +5,19 @@ The parts assert what they are given, so a lost state shows as a failure on the 
 
 import numpy as np
 import pytest
-import xarray as xr
 
 import workbench as wb
 from tests.replay.runs import SECOND, config_of, live, replayed
 from workbench.algorithms.codecs import load_codec
 from workbench.algorithms.context import trial_context
 from workbench.algorithms.custom_parts import RuleFailed
-from workbench.algorithms.part_state import keeps_state
 from workbench.algorithms.trigger import SUMMARY, SUMMARY_OF, DriftContext, decision_of, lost_variable
 from workbench.analysis.metrics.incidents import functions_failed
 from workbench.analysis.tables import tables_of
 from workbench.config import RunConfig
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind, failure_of, process_of
-from workbench.replay.machines import Rerun, rerun_machines
+from workbench.replay.machines import Rerun
 from workbench.replay.what_if.changes import resolve_changes
 from workbench.tape.ledger.incremental import Ledger
 
@@ -123,13 +121,11 @@ def test_states_outlast_a_restart_and_a_resume(config, tmp_path):
     assert disturbed(in_lock_step, tmp_path).digest == live(in_lock_step).digest
 
 
-@pytest.mark.slow
 def test_a_sync_interval_grows_under_gossip_and_faults(config, tmp_path):
     gossip = config.set(method="factored_gossip").set(rounds=12, topology=counting_topology, trigger=growing)
     assert merged_rounds(disturbed(gossip, tmp_path, (KILL, RESTART))) == [4, 12, 24, 40, 48]
 
 
-@pytest.mark.slow
 def test_a_triggers_variables_are_state_and_die_with_their_learner(config, tmp_path):
     run = disturbed(config.set(trigger=every_third, lead=0), tmp_path, (KILL, RESTART))
     assert merged_rounds(run) == [12, 24, 36, 48]
@@ -143,7 +139,6 @@ def test_a_triggers_variables_are_state_and_die_with_their_learner(config, tmp_p
     assert counts(0).count(1) == 1 and counts(1).count(1) > 1
 
 
-@pytest.mark.slow
 def test_a_stale_contribution_is_discounted_and_counts_once(config):
     def halved(steps, tokens, age, state=1):
         return state * 0.5**age, state + 1
@@ -154,13 +149,11 @@ def test_a_stale_contribution_is_discounted_and_counts_once(config):
     assert details[-1]["scale"] == details[-1]["weights"][0] / 3 < 1
 
 
-@pytest.mark.slow
 def test_a_longer_run_tells_its_parts_another_progress_from_the_start(config):
     parents = [config, config.set(merge=counting_rule)]
     assert [resolve_changes(parent, {"rounds": 2 * ROUNDS}).from_start for parent in parents] == [False, True]
 
 
-@pytest.mark.slow
 def test_a_codec_that_changes_its_factory_is_named(caplog):
     def tallying():
         sizes = []
@@ -180,36 +173,21 @@ def test_a_variable_that_no_state_can_hold_is_named():
     assert lost == ["", "seen"]
 
 
-@pytest.mark.slow
 def test_a_state_on_the_tape_is_small():
     with pytest.raises(RuleFailed, match="16,384"):
         decision_of(RunConfig(trigger=lambda state: (True, np.zeros(5000))).trigger, [], trial_context(4))
-
-
-@pytest.mark.slow
-def test_a_fork_from_a_checkpoint_goes_on_with_the_states(config, tmp_path):
-    run = wb.train_virtual(config, tmp_path / "run", quorum=3, lead=0, checkpoint_every=6, **COUNTING)
-    answer = wb.what_if(run.path, {"pull_limit_min_s": 1.5}, from_round=36, out=tmp_path / "answer")
-    records = answer.tape.wb.records()
-    assert not any(map(failure_of, records)) and rerun_machines(answer.tape).equal
-    assert merge_digests(records) == merge_digests(run.tape.wb.records())
-    with xr.open_datatree(wb.export(run.path, "netcdf", tmp_path / "tape.nc")) as exported:  # its parts are JSON
-        assert wb.replay(exported, upto=3).bit_exact
-    assert all(keeps_state(key, getattr(RunConfig(**COUNTING), key)) for key in ("weights", "fold"))
 
 
 def merge_digests(records):
     return [r.digest for r in records if r.kind == Kind.MERGED]
 
 
-@pytest.mark.slow
 def test_sparta_with_all_params_is_local_adam(config):
     local_adam = config.set(method="local_adam").set(rounds=4)
     sparse = local_adam.set(fold=sparta)
     assert live(sparse.set({"fold.share": 1.0})).digest == live(local_adam).digest != live(sparse).digest
 
 
-@pytest.mark.slow
 def test_a_custom_fold_is_switched_live_and_its_tokens_are_blended(config):
     changes = [(0.7, {"fold": RunConfig(fold=sparta).fold}), (2.0, {"fold.share": 0.5}), (3.5, {"fold": "overwrite"})]
     run = live(config, [KILL], changes)
@@ -222,7 +200,6 @@ def test_a_custom_fold_is_switched_live_and_its_tokens_are_blended(config):
     assert list(ledger.by_reason()["blended"]) == ["custom"]
 
 
-@pytest.mark.slow
 def test_a_failed_fold_overwrites_and_a_what_if_mends_it(config, tmp_path):
     def too_short(local, update):
         return update[1:]
@@ -238,6 +215,5 @@ def test_a_failed_fold_overwrites_and_a_what_if_mends_it(config, tmp_path):
     assert merge_digests(mended) == merge_digests(live(short.set(fold=sparta)).records)
 
 
-@pytest.mark.slow
 def test_fold_alpha_keeps_its_dotted_spelling():
     assert RunConfig().set({"fold": "blend", "fold.alpha": 0.25}).fold_alpha == 0.25

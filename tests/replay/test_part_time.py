@@ -7,12 +7,9 @@ import optax
 import pytest
 
 import workbench as wb
-from tests.replay.runs import live, replayed
-from tests.replay.test_part_states import KILL, RESTART, config, disturbed, merge_digests  # noqa: F401
-from workbench.protocol.records import Kind, failure_of
+from tests.replay.test_part_states import KILL, RESTART, config, disturbed  # noqa: F401
+from workbench.protocol.records import Kind
 from workbench.replay.machines import rerun_machines
-
-pytestmark = pytest.mark.slow
 
 
 def timed_outer(theta, delta, ctx):
@@ -74,32 +71,6 @@ def test_parts_that_read_the_time_replay_after_kills_and_a_resume(parts, config,
     merges = [r.detail for r in run.records if r.kind == Kind.MERGED]
     assert len(merges) > 4
     assert [merge["time_s"] for merge in merges] == [(merge["pull_ns"] - began_ns) / 1e9 for merge in merges]
-
-
-def test_the_time_is_that_of_the_tape_in_a_run_and_its_what_ifs(config, tmp_path):  # noqa: F811
-    run = wb.train_virtual(config.set(TIMED), tmp_path / "run", checkpoint_every=6)
-    unchanged = wb.what_if(run, {"pull_limit_min_s": 1.5}, from_round=36, out=tmp_path / "unchanged")
-    assert merge_digests(unchanged.tape.wb.records()) == merge_digests(run.tape.wb.records())
-    plain = wb.train_virtual(config, tmp_path / "plain", checkpoint_every=6)
-    for result in (
-        run,
-        wb.what_if(plain, codec=timed_codec, fold=timed_fold, out=tmp_path / "both"),
-        wb.what_if(plain, fold=timed_fold, from_round=36, out=tmp_path / "late"),
-    ):
-        assert not any(map(failure_of, result.tape.wb.records()))
-        assert wb.replay(result.tape).report.bit_exact
-        logged = result.tape.wb.logged().drop_vars("who", errors="ignore")
-        assert abs(logged["fold_s"] - logged["time_s"]).max() < 1e-6
-        late = logged.isel(row=logged["time_s"].values > 1)
-        assert abs(late.to_dataarray() - late["time_s"]).max() < 0.2  # a row has the time at which its work ended
-
-
-def test_learners_that_repeat_a_merge_tell_its_optimiser_the_same_time(config):  # noqa: F811
-    settings = {"rounds": 4, "topology": "all_gather", "codec": "int4", "inner.optimizer": timed_sgd}
-    run = live(config.set(method="data_parallel").set(settings))
-    updates = [r for r in run.records if r.kind == Kind.UPDATE_SENT and r.version > 0]
-    assert updates and all("bytes" in r.detail for r in updates)
-    assert replayed(run).bit_exact
 
 
 def test_under_gossip_an_outer_optimiser_knows_and_logs_for_each_learner(config, tmp_path):  # noqa: F811

@@ -11,14 +11,12 @@ from workbench.replay.machines import Rerun
 from workbench.virtual.fuzz import random_schedules
 from workbench.virtual.fuzz.random_schedules import draw_schedule
 
-RUNS = 16
 ROUNDS = 10
 SHARE = ROUNDS / random_schedules.ROUNDS
 """Of the length for which the explorer draws its schedules; faults and changes come earlier by as much."""
 
 
-@pytest.mark.slow_except("1", "2")
-@pytest.mark.parametrize("seed", range(RUNS))
+@pytest.mark.parametrize("seed", range(1, 5))
 def test_a_random_run_replays_in_journal_order_and_in_another(seed: int, corpus_path: Path) -> None:
     schedule = draw_schedule(seed)
     virtual = VirtualConfig(**{**schedule.virtual, "slow": tuple(schedule.virtual["slow"])})

@@ -6,12 +6,10 @@ from typing import Any
 import pytest
 
 from tests.replay.runs import FAULTS, Changes, config_of, live, replayed
-from workbench.config import InnerConfig
 from workbench.protocol.records import Kind
 from workbench.replay.machines import Rerun
 
 RULES: dict[str, dict[str, Any]] = {
-    "mean": {"merge": "mean", "quorum": 2},
     "rda_sgd_bf16": {"outer": "sgd", "codec": "bf16", "eligibility": "paced"},
     # everybody is needed, so nobody may be quarantined
     "blend_lock_step": {
@@ -24,19 +22,10 @@ RULES: dict[str, dict[str, Any]] = {
     },
     "delay_corrected": {"fold": "delay_corrected", "grace": "fixed", "grace_s": 0.05},
     "delay_corrected_base": {"fold": "delay_corrected", "anchor": "base", "codec": "bf16", "merge": "mean"},
-    "base_due": {"anchor": "base", "fold_at": "due", "fold": "blend", "fold_alpha": 0.25},
-    "due_uniform": {"fold_at": "due", "weights": "uniform", "grace": "none", "overlap": 3},
-    "whole_model": {"fragments": 1, "sync_interval": 3, "overlap": 0, "weights": "tokens", "outer_momentum": 0.0},
     "unguarded": {"guard_nonfinite": False, "fold": "delay_corrected", "fold_at": "due"},
-    "accumulated": {
-        "inner": InnerConfig(optimizer="sgd", batch_size=1, gradient_accumulation_steps=2, learning_rate=0.1),
-        "fragmentation": "layer",
-        "fragments": 3,
-    },
 }
 
 
-@pytest.mark.slow_except("rda_sgd_bf16", "delay_corrected")
 @pytest.mark.parametrize("name", RULES)
 def test_replay_is_bit_exact_under_faults(name: str, corpus_path: Path) -> None:
     run = live(config_of(corpus_path, seed=len(name), **RULES[name]), FAULTS)

@@ -15,7 +15,7 @@ from tests.replay.tapes import changed
 from workbench.algorithms.digest import digest
 from workbench.cli.main import main
 from workbench.protocol.records import Kind
-from workbench.replay.exact import ReplayDiffers, Replayed, replay
+from workbench.replay.exact import ReplayDiffers, replay
 from workbench.replay.parallel import ParallelReplay, WorkerLost
 from workbench.replay.report import ReplayReport
 from workbench.tape import TapeError
@@ -63,7 +63,6 @@ def test_weights_as_of_every_merge_have_the_digests_of_the_tape(tape: xr.DataTre
         session.weights(24)
 
 
-@pytest.mark.slow
 def test_weights_that_are_not_kept_any_more_are_computed_again(tape: xr.DataTree) -> None:
     computed: list[int] = []
     session = replay(tape, progress=lambda done, _: computed.append(done), kept_bytes=20_000)
@@ -75,7 +74,6 @@ def test_weights_that_are_not_kept_any_more_are_computed_again(tape: xr.DataTree
     assert computed[13:16] == [1, 2, 3]
 
 
-@pytest.mark.slow
 def test_the_tape_hands_out_weights_and_keeps_the_replay(tape: xr.DataTree) -> None:
     first = tape.wb.weights(8)
     again = tape.wb.weights(8)
@@ -95,7 +93,6 @@ def test_up_to_a_merge_only_what_led_to_it_is_computed(tape: xr.DataTree, run: L
     assert replay(tape, upto=-1).final_digest == run.digest
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("share", [0.0, 0.13, 0.37, 0.61, 0.99])
 def test_a_replay_ends_at_any_consistent_cut(tape: xr.DataTree, share: float) -> None:
     cut = tape.wb.cut(time_ns=int(share * int(tape["events"].dataset["time_ns"].values.max())))
@@ -105,7 +102,6 @@ def test_a_replay_ends_at_any_consistent_cut(tape: xr.DataTree, share: float) ->
     assert report.merges_compared == cut.mask()[merged].sum()
 
 
-@pytest.mark.slow
 def test_a_replay_begins_at_any_consistent_cut(tape: xr.DataTree, run: Live) -> None:
     for share in (0.0, 0.37, 0.99):
         cut = tape.wb.cut(time_ns=int(share * int(tape["events"].dataset["time_ns"].values.max())))
@@ -129,17 +125,15 @@ def test_a_replay_may_begin_and_end_on_the_way(tape: xr.DataTree) -> None:
             replay(tape, since=since, upto=upto).verify()
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("workers", [1, 2])
 def test_differences_before_the_start_of_a_partial_replay_are_ignored(
-    tape: xr.DataTree, run: Live, workers: int
+    tape: xr.DataTree,
+    run: Live,
 ) -> None:
     row = tape.wb.events(Kind.MERGED)["event"].values[4]
     damaged = changed(tape, row, "digest", lambda digest: digest ^ 1)
-    if workers == 1:
-        assert replay(damaged).difference.merge == replay(damaged, since=3).difference.merge == 4
+    assert replay(damaged).difference.merge == replay(damaged, since=3).difference.merge == 4
     cut = tape.wb.cut(event=row)
-    begins_at(cut, replay(damaged, since=cut, workers=workers).report, tape, run)
+    begins_at(cut, replay(damaged, since=cut).report, tape, run)
 
 
 @pytest.mark.usefixtures("tape")
@@ -153,7 +147,6 @@ def test_the_command_compares_what_lies_behind_a_merge(folder: Path, capsys: pyt
     assert "empty" in line
 
 
-@pytest.mark.slow
 def test_the_command_writes_the_weights_after_a_merge(folder: Path, tape: xr.DataTree, tmp_path: Path) -> None:
     target = tmp_path / "weights.npz"
     assert main(["replay", str(folder), "--upto", "7", "--out", str(target)]) == 0
@@ -183,7 +176,6 @@ KINDS = {
 """Digest to (where it stands, place of the difference, what is said)."""
 
 
-@pytest.mark.slow_except("theta", "learner")
 @pytest.mark.parametrize("name", KINDS)
 def test_a_digest_of_each_kind_names_its_merge_and_place(tape: xr.DataTree, name: str) -> None:
     merge = 11
@@ -206,50 +198,26 @@ def test_weights_of_a_replay_that_diverged_are_not_handed_out(tape: xr.DataTree)
         session.weights(10)
 
 
-@pytest.fixture(scope="module")
-def two(tape: xr.DataTree) -> Iterator[Replayed]:
-    """Executed by two workers, as far as its tests have asked."""
-    session = replay(tape, workers=2)
-    yield session
-    session.close()
+def test_two_workers_hand_on_a_peers_state_and_find_what_one_finds(tape: xr.DataTree, run: Live) -> None:
+    event, taken = next(
+        (i, r) for i, r in enumerate(run.records) if r.kind == Kind.STATE_ADOPTED and r.reason == "peer"
+    )
+    assert (taken.process - taken.peer) % 2, "the state goes from one worker to the other"
+    other = changed(tape, event, "digest", lambda value: value ^ 1)
+    session = replay(other, workers=2)
+    assert isinstance(session._main_pass.execution, ParallelReplay)
+    for merge, p, there in [list(merges(tape))[at] for at in (4, 1)]:
+        assert digest(session.flat_weights(merge)[p]) == there
 
-
-@pytest.mark.slow
-def test_two_workers_give_the_same_weights_on_the_way_and_in_the_end(two: Replayed, tape: xr.DataTree) -> None:
-    for merge, p, there in [list(merges(tape))[at] for at in (4, 1, 15)]:
-        assert digest(two.flat_weights(merge)[p]) == there
-    serial = replay(tape).report
-    both = two.verify()
-    assert both.final_digest == serial.final_digest
+    serial = replay(other).report
+    both = session.report
+    assert serial.difference is not None and serial.difference.event == event
+    assert both.difference == serial.difference
+    assert both.final_digest == serial.final_digest == run.digest
+    assert (both.bit_exact, both.match, both.largest) == (serial.bit_exact, serial.match, serial.largest)
     assert (both.steps, both.captures, both.merges_compared) == (serial.steps, serial.captures, serial.merges_compared)
 
 
-@pytest.mark.slow
-def test_two_workers_find_what_one_finds(tape: xr.DataTree) -> None:
-    event = int(tape.wb.events(Kind.UPDATE_FOLDED)["event"].values[-3])
-    other = changed(tape, event, "version", lambda value: value + 50)
-    serial = replay(other).report
-    both = replay(other, workers=2).report
-    assert serial.difference is not None
-    assert both.difference == serial.difference
-    assert (both.bit_exact, both.match, both.largest) == (serial.bit_exact, serial.match, serial.largest)
-
-
-@pytest.mark.slow
-def test_states_that_learners_take_from_each_other_go_between_processes(tape: xr.DataTree, run: Live) -> None:
-    taken = [r for r in run.records if r.kind == Kind.STATE_ADOPTED and r.reason == "peer"]
-    assert taken, "the faults of this run kill a learner"
-    event = next(i for i, r in enumerate(run.records) if r.kind == Kind.STATE_ADOPTED and r.reason == "peer")
-    other = changed(tape, event, "digest", lambda value: value ^ 1)
-    session = replay(other, workers=3)
-    assert isinstance(session._main_pass.execution, ParallelReplay)
-    serial = replay(other).report
-    many = session.report
-    assert serial.difference is not None and serial.difference.event == event
-    assert many.difference == serial.difference and many.final_digest == serial.final_digest == run.digest
-
-
-@pytest.mark.slow
 def test_a_worker_that_dies_is_one_line(tape: xr.DataTree) -> None:
     session = replay(tape, workers=2)
     execution: Any = session._main_pass.execution

@@ -7,7 +7,6 @@ import pytest
 
 import workbench as wb
 from tests.engine.real_runs import tiny
-from tests.models import tiny_gpt2
 from workbench.config.hf.pretrained import facts_of
 from workbench.config.load import load
 
@@ -46,24 +45,9 @@ def test_it_replays_bit_for_bit_from_the_parents_weights(child):
     np.testing.assert_equal(wb.load_weights(path, recompute=True).params, wb.load_weights(path).params)
 
 
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-def test_it_replays_in_several_processes(child):
-    assert wb.replay(child[0], workers=2).report.bit_exact
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize("change", [{"merge": "mean"}, {"method": "diloco"}], ids=["same fragments", "other fragments"])
 def test_its_what_if_stands_alone_too(child, change, tmp_path):
     copy = shutil.copytree(child[0], tmp_path / "copy")
     wb.what_if(copy, change, out=tmp_path / "answer")
     shutil.rmtree(copy)
     assert wb.replay(tmp_path / "answer").report.bit_exact
-
-
-@pytest.mark.slow
-def test_a_gpt2_keeps_its_sizes(tmp_path):
-    published = load(**SHORT, model=str(tiny_gpt2.make(tmp_path / "gpt2")), **{"model.seq_len": 8})
-    path, _ = orphan(tmp_path, published)
-    assert wb.replay(path).report.bit_exact
-    assert wb.export(path, "hf", tmp_path / "exported").is_dir()

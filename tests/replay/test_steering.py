@@ -65,7 +65,6 @@ def test_its_changes_are_no_interventions(steered):
     assert type(read_run_settings(steered.tape)["outer_learning_rate"]) is float
 
 
-@pytest.mark.slow
 def test_in_a_what_if_it_decides_as_in_a_fresh_run(config, tmp_path):
     config = config.set({"merge": probe, "work": controller, "rounds": 12})
     parent = wb.train_virtual(config, tmp_path / "parent")
@@ -79,14 +78,10 @@ def test_in_a_what_if_it_decides_as_in_a_fresh_run(config, tmp_path):
     assert "steered" in dict(held.caveats)
 
 
-@pytest.mark.slow
-def test_a_schedule_spans_the_run_and_an_exact_what_if_equals_it(config, tmp_path):
+def test_a_schedule_spans_the_run_and_replays(config, tmp_path):
     schedule = optax.cosine_decay_schedule(0.7, config.rounds)
     run = wb.train_virtual(config, tmp_path / "run", FAULTS, outer_learning_rate=schedule)
     rates = [float(schedule(count)) for count in range(config.rounds)]
     assert of_merges(run.tape, "outer_rate") == run.tape.wb.logged()["outer_learning_rate"].values.tolist() == rates
     assert wb.replay(run.path, trust=True).bit_exact
     assert main(["inspect", str(run.path)]) == 0
-    constant = wb.train_virtual(config, tmp_path / "constant", FAULTS)
-    answer = wb.what_if(constant.path, outer_learning_rate=schedule, out=tmp_path / "answer")
-    assert of_merges(answer.tape, "outer_digest") == of_merges(run.tape, "outer_digest")

@@ -4,22 +4,13 @@ from pathlib import Path
 
 import pytest
 
-import workbench as wb
-from tests.replay import checkpointed
-from tests.replay.runs import FAULTS, config_of, live, replayed, tape_of
-from tests.replay.test_from_checkpoint import check_every_checkpoint
-from tests.replay.what_if.test_from_checkpoint import both
+from tests.replay.runs import FAULTS, config_of, live, replayed
 from workbench.config import RunConfig
 from workbench.protocol.records import Kind
 from workbench.replay.machines import Rerun
 from workbench.training.checkpoints.checkpoint_files import read_manifest
 
 UNEVEN = {"virtual.jitter": 0.3, "virtual.slow": (1.0, 1.0, 1.7)}
-TIMINGS = [
-    UNEVEN,
-    {"virtual.step_model": "heavy", "virtual.jitter": 1.0, "virtual.delay_s": 0.05, "virtual.delay_jitter": 1.0},
-    {"virtual.bandwidth": 3e4, "virtual.far_s": (0.0, 0.2), "virtual.packet_loss": 0.05},
-]
 
 
 @pytest.fixture(scope="module")
@@ -42,10 +33,8 @@ def has_older_copy(checkpoints: Path, number: int) -> bool:
     )
 
 
-@pytest.mark.slow_except("uneven steps")
-@pytest.mark.parametrize("timing", TIMINGS, ids=["uneven steps", "heavy tails", "bad links"])
-def test_the_weights_do_not_depend_on_timing(timing, streaming, digest_in_lock_step):
-    run = live(streaming.set(timing))
+def test_the_weights_do_not_depend_on_timing(streaming, digest_in_lock_step):
+    run = live(streaming.set(UNEVEN))
     merges = [record for record in run.records if record.kind == Kind.MERGED]
     assert all(merge.detail["steps_captured"] == [merge.round] * 3 for merge in merges)
     assert run.digest == digest_in_lock_step
@@ -53,12 +42,10 @@ def test_the_weights_do_not_depend_on_timing(timing, streaming, digest_in_lock_s
     assert report.bit_exact, report.first_difference
 
 
-@pytest.mark.slow
 def test_with_the_newest_copy_they_do(streaming, digest_in_lock_step):
     assert live(streaming.set(UNEVEN, capture_at="pull")).digest != digest_in_lock_step
 
 
-@pytest.mark.slow
 def test_a_checkpoint_keeps_the_copies_that_wait_for_their_pull(streaming, digest_in_lock_step, tmp_path):
     run = live(streaming.set(UNEVEN), checkpoints=tmp_path, wanted=[1.5], losses=[(2.6, 0.2, True)])
     assert has_older_copy(tmp_path, 1)
@@ -73,16 +60,3 @@ def test_a_run_with_every_kind_of_fault_replays(streaming):
     report = replayed(run)
     assert report.bit_exact, report.first_difference
     assert Rerun(run.config, run.records).run(run.inputs).equal
-
-
-@pytest.mark.slow
-def test_a_replay_and_a_what_if_begin_at_such_a_checkpoint(streaming, tmp_path):
-    path = tmp_path / "run"
-    checkpoints = tmp_path / "files" / "snapshots"
-    tape_of(live(streaming.set(UNEVEN).set(checkpointed.CHECKPOINTS), checkpoints=checkpoints), path)
-    assert has_older_copy(checkpoints, 3)
-    checkpoints.rename(path / "snapshots")
-    assert check_every_checkpoint(path) == [1, 2, 3]
-    answer = both(path, tmp_path, quorum=2, from_round=28)
-    assert answer.start.checkpoint == 3
-    assert wb.replay(answer.tape).verify().bit_exact

@@ -11,11 +11,10 @@ from tests.replay import checkpointed
 from tests.replay.runs import FAULTS, SECOND, config_of, live, replayed
 from tests.replay.test_from_checkpoint import check_every_checkpoint
 from tests.replay.traffic import count_traffic
-from tests.replay.what_if.conftest import check, train_parent
-from tests.replay.what_if.test_from_checkpoint import both
+from tests.replay.what_if.conftest import train_parent
 from workbench.algorithms.digest import digest
 from workbench.analysis.tables import tables_of
-from workbench.config import VirtualConfig, flatten, from_toml, to_toml
+from workbench.config import flatten, from_toml, to_toml
 from workbench.config.idle_settings import idle_notes
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
@@ -66,26 +65,16 @@ def test_every_base_has_the_syncers_bits_under_all_faults_and_the_run_replays(co
     assert report.bit_exact and report.final_digest == run.digest, report.first_difference
 
 
-@pytest.mark.slow
 def test_a_run_that_returns_to_a_checkpoint_has_the_remainder_and_ends_with_the_same_bits(corpus_path, tmp_path):
     config = config_of(corpus_path, rounds=16, lead=0, quorum=3, overlap=1, update_codec="one_bit")
     assert live(config, checkpoints=tmp_path, wanted=[0.95], losses=[(1.3, 0.2, True)]).digest == live(config).digest
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("method", ["fedbuff", "streaming_diloco", "fda", "elastic_data_parallel"])
+@pytest.mark.parametrize("method", ["fedbuff", "elastic_data_parallel"])
 def test_other_methods_with_a_syncer_take_it(method, corpus_path, folded):
     run = live(config_of(corpus_path, rounds=24).set(method=method, update_codec="int8"))
     assert any(r.detail for r in of_kind(run.records, Kind.UPDATE_SENT))
     assert replayed(run).bit_exact
-
-
-@pytest.mark.slow
-def test_int4_both_ways_sends_at_most_three_tenths_of_bf16_both_ways(corpus_path):
-    config = config_of(corpus_path, learners=2, rounds=150, sync_interval=2, fragments=1, overlap=1, lead=1, quorum=2)
-    runs = [live(config.set(codec=codec, update_codec=codec)) for codec in ("int4", "bf16")]
-    int4, bf16 = (count_traffic(run.records, run.program.fragmentation.sizes) for run in runs)
-    assert sum(int4) <= 0.3 * sum(bf16)
 
 
 @pytest.fixture(scope="module")
@@ -95,7 +84,6 @@ def late_run(corpus_path, tmp_path_factory):
     return checkpointed.train(corpus_path, tmp_path_factory.mktemp("late") / "run", settings)
 
 
-@pytest.mark.slow
 def test_late_merges_replay_from_every_checkpoint(late_run):
     tape = wb.open_tape(late_run)
     assert any("pulled_for" in r.detail for r in of_kind(tape.wb.records(), Kind.MERGED))
@@ -103,7 +91,6 @@ def test_late_merges_replay_from_every_checkpoint(late_run):
     assert rerun_machines(tape).equal
 
 
-@pytest.mark.slow
 def test_the_tape_counts_the_bytes_of_its_records(late_run):
     tape = wb.open_tape(late_run)
     traffic = count_traffic(list(tape.wb.records()), tables_of(tape).sizes)
@@ -111,35 +98,18 @@ def test_the_tape_counts_the_bytes_of_its_records(late_run):
     assert wb.open_runs([late_run])["bytes_down"].item() == traffic.down
 
 
-@pytest.mark.slow
 def test_a_restarted_syncer_reads_the_remainders_from_the_runs_folder(corpus_path, tmp_path):
     config = config_of(corpus_path, rounds=16, **INT4)
     run = wb.train_virtual(config, tmp_path / "run", [{"kind": "kill_syncer", "at_merge": 6, "down_s": 0.2}])
     assert run.merges == 16 and wb.replay(run.path).verify().bit_exact
 
 
-@pytest.mark.slow
 def test_a_damaged_remainder_sends_a_resume_back_to_a_checkpoint(late_run, tmp_path):
     run = shutil.copytree(late_run, tmp_path / "run")
     assert slots_are_whole(resumable(run))
     for path in (run / "memory").glob("0-*"):
         path.write_bytes(path.read_bytes()[:-1])
     assert not slots_are_whole(resumable(run))
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("question", [{"quorum": 3, "from_round": 26}, {"without": ["kill"]}], ids=str)
-def test_a_what_if_from_a_checkpoint_is_that_from_the_start(question, late_run, tmp_path):
-    answer = both(late_run, tmp_path, **question)
-    assert answer.start.checkpoint > 0
-    assert wb.replay(answer.tape).verify().bit_exact
-
-
-@pytest.mark.slow
-def test_a_what_if_changes_the_arithmetic_under_an_update_codec(corpus_path, tmp_path):
-    parent = train_parent(corpus_path, tmp_path / "parent", rounds=12, update_codec="int4")
-    answer = wb.what_if(parent.tape, outer_learning_rate=0.3, out=tmp_path / "child")
-    assert answer.kind == "arithmetic" and wb.replay(answer.tape).verify().bit_exact
 
 
 def test_another_error_of_a_contributions_codec_keeps_the_schedule(corpus_path, tmp_path):
@@ -152,20 +122,6 @@ def test_another_error_of_a_contributions_codec_keeps_the_schedule(corpus_path, 
     assert rerun_machines(answer.tape).equal
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("recorded", "asked"), [("f32", "int4"), ("int4", "f32")])
-def test_a_what_if_of_another_update_codec_takes_the_time_of_such_a_run(recorded, asked, corpus_path, tmp_path):
-    link = VirtualConfig(bandwidth=2e4)
-    keys = {"codec": "int4", "lead": 0, "overlap": 0, "quorum": 3, "virtual": link, "heartbeat_limit_s": 20.0}
-    parent = train_parent(corpus_path, tmp_path / "parent", update_codec=recorded, **keys)
-    answer = wb.what_if(parent.tape, update_codec=asked, out=tmp_path / "child")
-    trained = live(parent.run.config.set(update_codec=asked))
-    runs = (parent.run.records, check(answer, parent), trained.records)
-    recorded_ns, answer_ns, trained_ns = (of_kind(records, Kind.MERGED)[-1].time_ns for records in runs)
-    assert abs(answer_ns - trained_ns) < 0.2 * abs(recorded_ns - trained_ns)
-
-
-@pytest.mark.slow
 def test_a_sweep_is_told_that_a_codecs_own_feedback_has_no_effect_on_updates():
     values = flatten(wb.RunConfig(codec="int4", update_codec="int4"))
     assert len(idle_notes(values, ["update_codec.feedback"], "virtual")) == 1

@@ -9,8 +9,6 @@ import pytest
 
 from tests.messages import assert_mentions
 
-pytestmark = pytest.mark.slow
-
 SCRIPT = """
 import multiprocessing, sys
 from workbench import import_logs, open_tape

@@ -43,7 +43,6 @@ def test_any_journal_comes_back_from_the_tape(batches: list[list[Record]], taken
         assert tree.wb.inputs() == taken
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_of_a_release", [False, True])
 def test_recorders_that_keep_few_rows_write_the_same_tape(
     is_of_a_release: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -249,7 +248,6 @@ def test_second_recorder_is_refused_with_the_holders_pid(tmp_path: Path) -> None
     Recorder(tmp_path).release()
 
 
-@pytest.mark.slow
 def test_many_chunks_survive_rechunking(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for group in (EVENTS, GROUPS["steps"], GROUPS["contributions"], GROUPS["details"]):
         monkeypatch.setitem(group.__dict__, "chunk", 16)

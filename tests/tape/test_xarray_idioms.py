@@ -368,7 +368,6 @@ print(json.dumps([[line.array().T.tolist() for _, line in sorted(overlay.items()
 """
 
 
-@pytest.mark.slow
 def test_hvplot_draws_a_line_for_each_learner(raw, real_processes):
     # in a process of its own, because importing hvPlot changes the options of HoloViews
     ended = subprocess.run([sys.executable, "-c", HVPLOT, DEMO], capture_output=True, text=True, check=True)

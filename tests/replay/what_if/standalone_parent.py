@@ -1,6 +1,6 @@
-"""A run of standalone learners as the parent of what-ifs, new or stored.
+"""A run of standalone learners as the parent of what-ifs.
 
-``python -m tests.replay.what_if.standalone_parent`` records the stored one again.
+``python -m tests.replay.what_if.standalone_parent`` records it again.
 """
 
 import tarfile

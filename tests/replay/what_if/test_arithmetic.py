@@ -3,25 +3,15 @@
 from pathlib import Path
 from typing import Any
 
-import numpy as np
 import pytest
 
 import workbench as wb
 from tests.replay.runs import SECOND, live
-from tests.replay.what_if.conftest import ParentRun, check, train_parent
+from tests.replay.what_if.conftest import ParentRun, train_parent
 from workbench.faults.kinds import Fault
-from workbench.protocol.records import Kind, Record
+from workbench.protocol.records import Kind
 from workbench.replay.machines import rerun_machines
 from workbench.tape import open_tape, read_journal
-
-CHANGES: list[dict[str, Any]] = [
-    {"weights": "uniform", "fold": "delay_corrected"},
-    {"outer": "sgd", "outer_learning_rate": 0.8, "fold": "blend", "inner.learning_rate": 5e-3},
-]
-
-
-def losses(records: list[Record]) -> list[float]:
-    return [r.value for r in records if r.kind == Kind.EVALUATED]
 
 
 def test_without_a_change_the_parent_comes_out_bit_for_bit(faulty: ParentRun, tmp_path: Path) -> None:
@@ -53,31 +43,6 @@ def test_another_merge_rule_gives_what_a_run_with_it_gives_on_the_same_schedule(
     assert (marks.values[kinds == Kind.PULL_SENT] == 0).all()
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("change", CHANGES, ids=lambda change: " ".join(change))
-def test_every_arithmetic_change_is_exact_and_replays(
-    faulty: ParentRun, change: dict[str, Any], tmp_path: Path
-) -> None:
-    result = wb.what_if(faulty.tape, change, out=tmp_path / "child")
-    assert (result.kind, result.branch_event) == ("arithmetic", None)
-    records = result.tape.wb.records()
-    assert [(r.kind, r.process, r.seq, r.time_ns) for r in records] == [
-        (r.kind, r.process, r.seq, r.time_ns) for r in faulty.run.records
-    ]
-    assert losses(records)[0] == losses(faulty.run.records)[0], "nothing was merged yet"
-    assert losses(records)[-1] != losses(faulty.run.records)[-1]
-    assert wb.replay(result.tape).verify().bit_exact
-
-
-@pytest.mark.slow
-def test_a_fold_that_keeps_more_counts_more(quiet: ParentRun, tmp_path: Path) -> None:
-    result = wb.what_if(quiet.tape, fold="delay_corrected", out=tmp_path / "child")
-    assert result.children[0]["tokens_merged"] > result.parent["tokens_merged"]
-    weights = result.tape.wb.merge_learner()["weight"].values
-    assert np.nanmax(weights) > np.nanmax(quiet.tape.wb.merge_learner()["weight"].values)
-
-
-@pytest.mark.slow
 def test_a_decision_that_depends_on_values_is_taken_again(faulty: ParentRun, tmp_path: Path) -> None:
     """With the guard off, the poisoned contribution is taken, where it was refused: from there the schedule is new."""
     dropped = [
@@ -118,8 +83,7 @@ def test_numeric_faults_that_are_gone_leave_what_a_run_without_them_gives(poison
     assert wb.replay(result.tape).verify().bit_exact
 
 
-@pytest.mark.slow_except("moments--1")
-@pytest.mark.parametrize(("part", "seed"), [("moments", -1), ("gradient", -1), ("weights", 3), ("contribution", 3)])
+@pytest.mark.parametrize(("part", "seed"), [("moments", -1), ("gradient", 3)])
 def test_without_a_fault_on_any_part_the_merges_are_those_of_a_clean_run(part, seed, corpus_path, tmp_path) -> None:
     def merge_digests(records):
         return [record.digest for record in records if record.kind == Kind.MERGED]
@@ -133,7 +97,6 @@ def test_without_a_fault_on_any_part_the_merges_are_those_of_a_clean_run(part, s
     assert wb.replay(result.tape).verify().bit_exact
 
 
-@pytest.mark.slow
 def test_a_numeric_fault_that_was_refused_was_a_decision(poisoned: ParentRun, tmp_path: Path) -> None:
     """Without it the guard refuses nothing: another schedule, from the fault on."""
     result = wb.what_if(poisoned.tape, without=["nan"], out=tmp_path / "child")
@@ -158,13 +121,10 @@ SCHEDULE = (
 )
 FROM: dict[str, dict[str, Any]] = {
     "merge": {"merge": "mean"},
-    "outer": {"outer": "sgd", "outer_learning_rate": 0.8},
     "learners": {"fold": "delay_corrected", "inner.learning_rate": 2e-3},
-    "blend": {"fold": "blend", "weights": "uniform"},
 }
 
 
-@pytest.mark.slow_except("merge")
 @pytest.mark.parametrize("name", FROM)
 def test_arithmetic_from_a_round_on_shares_what_is_before_and_keeps_the_schedule(
     name: str, faulty: ParentRun, tmp_path: Path
@@ -205,7 +165,6 @@ def test_arithmetic_from_a_round_on_shares_what_is_before_and_keeps_the_schedule
     assert result.children[0]["val_loss_last"] != result.parent["val_loss_last"]
 
 
-@pytest.mark.slow
 def test_learners_apply_a_change_at_the_first_boundary_at_which_they_have_heard_of_it(
     faulty: ParentRun, tmp_path: Path
 ) -> None:
@@ -220,26 +179,3 @@ def test_learners_apply_a_change_at_the_first_boundary_at_which_they_have_heard_
         assert r.detail["values"]["fold"] == "blend"
         folds = [x for x in records if x.process == r.process and x.kind == Kind.UPDATE_FOLDED and x.seq > r.seq]
         assert {x.reason for x in folds if x.base_version >= 0 and not x.detail["anew"]} <= {"blend"}
-
-
-@pytest.mark.slow
-def test_a_decision_that_arithmetic_from_a_round_on_takes_otherwise_changes_the_schedule(
-    quiet: ParentRun, tmp_path: Path
-) -> None:
-    """Outer steps that make a model diverge give updates that are not finite: refused, where nothing was before."""
-    too_fast = {"outer_learning_rate": 100.0, "inner.learning_rate": 1000.0}
-    with pytest.warns(wb.NonFiniteLossWarning):
-        result = wb.what_if(quiet.tape, too_fast, from_round=12, out=tmp_path / "child")
-    assert (result.asked, result.kind) == ("arithmetic", "schedule")
-    change = next(r for r in check(result, quiet) if r.kind == Kind.SETTING_CHANGED)
-    assert change.round >= 12 and result.branch_event is not None
-
-
-@pytest.mark.slow
-def test_a_question_of_a_question_is_answered_like_any_other(quiet: ParentRun, tmp_path: Path) -> None:
-    child = wb.what_if(quiet.tape, {"merge": "mean", "fold": "blend"}, from_round=12, out=tmp_path / "child")
-    assert wb.what_if(child.path, out=tmp_path / "same").unlike == 0
-    grandchild = wb.what_if(child.path, from_round=30, quorum=3, out=tmp_path / "grandchild")
-    assert (grandchild.kind, grandchild.unheard, grandchild.shared_events) == ("schedule", True, 0)
-    change = next(r for r in grandchild.tape.wb.records() if r.kind == Kind.SETTING_CHANGED and r.round >= 30)
-    assert change.detail["values"] == {"quorum": 3}

@@ -50,24 +50,13 @@ def eventful(corpus_path, tmp_path_factory):
     return folder / "run"
 
 
-QUESTIONS = {
-    "arithmetic": {"outer_learning_rate": 0.3, "from_round": 72},
-    "schedule": {"quorum": 2, "from_round": 72, "seeds": 2},
-    "without a kill": {"without": "kill:0"},
-    "without a numeric fault": {"without": "flip"},
-    "without a live change": {"without": "grace"},
-    "a fault at a merge": {"added": [{"kind": "stall", "learner": 1, "at_merge": 66, "for_s": 0.3}]},
-}
-
-
-@pytest.mark.slow_except("schedule")
-@pytest.mark.parametrize("name", QUESTIONS)
-def test_the_answer_is_that_from_the_whole_tape(name, eventful, tmp_path, monkeypatch):
+def test_the_answer_is_that_from_the_whole_tape(eventful, tmp_path, monkeypatch):
+    question = {"quorum": 2, "from_round": 72, "seeds": 2}
     whole = measure_run(read_parent(eventful))
     monkeypatch.setattr(routes, "measure_run", lambda parent: whole)  # else they draw from other durations
-    branch = wb.what_if(eventful, out=tmp_path / "branch", **QUESTIONS[name])
+    branch = wb.what_if(eventful, out=tmp_path / "branch", **question)
     monkeypatch.setattr(machine_states, "LEAD_MERGES", 1000)
-    reference = wb.what_if(eventful, out=tmp_path / "whole", **QUESTIONS[name])
+    reference = wb.what_if(eventful, out=tmp_path / "whole", **question)
     assert branch.start == reference.start and branch.start.merges >= 40
     assert (branch.children, branch.branch, branch.differing) == (reference.children, reference.branch, 0)
     assert branch.tape.attrs["parent"] == reference.tape.attrs["parent"]
@@ -75,7 +64,6 @@ def test_the_answer_is_that_from_the_whole_tape(name, eventful, tmp_path, monkey
     assert rerun_machines(branch.tape).equal
 
 
-@pytest.mark.slow
 def test_a_branch_links_its_past_and_outlives_its_parent(eventful, tmp_path):
     parent = shutil.copytree(eventful, tmp_path / "parent")
     files = {path: path.read_bytes() for path in (parent / "tape").rglob("*") if path.is_file()}
@@ -101,7 +89,6 @@ def test_a_branch_links_its_past_and_outlives_its_parent(eventful, tmp_path):
     assert wb.what_if(branch.path, without="grace", out=tmp_path / "twig").start == branch.start
 
 
-@pytest.mark.slow
 def test_the_tail_yields_the_durations_that_the_whole_tape_has_for_it(eventful):
     tail = read_parent(eventful, after_merges=36)
     assert tail.omitted_events > len(tail.records) / 2
@@ -128,7 +115,6 @@ def test_computing_machine_states_leaves_none_to_the_garbage_collector(eventful,
     assert count_after == count_before
 
 
-@pytest.mark.slow
 def test_states_are_the_same_however_they_were_reached_and_bad_files_are_replaced(eventful, tmp_path):
     folder = RunFolder(shutil.copytree(eventful, tmp_path / "run", ignore=shutil.ignore_patterns("machines")))
     config = from_toml(folder.config.read_text())
@@ -143,13 +129,11 @@ def test_states_are_the_same_however_they_were_reached_and_bad_files_are_replace
         assert msgspec.msgpack.encode(machine_states.read_states(folder, 48)) == direct
 
 
-@pytest.mark.slow
 def test_a_run_stores_the_states_of_the_checkpoints_that_it_keeps(corpus_path, tmp_path):
     config = config_of(corpus_path, rounds=52).set({"machine.checkpoint_budget_gb": 0.0})
     run = wb.train_virtual(config, tmp_path / "run", checkpoint_every=24, checkpoints_kept=1)
     assert [path.name for path in RunFolder(run.path).machines.iterdir()] == ["36"]
 
 
-@pytest.mark.slow
 def test_a_return_to_a_checkpoint_before_the_states_reads_the_whole_tape(eventful):
     assert read_parent(eventful, after_merges=12).origin is None

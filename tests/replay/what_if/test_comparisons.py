@@ -80,13 +80,11 @@ def test_a_verdict_is_confounded_only_by_faults_that_differ(runs):
     assert wb.open_runs([runs["calm"], runs["added"]])["goodput"].dims == (ADDED, "seed")
 
 
-@pytest.mark.slow
 def test_a_pasted_scenario_is_read_again_from_the_tape(runs):
     report = overview(runs["killed"])
     assert ([fault["kind"] for fault in report["faults"]], report["faults_unstruck"]) == (["kill"], [])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("axis", AXES)
 def test_no_difference_is_told_up_to_the_fork(runs, axis):
     pair = [runs["killed"], runs["spared"]]
@@ -107,7 +105,6 @@ def test_the_verdict_of_a_what_if_is_of_the_ends(runs):
     assert f" {two_digits(abs(comparison.differences['val_loss_last'][1]))} " in cards.state_finding(comparison, names)
 
 
-@pytest.mark.slow
 def test_a_run_without_a_loss_after_the_fork_is_not_compared(runs):
     early = runs["killed"].copy()
     evals = early["evals"].to_dataset()
@@ -119,7 +116,6 @@ def test_a_run_without_a_loss_after_the_fork_is_not_compared(runs):
     assert "before_fork" in codes(answer) and answer.pairs == 0 and np.isnan(answer.difference)
 
 
-@pytest.mark.slow
 def test_a_verdict_at_a_place_or_a_loss_is_given_only_after_the_fork(runs):
     pair = [runs["killed"], runs["spared"]]
     curves = [tape.wb.efficiency() for tape in pair]
@@ -135,7 +131,6 @@ def test_a_verdict_at_a_place_or_a_loss_is_given_only_after_the_fork(runs):
             assert (answer.finding.not_comparable, answer.pairs) == (refusal, int(not refusal)), variable
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("from_round", [None, 8])
 def test_all_surfaces_agree_on_the_edge_of_a_grid(runs, tmp_path, from_round):
     answer = wb.what_if(runs["calm"], outer_learning_rate=0.25, from_round=from_round, out=tmp_path / "rate")
@@ -149,7 +144,6 @@ def test_all_surfaces_agree_on_the_edge_of_a_grid(runs, tmp_path, from_round):
     )
 
 
-@pytest.mark.slow
 def test_a_simulated_what_if_without_a_change_has_no_other_records(corpus_path, tmp_path):
     config = config_of(corpus_path).set(method="noloco").set({"rounds": 4, "virtual.step_model": "fixed"})
     run = wb.train_virtual(config, tmp_path / "run", faults=[{"kind": "flip", "learner": 1, "at_s": 0.234}])

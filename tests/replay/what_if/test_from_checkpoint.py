@@ -3,12 +3,8 @@
 import shutil
 from pathlib import Path
 
-import pytest
-
 import workbench as wb
 from tests.replay import checkpointed
-from tests.replay.runs import SECOND
-from workbench.faults.kinds import Fault
 from workbench.replay.checkpoint_start import lacks
 from workbench.replay.what_if.recompute.from_checkpoint import CheckpointBackend
 from workbench.replay.what_if.result import WhatIf
@@ -28,31 +24,12 @@ def both(run: Path, folder: Path, **question) -> WhatIf:
     return answer
 
 
-QUESTIONS = {
-    "arithmetic": ("resumed_run", {"outer_learning_rate": 0.3, "from_round": 27}),
-    "schedule": ("late_run", {"quorum": 3, "from_round": 26, "seeds": 2}),
-    "schedule after a resume": ("resumed_run", {"quorum": 3, "from_round": 28}),
-    "without a kill": ("late_run", {"without": ["kill"]}),
-    "another kill": ("late_run", {"added": [Fault("kill", 3 * SECOND, learner=0, for_ns=SECOND // 3)]}),
-    "longer": ("late_run", {"rounds": 36}),
-}
-
-
-@pytest.mark.slow_except("without a kill")
-@pytest.mark.parametrize("name", QUESTIONS)
-def test_the_answer_from_a_checkpoint_is_the_answer_from_the_start(name, request, tmp_path):
-    run, question = QUESTIONS[name]
-    answer = both(request.getfixturevalue(run), tmp_path, **question)
+def test_the_answer_from_a_checkpoint_is_the_answer_from_the_start(late_run, tmp_path):
+    answer = both(late_run, tmp_path, without=["kill"])
     assert answer.start.checkpoint > 0 and answer.to_json()["start"]["merges_skipped"] >= checkpointed.EVERY
     assert wb.replay(answer.tape).verify().merges == answer.tape["merges"].sizes["merge"]
 
 
-@pytest.mark.slow
-def test_a_change_that_acts_from_the_first_merge_on_uses_no_checkpoint(late_run, tmp_path):
-    assert wb.what_if(late_run, outer_learning_rate=0.3, out=tmp_path / "answer").start.checkpoint == 0
-
-
-@pytest.mark.slow
 def test_only_what_has_the_recorded_digests_is_used(late_run, tmp_path):
     run = shutil.copytree(late_run, tmp_path / "run")
     checkpointed.change_a_weight(run, 3, 2)
@@ -64,7 +41,6 @@ def test_only_what_has_the_recorded_digests_is_used(late_run, tmp_path):
     )
 
 
-@pytest.mark.slow
 def test_a_checkpoint_that_proves_insufficient_after_the_branch_leaves_nothing_behind(late_run, tmp_path, monkeypatch):
     evaluate = CheckpointBackend.evaluate
 

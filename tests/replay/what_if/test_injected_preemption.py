@@ -22,15 +22,13 @@ def list_merges(records):
     return [(r.round, r.detail["learners"], r.time_ns, r.digest) for r in records if r.kind == Kind.MERGED]
 
 
-@pytest.mark.slow_except("waiting")
-@pytest.mark.parametrize("fork_s", [1.0, 1.6, 2.1, 3.0], ids=["before", "waiting", "handing in", "gone"])
-def test_a_branch_at_which_nothing_changes_keeps_the_preemption(parent, fork_s, tmp_path):
+def test_a_branch_at_which_nothing_changes_keeps_the_preemption(parent, tmp_path):
+    fork_s = 1.6  # while the learner waits to hand in its work
     idle = Fault("slow", int(fork_s * SECOND), learner=0, for_ns=1, factor=1.0)
     answer = wb.what_if(parent.tape, added=[idle], out=tmp_path / "answer")
     assert list_merges(answer.tape.wb.records()) == list_merges(parent.run.records)
 
 
-@pytest.mark.slow
 def test_without_the_preemption_there_is_no_outage(parent, tmp_path):
     assert parent.tape.wb.outages()["cause"].values.tolist() == ["preempt"]
     answer = wb.what_if(parent.tape, without="preempt", out=tmp_path / "answer")

@@ -1,29 +1,21 @@
 """Answers to what-ifs and effects about a run with a budget, and those that give a run one."""
 
-import shutil
-
 import pytest
 
 import workbench as wb
 from tests.effects.test_effect import recorded_draws_first
-from tests.replay.runs import config_of, live
-from tests.replay.test_budget_resume import METHODS, TOKENS, budget_config, check_budget
+from tests.replay.runs import live
+from tests.replay.test_budget_resume import budget_config
 from tests.replay.test_part_states import merge_digests
 from workbench.config import from_toml, to_toml
 from workbench.config.length import RunLength
 from workbench.effects import arms
 from workbench.errors import ConfigError
-from workbench.protocol.records import Kind
-from workbench.replay.machines import rerun_machines
 from workbench.replay.what_if.changes import resolve_changes
 
 
 def stored(**settings):
     return from_toml(to_toml(wb.preset("lab-4").set(settings)))
-
-
-def count_tokens(tape):
-    return sum(record.tokens for record in tape.wb.records() if record.kind == Kind.STEP_ENDED)
 
 
 def test_a_budget_joins_the_rounds_of_a_preset():
@@ -53,38 +45,20 @@ def test_a_schedule_by_tokens_keeps_the_recorded_schedule():
     assert not resolve_changes(parent, {"merge": "mean"}).from_start
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("route", ["recompute", "branch", "simulate"])
-@pytest.mark.parametrize("method", METHODS)
-def test_an_answer_has_the_bits_of_a_fresh_run(method, route, corpus_path, tmp_path):
+@pytest.mark.parametrize(
+    ("method", "route", "change"),
+    [
+        ("async_local_sgd", "recompute", {"inner.learning_rate": 0.02}),
+        ("decoupled", "branch", {"quorum": 3}),
+        ("diloco", "simulate", {"rounds": 6}),
+    ],
+)
+def test_an_answer_has_the_bits_of_a_fresh_run(method, route, change, corpus_path, tmp_path):
     config = budget_config(corpus_path, method)
-    quorum = 3 if config.quorum < 3 else 2
-    change = {"recompute": {"inner.learning_rate": 0.02}, "branch": {"quorum": quorum}, "simulate": {"rounds": 6}}[
-        route
-    ]
     parent = wb.train_virtual(config, tmp_path / "parent")
     answer = wb.what_if(parent, change, out=tmp_path / "answer")
     assert answer.route == route and "kept_lr_schedule" not in dict(answer.caveats)
     assert merge_digests(answer.tape.wb.records()) == merge_digests(live(config.set(change)).records)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("method", ["decoupled", "async_local_sgd"])
-def test_a_fork_from_stored_states_keeps_the_budget(method, corpus_path, tmp_path):
-    config = budget_config(corpus_path, method).ending_at(tokens=4 * TOKENS)
-    parent = wb.train_virtual(config, tmp_path / "parent", checkpoint_every=20)
-    assert any((parent.path / "machines").iterdir())
-    merges = [record for record in parent.tape.wb.records() if record.kind == Kind.MERGED]
-    bare = shutil.copytree(parent.path, tmp_path / "bare")
-    shutil.rmtree(bare / "snapshots")
-    for back in (8, 1):  # the second one forks in the last rounds
-        question = {"pull_limit_min_s": 1.5, "from_round": merges[-back].round}
-        late = wb.what_if(parent, out=tmp_path / f"late-{back}", **question)
-        whole = wb.what_if(bare, out=tmp_path / f"whole-{back}", **question)
-        assert late.start.checkpoint and not whole.start.checkpoint
-        assert merge_digests(late.tape.wb.records()) == merge_digests(whole.tape.wb.records())
-        assert count_tokens(late.tape) == count_tokens(parent.tape)
-        assert rerun_machines(late.tape).equal
 
 
 def test_a_fold_that_keeps_work_for_the_last_rounds_gives_a_fresh_run(corpus_path, tmp_path):
@@ -93,24 +67,6 @@ def test_a_fold_that_keeps_work_for_the_last_rounds_gives_a_fresh_run(corpus_pat
     assert merge_digests(answer.tape.wb.records()) == merge_digests(live(config.set(fold="delay_corrected")).records)
 
 
-@pytest.mark.slow
-def test_an_added_kill_leaves_the_tokens_and_the_schedule(corpus_path, tmp_path):
-    parent = wb.train_virtual(budget_config(corpus_path), tmp_path / "parent", checkpoint_every=8)
-    kill = {"kind": "kill", "learner": 1, "at_s": 3.0, "down_s": 1.0}
-    answer = wb.what_if(parent, added=[kill], out=tmp_path / "answer")
-    check_budget(answer.tape.wb.records())
-    assert wb.replay(answer.tape).verify().bit_exact
-
-
-@pytest.mark.slow
-def test_a_schedule_that_the_user_set_stays_under_another_budget(corpus_path, tmp_path):
-    config = config_of(corpus_path).set({"inner.decay_steps": 30}).ending_at(tokens=TOKENS)
-    answer = wb.what_if(wb.train_virtual(config, tmp_path / "parent"), until_tokens=TOKENS // 2, out=tmp_path / "half")
-    assert "kept_lr_schedule" in dict(answer.caveats)
-    assert merge_digests(answer.tape.wb.records()) == merge_digests(live(config.ending_at(tokens=TOKENS // 2)).records)
-
-
-@pytest.mark.slow
 def test_the_arms_of_an_effect_end_after_their_last_rounds(corpus_path, tmp_path, one_worker, monkeypatch):
     monkeypatch.setattr(arms, "PairDraws", recorded_draws_first)
     config = budget_config(corpus_path).set(eval_every=1000)

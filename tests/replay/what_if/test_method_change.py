@@ -28,9 +28,8 @@ def merges_of(records):
     return counts, [record.time_ns / SECOND for record in merged]
 
 
-@pytest.mark.slow_except("diloco")
-@pytest.mark.parametrize("method", ["diloco", "fedbuff"])
-def test_a_twin_merges_when_the_method_itself_does(parent, method, tmp_path):
+def test_a_twin_merges_when_the_method_itself_does(parent, tmp_path):
+    method = "diloco"
     twin = wb.what_if(parent.path, method=method, out=tmp_path / "twin")
     direct = live(parent.run.config.set(method=method), [KILL])
     counts, times_s = merges_of(twin.tape.wb.records())

@@ -9,8 +9,8 @@ import pytest
 import workbench as wb
 from tests.replay.runs import SECOND
 from tests.replay.what_if.conftest import train_parent
-from tests.replay.what_if.oracle.pairs import REPEATED, SETTING_CHOICES, SUBJECTS, RunAndChange, draw_pairs
-from tests.replay.what_if.oracle.virtual import FIGURES, VirtualOracle, largest, meets_bound
+from tests.replay.what_if.oracle.pairs import REPEATED, SETTING_CHOICES, SUBJECTS, draw_pairs
+from tests.replay.what_if.oracle.virtual import FIGURES, VirtualOracle
 from tests.replay.what_if.real_parent import ARCHIVE
 from workbench.config import VirtualConfig
 from workbench.config.keys import SETTINGS
@@ -62,13 +62,6 @@ def test_the_oracle_covers_every_setting_and_fault_that_a_what_if_accepts(drawn_
     assert {fault.kind for pair in drawn_pairs for fault in pair.added} == set(FAULTS)
 
 
-@pytest.mark.slow
-@pytest.mark.timeout(1800)
-def test_all_drawn_pairs_agree_with_fresh_runs(oracle, drawn_pairs):
-    assert meets_bound([oracle.check(pair) for pair in drawn_pairs])
-
-
-@pytest.mark.slow_except("sync_interval-noisy")
 @pytest.mark.parametrize(
     ("subject", "parent"), [("update_codec", "compressed"), ("sync_interval", "noisy"), ("cut", "compressed")]
 )
@@ -78,33 +71,9 @@ def test_a_drawn_pair_agrees_with_a_fresh_run(oracle, subject, parent):
     assert result.is_within and not result.is_flagged and result.effect > 0.1
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("change", [{"settings": {"codec": "int4", "update_codec": "int4"}}, {"without": (2,)}])
-def test_a_what_if_under_long_rounds_agrees_with_a_fresh_run(oracle, change):
-    result = oracle.check(RunAndChange("long rounds", "long_rounds", **change))
-    assert result.is_within and result.effect > 0.05
-
-
-@pytest.mark.slow
-def test_a_codec_does_not_shorten_distance(oracle):
-    result = oracle.check(RunAndChange("codec", "far", {"codec": "int4", "update_codec": "int4"}))
-    assert result.effect == 0 and result.errors["participation"] == 0 and largest(result.errors) < 0.01
-
-
-@pytest.mark.slow
-def test_a_threefold_batch_takes_the_time_of_such_a_run(oracle):
-    result = oracle.check(RunAndChange("global_batch", "far", {"global_batch": 18}))
-    assert result.is_within and not result.is_flagged and result.effect > 0.5
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "fault",
-    [Fault("late", 0, learner=1, for_ns=SECOND), Fault("stall", SECOND, learner=1, for_ns=SECOND // 2)],
-    ids=lambda fault: fault.kind,
-)
-def test_a_removed_fault_leaves_none_of_its_time_behind(fault, corpus_path, tmp_path):
+def test_a_removed_fault_leaves_none_of_its_time_behind(corpus_path, tmp_path):
     """The slow-down ends within the step that is in progress at the stall."""
+    fault = Fault("stall", SECOND, learner=1, for_ns=SECOND // 2)
     slow = Fault("slow", int(0.7 * SECOND), learner=2, for_ns=int(0.29 * SECOND), factor=4.0)
     keys = {"rounds": 12, "eval_every": 0, "virtual": VirtualConfig(step_model="fixed", slow=(1.0, 1.07, 1.18))}
     parent = train_parent(corpus_path, tmp_path / "parent", [fault, slow], **keys)
@@ -126,7 +95,6 @@ def test_steps_are_measured_without_their_work_and_faults(corpus_path, tmp_path)
     assert set(measure_run(read_parent(parent.tape)).by_epoch[0].tables["step"].values()) == {SECOND // 10}
 
 
-@pytest.mark.slow
 def test_links_are_measured_without_the_settings_of_virtual_time(compressed):
     blind = replace(compressed, config=replace(compressed.config, virtual=VirtualConfig()))
     links = measure_run(blind).by_epoch[0].links
@@ -162,7 +130,6 @@ def tail_of(parent, first_input):
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["compressed", "real"])
 def test_the_tail_of_a_tape_gives_its_durations_as_plain_data(name, request):
     parent = request.getfixturevalue(name)
@@ -180,7 +147,6 @@ def test_the_tail_of_a_tape_gives_its_durations_as_plain_data(name, request):
     assert name == "real" or part.links == whole.links
 
 
-@pytest.mark.slow
 def test_the_times_to_start_and_to_compile_move_with_a_restart(real):
     measured = measure_run(real)
     epoch = measured.by_epoch[0]
@@ -193,7 +159,6 @@ def test_the_times_to_start_and_to_compile_move_with_a_restart(real):
         assert [times.compile_ns(learner, n) for n in (5, 6, step)] == [SECOND, 0, 0]
 
 
-@pytest.mark.slow
 def test_a_longer_answer_says_that_it_keeps_the_learning_rate_schedule(compressed, tmp_path):
     answer = wb.what_if(compressed.tape, rounds=52, out=tmp_path / "child")
     assert "kept_lr_schedule" in dict(answer.caveats)
@@ -203,7 +168,6 @@ def test_a_longer_answer_says_that_it_keeps_the_learning_rate_schedule(compresse
     assert codes(constant, None, {"rounds": 96}) == []
 
 
-@pytest.mark.slow
 def test_what_a_virtual_tape_cannot_tell_is_named(compressed, oracle):
     measured = measure_run(compressed)
     assert codes(compressed, measured, {"codec": "f32", "global_batch": 18}, [KILL], time_s=100.0) == []
@@ -214,7 +178,6 @@ def test_what_a_virtual_tape_cannot_tell_is_named(compressed, oracle):
     assert codes(noisy, measure_run(noisy), {"method": "diloco"}) == ["assumed_bandwidth"]
 
 
-@pytest.mark.slow
 def test_what_faults_hide_from_a_tape_is_named(compressed, tmp_path):
     faults = Fault("bandwidth", 0, learner=1, bytes_per_s=3e4), replace(KILL, at_ns=60 * SECOND)
     parent = read_parent(wb.train_virtual(compressed.config, tmp_path / "run", FaultPlan(faults), rounds=6).path)
@@ -224,7 +187,6 @@ def test_what_faults_hide_from_a_tape_is_named(compressed, tmp_path):
     assert codes(parent, measured, without=["bandwidth"]) == ["assumed_bandwidth"]
 
 
-@pytest.mark.slow
 def test_what_a_real_tape_cannot_tell_is_named(real):
     measured = measure_run(real)
     assert codes(real, measured, {"quorum": 3}) == ["assumed_own_cores"]

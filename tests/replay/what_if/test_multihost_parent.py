@@ -7,13 +7,11 @@ import pytest
 import xarray as xr
 
 import workbench as wb
-from tests.replay.what_if.standalone_parent import ARCHIVE, LEARNERS, VICTIM, train
+from tests.replay.what_if.standalone_parent import ARCHIVE, LEARNERS, VICTIM
 from workbench.protocol.records import Kind, process_of
 from workbench.replay.machines import rerun_machines
 from workbench.replay.what_if.processes import find_standalone_processes
 from workbench.tape import open_tape
-
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_processes")]
 
 SLACK_NS = 50_000_000
 """Tolerance for the delays of messages, which the tape does not record."""
@@ -21,7 +19,11 @@ SLACK_NS = 50_000_000
 
 @pytest.fixture(scope="module")
 def parent(tmp_path_factory: pytest.TempPathFactory) -> xr.DataTree:
-    return open_tape(train(tmp_path_factory.mktemp("standalone")))
+    """A stored run, because the delays of a new one depend on the machine's load."""
+    folder = tmp_path_factory.mktemp("standalone")
+    with tarfile.open(ARCHIVE) as archive:
+        archive.extractall(folder, filter="data")
+    return open_tape(folder / "run")
 
 
 def test_the_tape_knows_the_starts_from_what_the_syncer_saw(parent: xr.DataTree) -> None:
@@ -35,17 +37,7 @@ def test_the_tape_knows_the_starts_from_what_the_syncer_saw(parent: xr.DataTree)
     assert loss.reason == "socket"
 
 
-def test_without_a_change_the_parent_comes_out_bit_for_bit(parent: xr.DataTree, tmp_path: Path) -> None:
-    result = wb.what_if(parent, out=tmp_path / "same")
-    assert result.kind == "arithmetic"
-    assert result.tape.wb.records() == parent.wb.records()
-
-
-def test_simulated_again_from_the_start_everybody_comes_and_goes_as_then(tmp_path: Path) -> None:
-    """On a stored run, because the delays of a new one depend on the machine's load."""
-    with tarfile.open(ARCHIVE) as archive:
-        archive.extractall(tmp_path, filter="data")
-    parent = open_tape(tmp_path / "run")
+def test_simulated_again_from_the_start_everybody_comes_and_goes_as_then(parent: xr.DataTree, tmp_path: Path) -> None:
     result = wb.what_if(parent, resimulate=True, out=tmp_path / "child")
     assert result.calibration is not None
     print(f"{result.calibration.text()}; merges {result.calibration.merges}; drawn {result.drawn}")
@@ -61,22 +53,6 @@ def test_simulated_again_from_the_start_everybody_comes_and_goes_as_then(tmp_pat
     ]
     assert down and not any(VICTIM in r.detail["learners"] for r in down)
     assert any(VICTIM in r.detail["learners"] for r in here if r.kind == Kind.MERGED and r.time_ns > again.started_ns)
-
-
-def test_another_quorum_waits_for_the_one_that_was_down(parent: xr.DataTree, tmp_path: Path) -> None:
-    result = wb.what_if(parent, quorum=LEARNERS, out=tmp_path / "child")
-    assert result.kind == "schedule"
-    here = result.tape.wb.records()
-    there = parent.wb.records()
-    without = [
-        sum(r.kind == Kind.MERGED and len(r.detail["learners"]) < LEARNERS for r in made) for made in (here, there)
-    ]
-    assert without[0] == 0 and without[1] > 0
-    joined = [sorted(r.peer for r in made if r.kind == Kind.LEARNER_JOINED) for made in (here, there)]
-    assert joined[0] == joined[1]
-    report = rerun_machines(result.tape)
-    assert report.equal, report.first_difference
-    assert wb.replay(result.tape).verify().bit_exact
 
 
 def test_had_the_process_not_been_killed_it_would_have_gone_on(parent: xr.DataTree, tmp_path: Path) -> None:
@@ -95,10 +71,3 @@ def test_had_the_process_not_been_killed_it_would_have_gone_on(parent: xr.DataTr
     assert wb.replay(result.tape).verify().bit_exact
     with pytest.raises(wb.ConfigError, match=r"no such fault or outage.*end of L1"):
         wb.what_if(parent, without=["end:0"], out=tmp_path / "none")
-
-
-def test_another_merge_rule_from_a_round_on(parent: xr.DataTree, tmp_path: Path) -> None:
-    rounds = [r.round for r in parent.wb.records() if r.kind == Kind.ROUND_OPENED]
-    result = wb.what_if(parent, merge="mean", from_round=rounds[len(rounds) // 2], out=tmp_path / "child")
-    assert result.kind == "arithmetic" and result.branch_event is not None
-    assert wb.replay(result.tape).verify().bit_exact

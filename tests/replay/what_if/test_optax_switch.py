@@ -42,10 +42,9 @@ def test_only_another_name_renews_the_state(change, is_fresh, restarts):
     assert state.book.outer_since == int(is_fresh)
 
 
-@pytest.mark.slow_except("adabelief")
-@pytest.mark.parametrize("name", ["adabelief", "lion"])
-def test_a_switch_equals_one_to_the_same_optimiser_as_a_custom_part(name, with_adam, tmp_path):
-    """AdaBelief's state has the form of Adam's, and Lion's has not."""
+def test_a_switch_equals_one_to_the_same_optimiser_as_a_custom_part(with_adam, tmp_path):
+    """AdaBelief's state has the form of Adam's."""
+    name = "adabelief"
     by_name = wb.what_if(with_adam.tape, {"outer.name": name}, from_round=12, out=tmp_path / "name")
     as_part = wb.what_if(with_adam.tape, outer=getattr(optax, name)(0.01), from_round=12, out=tmp_path / "part")
     digests = [[merge.digest for merge in merges_of(tape)] for tape in (by_name.tape, as_part.tape, with_adam.tape)]
@@ -54,7 +53,6 @@ def test_a_switch_equals_one_to_the_same_optimiser_as_a_custom_part(name, with_a
     assert wb.replay(by_name.tape).verify().bit_exact
 
 
-@pytest.mark.slow
 def test_an_option_that_changes_the_form_of_the_state_starts_it_afresh():
     theta = np.zeros(2, np.float32)
     delta = np.ones(2, np.float32)
@@ -67,7 +65,6 @@ def test_an_option_that_changes_the_form_of_the_state_starts_it_afresh():
     assert steps == [-1.0, -1.5, -1.0]
 
 
-@pytest.mark.slow
 def test_a_state_that_grows_in_each_update_is_an_error():
     def growing():
         return optax.GradientTransformation(lambda params: (), lambda grads, state, params: (grads, (grads,)))

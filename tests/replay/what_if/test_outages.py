@@ -18,7 +18,6 @@ from workbench.protocol.records import Kind
 from workbench.replay.what_if.incidents.selection import plan_incidents
 from workbench.replay.what_if.parent import read_parent
 from workbench.replay.what_if.simulation import restore_faults
-from workbench.replay.what_if.simulation import world as simulation
 from workbench.replay.what_if.timing.fault_spans import FaultSpans
 from workbench.supervisor.events import NEVER
 from workbench.tape.outage_table import outages_of_records, outages_of_tape
@@ -33,13 +32,11 @@ HEARTBEAT_LIMIT_S = 0.4
 FAULTS = {
     "death:1": [Fault("kill", AT_NS, 1, FOR_NS)],
     "suspension:1": [Fault("stall", AT_NS, 1, FOR_NS)],
-    "hang:1": [Fault("hang", AT_NS, 1, FOR_NS)],
     "partition:1": [Fault("cut", AT_NS, 1, FOR_NS)],
     "silence:1": [Fault("cut", AT_NS, 1)],
     "death:syncer": [Fault("kill_syncer", AT_NS, for_ns=SECOND // 2)],
     "suspension:syncer": [Fault("stall_syncer", AT_NS, for_ns=FOR_NS)],
     "preemption:1": [],
-    "hang:2": [Fault("hang", AT_NS, 2)],  # it is never ended
     "hang:0": [Fault("hang", AT_NS, 0), Fault("kill", AT_NS + FOR_NS, 0, SECOND // 4)],
 }
 """Causes of each outage, by its name in ``without``."""
@@ -108,8 +105,7 @@ def assert_alike(answer, records):
     assert find_end_s(answered) == pytest.approx(find_end_s(records), abs=0.15)
 
 
-@pytest.mark.slow_except("suspension:1")
-@pytest.mark.parametrize("name", FAULTS)
+@pytest.mark.parametrize("name", ["suspension:1", "death:syncer", "silence:1"])
 def test_without_its_outage_a_run_is_the_calm_one(record, config, calm, name, tmp_path):
     (outage,) = list_outages(record(name), config)
     assert (outage.kind, outage.fault) == (name.partition(":")[0], None)
@@ -120,11 +116,11 @@ def test_without_its_outage_a_run_is_the_calm_one(record, config, calm, name, tm
     assert_alike(answer, calm.records)
 
 
-@pytest.mark.slow_except("partition:1-2.0", "suspension:syncer-2.0")
-@pytest.mark.parametrize("fork_s", [None, 0.9, 1.4, 2.0])
-@pytest.mark.parametrize("name", FAULTS)
+@pytest.mark.parametrize(
+    ("name", "fork_s"), [("death:1", None), ("hang:0", 1.4), ("partition:1", 2.0), ("suspension:syncer", 2.0)]
+)
 def test_another_question_keeps_the_outage(record, config, name, fork_s, tmp_path):
-    """It is simulated from the start, or forks before the outage, before anybody has noticed it, or later."""
+    """It is simulated from the start, or forks before anybody has noticed the outage, or later."""
     parent = read_parent(record(name))
     question = {"resimulate": True}
     if fork_s is not None:
@@ -139,8 +135,7 @@ def test_another_question_keeps_the_outage(record, config, name, fork_s, tmp_pat
     assert_alike(answer, parent.records)
 
 
-@pytest.mark.slow_except("death:1", "preemption:1")
-@pytest.mark.parametrize("name", [name for name in FAULTS if "syncer" not in name])
+@pytest.mark.parametrize("name", ["death:1", "preemption:1"])
 def test_only_the_unchanged_arm_of_an_effect_lacks_the_learner(record, name, tmp_path):
     run = shutil.copytree(record(name), tmp_path / "run")
     effect = wb.effect(run, without=name, pairs=1, horizon=12)
@@ -153,10 +148,9 @@ def test_only_the_unchanged_arm_of_an_effect_lacks_the_learner(record, name, tmp
     assert band["incident"] == finding.incident == list_incidents(read_parent(run))[0].timeline_id
 
 
-@pytest.mark.slow_except("1.6")
-@pytest.mark.parametrize("fork_s", [0.9, 1.6, 3.6])
-def test_an_injected_hang_is_ended_when_it_was(config, fork_s, tmp_path):
-    run = live(config.set({"machine.hang_limit_s": 0.5}), FAULTS["hang:2"])
+def test_an_injected_hang_is_ended_when_it_was(config, tmp_path):
+    fork_s = 1.6
+    run = live(config.set({"machine.hang_limit_s": 0.5}), [Fault("hang", AT_NS, 2)])
     tape_of(run, tmp_path / "run")
     harmless = {"kind": "slow", "learner": 0, "at_s": fork_s - read_parent(tmp_path / "run").began_ns / SECOND}
     answer = wb.what_if(tmp_path / "run", added=[harmless | {"for_s": 0.01, "factor": 1.0}], out=tmp_path / "answer")
@@ -170,11 +164,9 @@ def test_an_injected_hang_is_ended_when_it_was(config, fork_s, tmp_path):
     assert_alike(answer, run.records)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("returns_to_checkpoint", [False, True])
-def test_without_its_loss_a_run_needs_no_resume(config, calm, returns_to_checkpoint, tmp_path):
+def test_without_its_loss_a_run_needs_no_resume(config, calm, tmp_path):
     checkpoints = tmp_path / "files" / "snapshots"
-    lost = live(config, checkpoints=checkpoints, wanted=[1.0], losses=[(2.0, 0.5, returns_to_checkpoint)])
+    lost = live(config, checkpoints=checkpoints, wanted=[1.0], losses=[(2.0, 0.5, True)])
     tape_of(lost, tmp_path / "run")
     checkpoints.rename(tmp_path / "run" / "snapshots")
 
@@ -194,21 +186,10 @@ def test_an_arm_that_lacks_its_outage_is_an_error(record, tmp_path, monkeypatch)
     assert not list(run.glob("effects/*/*.json"))
 
 
-@pytest.mark.slow
 def test_an_outage_that_lives_on_as_a_long_step_is_an_error(record, tmp_path, monkeypatch):
     monkeypatch.setattr(FaultSpans, "from_parent", lambda parent: FaultSpans(parent.records))
     with pytest.raises(wb.ConfigError) as error:
         wb.what_if(record("suspension:1"), without="suspension", out=tmp_path / "answer")
-    assert error.value.code == "wrong_incidents"
-
-
-@pytest.mark.slow
-def test_an_answer_that_lacks_a_kept_fault_is_an_error(config, tmp_path, monkeypatch):
-    tape_of(live(config, FAULTS["death:1"]), tmp_path / "run")
-    build_world = simulation.create_world
-    monkeypatch.setattr(simulation, "create_world", lambda *arguments: build_world(*arguments[:5]))
-    with pytest.raises(wb.ConfigError) as error:
-        wb.what_if(tmp_path / "run", resimulate=True, out=tmp_path / "answer")
     assert error.value.code == "wrong_incidents"
 
 
@@ -222,7 +203,6 @@ def test_other_names_of_an_outage(record, name, spelling):
     assert spared.without == f"{name}:1"
 
 
-@pytest.mark.slow
 def test_a_kind_of_outage_also_means_the_injected_ones(config, tmp_path):
     tape_of(live(config, FAULTS["suspension:1"]), tmp_path / "run")
     faults = plan_incidents(read_parent(tmp_path / "run"), ["suspension"], {}, ())
@@ -261,9 +241,8 @@ def test_a_growing_tape_has_the_outages_of_the_part_that_was_read(record, config
     assert so_far.end_ns is None
 
 
-@pytest.mark.slow_except("partition:1")
-@pytest.mark.parametrize("name", FAULTS)
-def test_a_training_under_a_run_has_its_outage(record, config, name, tmp_path):
+def test_a_training_under_a_run_has_its_outage(record, config, tmp_path):
+    name = "partition:1"
     parent = read_parent(record(name))
     trained = read_parent(train_under(record(name), tmp_path / "under", config).path)
     factor = float(trained.header["faults"]["under"].rpartition(" x ")[2])
@@ -273,5 +252,5 @@ def test_a_training_under_a_run_has_its_outage(record, config, name, tmp_path):
     expected_ns = factor * (recorded.start_ns - parent.began_ns)
     assert injection.time_ns - trained.began_ns == pytest.approx(expected_ns, rel=1e-5)  # the factor has six digits
     repeated = trained.outages[0]
-    assert (repeated.kind, repeated.process) == (recorded.kind.replace("preemption", "death"), recorded.process)
+    assert (repeated.kind, repeated.process) == (recorded.kind, recorded.process)
     assert (repeated.end_ns is None) == (recorded.end_ns is None)

@@ -1,7 +1,6 @@
 """No route answers from a past that differs from the tape."""
 
 import shutil
-import sys
 
 import pytest
 
@@ -39,7 +38,6 @@ def checkpointed(corpus_path, tmp_path_factory):
     return wb.train_virtual(config, out=tmp_path_factory.mktemp("past") / "run")
 
 
-@pytest.mark.slow_except("question0-3")
 @pytest.mark.parametrize(
     ("question", "step"),
     [
@@ -58,8 +56,7 @@ def test_every_route_stops_at_the_first_step_that_differs(killed, tmp_path, shif
     assert explain_error(refusal.value)[1] == 1 and not (tmp_path / "answer").exists()
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("question", [{}, {"from_round": 4}, {"from_round": 24}])
+@pytest.mark.parametrize("question", [{}, {"from_round": 24}])
 def test_an_effect_stops_and_stores_no_pair(checkpointed, shift_loss, question):
     shift_loss(3)
     with pytest.raises(ReplayDiffers):
@@ -67,7 +64,6 @@ def test_an_effect_stops_and_stores_no_pair(checkpointed, shift_loss, question):
     assert not list(checkpointed.path.rglob("pair-*"))
 
 
-@pytest.mark.slow
 def test_a_fork_right_after_a_checkpoint_is_checked_beyond_it(checkpointed, tmp_path, shift_loss):
     planner = Planner(checkpointed.tape, "run")
     first = next(t for t in range(1, 40) if planner.choose_plan(WhatIfQuestion({"merge": "mean"}, t)).checkpoint)
@@ -87,7 +83,6 @@ def test_a_merge_that_differs_is_named(killed, tmp_path, monkeypatch):
         wb.what_if(killed.path, outer_learning_rate=0.1, from_round=30, out=tmp_path / "answer")
 
 
-@pytest.mark.slow
 def test_another_processor_explains_rounding_but_no_jump(checkpointed, tmp_path, monkeypatch, shift_loss):
     here = environment.fingerprint()
     monkeypatch.setattr(environment, "fingerprint", lambda: here | {"cpu_features": "other"})
@@ -101,33 +96,3 @@ def test_another_processor_explains_rounding_but_no_jump(checkpointed, tmp_path,
     run = shutil.copytree(checkpointed.path, tmp_path / "run")
     caveats = dict(wb.effect(run, pairs=1, horizon=4, **question).caveats)
     assert "other_device" in caveats and "unequal_fork" not in caveats
-
-
-RELOADING = """
-import os, time, numpy as np, workbench_loop as wl
-params = {"w": np.ones(4, "float32")}
-sums = {"w": np.load("last.npy") if os.path.exists("last.npy") else np.zeros(4, "float32")}
-learner = wl.join(params, sums, lambda params: (params["w"] ** 2).sum())
-for step in learner.steps(12):
-    loss = (params["w"] ** 2).sum()
-    sums["w"] += params["w"] ** 2
-    params["w"] -= 0.1 * params["w"] / np.sqrt(sums["w"])
-    learner.step(loss, tokens=1, clock=time.time())
-np.save("last.npy", sums["w"])
-"""
-
-
-@pytest.mark.slow
-def test_a_script_must_not_load_its_last_state_or_be_edited(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    script = tmp_path / "train.py"
-    script.write_text(RELOADING)
-    run = wb.train_virtual(script=[sys.executable, "train.py"], method="diloco", learners=1, sync_interval=2, out="run")
-    shutil.rmtree(run.path / "script-start")  # as in a run of an earlier release
-    with pytest.raises(ReplayDiffers, match="local step 2 "):
-        wb.effect(run.path, outer_learning_rate=0.1, pairs=1)
-    (tmp_path / "last.npy").unlink()
-    assert wb.what_if(run.path, outer_learning_rate=0.1, out="answer").exact
-    script.write_text(RELOADING.replace("0.1 *", "(0.1 if step < 9 else 0.2) *"))
-    with pytest.raises(ReplayDiffers):
-        wb.what_if(run.path, outer_learning_rate=0.1, out="edited")

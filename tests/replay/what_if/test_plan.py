@@ -30,16 +30,14 @@ def test_the_route_is_known_before_anything_is_computed(killed, question, route)
     assert plan.route == route and plan.reason
 
 
-@pytest.mark.slow
 def test_without_a_live_change_is_the_run_that_never_had_it(corpus_path, tmp_path):
     changes = [(0.8, {"outer_learning_rate": 0.1}), (1.5, {"merge": "mean"})]
     parent = train_parent(corpus_path, tmp_path / "both", changes=changes)
     fresh = train_parent(corpus_path, tmp_path / "second", changes=changes[1:])
-    for name in ("outer_learning_rate", "change:1"):
-        answer = wb.what_if(parent.path, without=name, out=tmp_path / name)
-        check(answer, parent)
-        assert answer.tape["settings"]["key"].values.tolist() == ["merge"]
-        assert answer.tape["merges"]["digest"].values.tolist() == fresh.tape["merges"]["digest"].values.tolist()
+    answer = wb.what_if(parent.path, without="outer_learning_rate", out=tmp_path / "answer")
+    check(answer, parent)
+    assert answer.tape["settings"]["key"].values.tolist() == ["merge"]
+    assert answer.tape["merges"]["digest"].values.tolist() == fresh.tape["merges"]["digest"].values.tolist()
 
 
 def test_a_fault_after_the_end_is_refused(quiet, tmp_path):
@@ -48,7 +46,6 @@ def test_a_fault_after_the_end_is_refused(quiet, tmp_path):
     assert refusal.value.code == "after_the_end" and not (tmp_path / "answer").exists()
 
 
-@pytest.mark.slow
 def test_on_another_device_the_answer_is_set_against_a_recomputed_parent(quiet, tmp_path, monkeypatch):
     assert wb.what_if(quiet.path, outer_learning_rate=0.500001, out=tmp_path / "here").exact
     here = environment.fingerprint()

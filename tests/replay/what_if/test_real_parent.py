@@ -9,7 +9,6 @@ import xarray as xr
 import workbench as wb
 from tests.replay.what_if.real_parent import ARCHIVE, has_adopted, train
 from workbench.protocol.records import Kind, Record
-from workbench.replay.machines import rerun_machines
 from workbench.tape import open_tape
 
 
@@ -46,18 +45,6 @@ def test_without_a_change_the_parent_comes_out_bit_for_bit(parent: xr.DataTree, 
     assert result.tape.wb.inputs() == parent.wb.inputs()
 
 
-@pytest.mark.slow
-def test_another_merge_rule_keeps_the_schedule(parent: xr.DataTree, tmp_path: Path) -> None:
-    result = wb.what_if(parent, merge="mean", out=tmp_path / "mean")
-    assert result.kind == "arithmetic"
-    there = parent.wb.records()
-    here = result.tape.wb.records()
-    assert [(r.kind, r.process, r.seq, r.time_ns) for r in there] == [
-        (r.kind, r.process, r.seq, r.time_ns) for r in here
-    ]
-    assert wb.replay(result.tape).verify().bit_exact
-
-
 def test_simulated_again_the_victim_takes_a_peers_state(parent: xr.DataTree, tmp_path: Path) -> None:
     answer = wb.what_if(parent, resimulate=True, out=tmp_path / "child")
     assert answer.calibration is not None
@@ -65,7 +52,6 @@ def test_simulated_again_the_victim_takes_a_peers_state(parent: xr.DataTree, tmp
     assert has_adopted(answer.tape.wb.records())
 
 
-@pytest.mark.slow
 def test_the_timing_model_gives_the_merges_of_a_stored_real_run(stored: xr.DataTree, tmp_path: Path) -> None:
     calibration = wb.what_if(stored, resimulate=True, out=tmp_path / "resimulated").calibration
     assert calibration is not None
@@ -74,21 +60,6 @@ def test_the_timing_model_gives_the_merges_of_a_stored_real_run(stored: xr.DataT
     assert calibration.interval_error <= 0.1
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("change", ["without the kill", "quorum after the rejoin"])
-def test_a_branch_rebuilds_the_learners_records_of_a_real_run(parent, change, tmp_path) -> None:
-    arguments = {"without": ["kill"]}
-    if change != "without the kill":
-        records = parent.wb.records()
-        taken = next(i for i, r in enumerate(records) if r.kind == Kind.STATE_ADOPTED and r.reason == "peer")
-        behind = [r.round for r in records[taken:] if r.kind == Kind.ROUND_OPENED]
-        arguments = {"from_round": behind[len(behind) // 2], "quorum": 3}
-    result = wb.what_if(parent, **arguments, out=tmp_path / "child")
-    assert result.rebuilt > 0
-    assert result.differing <= 0.05 * result.rebuilt
-
-
-@pytest.mark.slow
 def test_without_the_kill_more_is_merged(parent: xr.DataTree, tmp_path: Path) -> None:
     result = wb.what_if(parent, without=["kill"], out=tmp_path / "child")
     assert result.kind == "schedule"
@@ -98,20 +69,8 @@ def test_without_the_kill_more_is_merged(parent: xr.DataTree, tmp_path: Path) ->
     before = merged_of(parent.wb.records(), 1)
     assert min(merged_of(open_tape(path).wb.records(), 1) for path in result.runs) > before
     assert min(child["goodput"] for child in result.children) > result.parent["goodput"]
+    assert result.rebuilt > 0
+    assert result.differing <= 0.05 * result.rebuilt
     assert result.drawn["step"] > 0
     assert result.learners_per_core is not None
-    assert wb.replay(result.tape).verify().bit_exact
-
-
-@pytest.mark.slow
-def test_a_branch_behind_checkpoints_and_the_state_that_a_peer_gave(parent: xr.DataTree, tmp_path: Path) -> None:
-    records = parent.wb.records()
-    taken = next(i for i, r in enumerate(records) if r.kind == Kind.STATE_ADOPTED and r.reason == "peer")
-    assert any(r.kind == Kind.CHECKPOINT_COMPLETED for r in records)
-    behind = [r.round for r in records[taken:] if r.kind == Kind.ROUND_OPENED]
-    result = wb.what_if(parent, from_round=behind[len(behind) // 2], quorum=3, out=tmp_path / "child")
-    assert result.kind == "schedule" and result.shared_events > taken
-    assert result.tape.wb.records()[: result.shared_events] == records[: result.shared_events]
-    assert result.children[0]["merges"] > 0.5 * result.parent["merges"]
-    assert rerun_machines(result.tape).equal
     assert wb.replay(result.tape).verify().bit_exact

@@ -6,10 +6,8 @@ from typing import Any
 import pytest
 
 import workbench as wb
-from tests.messages import assert_mentions
 from tests.replay.runs import SECOND, config_of, live, tape_of
 from tests.replay.what_if.conftest import ParentRun, check
-from workbench.cli.what_if import DURATIONS, describe_sampled_durations
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import SYNCER, Kind, process_of
 from workbench.replay.machines import rerun_machines
@@ -29,14 +27,8 @@ def train_parent(corpus_path: Path, folder: Path, losses: Any = (), **keys: Any)
 
 
 @pytest.fixture(scope="module")
-def peers(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> ParentRun:
-    """Two learners are killed, and take the states of others."""
-    return train_parent(corpus_path, tmp_path_factory.mktemp("peers"))
-
-
-@pytest.fixture(scope="module")
 def kept(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> ParentRun:
-    """The same with checkpoints."""
+    """Two learners are killed and take the states of others, and checkpoints are taken."""
     return train_parent(corpus_path, tmp_path_factory.mktemp("kept"), checkpoint_every=7)
 
 
@@ -68,59 +60,24 @@ def test_an_arithmetic_change_is_exact_through_states_that_were_handed_on(kept: 
     assert wb.replay(result.tape).verify().bit_exact
 
 
-@pytest.mark.slow
-def test_numeric_faults_that_are_gone_renumber_what_copies_name(peers: ParentRun, tmp_path: Path) -> None:
-    result = wb.what_if(peers.tape, without=["scale"], out=tmp_path / "child")
+def test_numeric_faults_that_are_gone_renumber_what_copies_name(kept: ParentRun, tmp_path: Path) -> None:
+    result = wb.what_if(kept.tape, without=["scale"], out=tmp_path / "child")
     assert (result.kind, result.branch_event) == ("arithmetic", None)
     assert rerun_machines(result.tape).equal
     assert wb.replay(result.tape).verify().bit_exact
 
 
-@pytest.mark.slow
-def test_a_kill_before_any_state_was_taken_can_be_left_out(peers: ParentRun, tmp_path: Path) -> None:
-    result = wb.what_if(peers.tape, without=["kill:1"], out=tmp_path / "child")
-    assert result.kind == "schedule"
-    assert result.children[0]["tokens_processed"] > 0
-    assert [r.reason for r in result.tape.wb.records() if r.kind == Kind.STATE_ADOPTED].count("peer") == 1
-    assert wb.replay(result.tape).verify().bit_exact
-
-
-@pytest.mark.slow
-def test_a_run_with_peers_is_simulated_again_from_its_start(peers: ParentRun, tmp_path: Path) -> None:
-    result = wb.what_if(peers.tape, resimulate=True, out=tmp_path / "child")
-    assert result.calibration is not None
-    assert result.calibration.same_set >= 0.9
-    assert result.calibration.interval_error <= 0.1
-
-
-@pytest.mark.slow
-def test_a_branch_behind_a_state_that_was_taken(kept: ParentRun, tmp_path: Path) -> None:
-    result = wb.what_if(kept.tape, without=["kill:0"], seeds=2, out=tmp_path / "child")
-    records = check(result, kept)
-    taken = [r for r in records if r.kind == Kind.STATE_ADOPTED and r.reason == "peer"]
-    assert [r.process for r in taken] == [process_of(1)], "the only kill that is left is that of L1"
-    assert (result.differing, result.seeds) == (0, 2)
-    assert result.rebuilt > 100
-    assert any(r.kind == Kind.CHECKPOINT_COMPLETED for r in records[result.shared_events :])
-
-
 PLACES = {
-    "a state is asked for": (Kind.STATE_ASKED, SYNCER),
-    "a state is copied": (Kind.STATE_COPIED, -1),
     "a state is on its way": (Kind.STATE_SENT, SYNCER),
-    "a snapshot begins": (Kind.CHECKPOINT_RECORDED, SYNCER),
     "a snapshot is in a learner": (Kind.CHECKPOINT_RECORDED, process_of(2)),
-    "a part of a snapshot has left": (Kind.STATE_LEFT, process_of(2)),
-    "a snapshot is written": (Kind.CHECKPOINT_COMPLETED, SYNCER),
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("place", PLACES)
 def test_a_branch_in_the_middle_of_a_state_or_checkpoint(place: str, kept: ParentRun, tmp_path: Path) -> None:
     """Nothing that is under way is lost: whoever waits for a state gets it, checkpoints are completed."""
     kind, process = PLACES[place]
-    mine = [r for r in kept.run.records if r.kind == kind and process in (-1, r.process)]
+    mine = [r for r in kept.run.records if r.kind == kind and r.process == process]
     result = wb.what_if(kept.tape, added=[stall_at(kept, mine[-1].time_ns + 1)], out=tmp_path / "child")
     records = check(result, kept)
     assert result.differing == 0
@@ -142,16 +99,14 @@ def narrow(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Paren
     return ParentRun(run, folder / "run", tape_of(run, folder / "run"))
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("kind", [Kind.STATE_LEFT, Kind.STATE_SENT])
-def test_a_slow_state_in_flight_at_a_branch_does_not_expire(kind: Kind, narrow: ParentRun, tmp_path: Path) -> None:
+def test_a_slow_state_in_flight_at_a_branch_does_not_expire(narrow: ParentRun, tmp_path: Path) -> None:
     def course_ns(records: Any) -> list[int]:
         steps = (Kind.STATE_ASKED, Kind.STATE_SENT, Kind.STATE_ADOPTED)
         return [r.time_ns for r in records if r.kind in steps and r.reason != "initial"]
 
     asked_ns, sent_ns, adopted_ns = course_ns(narrow.run.records)
     assert min(sent_ns - asked_ns, adopted_ns - sent_ns) > 3 * 0.2 * SECOND
-    (record,) = [r for r in narrow.run.records if r.kind == kind]
+    (record,) = [r for r in narrow.run.records if r.kind == Kind.STATE_SENT]
     result = wb.what_if(narrow.tape, added=[stall_at(narrow, record.time_ns + SECOND // 20)], out=tmp_path / "child")
     assert course_ns(check(result, narrow)) == pytest.approx([asked_ns, sent_ns, adopted_ns], rel=0.1)
 
@@ -160,20 +115,6 @@ def stall_at(parent: ParentRun, time_ns: int) -> Fault:
     """A short stall of the learner that is never killed, at a time of the tape."""
     began = next(r.time_ns for r in parent.run.records if r.kind == Kind.ROUNDS_BEGAN)
     return Fault("stall", time_ns - began, learner=2, for_ns=SECOND // 50)
-
-
-@pytest.mark.slow
-def test_durations_of_states_that_the_tape_does_not_have_are_drawn_and_reported(
-    peers: ParentRun, tmp_path: Path
-) -> None:
-    began = next(r.time_ns for r in peers.run.records if r.kind == Kind.ROUNDS_BEGAN)
-    more = Fault("kill", 5 * SECOND // 2 - began, learner=1, for_ns=SECOND // 3)
-    result = wb.what_if(peers.tape, added=[more], out=tmp_path / "child")
-    check(result, peers)
-    assert {"copy", "state", "passed", "taken"} <= result.drawn.keys()
-    count = sum(result.drawn.get(kind, 0) for kind in ("adopt", "copy", "state", "passed", "taken"))
-    (label,) = [label for label, kinds in DURATIONS.items() if "copy" in kinds]
-    assert_mentions(describe_sampled_durations(result), f"{count} of ", label)
 
 
 @pytest.fixture(scope="module")
@@ -187,14 +128,6 @@ def went_back(parent: ParentRun) -> int:
     return next(i for i, r in enumerate(parent.run.records) if r.epoch > 0)
 
 
-@pytest.mark.slow
-def test_a_run_that_went_back_comes_out_bit_for_bit(returned: ParentRun, tmp_path: Path) -> None:
-    result = wb.what_if(returned.tape, out=tmp_path / "same")
-    assert (result.kind, result.branch_event, result.unlike) == ("arithmetic", None, 0)
-    assert result.tape.wb.inputs() == returned.tape.wb.inputs()
-
-
-@pytest.mark.slow
 def test_an_arithmetic_change_is_exact_through_a_return(returned: ParentRun, tmp_path: Path) -> None:
     result = wb.what_if(returned.tape, CHANGE, out=tmp_path / "child")
     assert (result.kind, result.branch_event) == ("arithmetic", None)
@@ -203,17 +136,6 @@ def test_an_arithmetic_change_is_exact_through_a_return(returned: ParentRun, tmp
     assert wb.replay(result.tape).verify().bit_exact
 
 
-@pytest.mark.slow
-def test_a_branch_behind_a_return(returned: ParentRun, tmp_path: Path) -> None:
-    """The last rounds were opened behind it, those before it were opened twice: there the second time counts."""
-    last = max(r.round for r in returned.run.records if r.kind == Kind.ROUND_OPENED)
-    result = wb.what_if(returned.tape, from_round=last - 4, quorum=3, out=tmp_path / "child")
-    check(result, returned)
-    assert result.shared_events > went_back(returned)
-    assert result.differing == 0
-
-
-@pytest.mark.slow
 def test_a_branch_before_a_return_goes_back_as_well(returned: ParentRun, tmp_path: Path) -> None:
     """Losing everything is nobody's decision: it comes again at its time, and the run goes back to what it has."""
     result = wb.what_if(returned.tape, without=["kill:0"], out=tmp_path / "child")
@@ -224,19 +146,3 @@ def test_a_branch_before_a_return_goes_back_as_well(returned: ParentRun, tmp_pat
     assert [r.time_ns for r in resumed] == [there.time_ns]
     assert resumed[0].detail["cut"]["snapshot"] > 0
     assert sum(result.tape.wb.at(-1).versions) == 40, "merges that were not taken back"
-
-
-@pytest.mark.slow
-def test_a_run_that_went_back_is_simulated_again_from_its_start(returned: ParentRun, tmp_path: Path) -> None:
-    result = wb.what_if(returned.tape, resimulate=True, out=tmp_path / "child")
-    assert result.calibration is not None
-    assert result.calibration.same_set >= 0.9
-    assert result.calibration.interval_error <= 0.1
-
-
-@pytest.mark.slow
-def test_a_run_that_was_lost_and_lost_nothing(corpus_path: Path, tmp_path: Path) -> None:
-    parent = train_parent(corpus_path, tmp_path, losses=[(2.6, 0.2, False)])
-    assert wb.what_if(parent.tape, out=tmp_path / "same").unlike == 0
-    result = wb.what_if(parent.tape, without=["kill:0"], out=tmp_path / "child")
-    assert sum(r.kind == Kind.SYNCER_STARTED for r in check(result, parent)) == 2

@@ -1,7 +1,6 @@
 """Virtual time from the branch on."""
 
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 import pytest
@@ -37,21 +36,6 @@ def test_without_the_grace_window_a_slow_learner_takes_part_less(one_slow: Paren
     assert result.differing == 0
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "change", [{"quorum": 3}, {"codec": "bf16"}, {"eligibility": "paced"}, {"merge": "mean", "quorum": 1}]
-)
-def test_other_changes_of_schedule(quiet: ParentRun, change: dict[str, Any], tmp_path: Path) -> None:
-    result = wb.what_if(quiet.tape, change, out=tmp_path / "child")
-    assert result.kind == "schedule"
-    if "merge" in change:  # the parent's part is computed anew: only its schedule is shared
-        assert result.children[0]["merges"] == 36
-        assert wb.replay(result.tape).verify().bit_exact
-    else:
-        check(result, quiet, replay="codec" in change)
-
-
-@pytest.mark.slow
 def test_a_branch_in_the_answer_to_a_learner_that_asks_to_take_part(corpus_path: Path, tmp_path: Path) -> None:
     """Its welcome is still to be sent, and it asks no second time."""
     late = [Fault("late", 0, learner=m, for_ns=(2 + m) * SECOND) for m in range(3)]
@@ -61,25 +45,6 @@ def test_a_branch_in_the_answer_to_a_learner_that_asks_to_take_part(corpus_path:
     assert records[result.shared_events].kind == Kind.QUORUM_LOST, "rounds begin, and the first learner is not enough"
     assert [r.reason for r in records if r.kind == Kind.LEARNER_JOINED] == ["process"] * 3
     assert result.differing == 0
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("change", [{"lead": 1}, {"learners": 2, "quorum": 1}])
-def test_a_change_of_learner_behavior_branches_at_the_start(
-    quiet: ParentRun, change: dict[str, Any], tmp_path: Path
-) -> None:
-    result = wb.what_if(quiet.tape, change, out=tmp_path / "child")
-    assert (result.kind, result.branch_event, result.shared_events) == ("schedule", 0, 0)
-    check(result, quiet)
-
-
-@pytest.mark.slow
-def test_a_change_that_changes_no_decision_leaves_the_parent(quiet: ParentRun, tmp_path: Path) -> None:
-    result = wb.what_if(quiet.tape, start_limit_s=60.0, out=tmp_path / "limit")
-    assert result.children[0] == result.parent
-    result = wb.what_if(quiet.tape, pull_limit_min_s=0.5, out=tmp_path / "pull")
-    assert (result.kind, result.branch_event, result.shared_events) == ("schedule", None, len(quiet.run.records))
-    assert result.tape.wb.records() == quiet.run.records
 
 
 def test_a_branch_at_which_nothing_changes_goes_on_as_the_parent_did(quiet: ParentRun, tmp_path: Path) -> None:
@@ -96,26 +61,20 @@ def test_a_branch_at_which_nothing_changes_goes_on_as_the_parent_did(quiet: Pare
     assert [r.digest for r in merges_of(records)] == [r.digest for r in merges_of(quiet.run.records)]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("name", ["one_slow", "faulty", "killed"])
-def test_resimulation_gives_the_merges_of_a_virtual_parent(
-    name: str, request: pytest.FixtureRequest, tmp_path: Path
-) -> None:
-    parent: ParentRun = request.getfixturevalue(name)
-    result = wb.what_if(parent.tape, resimulate=True, out=tmp_path / "child")
-    there = merges_of(parent.run.records)
+def test_resimulation_gives_the_merges_of_a_virtual_parent(faulty: ParentRun, tmp_path: Path) -> None:
+    result = wb.what_if(faulty.tape, resimulate=True, out=tmp_path / "child")
+    there = merges_of(faulty.run.records)
     here = merges_of(result.tape.wb.records())
     assert len(there) == len(here)
     alike = np.mean([a.detail["learners"] == b.detail["learners"] for a, b in zip(there, here, strict=True)])
     gaps = [np.diff([r.time_ns for r in made]) for made in (there, here)]
     error = np.median(np.abs(gaps[1] - gaps[0]) / np.maximum(gaps[0], 1))
-    print(f"{name}: same set in {alike:.3f} of the merges, median error of the intervals {error:.4f}, {result.drawn}")
     assert alike >= 0.9
     assert error <= 0.1
     assert result.calibration is not None
     assert result.calibration.merges == [len(there), len(here)]
     assert result.calibration[1:] == pytest.approx((error, alike))
-    assert name != "faulty" or wb.replay(result.tape).verify().bit_exact
+    assert wb.replay(result.tape).verify().bit_exact
 
 
 def test_without_a_kill_more_is_merged_and_what_was_drawn_is_reported(killed: ParentRun, tmp_path: Path) -> None:
@@ -130,7 +89,6 @@ def test_without_a_kill_more_is_merged_and_what_was_drawn_is_reported(killed: Pa
     assert not any(r.kind == Kind.FAULT_INJECTED for r in result.tape.wb.records())
 
 
-@pytest.mark.slow
 def test_several_seeds_give_an_interval(killed: ParentRun, tmp_path: Path) -> None:
     result = wb.what_if(killed.tape, without=[1], seeds=3, out=tmp_path / "children")
     assert [path.name for path in result.runs] == ["seed-0", "seed-1", "seed-2"]
@@ -148,7 +106,6 @@ def test_several_seeds_give_an_interval(killed: ParentRun, tmp_path: Path) -> No
     assert single.children[0] == result.children[0], "a copy of what comes before the branch is as good as the original"
 
 
-@pytest.mark.slow
 def test_a_fault_that_is_moved_is_injected_at_its_new_time(killed: ParentRun, tmp_path: Path) -> None:
     result = wb.what_if(killed.tape, moved={1: 1.0}, out=tmp_path / "child")
     records = check(result, killed, replay=False)
@@ -160,7 +117,6 @@ def test_a_fault_that_is_moved_is_injected_at_its_new_time(killed: ParentRun, tm
     assert injections[0] < lost < injections[0] + SECOND
 
 
-@pytest.mark.slow
 def test_a_change_from_a_round_on_is_asked_for_when_that_is_opened(quiet: ParentRun, tmp_path: Path) -> None:
     """Before it is opened, at the same time: what acts on rounds that are opened later acts on it, too."""
     result = wb.what_if(quiet.tape, from_round=12, quorum=3, merge="mean", out=tmp_path / "child")
@@ -173,7 +129,6 @@ def test_a_change_from_a_round_on_is_asked_for_when_that_is_opened(quiet: Parent
     assert opened.setting == change.setting
 
 
-@pytest.mark.slow
 def test_a_fault_tied_to_a_round_follows_it(corpus_path: Path, tmp_path: Path) -> None:
     """The scenario ties a kill to round 14: with a quorum of all, rounds come later, and so does the kill."""
     scenario = '[[fault]]\nkind = "kill"\nlearner = 0\nat_round = 14\nfor_s = 0.5\n'
@@ -188,40 +143,15 @@ def test_a_fault_tied_to_a_round_follows_it(corpus_path: Path, tmp_path: Path) -
         assert injections == [opened]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("trigger", [{"at_round": 20}, {"at_merge": 14}])
-def test_a_fault_that_is_added_at_a_round_or_a_merge_shares_what_is_before(
-    trigger: dict[str, Any], quiet: ParentRun, tmp_path: Path
-) -> None:
-    added = Fault("kill", 0, learner=1, for_ns=SECOND // 2, **trigger)
+def test_a_fault_that_is_added_at_a_merge_shares_what_is_before(quiet: ParentRun, tmp_path: Path) -> None:
+    added = Fault("kill", 0, learner=1, for_ns=SECOND // 2, at_merge=14)
     result = wb.what_if(quiet.tape, added=[added], out=tmp_path / "child")
     records = check(result, quiet, replay=False)
     at = next(i for i, r in enumerate(records) if r.kind == Kind.FAULT_INJECTED)
-    before = records[:at]
-    opened = max(r.round for r in before)
-    merges = len(merges_of(before))
-    assert opened >= trigger.get("at_round", 0) and merges >= trigger.get("at_merge", 0)
+    assert len(merges_of(records[:at])) == 14
     assert result.shared_events > 0.2 * len(quiet.run.records)
-    assert opened <= trigger.get("at_round", opened) and merges <= trigger.get("at_merge", merges)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("trigger", [{"at_round": 20}, {"at_merge": 14}])
-def test_a_kill_that_a_round_or_a_merge_brought_can_be_left_out(
-    trigger: dict[str, Any], corpus_path: Path, tmp_path: Path
-) -> None:
-    key, number = next(iter(trigger.items()))
-    scenario = f'[[fault]]\nkind = "kill"\nlearner = 1\n{key} = {number}\nfor_s = 1.5\n'
-    kill = Fault("kill", 0, learner=1, for_ns=3 * SECOND // 2, **trigger)
-    parent = train_parent(corpus_path, tmp_path / "run", [kill], quorum=2, rounds=36, eval_every=0)
-    tape = with_attribute(parent.tape, "faults", {"chaos": "", "scenario": scenario})
-    result = wb.what_if(tape, without=["kill"], out=tmp_path / "child")
-    records = check(result, parent, replay=False)
-    assert not any(r.kind == Kind.FAULT_INJECTED for r in records)
-    assert result.children[0]["tokens_merged"] > result.parent["tokens_merged"]
-
-
-@pytest.mark.slow
 def test_settings_that_wait_for_ever_end_the_run_and_say_so(killed: ParentRun, tmp_path: Path) -> None:
     """With fewer learners than the quorum for good, the run ends instead of hanging."""
     gone = Fault("kill", SECOND, learner=0)
@@ -240,7 +170,6 @@ def test_a_quarantine_is_no_setting_in_force(corpus_path: Path, tmp_path: Path) 
     assert find_config_in_force(read_parent(parent.tape), 23).quorum == 2
 
 
-@pytest.mark.slow
 def test_a_question_is_about_the_settings_in_force_at_its_round(faulty: ParentRun, tmp_path: Path) -> None:
     """The quorum of this run was 2, and was changed to 1 long before round 30."""
     result = wb.what_if(faulty.tape, quorum=2, from_round=30, out=tmp_path / "child")

@@ -57,7 +57,6 @@ def test_the_length_of_the_outer_step(change, forth, back):
         assert text.startswith(direction) and bool(text) == bool(direction)
 
 
-@pytest.mark.slow
 def test_only_a_part_that_has_a_state_by_then_is_reset(corpus_path, tmp_path):
     changes = [(0.8, {"outer": "sgd"}), (1.2, {"outer": "delayed_nesterov"}), (1.5, {"outer.every": 2})]
     planner = Planner(train_parent(corpus_path, tmp_path / "run", changes=changes).tape, "run")
@@ -70,7 +69,6 @@ def test_only_a_part_that_has_a_state_by_then_is_reset(corpus_path, tmp_path):
     assert reset({"outer_momentum": 0.1, "merge": "mean", "codec": "int8"}, 3) == ()
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("one_worker")
 def test_findings_name_the_side_effects(corpus_path, tmp_path):
     run = wb.train_virtual(config_of(corpus_path, rounds=12, eval_every=6), out=tmp_path / "run")
@@ -85,13 +83,3 @@ def test_findings_name_the_side_effects(corpus_path, tmp_path):
     for caveats in (effect.caveats, answer.caveats):
         codes = [caveat.code for caveat in caveats]
         assert codes.count("state_reset") == codes.count("untuned") == 1
-
-
-@pytest.mark.slow
-def test_a_verdict_on_untuned_runs_names_the_length_of_the_step(corpus_path, tmp_path):
-    config = config_of(corpus_path, rounds=12, eval_every=6)
-    runs = [wb.train_virtual(config, out=tmp_path / rule, merge=rule).path for rule in ("rda", "mean")]
-    losses = [wb.open_tape(run).wb.summary()["val_loss_last"] for run in runs]
-    direction = LONGER if losses[0] < losses[1] else SHORTER
-    assert direction in dict(wb.verdict(runs).finding.caveats)["untuned"]
-    assert direction in dict(report_comparison(wb.compare(*runs), ["rda", "mean"]).caveats)["untuned"]

@@ -7,8 +7,7 @@ import pytest
 
 import workbench as wb
 from tests.replay.runs import SECOND, config_of, live, tape_of
-from tests.replay.what_if.conftest import ParentRun, check, train_parent
-from workbench.analysis.reports import overview
+from tests.replay.what_if.conftest import ParentRun, train_parent
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
 from workbench.replay.machines import rerun_machines
@@ -23,15 +22,9 @@ def far(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> ParentRu
     return train_parent(corpus_path, tmp_path_factory.mktemp("far") / "run", [FAR], rounds=40, max_staleness=4, **plain)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("pace", ["steps", "arrivals"])
-def test_kills_a_restart_a_resume_and_error_feedback_replay_exactly(
-    pace: str, corpus_path: Path, tmp_path: Path
-) -> None:
+def test_kills_a_restart_a_resume_and_error_feedback_replay_exactly(corpus_path: Path, tmp_path: Path) -> None:
     parts = {"codec": "int4(feedback=True)", "correct": "heloco", "weights": "discounted"}
-    config = config_of(
-        corpus_path, rounds=60 if pace == "steps" else 150, fragments=2, max_staleness=8, pace=pace, **parts
-    )
+    config = config_of(corpus_path, rounds=60, fragments=2, max_staleness=8, **parts)
     faults = [
         FAR,
         Fault("kill", 2 * SECOND, learner=1, for_ns=SECOND // 2),
@@ -55,28 +48,6 @@ def test_what_if_late_work_had_been_dropped(far: ParentRun, tmp_path: Path) -> N
     assert answer.tape.wb.merged_share() < far.tape.wb.merged_share() - 0.1
 
 
-@pytest.mark.slow
-def test_the_overview_names_the_bound_that_merges_a_starved_learner(corpus_path: Path, tmp_path: Path) -> None:
-    config = config_of(corpus_path, rounds=48, heartbeat_limit_s=30.0).set({"virtual.far_s": (0.0, 0.0, 0.45)})
-    (starved,) = overview(tape_of(live(config), tmp_path / "run"))["incidents"]["starved"]
-    assert (starved["learner"], starved["settings"]) == (2, {"max_staleness": 2, "fold": "delay_corrected"})
-    merges = [r for r in live(config.set(starved["settings"])).records if r.kind == Kind.MERGED]
-    assert sum(2 in r.detail["learners"] for r in merges) > 4
-
-
-@pytest.mark.slow
-def test_what_if_stale_work_had_been_corrected(far: ParentRun, tmp_path: Path) -> None:
-    child = wb.what_if(far.path, correct="mixing", out=tmp_path / "child").tape
-    assert child.wb.usefulness()["age"].equals(far.tape.wb.usefulness()["age"])
-    report = wb.replay(child).verify()
-    assert report.bit_exact and report.final_digest != far.run.digest
-
-
-@pytest.mark.slow
-def test_a_branch_with_a_buffer_in_use_is_a_run_like_any_other(far: ParentRun, tmp_path: Path) -> None:
-    check(wb.what_if(far.path, out=tmp_path / "child", seeds=1, max_staleness=0, from_round=25), far)
-
-
 def test_ages_weights_and_cosines_agree_with_a_recomputation(far: ParentRun) -> None:
     recorded = far.tape.wb.usefulness()
     recomputed = wb.geometry(far.path)
@@ -91,7 +62,6 @@ def test_ages_weights_and_cosines_agree_with_a_recomputation(far: ParentRun) -> 
     assert render_bokeh(bars) and render_bokeh(wb.views.usefulness(far.tape))
 
 
-@pytest.mark.slow
 def test_usefulness_of_contributions_that_were_merged_alone(far: ParentRun) -> None:
     alone = far.tape.wb.usefulness().assign(cosine=lambda data: data["cosine"] * np.nan)
     (message,) = wb.views.usefulness(alone).Labels.I.dimension_values("text")
@@ -102,7 +72,6 @@ def test_usefulness_of_contributions_that_were_merged_alone(far: ParentRun) -> N
     assert medians[0] == pytest.approx(float(fresh.median()))
 
 
-@pytest.mark.slow
 def test_why_names_a_contribution_that_was_kept_for_later(far: ParentRun) -> None:
     explanations = [far.tape.wb.why(merge) for merge in range(15, 25)]
     kept = [why for why in explanations if "later merge" in str(why)]

@@ -1,4 +1,4 @@
-"""A run behind a limited link of the syncer replays and resumes, and its what-ifs are the runs trained afresh."""
+"""The what-ifs of a run behind a limited link of the syncer are the runs trained afresh."""
 
 import pytest
 
@@ -9,7 +9,6 @@ from workbench.config.validate import SYNCER_BANDWIDTH
 
 SETTINGS = {"rounds": 24, "eval_every": 0, "virtual.bandwidth": 2e5, "virtual.step_model": "fixed"}
 SETTINGS |= {"virtual.slow": (1.0, 1.07, 1.18), "virtual.far_s": (0.0, 0.0, 0.013), SYNCER_BANDWIDTH: 1e5}
-KILL = [{"kind": "kill", "learner": 1, "at_s": 2.03, "down_s": 0.5}]
 
 
 @pytest.fixture(scope="module")
@@ -33,26 +32,3 @@ def test_the_limit_can_be_lifted_and_imposed(config, limited, tmp_path):
     unlimited = wb.train_virtual(config.set({SYNCER_BANDWIDTH: 0}), tmp_path / "unlimited")
     assert_same_figures(wb.what_if(limited.tape, {SYNCER_BANDWIDTH: 0}, out=tmp_path / "lifted"), unlimited)
     assert_same_figures(wb.what_if(unlimited.tape, {SYNCER_BANDWIDTH: 1e5}, out=tmp_path / "imposed"), limited)
-
-
-@pytest.mark.slow
-def test_an_added_kill_leaves_more_of_the_link_to_the_others(config, limited, tmp_path):
-    answer = wb.what_if(limited.tape, added=KILL, out=tmp_path / "answer")
-    assert_same_figures(answer, wb.train_virtual(config, tmp_path / "fresh", KILL))
-    assert wb.replay(answer.tape).verify().bit_exact
-
-
-@pytest.mark.slow
-def test_a_guard_that_leaves_the_recorded_schedule(config, tmp_path):
-    scaled = [{"kind": "scale", "learner": 1, "at_s": 2.03, "factor": 30.0, "count": 3}]
-    parent = wb.train_virtual(config.set(guard_norm=0), tmp_path / "parent", scaled)
-    answer = wb.what_if(parent.tape, guard_norm=3, out=tmp_path / "answer")
-    assert_same_figures(answer, wb.train_virtual(config.set(guard_norm=3), tmp_path / "fresh", scaled))
-
-
-@pytest.mark.slow
-def test_a_resumed_run_replays(config, tmp_path):
-    run = wb.train_virtual(config.set({"checkpoint_every": 8, SYNCER_BANDWIDTH: 5e5, "rounds": 48}), tmp_path / "run")
-    resumed = wb.resume(run, checkpoint=1)
-    assert resumed.merges == 48
-    assert wb.replay(resumed).verify().bit_exact

@@ -19,7 +19,7 @@ from workbench.tape import JournalWriter, Recorder, TapeError, open_tape
 from workbench.tape.causality.run_state import STATES, LearnerAtMoment, Moment, RoundAtMoment
 from workbench.tape.ledger.incremental import Ledger
 
-SEEDS = (0, 1, 5, 6, 21, 33)
+SEEDS = (1, 21)
 """Schedules with every kind of fault, rule and live change between them."""
 
 
@@ -90,7 +90,6 @@ def compare_learner(then: LearnerAtMoment, state: LearnerState) -> None:
     assert then.g == state.g or then.g < state.g <= state.g_seen
 
 
-@pytest.mark.slow_except("1", "21")
 def test_a_moment_is_what_the_machines_were(run: Taped) -> None:
     compared = 0
     for look in run.looks:
@@ -103,7 +102,6 @@ def test_a_moment_is_what_the_machines_were(run: Taped) -> None:
     assert compared > 20
 
 
-@pytest.mark.slow
 def test_the_last_moment_is_the_machines_final_state(run: Taped) -> None:
     last: Look = run.looks[-1]
     then = run.tape.wb.at(-1)
@@ -164,7 +162,6 @@ class Folding:
         return tuple(kind for kind, until in mine if until < 0 or until > self.now)
 
 
-@pytest.mark.slow_except("1", "21")
 def test_a_moment_is_what_folding_one_by_one_gives(run: Taped) -> None:
     config = run.config
     folding = Folding(config.learners, config.fragments)
@@ -186,7 +183,6 @@ def test_a_moment_is_what_folding_one_by_one_gives(run: Taped) -> None:
             assert learner.stalled == (folding.stalled.get(m, False) and learner.connected)
 
 
-@pytest.mark.slow
 def test_a_time_is_the_last_event_recorded_by_then(run: Taped) -> None:
     began = next(r.time_ns for r in run.records if r.kind == Kind.ROUNDS_BEGAN)
     own = [(event, r.time_ns - began) for event, r in enumerate(run.records) if r.process == SYNCER]

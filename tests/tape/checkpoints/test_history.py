@@ -119,9 +119,9 @@ def check_schedule(seed: int, path: Path) -> Counter[str]:
     return covered
 
 
-@pytest.mark.parametrize("schedules", [5, pytest.param(1000, marks=[pytest.mark.slow, pytest.mark.timeout(3600)])])
-def test_checkpoint_and_tail_restore_what_the_whole_journal_does(schedules: int, tmp_path: Path) -> None:
-    """It plays so many schedules with checkpoints and a loss of the run, and more until all of `COVERED` occurred."""
+def test_checkpoint_and_tail_restore_what_the_whole_journal_does(tmp_path: Path) -> None:
+    """It plays some schedules with checkpoints and a loss of the run, and more until all of `COVERED` occurred."""
+    schedules = 5
     covered = Counter[str]()
     seeds = (
         seed

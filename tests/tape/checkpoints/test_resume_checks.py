@@ -154,7 +154,6 @@ REFUSED: dict[str, tuple[Damage, str]] = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("real_processes")
 @pytest.mark.parametrize("clock", ["virtual", "real"])
 @pytest.mark.parametrize("case", REFUSED)
@@ -172,7 +171,6 @@ def test_a_refused_resume_leaves_the_run_folder_unchanged(
     assert all_of(run) == before
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("real_processes")
 def test_a_checkpoint_that_is_asked_for_and_is_not_there_changes_nothing(real: Path, tmp_path: Path) -> None:
     run = tmp_path / "run"
