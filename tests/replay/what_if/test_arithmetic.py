@@ -8,6 +8,7 @@ import pytest
 import workbench as wb
 from tests.replay.runs import SECOND, live
 from tests.replay.what_if.conftest import ParentRun, train_parent
+from workbench.config.stored_keys import with_stored_keys
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
 from workbench.replay.machines import rerun_machines
@@ -143,7 +144,10 @@ def test_arithmetic_from_a_round_on_shares_what_is_before_and_keeps_the_schedule
     assert at is not None and result.shared_events == at > 0
     assert here[:at] == there[:at], "bit for bit"
     change = here[at]
-    assert (change.kind, change.detail) == (Kind.SETTING_CHANGED, {"values": FROM[name], "who": "what-if"})
+    assert (change.kind, change.detail) == (
+        Kind.SETTING_CHANGED,
+        {"values": with_stored_keys(FROM[name]), "who": "what-if"},
+    )
     changed = [r for r in here if r.kind in (Kind.SETTING_CHANGED, Kind.SETTING_APPLIED)]
     kept = [r for r in there if r.kind in (Kind.SETTING_CHANGED, Kind.SETTING_APPLIED)]
     rows = [

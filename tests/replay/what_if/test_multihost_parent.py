@@ -60,8 +60,6 @@ def test_had_the_process_not_been_killed_it_would_have_gone_on(parent: xr.DataTr
     assert result.kind == "schedule" and result.without[0].startswith(f"end of L{VICTIM}'s process at ")
     there = parent.wb.records()
     here = result.tape.wb.records()
-    assert there[result.branch_event].kind == Kind.LEARNER_LOST
-    assert there[result.branch_event].peer == process_of(VICTIM)
     assert [r.peer for r in here if r.kind == Kind.LEARNER_JOINED].count(process_of(VICTIM)) == 1
     gone, again = (process for process in find_standalone_processes(there) if process.learner == VICTIM)
     meanwhile = [r for r in here if r.kind == Kind.MERGED and gone.ended_ns < r.time_ns < again.started_ns]

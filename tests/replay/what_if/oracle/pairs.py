@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from tests.replay.runs import SECOND, SMALL, config_of
 from workbench.config import ConfigError, RunConfig
 from workbench.config.sizes import parameters_of
+from workbench.config.stored_keys import stored_key
 from workbench.faults.kinds import FAULTS, Fault
 from workbench.faults.tables import parse_fault
 from workbench.virtual.fuzz.long_rounds import LongRoundRegime
@@ -163,8 +164,10 @@ def parent_config(name: str, corpus: Path, seed: int) -> RunConfig:
 
 def draw_pairs(count: int, seed: int) -> list[RunAndChange]:
     subjects = [*SUBJECTS, *REPEATED * count][:count]
+    # Stored keys never change, so the pairs stay those of docs/results/what-if-errors.md.
     return [
-        _draw(subject, Random(f"{seed} {subject} {subjects[:i].count(subject)}")) for i, subject in enumerate(subjects)
+        _draw(subject, Random(f"{seed} {stored_key(subject)} {subjects[:i].count(subject)}"))
+        for i, subject in enumerate(subjects)
     ]
 
 
