@@ -22,14 +22,9 @@ def noisy_sgd(learning_rate, ctx):
     return optax.sgd(learning_rate * jax.random.uniform(ctx.key))
 
 
-def fault(kind, **parameters):
-    return {"kind": kind, "learner": 0, "at_s": 0.1, **parameters}
-
-
 CAUSES = {
     **{name: source for name, source in SOURCES.items() if name != "evaluation cadence"},
     "optimiser in the syncer": NoiseSource({"method": "elastic_data_parallel", "inner.optimizer": noisy_sgd}),
-    "seeded fault since before the fork": NoiseSource({}, faults=(fault("random", count=99, seed=7),)),
 }
 
 

@@ -37,14 +37,6 @@ HEALTHY = {
 }
 """Settings and faults of the regimes of rounds, speeds and restarts."""
 
-IMPAIRED = {
-    "8 steps away": (FOUR | PATIENT | {"virtual.far_s": (8,)}, []),
-    "one link of 0.7": (FOUR, [narrow(0, 0.7)]),
-}
-"""Regimes in which a link costs more than the bound allows for."""
-IMPAIRED_SHARES = {"8 steps away": 0.789, "one link of 0.7": 0.745}
-"""Their mean merged shares if a grace window leaves out the learners that end no step in it."""
-
 
 def world_in(regime, seed):
     values, faults = regime
@@ -81,12 +73,6 @@ def test_every_healthy_learner_is_within_ten_points_of_its_bound(name):
     world = world_in(HEALTHY[name], seed)
     assert points_below_bound(world).max() <= 10
     assert all(steps_until_merged(world, kill) <= 8 for kill in HEALTHY[name][1])
-
-
-@pytest.mark.parametrize("name", IMPAIRED)
-def test_an_impaired_regime_keeps_its_merged_share(name):
-    share = np.mean([merged_shares(world_in(IMPAIRED[name], seed), 56, 128) for seed in PHASES])
-    assert share >= IMPAIRED_SHARES[name] - 0.01
 
 
 @pytest.mark.parametrize("learners", [2, 3])

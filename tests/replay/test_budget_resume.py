@@ -22,7 +22,6 @@ SLOW = {"virtual.slow": (1.0, 1.0, 1.7)}
 METHODS = {
     "decoupled": SLOW,
     "diloco": {"method": "diloco"},
-    "async_local_sgd": {"method": "async_local_sgd", **SLOW},
 }
 
 

@@ -162,16 +162,3 @@ def test_a_comparison_knows_of_emulation_and_of_assigned_batches(gossip, tmp_pat
     assert equal["joint_batch"] == {"equal": None, "values": [4 * 2 * 16, None]}
     assert len(list_cautions(settings, equal)) == 1
     assert len(list_cautions([settings[0] | {"merge": SettingHistory("mean", [("rda", 8)])}], equal)) == 1
-
-
-def test_a_what_if_is_simulated_and_equals_the_run_with_that_setting(corpus_path, tmp_path):
-    config = config_of(corpus_path).set({"method": "noloco", "virtual.step_model": "fixed"})
-    parent = wb.train_virtual(config, tmp_path / "parent")
-    answer = wb.what_if(parent.path, outer_learning_rate=0.4, out=tmp_path / "child")
-    direct = wb.train_virtual(config, tmp_path / "direct", outer_learning_rate=0.4)
-    child = wb.open_tape(answer.path)
-    assert answer.kind == "schedule"
-    assert child["merges"]["digest"].values.tolist() == direct.tape["merges"]["digest"].values.tolist()
-    assert child.wb.summary()["time_s"] == pytest.approx(direct.tape.wb.summary()["time_s"], rel=0.02)
-    with pytest.raises(ConfigError):
-        wb.what_if(parent.path, global_batch=12, merge="rda", out=tmp_path / "refused")

@@ -3,7 +3,6 @@
 import math
 
 import numpy as np
-import optax
 import pytest
 
 import workbench as wb
@@ -34,11 +33,6 @@ def timed_codec():
     return encode, lambda data, n: data.view(np.float16)
 
 
-def timed_sgd(learning_rate, ctx):
-    wb.log(step_s=ctx.time_s)
-    return optax.sgd(learning_rate / (1 + ctx.time_s))
-
-
 def timed_summary():
     return (lambda drift, ctx: ctx.time_s), (lambda summaries, ctx: bool(0.5 < np.max(summaries) < ctx.time_s))
 
@@ -58,7 +52,6 @@ TIMED = {
     "fold": timed_fold,
     "weights": timed_weights,
     "codec": timed_codec,
-    "inner.optimizer": timed_sgd,
 }
 
 

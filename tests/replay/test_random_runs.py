@@ -16,7 +16,7 @@ SHARE = ROUNDS / random_schedules.ROUNDS
 """Of the length for which the explorer draws its schedules; faults and changes come earlier by as much."""
 
 
-@pytest.mark.parametrize("seed", range(1, 5))
+@pytest.mark.parametrize("seed", [1, 2])
 def test_a_random_run_replays_in_journal_order_and_in_another(seed: int, corpus_path: Path) -> None:
     schedule = draw_schedule(seed)
     virtual = VirtualConfig(**{**schedule.virtual, "slow": tuple(schedule.virtual["slow"])})

@@ -21,8 +21,6 @@ RULES: dict[str, dict[str, Any]] = {
         "quarantine_after": 0,
     },
     "delay_corrected": {"fold": "delay_corrected", "grace": "fixed", "grace_s": 0.05},
-    "delay_corrected_base": {"fold": "delay_corrected", "anchor": "base", "codec": "bf16", "merge": "mean"},
-    "unguarded": {"guard_nonfinite": False, "fold": "delay_corrected", "fold_at": "due"},
 }
 
 

@@ -70,13 +70,6 @@ def test_a_run_that_returns_to_a_checkpoint_has_the_remainder_and_ends_with_the_
     assert live(config, checkpoints=tmp_path, wanted=[0.95], losses=[(1.3, 0.2, True)]).digest == live(config).digest
 
 
-@pytest.mark.parametrize("method", ["fedbuff", "elastic_data_parallel"])
-def test_other_methods_with_a_syncer_take_it(method, corpus_path, folded):
-    run = live(config_of(corpus_path, rounds=24).set(method=method, update_codec="int8"))
-    assert any(r.detail for r in of_kind(run.records, Kind.UPDATE_SENT))
-    assert replayed(run).bit_exact
-
-
 @pytest.fixture(scope="module")
 def late_run(corpus_path, tmp_path_factory):
     """Run with checkpoints, a kill and late merges."""

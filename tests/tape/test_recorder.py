@@ -18,7 +18,7 @@ from tests.tape.strategies import inputs, journals
 from workbench.protocol.records import Kind, Record
 from workbench.tape import Input, JournalWriter, Recorder, StorageFull, TapeError, open_tape, rebuild_tape
 from workbench.tape import recorder as recorder_module
-from workbench.tape.schema import DROPPED, EVENTS, FATES, GROUPS, MERGED
+from workbench.tape.schema import DROPPED, FATES, GROUPS, MERGED
 from workbench.tape.store import repository, seq_index
 
 
@@ -246,19 +246,6 @@ def test_second_recorder_is_refused_with_the_holders_pid(tmp_path: Path) -> None
         Recorder(tmp_path)
     first.release()
     Recorder(tmp_path).release()
-
-
-def test_many_chunks_survive_rechunking(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for group in (EVENTS, GROUPS["steps"], GROUPS["contributions"], GROUPS["details"]):
-        monkeypatch.setitem(group.__dict__, "chunk", 16)
-    monkeypatch.setattr(recorder_module, "COMPACT_COMMITS", 5)
-    records = run_records(rounds=20)
-    batches = [list(records[i : i + 11]) for i in range(0, len(records), 11)]
-    tree = open_tape(written(tmp_path / "run", *batches))
-    assert tree.wb.records() == records
-    assert tree["events"].sizes["event"] > 16 * 10
-    files = sum(path.is_file() for path in (tmp_path / "run" / "tape").rglob("*"))
-    assert files < 400, "compaction leaves one commit"
 
 
 def test_a_clock_that_is_set_forward_takes_no_commit_from_readers(

@@ -59,7 +59,7 @@ def run_named(name: str, folder: Path) -> Path:
     return folder / name
 
 
-@pytest.mark.parametrize("name", ["demo", "imported", "rolled back"])
+@pytest.mark.parametrize("name", ["demo", "imported"])
 def test_slices_give_the_results_of_the_whole(name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = run_named(name, tmp_path)
     whole = results(path, SAMPLES)

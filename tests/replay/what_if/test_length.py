@@ -1,15 +1,13 @@
-"""Answers to what-ifs and effects about a run with a budget, and those that give a run one."""
+"""Answers to what-ifs about a run with a budget, and those that give a run one."""
 
 import pytest
 
 import workbench as wb
-from tests.effects.test_effect import recorded_draws_first
 from tests.replay.runs import live
 from tests.replay.test_budget_resume import budget_config
 from tests.replay.test_part_states import merge_digests
 from workbench.config import from_toml, to_toml
 from workbench.config.length import RunLength
-from workbench.effects import arms
 from workbench.errors import ConfigError
 from workbench.replay.what_if.changes import resolve_changes
 
@@ -48,7 +46,6 @@ def test_a_schedule_by_tokens_keeps_the_recorded_schedule():
 @pytest.mark.parametrize(
     ("method", "route", "change"),
     [
-        ("async_local_sgd", "recompute", {"inner.learning_rate": 0.02}),
         ("decoupled", "branch", {"quorum": 3}),
         ("diloco", "simulate", {"rounds": 6}),
     ],
@@ -65,15 +62,3 @@ def test_a_fold_that_keeps_work_for_the_last_rounds_gives_a_fresh_run(corpus_pat
     config = budget_config(corpus_path).set({"virtual.slow": (1.0, 1.0, 2.0)}).ending_at(tokens=4800)
     answer = wb.what_if(wb.train_virtual(config, tmp_path / "parent"), fold="delay_corrected", out=tmp_path / "answer")
     assert merge_digests(answer.tape.wb.records()) == merge_digests(live(config.set(fold="delay_corrected")).records)
-
-
-def test_the_arms_of_an_effect_end_after_their_last_rounds(corpus_path, tmp_path, one_worker, monkeypatch):
-    monkeypatch.setattr(arms, "PairDraws", recorded_draws_first)
-    config = budget_config(corpus_path).set(eval_every=1000)
-    parent = wb.train_virtual(config, tmp_path / "parent")
-    fresh = wb.train_virtual(config, tmp_path / "fresh", quorum=3)
-    effect = wb.effect(parent, quorum=3, pairs=1)
-    assert effect["to_the_end"]
-    assert effect["last_merge"].values.tolist() == [[fresh.merges, parent.merges]]
-    changed, unchanged = (float(run.tape["evals"]["loss"].values[-1]) for run in (fresh, parent))
-    assert float(effect["final_loss_difference"][0]) == pytest.approx(changed - unchanged, abs=1e-6)

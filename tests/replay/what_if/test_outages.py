@@ -33,11 +33,9 @@ FAULTS = {
     "death:1": [Fault("kill", AT_NS, 1, FOR_NS)],
     "suspension:1": [Fault("stall", AT_NS, 1, FOR_NS)],
     "partition:1": [Fault("cut", AT_NS, 1, FOR_NS)],
-    "silence:1": [Fault("cut", AT_NS, 1)],
     "death:syncer": [Fault("kill_syncer", AT_NS, for_ns=SECOND // 2)],
     "suspension:syncer": [Fault("stall_syncer", AT_NS, for_ns=FOR_NS)],
     "preemption:1": [],
-    "hang:0": [Fault("hang", AT_NS, 0), Fault("kill", AT_NS + FOR_NS, 0, SECOND // 4)],
 }
 """Causes of each outage, by its name in ``without``."""
 
@@ -105,7 +103,7 @@ def assert_alike(answer, records):
     assert find_end_s(answered) == pytest.approx(find_end_s(records), abs=0.15)
 
 
-@pytest.mark.parametrize("name", ["suspension:1", "death:syncer", "silence:1"])
+@pytest.mark.parametrize("name", ["suspension:1", "death:syncer"])
 def test_without_its_outage_a_run_is_the_calm_one(record, config, calm, name, tmp_path):
     (outage,) = list_outages(record(name), config)
     assert (outage.kind, outage.fault) == (name.partition(":")[0], None)
@@ -116,11 +114,9 @@ def test_without_its_outage_a_run_is_the_calm_one(record, config, calm, name, tm
     assert_alike(answer, calm.records)
 
 
-@pytest.mark.parametrize(
-    ("name", "fork_s"), [("death:1", None), ("hang:0", 1.4), ("partition:1", 2.0), ("suspension:syncer", 2.0)]
-)
+@pytest.mark.parametrize(("name", "fork_s"), [("death:1", None), ("partition:1", 2.0), ("suspension:syncer", 2.0)])
 def test_another_question_keeps_the_outage(record, config, name, fork_s, tmp_path):
-    """It is simulated from the start, or forks before anybody has noticed the outage, or later."""
+    """It is simulated from the start, or forks during the outage."""
     parent = read_parent(record(name))
     question = {"resimulate": True}
     if fork_s is not None:

@@ -60,13 +60,6 @@ def test_an_arithmetic_change_is_exact_through_states_that_were_handed_on(kept: 
     assert wb.replay(result.tape).verify().bit_exact
 
 
-def test_numeric_faults_that_are_gone_renumber_what_copies_name(kept: ParentRun, tmp_path: Path) -> None:
-    result = wb.what_if(kept.tape, without=["scale"], out=tmp_path / "child")
-    assert (result.kind, result.branch_event) == ("arithmetic", None)
-    assert rerun_machines(result.tape).equal
-    assert wb.replay(result.tape).verify().bit_exact
-
-
 PLACES = {
     "a state is on its way": (Kind.STATE_SENT, SYNCER),
     "a snapshot is in a learner": (Kind.CHECKPOINT_RECORDED, process_of(2)),

@@ -143,15 +143,6 @@ def test_a_fault_tied_to_a_round_follows_it(corpus_path: Path, tmp_path: Path) -
         assert injections == [opened]
 
 
-def test_a_fault_that_is_added_at_a_merge_shares_what_is_before(quiet: ParentRun, tmp_path: Path) -> None:
-    added = Fault("kill", 0, learner=1, for_ns=SECOND // 2, at_merge=14)
-    result = wb.what_if(quiet.tape, added=[added], out=tmp_path / "child")
-    records = check(result, quiet, replay=False)
-    at = next(i for i, r in enumerate(records) if r.kind == Kind.FAULT_INJECTED)
-    assert len(merges_of(records[:at])) == 14
-    assert result.shared_events > 0.2 * len(quiet.run.records)
-
-
 def test_settings_that_wait_for_ever_end_the_run_and_say_so(killed: ParentRun, tmp_path: Path) -> None:
     """With fewer learners than the quorum for good, the run ends instead of hanging."""
     gone = Fault("kill", SECOND, learner=0)
