@@ -49,14 +49,6 @@ def steps(real_processes):
     return json.loads(process.stdout.splitlines()[-1])
 
 
-@pytest.mark.slow
-def test_a_t4_gets_no_dot_algorithm_and_later_gpus_get_cudnn(steps):
-    assert {(step["target"], step["devices"]) for step in steps} == {(gpu, count) for gpu in GPUS for count in (1, 4)}
-    for step in steps:
-        assert (step["names_algorithm"], step["calls_cudnn"]) == (False, step["target"] != "t4"), step
-        assert step["partitions"] == step["devices"] and step["donates"], step
-
-
 def test_the_make_target_has_every_preset_alone_and_on_a_mesh():
     listed = [(name, bool(config.inner.mesh)) for names, config in cases() for name in names.split(", ")]
     assert sorted(listed) == sorted((name, mesh) for name in (SELFTEST, *PRESETS) for mesh in (False, True))

@@ -74,7 +74,6 @@ def test_the_attention_kernel_costs_seven_products_in_each_block_that_it_visits(
     assert counted.seconds[KERNELS] == sequences * head_count * blocks * 7 * 2 * 512 * 512 * padded_size
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("target", "mesh", "compiled_gib"), [("v6e", "", 25.9), ("v5e", "data=4", 14.0)])
 def test_memory_is_near_that_which_the_tpu_compiler_assigned(target, mesh, compiled_gib):
     """docs/results/benchmarks.md says where the compiler's figures come from."""
@@ -82,7 +81,6 @@ def test_memory_is_near_that_which_the_tpu_compiler_assigned(target, mesh, compi
     assert estimate_step(config, TARGETS[target]).memory / GIB == pytest.approx(compiled_gib, rel=0.12)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("published", PUBLISHED.values(), ids=PUBLISHED)
 def test_the_range_of_utilisation_contains_what_google_measured(published):
     model = published.config.model

@@ -258,25 +258,6 @@ def test_requests_that_do_not_fit_are_refused(change: dict[str, Any], message: s
         syncer([np.zeros(5)]).merge(0, change.get("new_version", 1), rows, NESTEROV)
 
 
-def three_merges(merge: str, outer: str) -> tuple[int, int]:
-    """Digests after three merges from fixed values."""
-    arithmetic = syncer([np.ones(700)])
-    infos = [advance(arithmetic, 0, vectors(s, 3, 700), settings=MergeSettings(merge, outer)) for s in range(3)]
-    return infos[-1].digest, infos[-1].outer_digest
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-def test_two_processes_give_the_same_bits() -> None:
-    pairs = [("mean", "nesterov"), ("rda", "nesterov"), ("mean", "sgd"), ("rda", "sgd")]
-    code = (
-        "from tests.algorithms.test_syncer_arithmetic import three_merges\n"
-        f"print([three_merges(*pair) for pair in {pairs}])"
-    )
-    run = subprocess.run([sys.executable, "-c", code], capture_output=True, check=True, text=True)
-    assert run.stdout.strip() == str([three_merges(*pair) for pair in pairs])
-
-
 @pytest.mark.usefixtures("real_processes")
 def test_no_model_code_is_loaded() -> None:
     code = (

@@ -142,7 +142,6 @@ def updates_of(optimizer):
     return updates
 
 
-@pytest.mark.slow_except("labels", "hand_written")
 @pytest.mark.parametrize("kind", OPTIMIZERS)
 def test_a_finished_optimiser_is_stored_as_inner_and_as_outer(kind):
     optimizer = rule_of(IMPORTS, OPTIMIZERS[kind])

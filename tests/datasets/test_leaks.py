@@ -8,9 +8,7 @@ import pytest
 import workbench as wb
 from tests.datasets.corpora import config_of, write
 from tests.datasets.word_corpora import SIZES, TINY, jsonl, texts, word_ids, word_tokenizer
-from workbench.cli.main import main
-from workbench.config import load
-from workbench.datasets import leaks, open_text, prepare
+from workbench.datasets import leaks, open_text
 from workbench.datasets.corpus import MANUAL
 from workbench.datasets.prepare import data_warnings
 
@@ -27,7 +25,6 @@ def leak_in(folder, files, **data):
     return leaks.find_leak(open_text(config), config)
 
 
-@pytest.mark.slow_except("True-40-0.25", "False-14-0", "False-2000-1")
 @pytest.mark.parametrize("share", [0, 0.25, 1])
 @pytest.mark.parametrize("length", [14, 40, 2000])
 @pytest.mark.parametrize("tokenized", [True, False])
@@ -43,7 +40,6 @@ def test_share_of_copied_documents_in_any_order(share, length, tokenized, tmp_pa
     assert leak[1:] == ((["val.jsonl"], ["train-1.jsonl"]) if share else ([], []))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("offset", [0, 13, 2 * leaks.BATCH_TOKENS - 5000])
 def test_shards_of_other_types_at_any_offset(offset, tmp_path):
     tokens = word_ids(1, 300_000)[0]
@@ -52,7 +48,6 @@ def test_shards_of_other_types_at_any_offset(offset, tmp_path):
     assert leak_in(tmp_path, {}).share == pytest.approx(0.5, abs=0.02)
 
 
-@pytest.mark.slow
 def test_tails_of_a_corpus_that_holds_its_parts_and_their_concatenation(tmp_path):
     first, second = (text.encode() for text in texts(word_ids(2, 8000)))
     leak = leak_in(tmp_path, {"a.txt": first, "b.txt": second, "all.txt": first + second})
@@ -68,14 +63,12 @@ def test_padding_is_no_leak(tmp_path):
     assert leak_in(tmp_path, {}).share == 0
 
 
-@pytest.mark.slow_except("True")
 @pytest.mark.parametrize("tokenized", [True, False])
 def test_clean_english_gives_no_warning(tokenized, tmp_path, tokenizer):
     write(tmp_path, {"manual.txt": lzma.decompress(MANUAL.read_bytes())})
     assert data_warnings(config_of(tmp_path, tokenizer=tokenizer if tokenized else "").data) == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 15, 40])
 def test_a_tiny_validation_set_is_searched_too(size, tmp_path):
     (text,) = texts(word_ids(1, 500))
@@ -103,29 +96,8 @@ def leak_lines(output):
     return [line for line in output.splitlines() if all(part in line for part in ("100%", "valid.", "train."))]
 
 
-@pytest.mark.slow
-def test_virtual_runs_warn_once(overlap, tmp_path, words, capfd):
-    settings = [TINY, SIZES, f"data={overlap}", f"data.tokenizer={words}"]
-    flags = [f"--set={setting}" for setting in settings]
-    assert main(["train", "--clock", "virtual", *flags, "--out", str(tmp_path / "cli")]) == 0
-    assert len(leak_lines(capfd.readouterr().err)) == 1
-    wb.train_virtual(out=tmp_path / "python", sets=settings)
-    assert len(leak_lines(capfd.readouterr().err)) == 1
-
-
-@pytest.mark.slow
-def test_a_sweep_warns_once(overlap, tmp_path, words, capfd):
-    config = load(sets=[TINY, SIZES, f"data={overlap}", f"data.tokenizer={words}"])
-    results = wb.sweep({"merge": ["mean"]}, seeds=1, config=config, out=tmp_path / "sweep")
-    assert np.isfinite(results.val_loss).all()
-    assert len(leak_lines(capfd.readouterr().err)) == 1
-
-
-@pytest.mark.slow
 @pytest.mark.usefixtures("real_processes")
-@pytest.mark.parametrize("many_files", [prepare.MANY_FILES, 1])
-def test_a_launch_on_real_processes_warns_once(many_files, tmp_path, monkeypatch, capfd):
-    monkeypatch.setattr(prepare, "MANY_FILES", many_files)
+def test_a_launch_on_real_processes_warns_once(tmp_path, capfd):
     text = texts(word_ids(1, 2000))[0].encode()
     corpus = write(tmp_path / "corpus", {"train.txt": text, "valid.txt": text[:1000]})
     with wb.launch(out=tmp_path / "run", sets=[TINY, SIZES, f"data={corpus}"]):

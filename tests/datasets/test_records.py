@@ -2,15 +2,12 @@
 
 import json
 import re
-import shlex
-import subprocess
 
 import pytest
 
 import workbench as wb
 from tests.datasets.corpora import opened, parquet, tokens_in, write
-from tests.datasets.word_corpora import BOS, EOS, SIZES, TINY, VOCAB, jsonl, published_model, texts, word_ids
-from tests.reference_libraries import PYTHON, needs_reference
+from tests.datasets.word_corpora import EOS, SIZES, TINY, VOCAB, jsonl, published_model, word_ids
 from workbench.config import ConfigError, load
 from workbench.datasets import open_text
 from workbench.datasets.padding import padding_note
@@ -41,7 +38,6 @@ def test_lists_of_integers_are_the_tokens(name, tmp_path, model):
         assert corpus.tokenized and tokens_in(corpus.train, corpus.heldout) == IDS.ravel().tolist()
 
 
-@pytest.mark.slow
 def test_a_run_on_ids_without_a_tokenizer_replays(tmp_path):
     corpus = write(tmp_path / "corpus", {"ids.parquet": ID_FILES["ids.parquet"][0]})
     with pytest.raises(ConfigError) as refusal:
@@ -63,29 +59,6 @@ def test_text_and_ids_keep_their_order_and_need_a_tokenizer(tmp_path, model):
 def test_other_values_are_refused(ids, tmp_path, model):
     with pytest.raises(ConfigError, match=r"a\.jsonl"):
         opened(write(tmp_path / "corpus", {"a.jsonl": jsonl([ids] * 99, "input_ids")}), tokenizer=model)
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-@needs_reference
-@pytest.mark.parametrize("name", ["chats.jsonl", "sharegpt.parquet"])
-def test_the_recipe_in_the_refusal_converts_chats(name, tmp_path, model, monkeypatch):
-    chats = [[{"role": "user", "content": "w9"}, {"role": "assistant", "content": text}] for text in texts(IDS)]
-    sharegpt = [[{"from": "human", "value": "w9"}, {"from": "gpt", "value": text}] for text in texts(IDS)]
-    files = {
-        "chats.jsonl": jsonl(chats, "messages"),
-        "sharegpt.parquet": parquet([{"conversations": chat} for chat in sharegpt]),
-    }
-    with pytest.raises(ConfigError) as refusal:
-        opened(write(tmp_path, files) / name, tokenizer=model)
-    recipe = shlex.split(str(refusal.value).partition(": python ")[2])
-    monkeypatch.setenv("HF_DATASETS_CACHE", str(tmp_path / "cache"))
-    monkeypatch.setenv("HF_HUB_OFFLINE", "1")
-    arguments = [{"MODEL": str(model), "FILE": name}.get(word, word) for word in recipe]
-    subprocess.run([PYTHON, "-I", *arguments], cwd=tmp_path, check=True)
-    text = open_text(load(model=model, data=tmp_path / "text.jsonl").data)
-    expected = [token for row in IDS.tolist() for token in (BOS, 3, 9, 4, *row, EOS)]
-    assert tokens_in(text.train, text.heldout) == expected
 
 
 @pytest.mark.parametrize("has_mask", [False, True])

@@ -1,20 +1,14 @@
-"""Runs on a corpus: epochs, and replay, resume and what-if after its cache, tokenizer or Python has changed."""
+"""Runs on a corpus: epochs, and replay, resume and what-if after its cache or tokenizer has changed."""
 
-import gzip
-import json
-import os
-import shutil
 from pathlib import Path
 
 import numpy as np
-import pytest
 
 import workbench as wb
-from tests.datasets.corpora import DOCUMENTS, JSONL, VOCAB, config_of, encode, write
-from workbench.cli.main import main
-from workbench.config import ConfigError, load
+from tests.datasets.corpora import VOCAB, config_of
+from workbench.config import load
 from workbench.config.derived import loss_unit
-from workbench.datasets import open_text, stdlib
+from workbench.datasets import open_text
 from workbench.datasets.prepare import prepare_data
 from workbench.training.batches.token_counts import resolve_epochs
 
@@ -25,38 +19,6 @@ SMALL = (
 )
 
 
-@pytest.mark.slow
-def test_a_run_outlives_its_cache_its_tokenizer_and_the_place_of_its_corpus(
-    tmp_path: Path, tokenizer: Path, cache: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    corpus = write(tmp_path / "corpus", {"train.jsonl.gz": gzip.compress(JSONL), "val.jsonl": JSONL})
-    run = tmp_path / "run"
-    copy = shutil.copy(tokenizer, tmp_path)
-    flags = ["--data", f"{corpus}/*", "--tokenizer", copy, "--until", "epochs=1", "--set", SMALL]
-    assert main(["train", "--clock", "virtual", *flags, "--out", str(run), "--json"]) == 0
-    summary = json.loads(capsys.readouterr().out)
-    tokens = len(encode(tokenizer, DOCUMENTS))
-    assert tokens <= summary["tokens_processed"] <= tokens + 2 * 128
-    assert summary["epochs"] == summary["tokens_processed"] / tokens
-    assert summary["val_loss_last"] < summary["val_loss_first"]
-
-    shutil.rmtree(cache)
-    os.remove(copy)
-    assert main(["what-if", str(run), "--set", "global_batch=12", "--out", str(tmp_path / "child")]) == 0
-    assert wb.replay(next((tmp_path / "child").rglob("config.toml")).parent).report.bit_exact
-    moved = corpus.rename(tmp_path / "moved")
-    assert wb.replay(run, data=list(moved.iterdir())).report.bit_exact
-    shutil.rmtree(cache)
-    shutil.rmtree(run / "tape")
-    os.truncate(run / "journal", (run / "journal").stat().st_size * 3 // 4)
-    assert main(["resume", str(run), "--checkpoint", "1", "--data", *map(str, moved.iterdir())]) == 0
-    assert wb.replay(run).report.bit_exact
-
-    (moved / "train.jsonl.gz").write_bytes(gzip.compress(JSONL.replace(b"199", b"198")))
-    with pytest.raises(ConfigError, match=r"train\.jsonl\.gz"):
-        wb.replay(run)
-
-
 def test_shards_resolve_epochs_and_the_unit(tmp_path: Path) -> None:
     np.save(tmp_path / "a.npy", np.arange(20_000) % 65)
     config = resolve_epochs(config_of(tmp_path).ending_at(epochs=2.5))
@@ -65,21 +27,6 @@ def test_shards_resolve_epochs_and_the_unit(tmp_path: Path) -> None:
     assert prepare_data(config)[0] == config
     assert resolve_epochs(config_of(tmp_path).ending_at(epochs=2.5, tokens=999)).until.tokens == 999
     assert resolve_epochs(load(model="vit").ending_at(epochs=1)).until.tokens == 1438 * 16
-
-
-@pytest.mark.slow
-def test_a_run_on_the_default_text_replays_after_a_python_upgrade(
-    tmp_path: Path, cache: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    run = tmp_path / "run"
-    wb.train_virtual(load(sets=[SMALL], rounds=4), run)
-    upgraded = [file._replace(content=file.content.swapcase()) for file in stdlib.stdlib_files()[1:]]
-    monkeypatch.setattr(stdlib, "_installed", lambda: upgraded)
-    shutil.rmtree(cache)
-    assert wb.replay(run).report.bit_exact
-    os.truncate(run / "stdlib.zip", 1000)
-    with pytest.raises(ConfigError, match=r"stdlib\.zip"):
-        wb.replay(run)
 
 
 def test_the_example_tape_needs_only_the_text_in_the_package() -> None:

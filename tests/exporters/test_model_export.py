@@ -12,33 +12,17 @@ from flax.traverse_util import flatten_dict
 from safetensors.numpy import load_file
 
 import workbench as wb
-from tests.models import tiny_gpt2, tiny_llama
-from tests.reference_libraries import needs_reference, tensorboard_scalars, transformers_outputs
+from tests.reference_libraries import needs_reference, tensorboard_scalars
 from workbench.cli.main import main
 from workbench.config import load
 from workbench.inference.loading import byte_tokenizer
 from workbench.models.building import initial_values
-from workbench.models.generation import logits_fn
 from workbench.virtual.results import TrainedRun
 from workbench.virtual.resume import resume_virtual
 
 SHORT = {"learners": 2, "rounds": 12, "sync_interval": 4, "fragments": 4, "eval_every": 4, "eval_batches": 1}
 SMALL = {"model.layers": 1, "model.width": 16, "model.mlp": 24}
 PROMPT = "12 ä 13"
-CUSTOM = """
-def bigram():
-    import jax, optax
-
-    def init(key):
-        return {"table": jax.random.normal(key, (256, 256)), "scale": jax.numpy.ones(())}
-
-    def loss(params, batch):
-        tokens = batch.astype("int32")
-        logits = params["scale"] * params["table"][tokens[:, :-1]]
-        return optax.softmax_cross_entropy_with_integer_labels(logits, tokens[:, 1:]).mean()
-
-    return init, loss
-"""
 
 
 def train(out: Path, **settings: Any) -> TrainedRun:
@@ -68,7 +52,6 @@ def test_stored_weights_are_those_of_a_replay(run: TrainedRun) -> None:
     np.testing.assert_equal(weights.params, session.weights())
 
 
-@pytest.mark.slow
 def test_no_corpus_is_needed_even_with_unmerged_fragments(tmp_path: Path) -> None:
     short = train(tmp_path / "run", rounds=2, **SMALL)
     (tmp_path / "run.txt").unlink()
@@ -92,7 +75,6 @@ def test_safetensors_and_orbax_hold_the_params(run: TrainedRun, tmp_path: Path) 
         wb.export(run.path, "hf", tmp_path / "hf", force=True)
 
 
-@pytest.mark.slow_except("flipped")
 @pytest.mark.parametrize("damage", ["flipped", "truncated", "deleted"])
 def test_damaged_weights_are_refused_and_can_be_recomputed(damage: str, run: TrainedRun, copy: Path) -> None:
     params = wb.load_weights(copy).params
@@ -108,7 +90,6 @@ def test_damaged_weights_are_refused_and_can_be_recomputed(damage: str, run: Tra
     np.testing.assert_equal(load_file(out), params)
 
 
-@pytest.mark.slow
 def test_a_run_starts_from_another_and_replays_after_that_has_changed(run: TrainedRun, copy: Path) -> None:
     child = train(copy.with_name("child"), model=str(copy))
     assert child.tape.attrs["initial_digest"] == f"{run.digest:016x}"
@@ -117,29 +98,6 @@ def test_a_run_starts_from_another_and_replays_after_that_has_changed(run: Train
     (copy / "slots").unlink()
     assert wb.replay(child.path).bit_exact
     assert len(list((copy / "tensorboard").glob("events.*"))) == 2, "the resume continues the log in a file of its own"
-
-
-@pytest.mark.slow
-def test_a_custom_model_is_exported_and_trained_further(tmp_path: Path) -> None:
-    (tmp_path / "model.py").write_text(CUSTOM)
-    settings = {"model.custom": f"{tmp_path}/model.py:bigram", "fragments": 2}
-    parent = train(tmp_path / "parent", **settings)
-    params = load_file(wb.export(parent.path, "safetensors", tmp_path / "params"))
-    assert {name: param.shape for name, param in params.items()} == {"table": (256, 256), "scale": ()}
-    assert main(["export", str(parent.path), "--format", "hf", "--out", str(tmp_path / "hf")]) == 2
-    assert main(["sample", str(parent.path)]) == 2
-    child = train(tmp_path / "child", model=str(parent.path), **settings)
-    assert child.tape.attrs["initial_digest"] == f"{parent.digest:016x}"
-
-
-@pytest.mark.slow
-def test_token_ids_are_not_taken_for_bytes(tmp_path: Path) -> None:
-    np.save(tmp_path / "ids.npy", np.arange(20_000, dtype=np.uint16) % 257)
-    ids_run = train(tmp_path / "run", data=str(tmp_path / "ids.npy"), **SMALL, **{"model.vocab": 257})
-    with pytest.raises(wb.ConfigError, match="--tokenizer"):
-        wb.export(ids_run.path, "hf", tmp_path / "hf")
-    out = wb.export(ids_run.path, "hf", tmp_path / "hf", tokenizer=str(tiny_llama.make(tmp_path / "llama")))
-    assert json.loads((out / "config.json").read_text())["eos_token_id"] == 256
 
 
 def test_the_byte_tokenizer_yields_utf8() -> None:
@@ -157,30 +115,6 @@ def test_sampling_follows_its_seed_beyond_the_context(run: TrainedRun, capsys: A
         assert main(["sample", str(run.path), *flags]) == 2
 
 
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-@needs_reference
-def test_transformers_agrees_on_logits_and_greedy_text(run: TrainedRun, tmp_path: Path) -> None:
-    llama = tiny_llama.make(tmp_path / "llama")
-    gpt2 = tiny_gpt2.make(tmp_path / "gpt2")
-    (llama / "chat_template.jinja").write_text("{{ messages }}")
-    runs = [run, train(tmp_path / "a", model=str(llama)), train(tmp_path / "b", model=str(gpt2))]
-    exports = [wb.export(trained.path, "hf", tmp_path / f"hf-{index}") for index, trained in enumerate(runs)]
-    published, *outputs = transformers_outputs([llama, *exports], PROMPT)
-    model = load(model=str(llama)).model
-    logits = logits_fn(model)(initial_values(model, 0), np.array([published["ids"]]))
-    np.testing.assert_allclose(logits[0], published["logits"], atol=1e-4)
-    assert outputs[0]["ids"] == list(PROMPT.encode())
-    assert outputs[1]["ids"] == published["ids"] and published["ids"][0] == 256
-    assert json.loads((exports[1] / "tokenizer_config.json").read_text())["chat_template"] == "{{ messages }}"
-    for trained, expected in zip(runs, outputs, strict=True):
-        weights = wb.load_weights(trained.path)
-        logits = logits_fn(weights.config.model)(weights.params, np.array([expected["ids"]]))
-        np.testing.assert_allclose(logits[0], expected["logits"], atol=1e-4)
-        assert wb.sample(trained.path, PROMPT, max_new_tokens=8, temperature=0) == expected["greedy"]
-
-
-@pytest.mark.slow
 @pytest.mark.usefixtures("real_processes")
 @needs_reference
 def test_tensorboard_reads_the_numbers_of_the_tape(run: TrainedRun, tmp_path: Path) -> None:

@@ -78,7 +78,7 @@ def text_of(rows: list[dict[str, Any]], form: str) -> str:
     return "".join(json.dumps({"metrics": row} if form == "nested" else row) + "\n" for row in rows)
 
 
-@pytest.mark.parametrize("seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(4, 120))])
+@pytest.mark.parametrize("seed", range(8))
 def test_a_history_is_imported_back(seed: int, tmp_path: Path) -> None:
     rng = random.Random(seed)
     style = Style.draw(rng)

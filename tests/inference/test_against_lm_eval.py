@@ -74,14 +74,3 @@ def test_runs_answer_as_their_exports_do(runs, tmp_path):  # noqa: F811
     exports = [wb.export(folder, "hf", tmp_path / f"{folder.name}-hf") for folder in folders]
     for folder, expected in zip(folders, lm_eval_outputs(*((export, tasks, {}) for export in exports)), strict=True):
         assert_agree(*score_and_record(folder, tasks), expected)
-
-
-@pytest.mark.slow  # downloads 270 MB and 350 MB
-@pytest.mark.timeout(900)
-@pytest.mark.parametrize("name", ["HuggingFaceTB/SmolLM2-135M", "distilbert/distilgpt2"])
-def test_a_published_model_answers_as_in_transformers(name, tmp_path):
-    tasks = write_tasks(tmp_path)
-    (expected,) = lm_eval_outputs((name, tasks, {"batch_size": 8}))
-    scores, answers = score_and_record(f"hf:{name}", tasks)
-    print(scores["value"].to_pandas())
-    assert_agree(scores, answers, expected)

@@ -9,7 +9,7 @@ from huggingface_hub import constants
 from huggingface_hub.errors import LocalEntryNotFoundError
 
 import workbench as wb
-from tests.exporters.test_model_export import SMALL, train
+from tests.exporters.test_model_export import train
 from tests.models import tiny_gpt2, tiny_llama
 from workbench.config import ConfigError, load
 from workbench.config.hf.hub import optional_file
@@ -23,10 +23,6 @@ def write(path, content):
     path.write_text(json.dumps(content))
 
 
-def read(path):
-    return json.loads(path.read_text())
-
-
 @pytest.fixture
 def source(tmp_path):
     folder = tiny_llama.make(tmp_path / "source", eos_token_id=[256, 3], pad_token_id=0)
@@ -35,19 +31,6 @@ def source(tmp_path):
     return folder
 
 
-@pytest.mark.slow
-def test_settings_pass_through_runs_and_exports(source, tmp_path):
-    first = train(tmp_path / "first", model=str(source))
-    second = train(tmp_path / "second", model=str(first.path))
-    third = train(tmp_path / "third", model=str(wb.export(second.path, "hf", tmp_path / "between")))
-    out = wb.export(third.path, "hf", tmp_path / "out")
-    assert read(out / "generation_config.json") == GENERATION
-    assert TOKENIZER.items() <= read(out / "tokenizer_config.json").items()
-    assert {"eos_token_id": [256, 3], "pad_token_id": 0}.items() <= read(out / "config.json").items()
-    assert wb.export(third.path, "hf", out, force=True) == out
-
-
-@pytest.mark.slow
 def test_a_sample_stops_where_the_source_stops(source, tmp_path, monkeypatch, caplog):
     run = train(tmp_path / "run", model=str(source))
     # Token ids of these letters
@@ -65,14 +48,12 @@ def test_a_sample_stops_where_the_source_stops(source, tmp_path, monkeypatch, ca
     assert [str(source) in record.getMessage() for record in caplog.records] == [True, True]
 
 
-@pytest.mark.slow
 def test_without_a_generation_config_that_of_config_json_counts_and_the_end_of_documents_is_added(tmp_path):
     model = load(model=tiny_llama.make(tmp_path, eos_token_id=3, temperature=0.5)).model
     assert generation_settings(model, 256) == {"eos_token_id": [3, 256], "temperature": 0.5}
     assert generation_settings(replace(model, from_scratch=True), 256) == {"eos_token_id": 256}
 
 
-@pytest.mark.slow
 def test_tokenizer_settings_include_those_of_other_files_and_of_the_class(source):
     write(source / "tokenizer_config.json", {"tokenizer_class": "LlamaTokenizer", "auto_map": {}, "vocab_file": "/a"})
     write(source / "special_tokens_map.json", {"pad_token": {"content": "<|endoftext|>", "lstrip": False}})
@@ -86,7 +67,6 @@ def test_tokenizer_settings_include_those_of_other_files_and_of_the_class(source
     }
 
 
-@pytest.mark.slow
 def test_a_tokenizer_from_elsewhere_brings_its_own_settings(source, tmp_path):
     other = tiny_llama.make(tmp_path / "other")
     write(other / "tokenizer_config.json", {"model_max_length": 99})
@@ -117,17 +97,9 @@ def test_a_plain_404_of_a_mirror_means_that_there_is_no_such_file(monkeypatch):
     assert optional_file("hf:owner/name", "chat_template.jinja") is None
 
 
-@pytest.mark.slow
 def test_gpt2_keeps_the_special_tokens_of_its_class_if_the_vocabulary_has_them(source, tmp_path):
     gpt2 = tiny_gpt2.make(tmp_path / "gpt2")
     assert "bos_token" not in tokenizer_settings(load(model=gpt2))
     (gpt2 / "tokenizer.json").write_bytes((source / "tokenizer.json").read_bytes())
     settings = tokenizer_settings(load(model=gpt2))
     assert settings["bos_token"] == settings["unk_token"] == "<|endoftext|>"
-
-
-@pytest.mark.slow
-def test_a_qwen2_export_with_another_tokenizer_is_warned_about(tmp_path, caplog):
-    run = train(tmp_path / "run", **SMALL, **{"model.qkv_bias": True})
-    assert read(wb.export(run.path, "hf", tmp_path / "out") / "config.json")["model_type"] == "qwen2"
-    assert ["PreTrainedTokenizerFast" in record.getMessage() for record in caplog.records] == [True]

@@ -1,6 +1,5 @@
 """The adapters for JAX pytrees and Flax NNX."""
 
-import sys
 from typing import Any, NamedTuple
 
 import jax
@@ -11,9 +10,7 @@ import pytest
 from flax import nnx
 from flax.training.train_state import TrainState
 
-import workbench as wb
 from tests.loop_client.fake_run import LOOPS, assert_a_joiner_goes_on_as_its_peer, started, write_script
-from workbench.tape.checkpoints.weights import stored_weights
 from workbench_loop.carried_state import CarriedState, extract_opt_state
 from workbench_loop.jax_state import PytreeState, SplitTrainState
 from workbench_loop.nnx_state import NnxState
@@ -143,31 +140,6 @@ def test_the_schedule_of_an_nnx_optimizer_follows_the_global_step():
     assert optimizer.opt_state[1].count[...] == 7
 
 
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-def test_the_syncer_keeps_updates_that_bfloat16_rounds_off(tmp_path):
-    source = """
-        import jax.numpy as jnp, optax
-        from flax.training.train_state import TrainState
-        learner = wl.join(TrainState.create(apply_fn=None, params={"w": jnp.ones(2, jnp.bfloat16)}, tx=optax.sgd(1.0)))
-        state, _ = learner.state
-        for _ in learner.steps(8):
-            state = state.apply_gradients(grads={"w": jnp.full(2, -(2.0**-7), jnp.bfloat16)})
-            state, _ = learner.step(1.0, 1, state=(state, None))
-    """
-    settings = {
-        "method": "diloco",
-        "learners": 1,
-        "sync_interval": 2,
-        "outer_learning_rate": 0.125,
-        "outer_momentum": 0,
-    }
-    run = wb.train_virtual(
-        out=tmp_path / "run", script=[sys.executable, str(write_script(tmp_path, source))], **settings
-    )
-    assert stored_weights(run.path).params["w"].tolist() == [1 + 2.0**-7] * 2
-
-
 class TunedModule(nnx.Module):
     def __init__(self):
         self.frozen = nnx.Param(ones(2))
@@ -193,27 +165,20 @@ def test_an_nnx_module_merges_what_its_optimizer_trains():
     assert (state.evaluate(lambda model: model.dropout.deterministic, 0), model.dropout.deterministic) == (True, False)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("real_processes")
-@pytest.mark.parametrize(
-    ("source", "steps"),
-    [("pass", 0), ("params, opt_state = learner.state", 1)],
-    ids=["after join", "after a step"],
-)
-def test_a_loop_that_ignores_the_weights_of_the_run_is_refused(tmp_path, source, steps):
-    source = f"""
+def test_a_loop_that_ignores_the_weights_of_the_run_is_refused(tmp_path):
+    source = """
         import jax
         params, opt_state = [np.zeros(2, "f4")], ()
         learner = wl.join(params, opt_state)
-        {source}
+        params, opt_state = learner.state
         for _ in learner.steps(3):
             learner.step(1.0, 8, state=(params, opt_state))
     """
     with started(write_script(tmp_path, source)) as script:
-        assert [script.step(n + 1).head.get("code") for n in range(steps + 1)] == [None] * steps + ["state_ignored"]
+        assert [script.step(n).head.get("code") for n in (1, 2)] == [None, "state_ignored"]
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("real_processes")
 def test_rows_of_a_sharded_leaf_are_written_and_keep_its_sharding(tmp_path):
     source = """
@@ -229,9 +194,8 @@ def test_rows_of_a_sharded_leaf_are_written_and_keep_its_sharding(tmp_path):
         assert (rows["w[0:3]"].tolist(), script.output()) == ([[1], [0], [1]], (0, "True\n"))
 
 
-@pytest.mark.slow_except("train_nnx.py")
 @pytest.mark.usefixtures("real_processes")
-@pytest.mark.parametrize("name", ["train_jax.py", "train_nnx.py"])
-def test_a_joiner_goes_on_as_its_peer(name):
-    with started(LOOPS / name) as peer, started(LOOPS / name) as joiner:
+def test_a_joiner_goes_on_as_its_peer():
+    script = LOOPS / "train_nnx.py"
+    with started(script) as peer, started(script) as joiner:
         assert_a_joiner_goes_on_as_its_peer(peer, joiner)

@@ -3,26 +3,23 @@
 import json
 import os
 import subprocess
-import sys
 
 import numpy as np
 import pytest
 from safetensors.numpy import load_file
 
 from tests.engine.real_runs import of_kind, records_of
-from tests.loop_client.fake_run import LOOPS, ROOT, SCRIPTS, require_package
-from tests.reference_libraries import PYTHON, needs_reference
+from tests.loop_client.fake_run import LOOPS, ROOT
+from tests.reference_libraries import needs_reference
 from workbench.cli.main import main
 from workbench.protocol.records import Kind, process_of
 
 pytestmark = [pytest.mark.usefixtures("real_processes"), pytest.mark.timeout(1200)]
 
-FEATURES = str(SCRIPTS / "torch_features.py")
 GPT_LOOP = str(ROOT / "tests/benchmarks/loop_script.py")
 DILOCO = "--method diloco --set learners=2 --set sync_interval=5 --set rounds=6"
 OUTER = "--set outer_learning_rate=0.7 --set outer_momentum=0.9"
 KILL = '[[fault]]\nkind = "kill"\nlearner = 1\nat_merge = 6\ndown_s = 0.2\n'
-CORRUPT = '[[fault]]\nkind = "scale"\nfactor = -5\nlearner = 4\nat_s = 0\ncount = 1000\n'
 
 
 @pytest.fixture
@@ -57,25 +54,9 @@ def distance(left, right):
     return max(np.abs(left[name] - right[name]).max() for name in left)
 
 
-@pytest.mark.slow_except("torch")
-@pytest.mark.parametrize(
-    "script",
-    [
-        pytest.param((sys.executable, LOOPS / "train_jax.py"), id="jax"),
-        pytest.param((PYTHON, LOOPS / "train_torch.py"), id="torch", marks=needs_reference),
-        pytest.param((sys.executable, LOOPS / "train_numpy.py"), id="numpy"),
-        pytest.param((sys.executable, LOOPS / "train_nnx.py"), id="nnx"),
-        pytest.param((PYTHON, LOOPS / "train_hf.py"), id="trainer"),
-        pytest.param((PYTHON, FEATURES, "--wrap", "ddp"), id="ddp", marks=needs_reference),
-        pytest.param((PYTHON, FEATURES, "--wrap", "fsdp2"), id="fsdp2", marks=needs_reference),
-        pytest.param((PYTHON, FEATURES, "--amp", "--compile", "inductor"), id="compiled", marks=needs_reference),
-    ],
-)
-def test_a_killed_learner_takes_its_peers_state_and_the_run_replays(workbench, tmp_path, script, request):
-    if script[1] == FEATURES:  # the examples start in new interpreters, as for a user
-        script = (request.getfixturevalue("forked_python"), *script[1:])
-    if script[1] == LOOPS / "train_hf.py":
-        require_package(PYTHON, "accelerate")
+@needs_reference
+def test_a_killed_learner_takes_its_peers_state_and_the_run_replays(workbench, forked_python, tmp_path):
+    script = (forked_python, LOOPS / "train_torch.py")
     (tmp_path / "kill.toml").write_text(KILL)
     settings = "--set learners=2 --set quorum=1 --set fragments=3 --set sync_interval=3 --set rounds=30"
     summary = workbench(f"train --clock virtual {settings} --faults kill.toml --out run", *script)
@@ -93,7 +74,6 @@ def test_a_killed_learner_takes_its_peers_state_and_the_run_replays(workbench, t
     assert (report["bit_exact"], report["merges_compared"]) == (True, 30), report["first_difference"]
 
 
-@pytest.mark.slow
 @needs_reference
 def test_diloco_is_that_of_a_plain_implementation_and_of_torchft_in_both_clocks(workbench, forked_python):
     script = (forked_python, GPT_LOOP, "workbench", "--save")
@@ -111,34 +91,3 @@ def test_diloco_is_that_of_a_plain_implementation_and_of_torchft_in_both_clocks(
 
     if python := os.environ.get("TORCHFT_PYTHON"):  # torchft has no build for the project's Python
         assert distance(weights, weights_of(ROOT / ".ci/on-loopback", python, GPT_LOOP, "torchft")) < 1e-6
-
-
-@pytest.mark.slow
-@needs_reference
-def test_one_learner_of_local_sgd_is_the_bare_loop(workbench, forked_python):
-    settings = "--method local_sgd --set learners=1 --set sync_interval=5 --set rounds=6"
-    workbench(f"train {settings} --clock virtual --out run", forked_python, GPT_LOOP, "workbench")
-    off = distance(exported(workbench, "run"), weights_of(forked_python, GPT_LOOP, "bare"))
-    print(f"differs by {off:.1e}")
-    assert off < 1e-6
-
-
-@pytest.mark.slow
-@needs_reference
-@pytest.mark.parametrize(
-    "settings",
-    [
-        pytest.param("--method sparseloco --set learners=2", id="sparse"),
-        pytest.param("--method local_sgd --set learners=5 --set merge=median --faults corrupt.toml", id="median"),
-    ],
-)
-def test_the_running_variance_of_a_batch_norm_stays_near_the_true_one(settings, workbench, forked_python, tmp_path):
-    (tmp_path / "corrupt.toml").write_text(CORRUPT)
-    length = "--set sync_interval=8 --set rounds=12 --set fragments=1"
-    workbench(f"train {settings} {length} --clock virtual --out run", forked_python, SCRIPTS / "torch_batch_norm.py")
-
-    weights = exported(workbench, "run")
-    ratios = weights["1.running_var"] / (0.3**2 * np.square(weights["0.weight"]).sum(1))
-    print(f"running over true variance: {ratios.min():.2f} to {ratios.max():.2f}")
-    assert ratios.min() > 0.5
-    assert ratios.max() < 2

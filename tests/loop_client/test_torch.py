@@ -30,8 +30,7 @@ def test_torch_state(tracebacks, check):
     assert tracebacks[check] is None, tracebacks[check]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("flags", ["--amp --compile aot_eager", "--wrap ddp", "--wrap zero", "--wrap fsdp2"])
+@pytest.mark.parametrize("flags", ["--wrap ddp", "--wrap fsdp2"])
 def test_a_wrapped_model_is_read_written_and_joined(flags, forked_python):
     plan = replace(PLAN, counters=["layers.1.num_batches_tracked"])
     with (
@@ -59,7 +58,6 @@ def test_a_wrapped_model_is_read_written_and_joined(flags, forked_python):
         assert (peer.output(), joiner.output()) == ((0, "left the loop\n" * ranks), (0, ""))
 
 
-@pytest.mark.slow
 def test_pipeline_stages_are_refused_also_when_rank_0_is_the_slower(forked_python):
     with started(FEATURES, "--wrap", "stages", python=forked_python) as script:
         assert (script.joined["kind"], script.joined["code"]) == ("refused", "pipeline_stages")

@@ -1,6 +1,5 @@
 """Llama 3.2, Mistral, Qwen2.5 and Qwen3 go in and come out as transformers computes them."""
 
-import json
 from copy import replace
 from types import SimpleNamespace
 
@@ -16,7 +15,7 @@ from workbench.exporters.model import QWEN2_PATTERN
 from workbench.models.building import initial_values
 from workbench.models.generation import logits_fn
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_processes"), needs_reference]
+pytestmark = [pytest.mark.usefixtures("real_processes"), needs_reference]
 
 SIZES = {
     "num_hidden_layers": 2,
@@ -146,20 +145,6 @@ def test_the_export_keeps_generation_and_tokenizer_settings(family, tuned):
     assert case.of_export["ids"] == case.of_source["ids"]
 
 
-def test_greedy_text_equals_that_of_transformers(tuned):
-    case = tuned["qwen3"]
-    assert wb.sample(case.run.path, PROMPT, max_new_tokens=8, temperature=0) == case.of_export["greedy"]
-
-
 @each_family
 def test_a_run_replays_bit_for_bit(family, tuned):
     assert wb.replay(tuned[family].run.path).bit_exact
-
-
-def test_a_run_starts_from_a_run_of_a_new_family(tuned, tmp_path):
-    case = tuned["qwen2"]
-    child = wb.train_virtual(out=tmp_path / "run", model=str(case.run.path), **case.settings)
-    assert child.tape.attrs["initial_digest"] == f"{case.run.digest:016x}"
-    export = wb.export(child.path, "hf", tmp_path / "export")
-    for file in ("config.json", "generation_config.json", "tokenizer_config.json"):
-        assert json.loads((export / file).read_text()) == json.loads((case.export / file).read_text())

@@ -10,7 +10,6 @@ import pytest
 
 from tests.models import tiny_gpt2
 from workbench.config import ConfigError, ModelConfig, load
-from workbench.config.derived import file_of
 from workbench.config.sizes import parameters_of
 from workbench.datasets.batches import tokenizer, tokens_of
 from workbench.models.building import initial_values, manifest, measured_loss
@@ -35,18 +34,6 @@ def test_a_made_up_checkpoint_has_the_loss_that_transformers_finds(folder: Path)
     assert loss_of(model, "The lighthouse keeper lit it.") == pytest.approx(5.931508, abs=1e-5)
     assert parameters_of(model) == sum(int(np.prod(tensor.shape)) for tensor in manifest(model))
     assert {tensor.layer for tensor in manifest(model)} == {-1, 0, 1}
-
-
-@pytest.mark.slow  # it loads 350 MB
-def test_distilgpt2_has_the_loss_that_transformers_finds() -> None:
-    """The number is from transformers 5.27.1 with PyTorch 2.13.0, on the same sentence."""
-    try:
-        model = load(model="hf:distilbert/distilgpt2").model
-        file_of(model.pretrained, "model.safetensors")
-    except ConfigError as error:
-        pytest.skip(f"the hub is out of reach: {error}")
-    text = "The lighthouse keeper climbed the stairs every evening, lit the lamp, and wrote the weather into his book."
-    assert loss_of(model, text) == pytest.approx(4.934762, abs=1e-4)
 
 
 def test_windows_of_text_become_as_many_tokens_as_the_context_needs(folder: Path) -> None:

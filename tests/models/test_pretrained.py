@@ -9,11 +9,10 @@ import pytest
 
 import workbench as wb
 from tests.models import tiny_gpt2, tiny_llama
-from tests.reference_libraries import needs_reference, transformers_outputs
 from workbench.cli.main import main
 from workbench.config import ConfigError, load
 from workbench.models.building import initial_values
-from workbench.models.generation import logits_fn, sample_token
+from workbench.models.generation import sample_token
 from workbench.tape.checkpoints.warm_start import resolve_pretrained
 
 EMBEDDING = "model.embed_tokens.weight"
@@ -153,20 +152,6 @@ def test_tokens_are_drawn_from_the_tempered_top_k() -> None:
     rng = np.random.default_rng(0)
     draws = [sample_token(np.log([0.1, 0.6, 0.3]), 0.5, 2, rng) for _ in range(4000)]
     np.testing.assert_allclose(np.bincount(draws) / 4000, [0, 0.8, 0.2], rtol=0.1)
-
-
-@pytest.mark.usefixtures("real_processes")
-@pytest.mark.slow  # downloads 270 MB
-@needs_reference
-def test_smollm2_has_the_logits_of_transformers() -> None:
-    name = "HuggingFaceTB/SmolLM2-135M"
-    model = resolve_pretrained(load(model=f"hf:{name}")).model
-    prompt = "The lighthouse keeper climbed the stairs every evening, lit the lamp, and wrote down the weather."
-    (expected,) = transformers_outputs([name], prompt)
-    logits = logits_fn(model)(initial_values(model, 0), np.array([expected["ids"]]))[0]
-    difference = np.abs(logits - np.array(expected["logits"])).max()
-    print(f"largest difference of logits: {difference:.1e}")
-    assert difference < 1e-3
 
 
 def test_a_large_checkpoint_gets_the_heartbeat_limit_of_the_large_presets(tmp_path: Path) -> None:

@@ -76,32 +76,6 @@ def arrays():
         print(file["w"][:].sum())
 
 
-def orbax():
-    import numpy as np
-    import orbax.checkpoint as ocp
-
-    with ocp.StandardCheckpointer() as checkpointer:
-        checkpointer.save(Path("steps/2").absolute(), {"w": np.ones(2)}, force=True)
-        checkpointer.wait_until_finished()
-        print(checkpointer.restore(Path("steps/2").absolute())["w"].sum())
-
-
-def pytorch():
-    import torch
-    import torch.distributed.checkpoint as dcp
-    from torch.utils.tensorboard import SummaryWriter
-
-    torch.optim.SGD([torch.zeros(1)]).step()  # imports the compiler, which inspects functions of os
-    with SummaryWriter("logs") as writer:
-        writer.add_scalar("loss", 1.0)
-    for path in ("logs/model.pt", Path("last.txt").absolute()):
-        torch.save({"w": torch.ones(2)}, path)
-    dcp.save(torch.load(os.path.abspath("last.txt"), mmap=True), checkpoint_id="steps/2")
-    params = {"w": torch.zeros(2)}
-    dcp.load(params, checkpoint_id="steps/2")
-    print(params["w"].sum().item())
-
-
 def workers():
     from multiprocessing import resource_sharer
     from multiprocessing.connection import Client, Listener

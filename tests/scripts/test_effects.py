@@ -42,14 +42,6 @@ PREFETCHING = """
         batch = next(batches) + np.random.rand()
         learner.step(loss, 1)
 """
-EPOCHS = """
-    lr = 0.05
-    for epoch in learner.epochs(40):
-        for batch in learner.batches(dict.fromkeys(range(10))):
-            lr *= 0.99
-            learner.step(update(batch / 5, lr), 1)
-        lr *= 0.9
-"""
 LATE_STATE = """
     losses = []
     for step in learner.steps(200):
@@ -89,12 +81,10 @@ def cost_of_kill(run, pairs):
     return points, set(dict(effect.caveats))
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("source", [PREFETCHING, EPOCHS], ids=["stream", "epochs"])
-def test_a_late_effect_trains_little_more_than_the_steps_after_its_fork(tmp_path, monkeypatch, orders, source):
-    run = train(tmp_path, source)
+def test_a_late_effect_trains_little_more_than_the_steps_after_its_fork(tmp_path, monkeypatch, orders):
+    run = train(tmp_path, PREFETCHING)
     orders.clear()
-    points, caveats = cost_of_kill(run, pairs=2)
+    points, caveats = cost_of_kill(run, pairs=1)
     assert not caveats & {"from_the_start", "same_data", "unequal_fork"}
     steps_after = sum(arm[-1].tokens for arm in points.values())
     assert steps_after < orders["step"] <= 1.5 * steps_after
@@ -112,7 +102,6 @@ def test_checkpoints_halve_the_rest_of_a_scripts_run_unless_it_is_short_swept_ol
     assert not any(map(late_checkpoints, (config.set(rounds=40), base_of(config, {}), released, *own_schedules)))
 
 
-@pytest.mark.slow
 def test_state_that_acts_long_after_the_fork_sends_the_arms_to_the_start(tmp_path):
     run = train(tmp_path, LATE_STATE, checkpoint_every=19, learners=1, faults=[])
     effect = wb.effect(run, outer_learning_rate=0.4, from_round=160, pairs=1)

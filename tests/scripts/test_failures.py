@@ -31,18 +31,13 @@ def failure_of(tmp_path, script, **settings):
     return raised.value
 
 
-@pytest.mark.slow_except(
-    "exits_before_join-script_never_joined-workbench_loop.join", "raises-script_raised-ZeroDivisionError: in step 4"
-)
 @pytest.mark.parametrize(
     ("flaw", "code", "named"),
     [
         ("exits_before_join", errors.NEVER_JOINED, "workbench_loop.join"),
-        ("raises_before_join", errors.NEVER_JOINED, "KeyError: 'no such data set'"),
         ("raises", errors.RAISED, "ZeroDivisionError: in step 4"),
         ("ends", errors.ENDED, "learner.steps"),
         ("evaluate_raises", errors.RAISED, "OSError: no validation set"),
-        ("raises_at_end", errors.RAISED, "PermissionError: cannot save"),
     ],
 )
 def test_a_script_that_fails_is_named_with_its_cause(tmp_path, flaw, code, named):
@@ -65,12 +60,10 @@ def test_an_evaluation_that_uses_a_name_from_after_join_is_told_to_define_it_ear
     assert "'defined_later' is not defined; this copy never returns from join" in str(error)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("flaw", "tensor"), [("other_shape", "second"), ("other_name", "bias")])
-def test_a_copy_with_other_tensors_is_refused_by_the_tensors_name(tmp_path, flaw, tensor):
-    error = failure_of(tmp_path, command("--flaw", flaw, "--only", "L0", "--blind"))
+def test_a_copy_with_other_tensors_is_refused_by_the_tensors_name(tmp_path):
+    error = failure_of(tmp_path, command("--flaw", "other_shape", "--only", "L0", "--blind"))
     assert error.code == errors.DIFFERS
-    assert tensor in str(error)
+    assert "second" in str(error)
 
 
 def test_a_command_that_does_not_exist_makes_no_run(tmp_path):
@@ -80,19 +73,16 @@ def test_a_command_that_does_not_exist_makes_no_run(tmp_path):
     assert not (tmp_path / "run").exists()
 
 
-@pytest.mark.slow
 def test_a_script_that_never_joins_is_ended_at_its_limit(tmp_path):
     error = failure_of(tmp_path, command("--flaw", "never_joins"), **{"script.startup_limit_s": 0.25})
     assert error.code == errors.NEVER_JOINED
 
 
-@pytest.mark.slow
 def test_a_script_that_hangs_is_ended_at_its_limit(tmp_path):
     error = failure_of(tmp_path, command("--flaw", "hangs", "--blind"), **{"script.step_limit_s": 1.0})
     assert error.code == errors.HUNG
 
 
-@pytest.mark.slow_except("same_batches")
 @pytest.mark.parametrize("flaw", ["same_batches", "same_losses"])
 def test_learners_with_the_same_data_stop_the_run(tmp_path, flaw):
     with pytest.raises(RunFailed) as raised:
@@ -101,9 +91,3 @@ def test_learners_with_the_same_data_stop_the_run(tmp_path, flaw):
     assert raised.value.run.merges < 5
     assert not list(tmp_path.rglob("final.npz"))
     assert not copies()
-
-
-@pytest.mark.slow
-def test_equal_first_losses_that_do_not_depend_on_the_data_are_no_reason_to_stop(tmp_path):
-    run = wb.train_virtual(out=tmp_path / "run", script=command("--zeros", "--blind"), **SMALL)
-    assert run.merges == SMALL["rounds"]

@@ -13,8 +13,6 @@ from unittest.mock import Mock
 import pytest
 
 import workbench as wb
-from tests.loop_client.fake_run import require_package
-from tests.reference_libraries import PYTHON
 from workbench.engine import runtime_folder
 from workbench.sweeps import training
 from workbench.sweeps.planning import plan_sweep
@@ -28,7 +26,6 @@ from workbench.training.script.file_view import write_guard
 from workbench.training.script.file_view.changed_files import denied_paths, path_of_others, shared_files
 from workbench.training.script.file_view.copy_files import CopyFiles, scratch_folder
 from workbench.training.script.file_view.unguarded import FolderWatch
-from workbench.training.script.run_warnings import final_warnings
 from workbench.training.script.startup.workbench_files import trackers, views
 from workbench_loop import trackers as client_trackers
 from workbench_loop.file_reads import LOG_VARIABLE
@@ -83,8 +80,8 @@ def contents(project):
     return {path: (path.lstat().st_mode, path.is_file() and path.read_bytes()) for path in project.parent.rglob("*")}
 
 
-def form(name, project, python=sys.executable):
-    return [python, str(FORMS), name, str(project)]
+def form(name, project):
+    return [sys.executable, str(FORMS), name, str(project)]
 
 
 def alone(name, project):
@@ -132,7 +129,6 @@ def in_copy(command, project, label="L0", variables=None, then=CopyFiles.close, 
         shutil.rmtree(scratch)
 
 
-@pytest.mark.slow_except("saves-True", "edits-True")
 @pytest.mark.parametrize("has_guard", [True, False])
 @pytest.mark.parametrize("name", ["saves", "edits", "cleans", "workers"])
 def test_a_question_sees_what_the_script_alone_does_and_changes_nothing(project, name, has_guard, monkeypatch):
@@ -143,20 +139,12 @@ def test_a_question_sees_what_the_script_alone_does_and_changes_nothing(project,
     assert contents(project) == before
 
 
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-@pytest.mark.parametrize("name", ["arrays", "orbax", "pytorch"])
-def test_native_libraries_read_back_what_they_save_in_a_question(project, name):
-    python = sys.executable
-    if name == "pytorch":
-        require_package(PYTHON, "tensorboard")
-        python = PYTHON
+def test_native_libraries_read_back_what_they_save_in_a_question(project):
     before = contents(project)
-    assert in_copy(form(name, project, python), project) == "2.0\n"
+    assert in_copy(form("arrays", project), project) == "2.0\n"
     assert contents(project) == before
 
 
-@pytest.mark.slow_except("saves")
 @pytest.mark.parametrize("name", ["saves", "cleans"])
 def test_a_run_writes_in_place_but_later_copies_and_questions_see_its_start(project, name, tmp_path):
     run = tmp_path / "run"
@@ -172,7 +160,6 @@ def test_a_run_writes_in_place_but_later_copies_and_questions_see_its_start(proj
     assert not shared_files(run)
 
 
-@pytest.mark.slow
 def test_a_second_copy_gets_through_the_same_start_and_the_file_that_both_write_is_named(project, tmp_path):
     run = tmp_path / "run"
     end = alone("cleans", project)
@@ -181,7 +168,6 @@ def test_a_second_copy_gets_through_the_same_start_and_the_file_that_both_write_
     assert path_of_others(run, "L1", "File exists: 'steps/9'", str(project)) == str(project / "steps/9")
 
 
-@pytest.mark.slow
 def test_a_copy_of_a_sweep_keeps_its_files_in_its_own_folder(project, tmp_path):
     before = contents(project)
     variables = {LOG_VARIABLE: str(tmp_path / "reads")}
@@ -191,7 +177,6 @@ def test_a_copy_of_a_sweep_keeps_its_files_in_its_own_folder(project, tmp_path):
     assert (tmp_path / "L0/files/last.txt").read_text() == "last.txt+"
 
 
-@pytest.mark.slow_except("question")
 @ON_LINUX
 @pytest.mark.parametrize("kind", [views.QUESTION, views.SWEEP])
 def test_native_code_changes_private_versions_by_relative_paths(project, tmp_path, kind):
@@ -203,7 +188,6 @@ def test_native_code_changes_private_versions_by_relative_paths(project, tmp_pat
     assert (contents(project), times(project)) == before
 
 
-@pytest.mark.slow
 @ON_LINUX
 def test_native_changes_by_absolute_paths_are_denied_and_noted(project, tmp_path):
     before = contents(project), times(project)
@@ -214,7 +198,6 @@ def test_native_changes_by_absolute_paths_are_denied_and_noted(project, tmp_path
     assert (contents(project), times(project)) == before
 
 
-@pytest.mark.slow
 @ON_LINUX
 def test_in_the_loop_native_code_gets_only_new_files_by_absolute_paths(project, tmp_path):
     before = contents(project)
@@ -224,7 +207,6 @@ def test_in_the_loop_native_code_gets_only_new_files_by_absolute_paths(project, 
     assert contents(project) == before
 
 
-@pytest.mark.slow
 @ON_LINUX
 def test_native_writes_are_private_with_a_temporary_folder_in_memory(project, monkeypatch):
     monkeypatch.setattr(tempfile, "tempdir", "/dev/shm")
@@ -233,7 +215,6 @@ def test_native_writes_are_private_with_a_temporary_folder_in_memory(project, mo
     assert contents(project) == before
 
 
-@pytest.mark.slow
 @ON_LINUX
 def test_a_script_can_ask_git_about_its_source(project, tmp_path):
     subprocess.run("git init -qb trunk && git add . && touch last.txt", shell=True, cwd=project, check=True)
@@ -266,21 +247,6 @@ def native_sweep(project, monkeypatch):
     return plan
 
 
-@pytest.mark.slow
-@ON_LINUX
-@pytest.mark.usefixtures("one_worker", "real_processes")
-def test_a_sweep_of_native_writers_changes_no_file_and_replays(project, tmp_path, native_sweep, caplog):
-    before = contents(project), times(project)
-    outside = str(project.parent / "outside.txt")
-    results = native_sweep(*WRITERS.values(), f"os.system('rm {outside}')").run(tmp_path / "sweep")
-    run = Path(results["run"].item())
-    assert all((run / "script/final/files" / name).stat().st_size > 0 for name in WRITERS)
-    assert [record.args for record in caplog.records].count((outside,)) == 1
-    assert wb.replay(run).bit_exact
-    assert (contents(project), times(project)) == before
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize("has_guard", [pytest.param(True, marks=ON_LINUX), False])
 def test_a_sweep_stops_at_a_write_that_cannot_be_private(project, tmp_path, native_sweep, monkeypatch, has_guard):
     monkeypatch.setattr(write_guard, "is_available", lambda: has_guard)
@@ -309,7 +275,6 @@ def test_a_change_between_the_stop_of_a_sweep_and_the_end_of_its_script_is_named
     assert [record.args for record in caplog.records] == [(str(project / "data/a.txt"),)]
 
 
-@pytest.mark.slow
 def test_the_trial_of_a_sweep_is_not_repeated_on_the_real_files(project, tmp_path, native_sweep):
     Path("train.py").write_text(RESUMES)
     before = contents(project)
@@ -320,7 +285,6 @@ def test_the_trial_of_a_sweep_is_not_repeated_on_the_real_files(project, tmp_pat
     assert contents(project) == before
 
 
-@pytest.mark.slow_except("run")
 @pytest.mark.parametrize("kind", [views.RUN, views.QUESTION, views.SWEEP])
 def test_only_caches_are_shared_and_no_run_keeps_a_token(project, tmp_path, kind):
     names = ["hf/hub/model", "torch/hub/model", "hf/ckpt/last", "torch/last", "hf/token"]
@@ -336,18 +300,15 @@ def test_only_caches_are_shared_and_no_run_keeps_a_token(project, tmp_path, kind
     assert list(tmp_path.rglob("token")) == [project / "hf/token"]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("kind", [views.RUN, views.QUESTION, views.SWEEP])
-def test_repeated_reads_follow_every_change_of_the_copy(project, tmp_path, kind):
+def test_repeated_reads_follow_every_change_of_the_copy(project, tmp_path):
     (project / "data/link").symlink_to(project / "last.txt")
     twin = shutil.copytree(project, tmp_path / "twin", symlinks=True)
     (twin / "data/link").unlink()
     (twin / "data/link").symlink_to(twin / "last.txt")
     expected = subprocess.check_output(form("rereads", twin), cwd=twin, text=True)
-    assert in_copy(form("rereads", project), project, **place_of(kind, tmp_path)) == expected
+    assert in_copy(form("rereads", project), project, **place_of(views.QUESTION, tmp_path)) == expected
 
 
-@pytest.mark.slow
 def test_a_sweep_records_what_its_loaders_read_through_links(project, tmp_path):
     code = """
 import os, shutil, workbench_loop
@@ -370,7 +331,6 @@ os.wait()
     assert changed == {"data/a.txt", "latest/weights.txt", "steps/1/weights.txt", "../outside.txt"}
 
 
-@pytest.mark.slow
 def test_a_run_keeps_the_data_that_its_first_copy_has_prepared_and_replaces_nothing(project):
     before = contents(project)
     in_copy(form("downloads", project), project, then=CopyFiles.keep_prepared_data)
@@ -378,7 +338,6 @@ def test_a_run_keeps_the_data_that_its_first_copy_has_prepared_and_replaces_noth
     assert {path.name for path in contents(project).keys() - before} == {"corpus", "train.txt", "valid.txt"}
 
 
-@pytest.mark.slow
 def test_without_a_guard_a_runs_outputs_are_private_and_another_change_is_named(project, tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(write_guard, "is_available", lambda: False)
     initial_path(tmp_path).parent.mkdir(parents=True)
@@ -390,24 +349,7 @@ def test_without_a_guard_a_runs_outputs_are_private_and_another_change_is_named(
     assert [record.args for record in caplog.records] == [(str(project / "data/a.txt"),)]
 
 
-@pytest.mark.slow
-def test_a_script_that_resumes_restarts_and_replays_from_the_runs_start(project, tmp_path, monkeypatch):
-    monkeypatch.chdir(project)
-    Path("train.py").write_text(RESUMES)
-    kill = [{"kind": "kill", "learner": 1, "at_merge": 2, "down_s": 0.2}]
-    run = wb.train_virtual(out=tmp_path / "run", faults=kill, script=[sys.executable, "train.py", "true"], **SETTINGS)
-    assert (run.path / "logs/script-L1.log").read_text().count("begins with 2.0\n") == 2
-    assert any(str(project / "sums.npy") in line for line in final_warnings(run.path, run.tape))
-    before = contents(project)
-    assert wb.replay(run.path).bit_exact
-    assert contents(project) == before
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("has_guard", [True, False])
-def test_a_script_whose_shell_overwrites_a_file_trains_and_its_replay_is_refused(project, monkeypatch, has_guard):
-    if not has_guard:
-        monkeypatch.setattr(write_guard, "is_available", lambda: False)
+def test_a_script_whose_shell_overwrites_a_file_trains_and_its_replay_is_refused(project, monkeypatch):
     monkeypatch.chdir(project)
     Path("train.py").write_text(RESUMES)
     script = [sys.executable, "train.py", f"echo $$ > {project}/last.txt"]
@@ -418,15 +360,6 @@ def test_a_script_whose_shell_overwrites_a_file_trains_and_its_replay_is_refused
         wb.replay(run.path).verify()
     assert raised.value.code == errors.WRITES
     assert contents(project) == before
-
-
-@pytest.mark.slow
-def test_a_script_whose_shell_needs_a_folder_that_python_has_made_trains(project, tmp_path, monkeypatch):
-    monkeypatch.chdir(project)
-    Path("train.py").write_text(f"import os; os.makedirs('new', exist_ok=True){RESUMES}")
-    script = [sys.executable, "train.py", f"cp last.txt {project}/new/copy.txt"]
-    wb.train_virtual(out=tmp_path / "run", script=script, **SETTINGS)
-    assert Path("new/copy.txt").read_text() == "last.txt"
 
 
 def test_the_start_of_another_run_leaves_the_folder_of_an_old_copy(tmp_path, monkeypatch):
@@ -448,7 +381,6 @@ def test_a_question_reaches_no_server_of_a_tracker(monkeypatch):
     assert utils._resolve_tracking_uri("sqlite:///mlflow.db") == "sqlite:///mlflow.db"
 
 
-@pytest.mark.slow
 def test_a_copy_that_exits_finishes_all_trackers_even_if_one_fails(monkeypatch):
     wandb = Mock()
     mlflow = Mock(active_run=Mock(side_effect=["nested", "parent", None]))

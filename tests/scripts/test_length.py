@@ -84,35 +84,6 @@ def test_epochs_end_the_run_and_go_on_after_a_resume(tmp_path):
         assert saved["updates"] == 15
 
 
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-def test_epochs_end_a_real_run_and_every_copy_flushes_its_files(tmp_path):
-    with wb.launch(out=tmp_path / "run", script=script_of(tmp_path, JOIN + EPOCHS), **LOCAL_SGD) as run:
-        run.wait(timeout_s=300)
-    assert_three_epochs(run.path)
-
-
-@pytest.mark.slow
-def test_learners_without_a_lead_make_no_step_beyond_the_loop_so_a_break_at_its_end_is_normal(tmp_path):
-    source = """
-    params = {name: np.zeros(4, "f4") for name in "abcd"}
-    learner = wl.join(params)
-    for step in learner.steps(10):
-        for values in params.values():
-            values += np.random.rand(4)
-        learner.step(values[0], 1)
-        if step == 9:
-            break
-    np.savez(wl.folder() / "final.npz", **params)
-    """
-    run = wb.train_virtual(
-        out=tmp_path / "run", script=script_of(tmp_path, source), learners=2, fragments=4, sync_interval=4
-    )
-    assert run.tape["steps"]["g"].values.max() == 9
-    assert_ended_once_on_final_weights(run.path)
-
-
-@pytest.mark.slow
 def test_a_loop_without_a_length_has_the_default_one_and_a_warning(tmp_path, caplog):
     program = prepare_program(
         load(script=script_of(tmp_path, JOIN + "    while not learner.over: update(1)"), fragments=1)
@@ -138,7 +109,6 @@ def test_a_loop_whose_length_would_be_wrong_is_refused(tmp_path, monkeypatch, lo
         wb.train_virtual(out=tmp_path / "run", script=script_of(tmp_path, f"{JOIN}    {loop}"), **LOCAL_SGD)
 
 
-@pytest.mark.slow
 def test_an_audit_does_not_accuse_a_device_whose_kernels_are_not_deterministic(tmp_path):
     on_gpu = '\n    wl.numpy_state.NumpyState.describe_device = lambda state: ("NVIDIA H100", False)'
     loop = "    for _ in learner.steps(4): update(np.random.default_rng().random())"

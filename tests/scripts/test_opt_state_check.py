@@ -3,7 +3,6 @@
 import sys
 
 import numpy as np
-import pytest
 
 import workbench as wb
 from tests.loop_client.fake_run import write_script
@@ -58,7 +57,6 @@ def test_checkpoints_change_nothing_in_a_script_that_begins_with_an_infinity(tmp
     np.testing.assert_array_equal(weights_of(saved), weights_of(train(tmp_path / "plain", checkpoint_every=0)))
 
 
-@pytest.mark.slow
 def test_only_the_learner_with_a_further_infinity_is_renewed(tmp_path):
     run = train(tmp_path / "run", "learner.index == 1 and step == 5", checkpoint_every=2)
     assert adoptions(run) == [(1, RENEWED), (1, "peer")]

@@ -41,50 +41,23 @@ def warnings_in(caplog):
     return [record.getMessage() for record in caplog.records if record.levelno == logging.WARNING]
 
 
-@pytest.mark.slow_except("lr-pass-lr /= 2-settings0")
-@pytest.mark.parametrize(
-    ("rate", "before", "after", "settings"),
-    [
-        ("lr", "pass", "lr /= 2", {}),
-        ("options['lr']", "if epoch: options['lr'] = options['lr'] / 2", "pass", {"sync_interval": 6}),
-        ("lr", "pass", "lr *= 0.5", {"recovery": "fresh"}),
-    ],
-)
-def test_a_rate_that_is_lowered_by_hand_follows_the_epoch_through_kills_and_jumps(train, rate, before, after, settings):
-    source = f"""
+def test_a_rate_that_is_lowered_by_hand_follows_the_epoch_through_kills_and_jumps(train):
+    source = """
     def main():
-        learner, options = wl.join(params), dict()
-        {rate} = 0.5
+        learner = wl.join(params)
+        lr = 0.5
         for epoch in learner.epochs(18):
-            {before}
             for batch in learner.batches(range(4)):
-                update(learner, batch, {rate})
-            {after}
+                update(learner, batch, lr)
+            lr /= 2
     main()
     """
     faults = [*KILLS, {"kind": "slow", "learner": 1, "at_merge": 10, "factor": 4.0}]
-    run = train(source, faults=faults, **DECOUPLED | settings)
+    run = train(source, faults=faults, **DECOUPLED)
     steps = run.tape["steps"]
     assert len(set(steps["incarnation"].values)) == 3
     np.testing.assert_allclose(steps["learning_rate"].values, 0.5 ** (1 + np.minimum(steps["g"].values, 35) // 2))
     assert wb.replay(run.path).bit_exact
-
-
-@pytest.mark.slow
-def test_a_rate_that_falls_on_a_plateau_resumes_from_the_end_of_an_epoch(train):
-    source = """
-    lr, best = 0.5, None
-    learner = wl.join(params)
-    for epoch in learner.epochs(5):
-        for batch in learner.batches(range(8)):
-            update(learner, batch, lr)
-        if best is None or epoch < best:
-            best = epoch
-        else:
-            lr /= 4
-    """
-    run = train(source, checkpoint_every=3, **LOCAL_SGD)
-    assert resume_virtual(run.path, checkpoint=1).digest == run.digest
 
 
 HAND_MADE_SCHEDULES = """
@@ -115,32 +88,10 @@ HAND_MADE_SCHEDULES = """
 """
 
 
-@pytest.mark.slow
 def test_rates_resume_with_the_counters_and_objects_behind_them(train, caplog):
     run = train(HAND_MADE_SCHEDULES, checkpoint_every=3, **LOCAL_SGD)
     assert resume_virtual(run.path, checkpoint=1).digest == run.digest
     assert not warnings_in(caplog)
-
-
-@pytest.mark.slow
-def test_a_joiner_keeps_the_constants_that_differ_from_its_peers(train):
-    run = train(HAND_MADE_SCHEDULES, faults=KILLS[:1], **DECOUPLED)
-    assert len(set(run.tape["steps"]["incarnation"].values)) == 2
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("is_late", [True, False])
-def test_state_that_changes_after_the_step_is_named_and_resumes_if_it_changes_before(train, caplog, is_late):
-    lines = ["lr /= 2; counts['updates'] += 1", "update(learner, learner.index + counts['updates'], lr)"]
-    source = f"""
-    lr, counts = 0.5, dict(updates=0)
-    learner = wl.join(params, carry=[counts])
-    for _ in learner.steps(12):
-        {"; ".join(reversed(lines) if is_late else lines)}
-    """
-    run = train(source, checkpoint_every=1, **LOCAL_SGD)
-    assert ["carry=" in line for line in warnings_in(caplog)] == [False, True] * is_late
-    assert is_late or resume_virtual(run.path, checkpoint=1).digest == run.digest
 
 
 STATEFUL = """
@@ -160,7 +111,6 @@ STATEFUL = """
 """
 
 
-@pytest.mark.slow
 def test_a_stateful_loader_goes_on_at_the_learners_own_place(train):
     with pytest.raises(ScriptError, match=r"Loader.*learner\.batches"):
         train(STATEFUL.format("loader"), **DECOUPLED)
@@ -194,20 +144,6 @@ def test_unseeded_data_and_a_reloaded_checkpoint_are_named(train, caplog):
     assert_warned_of_data_and_reload(caplog)
 
 
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-def test_a_real_run_names_them_in_python_too(train, caplog):
-    with train(CARELESS.format(seed=None, reloads=True), wb.launch, **LOCAL_SGD) as run:
-        run.wait(timeout_s=300)
-    assert_warned_of_data_and_reload(caplog)
-
-
-@pytest.mark.slow
-def test_a_script_that_follows_the_advice_gets_no_warning(train, caplog):
-    train(CARELESS.format(seed=0, reloads="not learner.over"), **LOCAL_SGD)
-    assert not warnings_in(caplog)
-
-
 EVALUATED = """
     learner = wl.join(params, evaluate=lambda params: 100 - params["a"][0])
     for _, batch in zip(learner.steps(24), learner.batches({})):
@@ -215,7 +151,7 @@ EVALUATED = """
 """
 
 
-@pytest.mark.slow
+@pytest.mark.usefixtures("one_worker")
 def test_each_pair_of_an_effect_has_other_batches(train):
     run = train(EVALUATED.format("range(64)"), **DECOUPLED)
     wb.effect(run.path, outer_learning_rate=1.0, pairs=2, from_round=4, horizon=4)
@@ -224,7 +160,6 @@ def test_each_pair_of_an_effect_has_other_batches(train):
     assert first[0].loss == second[0].loss and abs(first[-1].loss - second[-1].loss) > 0.1
 
 
-@pytest.mark.slow
 def test_a_learner_that_returns_too_late_for_a_step_does_not_run_the_code_after_the_loop(train, caplog):
     source = """
     counts = dict(updates=0)

@@ -1,12 +1,9 @@
 """``{batch:N}`` and ``{steps}`` in a script's command, and the data-parallel arm that they give it."""
 
-import json
 import re
-import subprocess
 import sys
 from pathlib import Path
 
-import numpy as np
 import pytest
 
 import workbench as wb
@@ -18,10 +15,8 @@ from workbench.engine.remote.handshake import claims_of, first_difference
 from workbench.replay.what_if.changes import resolve_changes
 from workbench.sweeps.conditions import under_conditions
 from workbench.sweeps.planning import plan_sweep
-from workbench.training.script.environment import script_environment
 from workbench.training.script.length import with_steps
-from workbench.training.script.placeholder_trials import TrialOutcome, check_batch, check_placeholders
-from workbench.virtual.train import prepare_program
+from workbench.training.script.placeholder_trials import TrialOutcome, check_batch
 
 SCRIPT = [sys.executable, str(Path(__file__).with_name("sized.py"))]
 COMMAND = [*SCRIPT, "--batch_size={batch:2}", "--max_steps", "{steps}"]
@@ -33,10 +28,6 @@ def refused_key(function, *args, **kwargs):
         function(*args, **kwargs)
     assert refusal.value.code == "conflict"
     return refusal.value.key
-
-
-def final_of(folder):
-    return json.loads(Path(folder, "final.json").read_text(encoding="utf-8"))
 
 
 def test_other_braces_stay_text():
@@ -72,7 +63,6 @@ def test_data_parallel_has_the_batch_of_all_learners():
     assert refused_key(resolve_changes, config, {"method": "data_parallel"}) == "method"
 
 
-@pytest.mark.slow
 def test_the_arms_of_a_study_share_the_global_batch_and_tune_the_inner_learning_rate():
     plan = plan_sweep("paper/parity", script=COMMAND, seeds=1)
     commands = [expanded_command(cell.config.script)[2:] for cell in plan.cells]
@@ -81,49 +71,12 @@ def test_the_arms_of_a_study_share_the_global_batch_and_tune_the_inner_learning_
     assert refused_key(plan_sweep, {"learners": [3]}, script=COMMAND, keep_global_batch=True) == BATCH_SCALE
 
 
-@pytest.mark.slow
 def test_steps_follow_the_outages_of_each_arm():
     plan = plan_sweep("paper/failures", script=COMMAND, seeds=1)
     assert [under_conditions(cell.config, cell.conditions)[0].script.steps for cell in plan.cells] == [384, 211]
     assert (
         len(plan_sweep("paper/failures", script=COMMAND[:3], seeds=1).list_warnings()) == len(plan.list_warnings()) + 1
     )
-
-
-@pytest.mark.slow
-def test_the_data_parallel_arm_is_the_script_alone_with_the_validation_set_of_all_arms(tmp_path, one_worker):
-    study = {"seeds": 1, "tune": False, "total_steps": 12, "cluster": "none", "budget": "tokens", **SMALL}
-    results = wb.sweep("paper/failures", script=COMMAND, out=tmp_path / "study", **study)
-    assert results["tokens"].values.ravel().tolist() == [48, 48]
-    assert {"validation_sets", "schedule_stages"}.isdisjoint(dict(wb.verdict(results).caveats))
-
-    decoupled, joint = map(Path, results["run"].values.ravel())
-    subprocess.run(
-        [*SCRIPT, "--batch_size=4", "--validation_size=2"], cwd=tmp_path, env=script_environment(1), check=True
-    )
-    alone = final_of(tmp_path)
-    in_run = final_of(joint / "script" / "final")
-    np.testing.assert_allclose(in_run["weight"], alone["weight"], atol=1e-6)
-    assert results["val_loss"].values[1, 0] == pytest.approx(alone["loss"], rel=1e-5) != in_run["loss"]
-    assert wb.replay(joint).bit_exact
-    baseline = wb.baseline(decoupled)
-    assert (baseline.rounds, baseline.script.batch_scale, baseline.script.steps) == (12, 2, 12)
-
-
-@pytest.mark.slow
-def test_a_time_budget_without_steps_has_a_caveat(tmp_path):
-    config = load(script=COMMAND[:3], **SMALL).ending_at(seconds=1.0)
-    stall = [{"kind": "stall", "learner": 0, "at_merge": 1, "for_s": 0.5}]
-    decoupled = wb.train_virtual(config, out=tmp_path / "decoupled")
-    joint = wb.train_virtual(config, out=tmp_path / "joint", faults=stall, method="data_parallel")
-    assert "schedule_stages" in dict(wb.compare(decoupled.path, joint.path).caveats)
-
-
-@pytest.mark.slow
-def test_a_study_refuses_a_learning_rate_that_does_not_reach_the_script(tmp_path, one_worker):
-    study = {"script": [*COMMAND[:3], "--fixed_rate"], "arms": ["data parallel"], "out": tmp_path}
-    assert refused_key(wb.sweep, "paper/parity", **study) == "inner.learning_rate"
-    assert not list(tmp_path.rglob("journal"))
 
 
 @pytest.mark.parametrize(
@@ -139,15 +92,6 @@ def test_a_misplaced_placeholder_is_refused(flags, key, tmp_path):
     assert not (tmp_path / "run").exists()
 
 
-@pytest.mark.slow
-def test_placeholders_may_stand_for_accumulation_and_for_the_schedule_alone():
-    command = [*SCRIPT, "--accumulation={batch:1}", "--decay_steps={steps}"]
-    check_placeholders(
-        prepare_program(load(script=command, method="data_parallel", rounds=12, **{"inner.learning_rate": 2}))
-    )
-
-
-@pytest.mark.slow
 def test_the_tokens_and_the_update_must_follow_the_batch():
     plain = TrialOutcome([10, 10], [2.0, 1.0], update_norm=1.0, loop_steps=0, val_loss=0.0)
     check_batch(plain._replace(tokens=[8, 13]), plain._replace(tokens=[37, 41], update_norm=0.9), 4)

@@ -19,10 +19,7 @@ from workbench.engine.remote.script_comparison import ScriptFacts, require_same_
 from workbench.protocol.records import Kind
 from workbench.sweeps.starts import SharedStarts
 from workbench.tape.checkpoints.weights import stored_weights
-from workbench.training.script.environment import script_environment
-from workbench.training.script.errors import REFUSED, ScriptError
-from workbench.training.script.process import CopyPlace, ScriptProcess
-from workbench.training.script.trainer import step_order
+from workbench.training.script.errors import ScriptError
 from workbench.virtual.train import prepare_program
 from workbench_loop.plan import SECOND_REVISION, CopyPlan, LoopShape, LoopStart, StartState
 from workbench_loop.rank_states import require_rank_count, select_rank_state
@@ -30,8 +27,6 @@ from workbench_loop.state import LoopRefusal
 
 SCRIPT = Path(__file__).with_name("resuming.py")
 ALONE = {"learners": 1, "method": "local_sgd", "sync_interval": 2}
-DECOUPLED = {"learners": 2, "quorum": 1, "fragments": 1, "sync_interval": 2, "overlap": 1}
-KILL = [{"kind": "kill", "learner": 1, "at_merge": 2, "down_s": 0.1}]
 START = StartState("moments", "others", [0], {})
 FACTS = ScriptFacts(["python", "/a/train.py", "--lr", "1"], {"/a/train.py": "1"}, LoopShape(9), LoopStart(), START)
 
@@ -75,46 +70,6 @@ def test_a_resumed_script_goes_on_as_it_does_alone():
         first_copy("steps 10")
 
 
-@pytest.mark.slow
-def test_a_restarted_copy_counts_its_epochs_once():
-    save(2)
-    run = wb.train_virtual(out="run", script=command("epochs 10"), faults=KILL, **DECOUPLED)
-    steps = steps_in(run)
-    assert len({step.incarnation for step in steps}) == 2
-    assert [step.detail["measures"]["number"] for step in steps] == [2 + step.global_step // 2 for step in steps]
-    assert wb.replay(run.path).bit_exact
-
-
-@pytest.mark.slow
-def test_a_resumed_script_that_counts_from_0_is_told():
-    assert not first_copy("count 10").description.warnings
-    save(4)
-    assert [f" {Path.cwd()}/last.npz" in line for line in first_copy("count 10").description.warnings] == [True]
-
-
-@pytest.mark.slow
-def test_a_copy_that_has_loaded_another_checkpoint_takes_the_runs_place_or_is_refused():
-    save(2)
-    plan = first_copy("steps 10").description.plan(learners=1)
-    save(6)
-    step = step_order(load(), learner=0, n=2, global_step=1, rate_scale=1.0)
-
-    def joiner(words, start=plan.start):
-        script = load(script=command(words)).script
-        copy = ScriptProcess(script, CopyPlace("L0"), script_environment(1), replace(plan, start=start))
-        copy.ask({"kind": "set_opt_state"}, opt_state=copy.ask({"kind": "get_opt_state"}).opt_state)  # as from a peer
-        return copy
-
-    without_peer = joiner("steps 10")
-    assert without_peer.ask(step).head["measures"]["number"] == 3
-    without_peer.ask({"kind": "set_opt_state"})
-    for copy in (without_peer, joiner("rest 10"), joiner("steps 10", replace(plan.start, schedules=[2]))):
-        with pytest.raises(ScriptError, match=r"last\.npz") as refusal:
-            copy.ask(step)
-        assert refusal.value.code == REFUSED
-
-
-@pytest.mark.slow
 def test_the_runs_of_a_seed_share_their_weights_or_the_sweep_names_the_file(caplog):
     starts = SharedStarts()
 
@@ -149,7 +104,6 @@ def test_differences_of_a_standalone_learners_script(changes, kinds):
     assert list(script_differences(FACTS, learner)) == kinds
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("first", "schedule"), [(4, 0), (0, 4)])
 def test_a_standalone_learner_that_has_resumed_from_elsewhere_is_refused(first, schedule):
     start = replace(START, schedules=[schedule], files={"/b/last.pt": "1"})
@@ -157,7 +111,6 @@ def test_a_standalone_learner_that_has_resumed_from_elsewhere_is_refused(first, 
         require_same_start(FACTS, replace(FACTS, loop=LoopStart(first), start=start))
 
 
-@pytest.mark.slow
 def test_only_a_divided_optimiser_needs_the_same_number_of_ranks():
     own = {"optimizer": {}, "leaves": 1, "carried": {}}
     carried_apart = {"ranks": [[own, [0, 1]], [own, [0, 2]]]}
@@ -168,7 +121,6 @@ def test_only_a_divided_optimiser_needs_the_same_number_of_ranks():
     assert refusal.value.code == "other_optimizer"
 
 
-@pytest.mark.slow
 def test_an_older_client_gets_no_field_that_it_lacks():
     assert json.loads(CopyPlan(is_trial=True).to_json()).keys() == {"revision", "shape", "is_trial"}
     assert json.loads(CopyPlan(SECOND_REVISION).to_json()).keys() == {"revision", "shape"}

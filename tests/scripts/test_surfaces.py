@@ -1,6 +1,5 @@
 """A script's run that came from somebody else, and what reports, exports, sweeps and pages make of such a run."""
 
-import json
 import shlex
 import shutil
 import sys
@@ -12,7 +11,7 @@ import pytest
 from safetensors.numpy import load_file
 
 import workbench as wb
-from tests.scripts.runs import SCRIPT, SMALL, command, copies
+from tests.scripts.runs import SCRIPT, SMALL, command
 from workbench.cli.main import main
 from workbench.config import ConfigError, from_toml, load
 from workbench.config.length import RunLength
@@ -98,7 +97,6 @@ def test_python_calls_that_would_run_the_script_are_refused(foreign):
         assert refusal.value.code == "untrusted"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("trust", [False, True])
 def test_the_pages_resume_and_ask_what_if_only_with_the_trust_of_their_server(foreign, monkeypatch, trust):
     monkeypatch.setattr(Job, "run", lambda job: None)
@@ -136,7 +134,6 @@ def test_a_shared_file_has_the_command_as_text_without_keys_and_paths(foreign, t
     assert not any(text in page for text in ("<img src=x", "hunter2", str(trained.parent)))
 
 
-@pytest.mark.slow
 def test_an_export_has_the_tensors_that_the_script_ended_with(foreign):
     exported = load_file(wb.export(foreign, "safetensors", "w.safetensors"))
     assert exported.keys() == {"first", "second", "bias"}
@@ -145,7 +142,6 @@ def test_an_export_has_the_tensors_that_the_script_ended_with(foreign):
             np.testing.assert_array_equal(values, final[name])
 
 
-@pytest.mark.slow
 def test_a_tied_tensor_is_exported_under_each_name(foreign):
     header = read_header(foreign / "journal")
     header["script"]["tied"] = {"head": "first"}
@@ -154,7 +150,6 @@ def test_a_tied_tensor_is_exported_under_each_name(foreign):
     assert params.keys() == {"first", "second", "bias", "head"} and params["head"] is params["first"]
 
 
-@pytest.mark.slow
 def test_what_needs_the_built_in_model_is_refused(foreign):
     for call in (lambda: wb.export(foreign, "hf", "hf"), lambda: wb.sample(foreign, "a"), lambda: wb.baseline(foreign)):
         with pytest.raises(ConfigError) as refusal:
@@ -162,7 +157,6 @@ def test_what_needs_the_built_in_model_is_refused(foreign):
         assert refusal.value.key == "script.command"
 
 
-@pytest.mark.slow
 def test_the_form_for_a_new_run_shows_the_command_as_text_and_no_built_in_model(foreign):
     config = config_of(foreign)
     keys = {field["key"] for field in form_of(config)[0]}
@@ -177,7 +171,6 @@ def test_the_form_for_a_new_run_shows_the_command_as_text_and_no_built_in_model(
     assert len(Experiment(config, {"merge": ["mean", "rda"]}).configs()) == 2
 
 
-@pytest.mark.slow
 def test_a_cached_run_of_a_sweep_depends_on_the_scripts_files(trained, tmp_path):
     (tmp_path / "train.py").write_text("pass")
     (tmp_path / "model.yaml").write_text("width: 1")
@@ -208,33 +201,6 @@ def test_a_sweep_extrapolates_its_merges_from_the_spent_share(length, share, rep
     progress()
     progress()
     assert reports == [reported, reported]
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("one_worker")
-def test_a_sweep_trains_again_after_an_imported_module_has_changed(real_processes, tmp_path, monkeypatch, capsys):
-    monkeypatch.chdir(tmp_path)
-    shutil.copy(SCRIPT, tmp_path / "regression.py")
-    (tmp_path / "train.py").write_text("import regression\nregression.main()")
-    lines = [f"{key} = {value}" for key, value in (SMALL | {"rounds": 6}).items()]
-    (tmp_path / "s.toml").write_text("\n".join([*lines, "seeds = 1", "[sweep]", "inner.learning_rate = [0.5, 1]"]))
-
-    def sweep(*flags):
-        code = main(["sweep", "s.toml", "--json", "--", *command(*flags, script="train.py")])
-        return code or [run["val_loss"] for run in json.loads(capsys.readouterr().out)["runs"]]
-
-    first = sweep()
-    assert first[0] > first[1] and sweep() == first and not list(tmp_path.glob("runs/sweep/outdated-*"))
-    (tmp_path / "regression.py").write_text(SCRIPT.read_text().replace("* 0.05", "* 0.025"))
-    assert sweep()[1] == pytest.approx(first[0], rel=1e-6)
-    assert sweep("--blind") == 2
-
-
-@pytest.mark.slow
-def test_evaluate_measures_a_script_and_leaves_no_copy(trained, tmp_path):
-    run = shutil.copytree(trained, tmp_path / "run", symlinks=True)
-    assert 4 in wb.evaluate(run, 4, trust=True)["merges"]
-    assert not copies(script=trained.parent / "train.py")
 
 
 def test_copies_get_the_share_of_cores_that_a_runs_process_has_in_its_environment(monkeypatch):

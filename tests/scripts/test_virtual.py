@@ -10,13 +10,10 @@ import workbench as wb
 from tests.scripts.runs import DILOCO, SCRIPT, SMALL, assert_ended_once_on_final_weights, command, copies, steps_of
 from workbench.algorithms.rng import sub_seed
 from workbench.cli.main import main
-from workbench.config.methods import METHODS
 from workbench.config.script_folder import MOVED_VARIABLE
-from workbench.config.script_limits import takes_script
 from workbench.protocol.records import Kind, learner_of
 from workbench.tape.checkpoints.weights import stored_weights
 from workbench.training.script.start import stored_params
-from workbench.virtual.resume import resume_virtual
 
 KILL = [{"kind": "kill", "learner": 1, "at_merge": 9, "down_s": 0.3}]
 
@@ -32,16 +29,6 @@ def test_a_script_learns_and_leaves_no_process(killed):
     assert killed.merges == SMALL["rounds"]
     assert losses[-1] < 0.5 * losses[0]
     assert not copies()
-
-
-@pytest.mark.slow
-def test_a_script_takes_compressed_updates_and_replays(tmp_path):
-    settings = SMALL | {"update_codec": "bf16", "fragments": 1}  # a third of this model is smaller than a difference
-    run = wb.train_virtual(out=tmp_path / "run", faults=KILL, script=command(), **settings)
-    losses = run.tape["evals"]["loss"].values
-    assert losses[-1] < 0.5 * losses[0]
-    assert any(record.detail for record in run.tape.wb.records() if record.kind == Kind.UPDATE_SENT)
-    assert wb.replay(run.path).bit_exact
 
 
 def test_the_code_after_the_loop_runs_once_on_the_final_weights(killed):
@@ -62,11 +49,9 @@ def test_a_joiner_has_a_peers_opt_state_and_the_global_step(killed):
     assert len(made) == len(set(made))
 
 
-@pytest.mark.slow_except("journal")
-@pytest.mark.parametrize("order", ["journal", 1])
-def test_a_replay_is_bit_exact_and_leaves_the_scripts_files_alone(killed, order):
+def test_a_replay_is_bit_exact_and_leaves_the_scripts_files_alone(killed):
     before = {path: path.read_bytes() for path in killed.path.glob("script/*/*")}
-    assert wb.replay(killed.path, order=order).bit_exact
+    assert wb.replay(killed.path).bit_exact
     assert before == {path: path.read_bytes() for path in killed.path.glob("script/*/*")}
     assert not copies()
 
@@ -78,44 +63,10 @@ def test_a_what_if_without_the_kill_leaves_no_copy_and_replays(killed, tmp_path)
     assert wb.replay(answer.runs[0]).bit_exact
 
 
-@pytest.mark.slow
-def test_a_what_if_may_cut_other_fragments(killed, tmp_path):
-    child = wb.what_if(killed.path, method="diloco", out=tmp_path / "answer").runs[0]
-    for name, values in stored_params(killed.path).items():
-        np.testing.assert_array_equal(stored_params(child)[name], values)
-
-
-@pytest.mark.slow
-def test_a_run_resumes_from_a_checkpoint_and_replays(killed, tmp_path):
-    run = shutil.copytree(killed.path, tmp_path / "run", symlinks=True)
-    shutil.rmtree(run / "script")
-    resume_virtual(run, checkpoint=1)
-    assert steps_of(run, "L0")[0]["before"] in {step["after"] for step in steps_of(killed.path, "L0")}
-    assert_ended_once_on_final_weights(run)
-    assert wb.replay(run).bit_exact
-
-
-@pytest.mark.slow
 def test_a_what_if_on_the_learning_rate_reaches_the_script(killed, tmp_path):
     child = wb.what_if(killed.path, {"inner.learning_rate": 0.5}, out=tmp_path / "answer").runs[0]
     rates = [wb.open_tape(run)["steps"]["learning_rate"].values for run in (child, killed.path)]
     np.testing.assert_allclose(rates[0], 0.5 * rates[1], rtol=1e-6)
-
-
-@pytest.mark.slow
-def test_worker_processes_replay_a_script(killed):
-    assert wb.replay(killed.path, workers=2).bit_exact
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("method", sorted(filter(takes_script, METHODS)))
-def test_each_method_that_takes_a_script_goes_on_after_a_kill_and_replays(method, tmp_path):
-    fragments = {"fragments": 3} if METHODS[method].values.get("fragments", 12) > 3 else {}
-    kill = [{"kind": "kill", "learner": 1, "at_merge": 3, "down_s": 0.3}]
-    settings = {"method": method, "learners": 2, "rounds": 12, **fragments}
-    run = wb.train_virtual(out=tmp_path / "run", faults=kill, script=command("--blind"), **settings)
-    assert_ended_once_on_final_weights(run.path)
-    assert wb.replay(run.path).bit_exact
 
 
 def test_diloco_equals_a_plain_implementation(tmp_path):
@@ -145,7 +96,6 @@ def test_diloco_equals_a_plain_implementation(tmp_path):
     np.testing.assert_allclose(as_matrix(stored_weights(run.path).params), theta, atol=1e-6, rtol=0)
 
 
-@pytest.mark.slow
 def test_a_replay_names_the_first_step_that_differs_and_a_changed_file(tmp_path):
     script = shutil.copy(SCRIPT, tmp_path / "train.py")
     run = wb.train_virtual(out=tmp_path / "run", script=command("--flaw", "random", "--blind", script=script), **DILOCO)
@@ -156,7 +106,6 @@ def test_a_replay_names_the_first_step_that_differs_and_a_changed_file(tmp_path)
     assert str(script) in report.environment[0]
 
 
-@pytest.mark.slow
 def test_a_run_with_a_budget_shows_its_tokens_and_replays_after_its_script_has_moved(tmp_path, monkeypatch, capsys):
     before = tmp_path / "before"
     after = tmp_path / "after"

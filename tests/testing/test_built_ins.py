@@ -15,17 +15,6 @@ def test_every_kind_of_part_has_a_caller():
     assert set(CALLERS) == {key for key, setting in SETTINGS.items() if setting.slot and "." not in key}
 
 
-@pytest.mark.slow_except(
-    "trigger=variance",
-    "codec=int8",
-    "weights=discounted",
-    "topology=pairs",
-    "correct=heloco",
-    "merge=median",
-    "outer=delayed_nesterov",
-    "work=deadline",
-    "fold=delay_corrected",
-)
 @pytest.mark.parametrize("built_in", BUILT_INS)
 def test_a_built_in_part_passes(built_in):
     key, name = built_in.split("=")

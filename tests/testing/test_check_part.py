@@ -48,7 +48,6 @@ def test_a_planted_bug_is_caught_and_its_twin_passes(bug):
     assert failure.check in check_part(bug.setting, bug.correct)
 
 
-@pytest.mark.slow_except("private_mean", "linear_decay", "following_a_logged_value")
 @pytest.mark.parametrize("name", SOUND_PARTS)
 def test_a_sound_part_passes(name):
     assert "checkpoint" in check_part(*SOUND_PARTS[name])
@@ -250,7 +249,6 @@ def for_that_net(v, w, ctx):
     return w @ v
 
 
-@pytest.mark.slow
 def test_a_custom_model_gives_the_fragments():
     assert "scale" in check_part("merge", for_that_net, model=net, data=batches)
     assert catch("merge", for_that_net).check == "ordinary"

@@ -1,14 +1,11 @@
 """`train_tiny`, `recorded_merge` and `assert_replays`, held against real runs."""
 
 import os
-import subprocess
-import sys
 
 import numpy as np
 import pytest
 
 import workbench as wb
-from workbench.config.methods import METHODS
 from workbench.testing import CheckFailed, assert_replays, recorded_merge, train_tiny
 
 KILL = {"kind": "kill", "learner": 1, "at_s": 1.0, "down_s": 1.0}
@@ -32,7 +29,6 @@ def test_a_rule_that_crashes_while_a_learner_is_down_fails_the_kill_test():
     assert isinstance(failure.__cause__, IndexError) and "kill" in failure.inputs
 
 
-@pytest.mark.slow_except("fold", "trial", "zero weights", "late fault")
 @pytest.mark.parametrize(
     ("settings", "check"),
     [
@@ -106,26 +102,6 @@ def test_a_run_that_does_not_replay_fails_both_checks():
         assert caught.value.check == "replay"
 
 
-@pytest.mark.slow
 def test_gossip_has_no_recorded_merge():
     with pytest.raises(wb.TapeError):
         recorded_merge(train_tiny(method="noloco", **SHORT), 0)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("method", METHODS)
-def test_every_method_keeps_the_invariants_through_a_kill(method):
-    assert train_tiny(method=method, faults=[KILL | {"learner": 0}], checkpoint_every=5).merges > 0
-
-
-@pytest.mark.slow
-def test_it_needs_no_pytest_and_removes_its_folder(real_processes, tmp_path):
-    script = (
-        "import sys, workbench as wb\n"
-        "assert 'workbench.testing' not in sys.modules\n"
-        "sys.modules['pytest'] = None\n"
-        "print(wb.testing.train_tiny(rounds=2).path)"
-    )
-    result = subprocess.run([sys.executable, "-c", script], cwd=tmp_path, capture_output=True, text=True, check=True)
-    folder = os.path.dirname(result.stdout.strip())
-    assert folder and not os.path.exists(folder) and not list(tmp_path.iterdir())

@@ -7,8 +7,6 @@ import numpy as np
 from flax import linen, nnx
 
 import workbench as wb
-from workbench.config import ModelConfig
-from workbench.models.transformer import Decoder, decoder_loss
 
 MEAN = 3.0
 DEVIATION = 0.5
@@ -59,10 +57,6 @@ def with_nnx(rngs, *, hidden=16):
     return NnxRegressor(Sizes(hidden), rngs), squared_error
 
 
-def with_seeded_nnx():
-    return NnxRegressor(Sizes(), nnx.Rngs(0)), squared_error
-
-
 def with_linen():
     def loss(model, batch, train):
         return jnp.mean((model(batch["x"], train) - batch["y"]) ** 2)
@@ -72,7 +66,3 @@ def with_linen():
 
 def bigram(*, head="Dense_0.kernel"):
     return wb.Model(Bigram(), kinds={head: "head"}, layers=r"Dense_(\d+)\.bias")
-
-
-def decoder():
-    return Decoder(ModelConfig(layers=2, width=8, heads=2, kv_heads=1, mlp=8, seq_len=8)), decoder_loss

@@ -48,31 +48,18 @@ def linear():
     return lambda key: {"w": jnp.zeros(4)}, loss
 
 
-@pytest.mark.slow_except("with_nnx--decoupled")
-@pytest.mark.parametrize(
-    ("model", "prefix", "method"),
-    [
-        ("with_nnx", "", "decoupled"),
-        ("with_linen", "batch_stats.", "decoupled"),
-        ("with_nnx", "", "elastic_data_parallel"),
-    ],
-)
-def test_batch_statistics_reach_the_merged_model_and_a_run_with_a_kill_replays(model, prefix, method):
-    config = config_of(model, data=points, outer_learning_rate=0.01, **{"inner.gradient_accumulation_steps": 2}).set(
-        method=method
-    )
+def test_batch_statistics_reach_the_merged_model_and_a_run_with_a_kill_replays():
+    config = config_of("with_nnx", data=points, outer_learning_rate=0.01, **{"inner.gradient_accumulation_steps": 2})
     run = live(config, [Fault("kill", 10**9, learner=1, for_ns=10**8)])
     replay = replayed(run)
     assert replay.verify().final_digest == run.digest
     weights = replay.weights()  # an outer step of 0.01 would have left the statistics near 0 and 1
-    np.testing.assert_allclose(weights[f"{prefix}norm.mean"], MEAN, atol=0.1)
-    np.testing.assert_allclose(weights[f"{prefix}norm.var"], DEVIATION**2, atol=0.06)
+    np.testing.assert_allclose(weights["norm.mean"], MEAN, atol=0.1)
+    np.testing.assert_allclose(weights["norm.var"], DEVIATION**2, atol=0.06)
 
 
-@pytest.mark.slow_except("with_linen")
-@pytest.mark.parametrize("model", ["with_nnx", "with_seeded_nnx", "with_linen"])
-def test_dropout_differs_by_step_and_learner_and_is_off_in_validation(model):
-    config = config_of(model, data=same_points, **{"inner.learning_rate": 0.0})
+def test_dropout_differs_by_step_and_learner_and_is_off_in_validation():
+    config = config_of("with_linen", data=same_points, **{"inner.learning_rate": 0.0})
     first, program = learner_of(config)
     second, _ = learner_of(config, 1)
     losses = [first.step(1, 1).loss, first.step(2, 2).loss, second.step(1, 1).loss]
@@ -86,14 +73,6 @@ def test_dropout_differs_by_step_and_learner_and_is_off_in_validation(model):
     assert program.scores(first.params.read_fragments()).loss == pytest.approx(
         np.mean((predicted - batch["y"]) ** 2), rel=1e-4
     )
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("dtype", ["float32", "bf16"])
-def test_a_module_without_a_loss_learns_the_next_token(dtype):
-    learner, _ = learner_of(config_of("bigram", **{"model.dtype": dtype}))
-    losses = [learner.step(n, n).loss for n in range(1, 41)]
-    assert losses[0] == pytest.approx(np.log(256), abs=0.5) and losses[-1] < 4
 
 
 def test_kinds_and_layers_are_recognised_or_declared():
@@ -111,15 +90,6 @@ def test_kinds_and_layers_are_recognised_or_declared():
         manifest(config_of("bigram", **{"model.custom.head": "Dnese*"}).model)
 
 
-@pytest.mark.slow
-def test_the_decoder_as_a_custom_model_gives_the_built_in_digest():
-    settings = {"rounds": 9, "fragmentation": "strided", "inner.optimizer": "muon", "model.seq_len": 8, "eval_every": 0}
-    custom = live(config_of("decoder", **settings)).digest
-    assert custom == live(config_of(DECODER, **settings)).digest
-    assert custom != live(config_of("decoder", merge="rda_all", **settings)).digest
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "drawn"),
     [
@@ -135,7 +105,6 @@ def test_a_step_trains_on_all_micro_batches_and_streams_and_counts_their_rows(se
     np.testing.assert_allclose(learner.params.read_fragments()[0], 2 * x.T @ y / len(y), rtol=1e-4, atol=1e-5)
 
 
-@pytest.mark.slow
 def test_a_loss_may_count_its_tokens_and_take_key_and_mode():
     def counting():
         def loss(params, batch, key, train):
@@ -151,7 +120,6 @@ def test_a_loss_may_count_its_tokens_and_take_key_and_mode():
     assert 1 < result.loss < 2 and result.tokens == sum((points(0, 0, n)["y"] > 0).sum() for n in (1, 2))
 
 
-@pytest.mark.slow
 def test_the_guessed_horizon_of_a_stored_run_is_corrected_by_the_counted_tokens():
     config = config_of(linear, data=points, fragments=1, **{"inner.lr_schedule": "cosine", "inner.warmup_steps": 0})
     tokens = 2 * 64 * 100

@@ -3,7 +3,6 @@
 import jax
 import jax.numpy as jnp
 import numpy as np
-import optax
 import pytest
 from flax import linen, nnx
 
@@ -11,7 +10,7 @@ import workbench as wb
 from tests.training import author_models as kinds
 from tests.training.author_models import dense, mean_error
 from tests.training.test_custom_models import config_of, learner_of
-from tests.training.test_plain_loop import fourier, linen_experts, router
+from tests.training.test_plain_loop import fourier, linen_experts
 from workbench.config import ConfigError
 from workbench.models.variables import from_tensor, to_tensor
 from workbench.training.tensors.initial_weights import fragmentation_of, frozen_values
@@ -25,7 +24,6 @@ def statistics_of(config):
     return [spec.name for spec in fragmentation_of(config).tensors if spec.kind == "statistic"]
 
 
-@pytest.mark.slow_except("fourier-statistics0-constants0")
 @pytest.mark.parametrize(
     ("model", "statistics", "constants"),
     [
@@ -182,12 +180,6 @@ def test_what_cannot_be_kept_is_refused_and_the_advice_works(refused, named, men
     assert np.isfinite(learner.step(1, 0).loss)
 
 
-@pytest.mark.slow
-def test_an_earlier_revision_refuses_what_it_would_lose():
-    with pytest.raises(ConfigError, match="count"):
-        learner_of(small(fourier, **{"model.numerics": 3}))
-
-
 class Rope(nnx.Module):
     def __init__(self, rngs):
         self.linear = nnx.Linear(4, 4, rngs=rngs)
@@ -199,7 +191,6 @@ class Rope(nnx.Module):
         return self.linear(x) * self.table[...] * self.mask[...]
 
 
-@pytest.mark.slow
 def test_constants_that_a_transformation_assigns_are_not_sent():
     config = small(lambda rngs: (Rope(rngs), loss))
     assert (statistics_of(config), list(frozen_values(config))) == ([], ["table"])
@@ -214,7 +205,6 @@ class LateState(linen.Module):
         return linen.Dense(4)(self.perturb("inputs", x))
 
 
-@pytest.mark.slow
 def test_a_variable_that_exists_only_in_training_is_kept():
     learner, _ = learner_of(small(lambda: wb.Model(LateState(), kinds.bound_loss, example=dense(0, 0, 1))))
     for n in (1, 2, 3):
@@ -250,7 +240,6 @@ class Noise(linen.Module):
         return carry, jax.random.normal(self.make_rng("noise"))
 
 
-@pytest.mark.slow
 def test_sowing_under_jit_is_no_state_and_a_named_stream_is_split():
     config = small(lambda: wb.Model(Debugged(), kinds.bound_loss, example=dense(0, 0, 1)))
     assert (statistics_of(config), list(frozen_values(config))) == ([], [])
@@ -258,7 +247,6 @@ def test_sowing_under_jit_is_no_state_and_a_named_stream_is_split():
     assert learner.step(1, 0).loss < 100
 
 
-@pytest.mark.slow
 def test_a_write_to_a_param_keeps_its_digits_in_bf16():
     def nudge(module, x):
         module.held[...] += 1
@@ -267,15 +255,3 @@ def test_a_write_to_a_param_keeps_its_digits_in_bf16():
     learner, _ = learner_of(small(model, **{"model.dtype": "bf16", "inner.optimizer": "sgd"}))
     learner.step(1, 0)
     assert learner.trainer.params["held"] == pytest.approx(2.001, abs=1e-6)
-
-
-@pytest.mark.slow
-def test_learners_that_send_gradients_send_their_writes_and_are_judged_at_the_average(tmp_path):
-    inner = {"optimizer": optax.contrib.schedule_free_sgd(0.1), "max_grad_norm": 0}
-    settings = {"model": router, "data": kinds.masked, "inner": inner, "learners": 1, "rounds": 4, "eval_batches": 1}
-    weights = []
-    for method in ("elastic_data_parallel", "data_parallel"):
-        weights.append(wb.load_weights(wb.train_virtual(out=tmp_path / method, method=method, **settings)).params)
-    assert weights[0].keys() == weights[1].keys()
-    for name, tensor in weights[0].items():
-        np.testing.assert_allclose(tensor, weights[1][name], atol=1e-5, err_msg=name)

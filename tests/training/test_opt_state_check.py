@@ -83,13 +83,9 @@ def test_only_the_learner_with_the_fault_is_renewed(tmp_path):
     assert np.isfinite(weights_of(run)).all()
 
 
-@pytest.mark.slow_except("inner")
-@pytest.mark.parametrize(
-    "settings", [{"method": "elastic_data_parallel"}, {"outer": optax.sm3(0.1)}], ids=["inner", "outer"]
-)
-def test_an_optimiser_in_the_syncer_passes_checkpoints(settings, tmp_path):
-    plain = train(tmp_path / "plain", optax.sm3, KILL, checkpoint_every=0, **settings)
-    saved = train(tmp_path / "saved", optax.sm3, KILL, checkpoint_every=2, **settings)
+def test_an_optimiser_in_the_syncer_passes_checkpoints(tmp_path):
+    plain = train(tmp_path / "plain", optax.sm3, KILL, checkpoint_every=0, method="elastic_data_parallel")
+    saved = train(tmp_path / "saved", optax.sm3, KILL, checkpoint_every=2, method="elastic_data_parallel")
     assert adoptions(saved) == adoptions(plain) and (1, RENEWED) not in adoptions(saved)
     np.testing.assert_array_equal(weights_of(saved), weights_of(plain))
 

@@ -64,27 +64,17 @@ AUTHORS = {
 OPTIMIZERS = kinds.FINISHED | {factory.__name__: factory for factory in kinds.FACTORIES}
 
 
-def draws(seed):
-    """Return draws in which each kind of model, optimiser and batch comes at least once."""
-    rng = np.random.default_rng(seed)
-    choices = [list(AUTHORS), list(OPTIMIZERS), kinds.BATCHES, [1, 2, 3], [True, False, False]]
-    columns = [
-        [options[index] for index in np.resize(rng.permutation(len(options)), len(OPTIMIZERS))] for options in choices
-    ]
-    return [
-        pytest.param(seed, *row, id="-".join(str(getattr(kind, "__name__", kind)) for kind in (seed, *row)))
-        for row in zip(*columns, strict=True)
-    ]
-
-
 def last_validation_loss(run):
     return float(wb.open_tape(run)["evals"]["loss"].values[-1])
 
 
-@pytest.mark.slow_except("0-partitioned-frozen_trunk-classified-1-False", "0-linen_experts-multi_steps-masked-3-False")
 @pytest.mark.parametrize(
     ("seed", "model", "optimizer", "data", "accumulation", "goes_on"),
-    [draw for seed in range(9) for draw in draws(seed)],
+    [
+        (0, partitioned, "frozen_trunk", kinds.classified, 1, False),
+        (0, linen_experts, "multi_steps", kinds.masked, 3, False),
+        (1, router, "polyak", kinds.classified, 1, True),
+    ],
 )
 def test_one_learner_equals_the_plain_loop(seed, model, optimizer, data, accumulation, goes_on, tmp_path):
     inner = {

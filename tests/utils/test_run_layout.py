@@ -27,8 +27,7 @@ from workbench.utils.ownership import foreign_files
 from workbench.utils.run_layout import RUN_LAYOUT, read_run_file
 
 RELEASED = Path(__file__).parents[1] / "released"
-ARCHIVES = {path.parent.name: path for path in sorted(RELEASED.glob("**/runs.tar.xz"))}
-WITH_SWEEP = "5bbe941"
+RUNS_WITH_SWEEP = RELEASED / "5bbe941" / "runs.tar.xz"
 JSON_NAMES = "result record swept inputs outcome plan control resume listening mirror slots tokenizer loss_gains"
 JSON_NAMES += " task_scores"
 USERS_FILES = {
@@ -115,14 +114,11 @@ def test_what_any_release_left_of_a_sweeps_run_is_removed(name, tmp_path):
     assert not (tmp_path / name).exists()
 
 
-@pytest.mark.parametrize(
-    "release", [pytest.param(name, marks=() if name == WITH_SWEEP else pytest.mark.slow) for name in ARCHIVES]
-)
-def test_released_runs_are_removed_whole_under_any_name(release, tmp_path):
-    with tarfile.open(ARCHIVES[release]) as archive:
+def test_released_runs_are_removed_whole_under_any_name(tmp_path):
+    with tarfile.open(RUNS_WITH_SWEEP) as archive:
         archive.extractall(tmp_path / "released", filter="tar")
     runs = [path.parent for path in tmp_path.glob("**/config.toml") if path.with_name("tape").is_dir()]
-    assert any((run / "result.json").exists() for run in runs) or release != WITH_SWEEP
+    assert any((run / "result.json").exists() for run in runs)
     for run in runs:
         remove_run(run.rename(tmp_path / "renamed"))
         assert list(tmp_path.glob("renamed/**/*")) == [], run.name

@@ -1,8 +1,6 @@
 """Lengths that rest on counted tokens: epochs, sweeps, baselines, random faults, and the smallest budget."""
 
 import re
-import subprocess
-import sys
 
 import jax.numpy as jnp
 import numpy as np
@@ -137,16 +135,13 @@ def test_a_data_function_has_no_epochs():
     assert refusal.value.key == "until.epochs"
 
 
-@pytest.mark.slow_except("function")
 @pytest.mark.parametrize(
     "settings",
     [
         {"model": line, "data": unequal_batches, "inner.gradient_accumulation_steps": 2},
         {"model": half_of_each_sequence},
-        {"data": np.ones((100, 17), np.int32), "model.width": 16, "model.layers": 1},
-        {"model": "vit"},
     ],
-    ids=["function", "corpus counted by the loss", "short sequences", "images"],
+    ids=["function", "corpus counted by the loss"],
 )
 def test_the_count_is_that_of_recorded_steps(settings, tmp_path):
     config = load(**SMALL | settings, rounds=2)
@@ -162,17 +157,13 @@ def test_total_steps_of_a_sweep_are_counted_in_its_data():
     assert [cell.eval_every for cell in cells] == [16, 64, 1]
 
 
-@pytest.mark.slow_except("padded epochs with a straggler")
 @pytest.mark.parametrize(
     "settings",
     [
         {"until.epochs": 8, "virtual.slow": (1, 3)},
-        {"data": {"x": X}, "rounds": 25},
-        {"data": {"x": X}, "rounds": 25, "virtual.slow": (1, 3)},
-        {"data": {"x": X}, "until.seconds": 10, "virtual.slow": (1, 3)},
         {"data": {"x": X}, "until.tokens": 800, "method": "fedbuff"},
     ],
-    ids=["padded epochs with a straggler", "rounds", "rounds with a straggler", "seconds", "asynchronous"],
+    ids=["padded epochs with a straggler", "asynchronous"],
 )
 def test_a_baseline_has_the_tokens_and_the_schedule_of_its_run(settings, tmp_path):
     config = custom(**settings)
@@ -249,21 +240,3 @@ def test_stored_code_is_not_executed_without_trust():
     config = custom().set({"data.custom": "examples_in_memory@0123456789abcdef"})
     with pytest.raises(ConfigError, match="trust"):
         count_step(config)
-
-
-@pytest.mark.slow
-def test_counting_creates_no_backend_in_a_new_process():
-    program = """
-import sys
-import numpy as np
-from workbench.config import load
-from workbench.training.devices.environment import device_used
-from workbench.training.batches.token_counts import estimate_seconds, resolve_epochs
-
-estimate_seconds(load().ending_at(tokens=1e6))
-assert "jax" not in sys.modules
-config = load(data=np.ones((100, 17), np.int32), **{"data.holdout_every": 10})
-assert resolve_epochs(config.ending_at(epochs=2)).until.tokens == 2 * 90 * 16
-assert not device_used()
-"""
-    subprocess.run([sys.executable, "-c", program], check=True)

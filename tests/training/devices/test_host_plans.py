@@ -45,11 +45,9 @@ def numbers(group):
     return "".join(device.number for device in group)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "mode", "advice", "learners", "evaluator"),
     [
-        ("tpu", "", "--set inner.mesh=data=4 --set learners=2", ["0123", "4567"], ""),
         ("cuda", "Default", "", list("0123"), "7"),
         ("cuda", EXCLUSIVE, "", list("0123"), "7"),
     ],

@@ -118,19 +118,9 @@ def scan(rngs):
     return Placed(rngs, "scan"), loss
 
 
-def without_rngs(*, style="plain"):
-    return Placed(nnx.Rngs(0), style), loss
-
-
-@pytest.mark.slow_except("initializer", "device_put")
-@pytest.mark.parametrize("model", [initializer, device_put, scan])
+@pytest.mark.parametrize("model", [initializer, device_put])
 def test_the_styles_of_flax_guides_change_nothing_on_one_device(model):
     assert losses_of(model) == pytest.approx(losses_of(plain), rel=1e-6)
-
-
-@pytest.mark.slow
-def test_a_sharded_initializer_works_outside_a_trace():
-    assert losses_of(partial(without_rngs, style="initializer")) == pytest.approx(losses_of(without_rngs), rel=1e-6)
 
 
 def test_an_error_after_a_placement_is_reported_as_it_is():

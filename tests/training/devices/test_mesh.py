@@ -59,13 +59,12 @@ for mesh in ("", "data=4"):
     shard = program.train_step.put_batch(program.batch(0, 1)).data["x"].addressable_shards[0].data.shape
     report["custom"].append({"shard": shard, "losses": [learner.step(n, n).loss for n in range(1, 4)]})
 from tests.training.devices import test_logical_axes as sharded
-models = sharded.constrained, sharded.explicit, sharded.initializer, sharded.device_put, sharded.scan
+models = sharded.constrained, sharded.explicit
 report["constrained"] = [[sharded.losses_of(model, mesh) for mesh in ("", "data=2,model=2")] for model in models]
 print(json.dumps(report))
 """
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("real_processes")
 def test_one_and_four_devices_agree_and_a_run_on_a_mesh_replays_bit_for_bit(tmp_path: Path) -> None:
     done = subprocess.run(

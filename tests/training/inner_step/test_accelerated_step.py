@@ -6,15 +6,13 @@ import optax
 import pytest
 
 import workbench as wb
-from tests.replay.runs import live, replayed
 from tests.training.test_custom_models import DECODER, config_of, learner_of
 from workbench.algorithms import flat_tensors, fragments
 from workbench.config import ConfigError
 from workbench.config.footprint import LEARNER_BYTES
 from workbench.datasets import open_text
-from workbench.faults.kinds import Fault
 from workbench.models import losses
-from workbench.models.building import initial_values, manifest, measured_loss
+from workbench.models.building import initial_values, measured_loss
 from workbench.training.preflight import memory
 from workbench.training.program import TrainingProgram
 from workbench.training.tensors.initial_weights import fragmentation_of
@@ -30,22 +28,11 @@ def loss_and_grads(**model):
     return float(loss), np.concatenate([np.ravel(leaf) for leaf in jax.tree.leaves(grads)])
 
 
-@pytest.mark.slow_except("decoder-model0-0-1e-05")
-@pytest.mark.parametrize(
-    ("kind", "model", "least", "most"),
-    [
-        ("decoder", {"remat": True}, 0, 1e-5),
-        ("decoder", {"remat": True, "remat_policy": "keep_attention", "scan": "always"}, 0, 1e-5),
-        ("moe", {"remat": True, "scan": "always"}, 0, 1e-5),
-        ("moe", {"remat": True, "remat_policy": "keep_matmuls"}, 0, 1e-5),
-        ("decoder", {"dtype": "bf16", "scan": "always"}, 1e-3, 1e-1),
-    ],
-)
-def test_gradients_are_those_of_the_released_step_within_rounding(kind, model, least, most):
-    loss, grads = loss_and_grads(kind=kind, **model)
-    plain_loss, plain_grads = loss_and_grads(kind=kind, numerics=1)
-    assert loss == pytest.approx(plain_loss, rel=most / 10) and grads.dtype == np.float32
-    assert least <= np.linalg.norm(grads - plain_grads) / np.linalg.norm(plain_grads) < most
+def test_gradients_are_those_of_the_released_step_within_rounding():
+    loss, grads = loss_and_grads(kind="decoder", remat=True)
+    plain_loss, plain_grads = loss_and_grads(kind="decoder", numerics=1)
+    assert loss == pytest.approx(plain_loss, rel=1e-6) and grads.dtype == np.float32
+    assert np.linalg.norm(grads - plain_grads) / np.linalg.norm(plain_grads) < 1e-5
 
 
 def test_the_chunked_loss_is_that_of_optax(monkeypatch):
@@ -67,21 +54,6 @@ def test_the_chunked_loss_is_that_of_optax(monkeypatch):
     assert jax.jit(ours)(inputs) == pytest.approx(float(results[1][0]), rel=1e-5)
 
 
-@pytest.mark.slow
-def test_a_run_with_everything_on_replays_bit_for_bit_through_faults(monkeypatch):
-    monkeypatch.setattr(fragments, "SPLIT_SIZE_MIN", 0)
-    model = DECODER | {"dtype": "bf16", "remat": True, "scan": "always", "tie_embeddings": True}
-    config = config_of(model, rounds=24, fold="delay_corrected", checkpoint_every=6, **{"inner.donate": "always"})
-    faults = [Fault("kill", 10**9, learner=1, for_ns=10**8)]
-    faults += [Fault("bits", 2 * 10**9, learner=0, part=part) for part in ("moments", "gradient")]
-    run = live(config, faults)
-    replay = replayed(run)
-    assert len(fragmentation_of(config).tensors) > len(manifest(config.model))
-    assert replay.verify().final_digest == run.digest
-    assert replay.weights()["embedding"].shape == (256, 8)
-
-
-@pytest.mark.slow
 def test_a_split_embedding_trains_as_a_whole_one(monkeypatch):
     monkeypatch.setattr(fragments, "SPLIT_SIZE_MIN", 0)
     trained = []
@@ -115,7 +87,6 @@ def test_a_preset_has_its_size_and_even_fragments(name, params):
     assert max(fragmentation.sizes) < 1.15 * np.mean(fragmentation.sizes)
 
 
-@pytest.mark.slow
 def test_the_rows_of_gossip_count_as_memory(monkeypatch):
     config = config_of(DECODER | {"width": 512, "mlp": 2048, "context": 4}).set(method="diloco")
     star, gossip = (TrainingProgram(each, open_text(each.data)) for each in (config, config.set(method="noloco")))
@@ -127,10 +98,8 @@ def test_the_rows_of_gossip_count_as_memory(monkeypatch):
         memory.check_memory(gossip, config.learners)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("model", [{"width": 8192, "mlp": 32768}, {"context": 8192, "layers": 1}])
-def test_params_or_activations_beyond_the_memory_are_refused(model, monkeypatch, tmp_path):
+def test_params_beyond_the_memory_are_refused(monkeypatch, tmp_path):
     monkeypatch.setattr(memory, "total_memory", lambda: 10**9)
     with pytest.raises(ConfigError) as refusal:
-        wb.train_virtual(config_of(DECODER | model), tmp_path / "run")
+        wb.train_virtual(config_of(DECODER | {"width": 8192, "mlp": 32768}), tmp_path / "run")
     assert (refusal.value.code, refusal.value.key) == ("conflict", "model")

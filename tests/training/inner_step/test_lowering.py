@@ -9,7 +9,6 @@ import pytest
 import workbench as wb
 from tests.training.test_custom_models import DECODER, config_of
 from workbench.analysis.utilisation import flops_per_token
-from workbench.config.presets import PRESETS
 from workbench.models.gathers import sorted_scatter_add
 from workbench.training.inner_step.step import get_train_step
 from workbench.training.optim.optimizer_context import ZERO_INPUTS
@@ -30,8 +29,7 @@ def serial_scatters(text):
     return sum("unique_indices = true" not in line for line in text.splitlines() if '"stablehlo.scatter"' in line)
 
 
-@pytest.mark.slow_except("llama-20m")
-@pytest.mark.parametrize("name", PRESETS)
+@pytest.mark.parametrize("name", ["llama-20m", "lab-4"])
 def test_the_step_of_a_preset_lowers_for_cuda_and_tpu(name):
     config = wb.preset(name)
     for_cuda, for_tpu = (lowered(config, platform).as_text() for platform in ("cuda", "tpu"))
@@ -39,7 +37,6 @@ def test_the_step_of_a_preset_lowers_for_cuda_and_tpu(name):
     assert (serial_scatters(for_cuda), serial_scatters(for_tpu)) == (0, 1), "a TPU keeps the embedding's own scatter"
 
 
-@pytest.mark.slow
 def test_experts_have_no_serial_scatter_and_all_products_have_the_precision():
     text = lowered(config_of(DECODER | {"kind": "moe", "precision": "highest"}), "rocm").as_text()
     assert serial_scatters(text) == 0
@@ -56,7 +53,6 @@ def test_the_sorted_scatter_adds_what_numpy_does(shape, vocab):
     np.testing.assert_array_equal(jax.jit(sorted_scatter_add)(np.zeros_like(expected), tokens, rows), expected)
 
 
-@pytest.mark.slow
 def test_model_flops_are_those_that_the_compiler_counts():
     config = wb.preset("tiny-4")
     counted = lowered(config, "cpu").cost_analysis()["flops"] / (config.inner.batch_size * config.model.seq_len)

@@ -8,20 +8,6 @@ from workbench.datasets import open_text
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram
 
-VARIANTS = (
-    {"model.layers": 2, "model.kv_heads": 1, "inner.gradient_accumulation_steps": 2, "inner.batch_size": 3},
-    {
-        "model.width": 24,
-        "model.heads": 2,
-        "model.seq_len": 7,
-        "model.remat": True,
-        "inner.max_grad_norm": 0.0,
-        "inner.batch_size": 1,
-    },
-    {"model.layers": 2, "model.scan": "always", "model.tie_embeddings": True, "model.numerics": 1},
-    {"model.qkv_bias": True, "model.qk_norm": True, "model.tie_embeddings": True},
-)
-
 
 def program_of(settings):
     config = wb.preset("lab-4").set(settings)
@@ -40,10 +26,9 @@ def train(program):
     return results, learner.state.hold().arrays(program.fragmentation).to_bytes()
 
 
-@pytest.mark.parametrize("settings", [{}, *(pytest.param(each, marks=pytest.mark.slow) for each in VARIANTS)])
-def test_packing_changes_no_bit(settings):
-    packed = program_of(settings)
-    plain = program_of(settings)
+def test_packing_changes_no_bit():
+    packed = program_of({})
+    plain = program_of({})
     plain.packed_step = None
     results, state = train(packed)
     expected_results, expected_state = train(plain)

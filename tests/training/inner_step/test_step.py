@@ -1,18 +1,14 @@
 """The compiled step: plain descent, accumulation, clipping, sharing, and its bits."""
 
-import os
-import subprocess
-import sys
 from contextlib import nullcontext
 from copy import replace
-from pathlib import Path
 
 import jax
 import numpy as np
 import pytest
 
 from tests.training.plain_step import take_first_step
-from workbench.config import InnerConfig, RunConfig, to_toml
+from workbench.config import InnerConfig, RunConfig
 from workbench.datasets import Corpus
 from workbench.engine.learner import process as learner_process
 from workbench.faults.kinds import Fault
@@ -21,8 +17,6 @@ from workbench.training.inner_step.step import get_train_step
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram
 from workbench.training.tensors.initial_weights import all_tensors, initial_weights
-
-REPOSITORY = Path(__file__).parents[3]
 
 
 def test_sgd_step_is_parameters_minus_rate_times_gradient(config: RunConfig, program: TrainingProgram) -> None:
@@ -74,35 +68,6 @@ def test_the_same_step_gives_the_same_bits_again(arithmetic: LearnerArithmetic, 
     assert digests() == first
 
 
-SCRIPT = """
-import sys
-from workbench.config import from_toml
-from workbench.datasets import open_text
-from workbench.training.learner_arithmetic import LearnerArithmetic
-from workbench.training.program import TrainingProgram
-from workbench.training.tensors.initial_weights import initial_weights
-config = from_toml(sys.argv[1])
-program = TrainingProgram(config, open_text(config.data))
-learner = LearnerArithmetic(config, 0, program, program.fragmentation)
-learner.state.load(initial_weights(config))
-for n in (1, 2, 3):
-    learner.step(n, n)
-print(learner.params.digest())
-"""
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-def test_a_fresh_process_gives_the_same_bits(arithmetic: LearnerArithmetic, config: RunConfig) -> None:
-    for n in (1, 2, 3):
-        arithmetic.step(n, n)
-    environment = os.environ | {"PYTHONPATH": str(REPOSITORY)}
-    command = [sys.executable, "-c", SCRIPT, to_toml(config)]
-    output = subprocess.run(command, env=environment, cwd=REPOSITORY, capture_output=True, text=True, timeout=120)
-    assert output.returncode == 0, output.stderr
-    assert int(output.stdout) == arithmetic.params.digest()
-
-
 def test_loss_falls_on_text_whose_next_byte_follows(config: RunConfig, corpus: Corpus) -> None:
     quick = replace(config, inner=replace(config.inner, learning_rate=2e-2, lr_schedule="constant"))
     program = TrainingProgram(quick, corpus)
@@ -121,7 +86,6 @@ def test_warm_up_changes_nothing(arithmetic: LearnerArithmetic, program: Trainin
     assert arithmetic.params.digest() == before
 
 
-@pytest.mark.slow
 def test_a_learner_has_compiled_the_batches_of_planned_outages(
     config: RunConfig, corpus: Corpus, program: TrainingProgram, monkeypatch: pytest.MonkeyPatch
 ) -> None:

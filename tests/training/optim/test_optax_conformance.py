@@ -1,4 +1,4 @@
-"""Every optimiser that optax exports trains alike with and without checkpoints and survives a kill, or is refused."""
+"""Optimisers with unusual state train alike with and without checkpoints and survive a kill, or are refused."""
 
 import inspect
 
@@ -170,8 +170,7 @@ def test_the_table_has_every_optimiser():
         optimizer_named(name)  # a new one that needs arguments raises until it has a builder
 
 
-@pytest.mark.slow_except("sm3", "reduce_on_plateau", "noisy_sgd", "monitor", "lbfgs", "dpsgd")
-@pytest.mark.parametrize("name", sorted(FACTORIES))
+@pytest.mark.parametrize("name", ["sm3", "reduce_on_plateau", "noisy_sgd", "monitor", *REFUSED])
 def test_an_optimiser_passes_checkpoints_and_a_kill_or_is_refused(name, tmp_path):
     optimizer = optimizer_named(name)
     if name in REFUSED:

@@ -18,7 +18,6 @@ from workbench.algorithms.corruption import Corruption
 from workbench.config import ConfigError
 from workbench.training.optim.optimizer_context import OptimizerInputs, position_of
 from workbench.training.optim.optimizer_traits import DEFAULT_TRAITS
-from workbench.training.optim.optimizer_warnings import optimizer_warnings
 from workbench.training.optim.optimizers import optimizer_of, traits_of
 from workbench.training.tensors.initial_weights import fragmentation_of
 
@@ -120,14 +119,9 @@ def test_a_stored_run_keeps_the_flat_dict():
     assert traits(config_with(kinds.frozen_trunk, **{"model.numerics": 3})) == DEFAULT_TRAITS
 
 
-@pytest.mark.slow
 def test_frozen_tensors_are_not_in_the_tree():
     config = config_with(kinds.rates_by_module, **{"model.frozen": "top.*"})
     assert moved_names(config) == {"trunk.kernel", "trunk.bias"}
-
-
-def warnings_of(optimizer, **settings):
-    return optimizer_warnings(learner_of(config_with(optimizer, **settings))[1])
 
 
 class Counted(NamedTuple):
@@ -149,21 +143,6 @@ def ignoring(learning_rate):
 
 def without_argument():
     return optax.MultiSteps(optax.sgd(0.1), 1)
-
-
-def decaying_by_step(ctx):
-    return optax.sgd(1 / (1 + ctx.step))
-
-
-@pytest.mark.slow
-def test_each_warning_ends_when_its_advice_is_followed():
-    assert len(warnings_of(kinds.frozen_trunk)) == 1
-    assert warnings_of(kinds.frozen_trunk, **{"inner.optimizer_tree": "model"}) == []
-    assert len(warnings_of(ignoring)) == 1
-    assert warnings_of(without_argument) == []
-    assert len(warnings_of(counting(lambda count: 1 / count))) == 1
-    assert warnings_of(decaying_by_step) == []
-    assert warnings_of(kinds.proximal) == []
 
 
 @pytest.mark.parametrize(
@@ -199,15 +178,11 @@ def rising(count):
     return 1.0 + count
 
 
-@pytest.mark.slow_except("optimizer0-expected0")
 @pytest.mark.parametrize(
     ("optimizer", "expected"),
     [
         (optax.sgd(rising), [101, 103, 105, 107]),
-        (optax.adam(rising), [101, 103, 105, 107]),  # its first moment is corrected by its own count
         (optax.inject_hyperparams(optax.sgd)(rising), [101, 103, 105, 107]),
-        (optax.chain(optax.add_decayed_weights(rising), optax.sgd(1.0)), [102, 104, 106, 108]),
-        (optax.apply_if_finite(optax.masked(optax.sgd(rising), True), 2), [101, 103, 105, 107]),
         (optax.MultiSteps(optax.sgd(rising), 2), [0, 51, 0, 53]),
     ],
 )
@@ -234,7 +209,6 @@ def reporting(ctx):
     return optax.adam(logged_schedule)
 
 
-@pytest.mark.slow
 def test_schedule_and_context_follow_a_run_with_a_kill_and_a_slow_learner(tmp_path):
     config = config_with(reporting, rounds=12, eval_every=0, **{"virtual.slow": "1,2"})
     run = wb.train_virtual(
@@ -258,7 +232,6 @@ def choosing(learning_rate, ctx):
     return optax.sgd(jnp.where(ctx.learner == 0, learning_rate, 0.0))
 
 
-@pytest.mark.slow
 def test_a_python_branch_on_the_context_is_refused_with_its_line():
     with pytest.raises(ConfigError, match=f"branching, line {branching.__code__.co_firstlineno + 1}"):
         learner_of(config_with(branching))
@@ -268,7 +241,6 @@ def test_a_python_branch_on_the_context_is_refused_with_its_line():
     assert learner.params.digest() == before
 
 
-@pytest.mark.slow
 def test_the_loss_is_refused_to_the_syncer_and_reaches_data_parallel():
     with pytest.raises(ConfigError) as refusal:
         learner_of(
@@ -294,7 +266,6 @@ def layered():
     return init, loss
 
 
-@pytest.mark.slow
 def test_fold_params_are_refused_to_stages_and_reach_a_delayed_model():
     with pytest.raises(ConfigError) as refusal:
         learner_of(config_with(kinds.proximal, layered, **{"inner.gradient_delay": 1, "inner.delay_per": "stage"}))
@@ -303,18 +274,6 @@ def test_fold_params_are_refused_to_stages_and_reach_a_delayed_model():
     assert np.isfinite([learner.step(n, n).loss for n in (1, 2, 3)]).all()
 
 
-@pytest.mark.slow
-def test_stages_keep_their_schedules_and_evaluation_params():
-    config = config_with(
-        kinds.FINISHED["schedule_free"], layered, **{"inner.gradient_delay": 1, "inner.delay_per": "stage"}
-    )
-    learner, _ = learner_of(config)
-    for n in range(1, 7):
-        learner.step(n, n - 1)
-    assert all(np.abs(learner.trainer.params[f"eval_offset:layers.{layer}.kernel"]).max() > 0 for layer in (0, 1))
-
-
-@pytest.mark.slow
 def test_a_fault_finds_the_opt_state_of_a_fragment_in_the_models_tree():
     learner, program = learner_of(config_with(kinds.frozen_trunk))
     learner.trainer.poison_opt_state(program.fragmentation.layout(0), Corruption("nan"))

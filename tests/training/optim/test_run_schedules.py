@@ -42,7 +42,6 @@ def takes_schedule(annotation):
     return optax.Schedule in getattr(annotation, "__args__", ())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("make_optimizer", list_scheduled_arguments())
 def test_a_schedule_is_followed_or_named(make_optimizer):
     optimizer = optax.with_extra_args_support(make_optimizer())

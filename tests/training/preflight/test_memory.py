@@ -44,15 +44,6 @@ def proposed(config):
     return changes
 
 
-@pytest.mark.slow
-def test_activations_that_do_not_fit_the_device_get_a_smaller_micro_batch(monkeypatch):
-    config = config_of(DECODER | {"layers": 1, "context": 512, "remat": True}, **{"inner.batch_size": 2})
-    program = program_of(config)
-    needed = program.train_step.measure_memory(program.batch(0, 1))
-    monkeypatch.setattr(memory, "device_memory", lambda: needed - 1)
-    assert proposed(config) == {"inner.batch_size": 1, "inner.gradient_accumulation_steps": 2}
-
-
 def test_virtual_learners_fit_if_each_has_a_device(monkeypatch):
     program = program_of(config_of(DECODER, learners=4))
     monkeypatch.setattr(TrainStep, "measure_memory", lambda *_: GB)

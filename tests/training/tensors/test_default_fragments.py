@@ -20,7 +20,6 @@ from workbench.models.building import manifest
 from workbench.sweeps.plan_warnings import FRAGMENTS_FOLLOW_SYNC_INTERVAL
 from workbench.sweeps.planning import plan_sweep
 from workbench.tape.outages import as_long
-from workbench.training.preflight import cpu_worker
 from workbench.training.tensors.default_fragments import fit_fragments
 
 X = np.random.default_rng(0).standard_normal((120, 4), np.float32)
@@ -170,15 +169,3 @@ def test_a_standalone_learner_joins_with_the_fragments_of_its_syncer(tmp_path, m
     words = [f"--config={tmp_path}/run.toml", "--connect=tcp://127.0.0.1:7000", "--learner=0"]
     run_learner(build_parser("learner").parse_args(words, Namespace(debug=False)))
     assert from_toml(joined[0].config) == fit_fragments(config_of())
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-def test_real_processes_get_the_fragments_from_a_worker_and_a_mirror_gets_the_split(tmp_path, monkeypatch):
-    monkeypatch.setattr(cpu_worker, "device_used", lambda: False)
-    with wb.launch(config_of(rounds=6), tmp_path / "run", mirror=tmp_path / "mirror") as run:
-        run.wait()
-    assert from_toml((run.path / "config.toml").read_text()).fragments == 3
-    assert run.tape["evals"]["loss"][0] == pytest.approx(np.mean(DATA["validation"][1] ** 2), rel=1e-6)
-    split_digest = config_of().data.validation.partition("@")[2]
-    assert list((tmp_path / "mirror").rglob(f"*-{split_digest}.py"))

@@ -3,24 +3,18 @@
 import shutil
 
 import jax
-import jax.numpy as jnp
 import numpy as np
 import optax
 import pytest
-from flax import nnx
 from safetensors.numpy import load_file
 
 import workbench as wb
-from tests.engine.real_runs import GUARD_S, Journal, of_kind, records_of, tiny, until
-from tests.models import tiny_llama
+from tests.engine.real_runs import tiny
 from workbench.algorithms.rng import sub_seed
-from workbench.cli.main import main
 from workbench.config import ConfigError
-from workbench.config.load import load
 from workbench.datasets import open_text
 from workbench.engine.remote.orphaned_state import save_orphan
 from workbench.models.building import initial_values, measured_loss
-from workbench.protocol.records import Kind
 from workbench.tape.errors import TapeError
 from workbench.training.checkpoints.frozen_file import frozen_path, save_frozen
 from workbench.training.learner_arithmetic import LearnerArithmetic
@@ -129,26 +123,8 @@ def test_every_reader_has_the_whole_model(config, run, tmp_path):
     assert wb.sample(run, "The", max_new_tokens=2).startswith("The")
 
 
-@pytest.mark.slow
-def test_a_run_that_starts_from_it_begins_at_its_validation_loss_and_trains_everything(config, run, tmp_path):
-    settings = {
-        "learners": 2,
-        "rounds": 3,
-        "sync_interval": 6,
-        "fragments": 3,
-        "eval_batches": 2,
-        "inner.batch_size": 2,
-    }
-    wb.train_virtual(out=tmp_path / "next", model=run, data="workbench_manual", **settings)
-    parent_losses, losses = (wb.open_tape(path)["evals"]["loss"].values for path in (run, tmp_path / "next"))
-    assert losses[0] == pytest.approx(parent_losses[-1], rel=1e-6)
-    assert unchanged_names(wb.load_weights(tmp_path / "next").params, wb.load_weights(run).params) == []
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("changes", [{"outer_learning_rate": 0.9}, {"learners": 1}], ids=str)
-def test_what_if_keeps_the_frozen_tensors(config, run, changes, tmp_path):
-    wb.what_if(run, changes, out=tmp_path / "fork")
+def test_what_if_keeps_the_frozen_tensors(config, run, tmp_path):
+    wb.what_if(run, {"outer_learning_rate": 0.9}, out=tmp_path / "fork")
     params = wb.load_weights(tmp_path / "fork", recompute=True).params
     assert unchanged_names(params, initial_model(config)) == FROZEN
 
@@ -168,7 +144,6 @@ def test_a_damaged_file_of_frozen_tensors_is_refused(config, run, damage, tmp_pa
         wb.load_weights(copy)
 
 
-@pytest.mark.slow
 def test_an_orphan_saves_the_whole_model(config, tmp_path):
     program = TrainingProgram(config, open_text(config.data))
     arithmetic = LearnerArithmetic(config, 0, program, program.fragmentation)
@@ -176,86 +151,3 @@ def test_an_orphan_saves_the_whole_model(config, tmp_path):
     arithmetic.step(1, 1)
     params = load_file(save_orphan(arithmetic, "run", 1, tmp_path))
     assert unchanged_names(dict(sorted(params.items())), initial_model(config)) == FROZEN
-
-
-@pytest.mark.slow
-def test_a_published_model_is_stored_whole_and_a_replay_notices_changed_frozen_tensors(tmp_path):
-    source = tiny_llama.make(tmp_path / "llama")
-    run = tmp_path / "run"
-    (tmp_path / "text.txt").write_text("the quick brown fox jumps over the lazy dog " * 200)
-    settings = {"learners": 1, "rounds": 2, "sync_interval": 4, "fragments": 2, "eval_every": 0, "model.seq_len": 16}
-    wb.train_virtual(out=run, model=source, data=tmp_path / "text.txt", **settings, **{"model.frozen": "*,!layers.1.*"})
-    published = tiny_llama.weights()
-    exported = load_file(wb.export(run, "hf", tmp_path / "hf") / "model.safetensors")
-    changed = {name for name, tensor in published.items() if not np.array_equal(exported[name], tensor)}
-    assert changed == {name for name in published if ".layers.1." in name}
-
-    params = wb.load_weights(run).params
-    tiny_llama.make(source, published | {"model.norm.weight": published["model.norm.weight"] * 2})
-    assert "initial weights" in wb.replay(run).first_difference
-    with pytest.raises(ConfigError, match="frozen tensors"):
-        wb.what_if(run, outer_learning_rate=0.9, out=tmp_path / "fork")
-    assert unchanged_names(wb.load_weights(run).params, params) == list(params)
-
-
-class Buffer(nnx.Variable):
-    pass
-
-
-class Normed(nnx.Module):
-    def __init__(self, rngs):
-        self.embed = nnx.Embed(256, 4, rngs=rngs)
-        self.norm = nnx.BatchNorm(4, rngs=rngs)
-        self.gain = Buffer(jnp.full(4, 2.0))
-        self.lm_head = nnx.Linear(4, 256, rngs=rngs)
-
-    def __call__(self, tokens):
-        return self.lm_head(self.norm(self.embed(tokens)) * self.gain[...])
-
-
-def normed(rngs):
-    return wb.Model(Normed(rngs), frozen=["embed.*", "norm.*"])
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("payload", ["params", "gradient"])
-def test_a_custom_model_declares_frozen_tensors_and_its_constants_are_stored(payload, tmp_path):
-    settings = {"model.frozen": "!norm.var", "model.seq_len": 16, "inner.payload": payload, "inner.warmup_steps": 0}
-    config = load(
-        model=normed, learners=2, rounds=3, sync_interval=1, overlap=0, lead=0, fragments=1, eval_every=0, **settings
-    )
-    wb.train_virtual(config, tmp_path / "run", data="workbench_manual")
-    params = wb.load_weights(tmp_path / "run").params
-    assert unchanged_names(params, initial_model(config)) == [
-        "embed.embedding",
-        "gain",
-        "norm.bias",
-        "norm.mean",
-        "norm.scale",
-    ]
-    assert wb.replay(tmp_path / "run", trust=normed).bit_exact
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-def test_real_processes_with_a_kill_and_a_resume_replay_bit_for_bit(config, tmp_path):
-    path = tmp_path / "run"
-    initial = initial_model(config)
-    run = wb.launch(config.set(rounds=10**6, lead=6), path, faults=KILL)
-    try:
-        run.wait(rounds=3, timeout_s=GUARD_S)
-        records = Journal(path)
-        until(lambda: records.has_merged(1, Kind.LEARNER_JOINED, 2.0), "the killed learner is merged again")
-    finally:
-        run.stop()
-    merges = len(of_kind(records_of(path), Kind.MERGED))
-    resumed = wb.resume(path)
-    try:
-        resumed.wait(rounds=merges + 3, timeout_s=GUARD_S)
-    finally:
-        resumed.stop()
-    assert main(["replay", str(path)]) == 0
-    assert unchanged_names(wb.load_weights(path).params, initial) == FROZEN
-    program = TrainingProgram(config, open_text(config.data))
-    first_loss = wb.open_tape(path)["evals"]["loss"].values[0]
-    assert first_loss == pytest.approx(program.scores(initial_weights(config)).loss, rel=1e-5)

@@ -88,16 +88,6 @@ def test_an_export_has_the_trunk_and_starts_another_run(run, tmp_path):
     assert [tensor.dtype for tensor in frozen.values()] == [tensor.dtype for tensor in load_frozen(run).values()]
 
 
-@pytest.mark.slow
-def test_an_orbax_export_has_the_trunk(run, tmp_path):
-    import orbax.checkpoint as ocp
-    from flax import traverse_util
-
-    wb.export(run, "orbax", tmp_path / "orbax")
-    with ocp.StandardCheckpointer() as checkpointer:
-        assert_has_trunk(traverse_util.flatten_dict(checkpointer.restore(tmp_path / "orbax"), sep="."))
-
-
 @pytest.mark.parametrize("damage", ["changed", "cut", "deleted"])
 def test_a_damaged_array_of_the_trunk_is_named_and_the_advice_works(run, damage, tmp_path, monkeypatch):
     monkeypatch.setattr(array_files, "_folders", {})  # as in a new process

@@ -86,7 +86,6 @@ def test_an_unseeded_generator_gets_a_note_in_one_process_and_is_refused_in_seve
     assert program.trial_note is None
 
 
-@pytest.mark.slow
 def test_a_run_of_a_model_that_ignores_its_key_replays(tmp_path):
     run = wb.train_virtual(out=tmp_path / "run", model=draws_in_init, data=dense, learners=2, rounds=12, eval_batches=1)
     assert wb.replay(run, trust=True).bit_exact

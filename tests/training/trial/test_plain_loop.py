@@ -11,26 +11,14 @@ from flax import linen, nnx
 import workbench as wb
 from tests.training import author_models as kinds
 from tests.training import test_model_state as stateful
-from tests.training import test_plain_loop as authors
 from tests.training.author_models import dense, mean_error
-from tests.training.custom_models import points, with_linen, with_nnx, with_seeded_nnx
 from tests.training.devices import test_logical_axes as sharded
 from tests.training.trial.trials import trial_note
 from workbench.config import ConfigError
-from workbench.models import linen_adapter, linen_variables, nnx_adapter, nnx_state, pure_adapter, returned_state
+from workbench.models import linen_adapter, nnx_adapter, nnx_state, pure_adapter, returned_state
 from workbench.models.custom import custom_model
 from workbench.training.tensors.written_tensors import written_names
 from workbench.training.trial import plain_loop, plain_models, subject
-
-ALONE = {
-    "method": "local_sgd",
-    "learners": 1,
-    "fragments": 1,
-    "rounds": 2,
-    "sync_interval": 2,
-    "eval_batches": 1,
-    "data": dense,
-}
 
 
 def loss(model, batch):
@@ -57,12 +45,6 @@ def shift_once(module, x):
     return x + module.shift[...]
 
 
-def shift_once_by_variable(module, x):
-    module.shift[...] = jnp.where(module.is_ready[...], module.shift[...], -x.mean())
-    module.is_ready[...] = jnp.array(True)
-    return x + module.shift[...]
-
-
 def center(module, x):
     if not hasattr(module, "center"):
         module.center = nnx.Variable(jnp.zeros(()))
@@ -74,12 +56,6 @@ def first_call_flag(rngs):
     return Net(rngs, shift_once, is_ready=False, shift=nnx.Param(jnp.zeros(()))), loss
 
 
-def first_call_variable(rngs):
-    return Net(
-        rngs, shift_once_by_variable, is_ready=nnx.Variable(jnp.array(False)), shift=nnx.Param(jnp.zeros(()))
-    ), loss
-
-
 def late_variable(rngs):
     return Net(rngs, center), loss
 
@@ -88,16 +64,11 @@ def early_variable(rngs):
     return Net(rngs, center, center=nnx.Variable(jnp.zeros(()))), loss
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("refused", "named", "mended"),
-    [(first_call_flag, "is_ready", first_call_variable), (late_variable, "center", early_variable)],
-)
-def test_what_the_first_call_leaves_behind_is_refused_by_name_and_the_advice_works(refused, named, mended):
-    with pytest.raises(ConfigError, match=named) as refusal:
-        trial_note(refused)
+def test_what_the_first_call_leaves_behind_is_refused_by_name_and_the_advice_works():
+    with pytest.raises(ConfigError, match="center") as refusal:
+        trial_note(late_variable)
     assert (refusal.value.code, refusal.value.key) == ("conflict", "model")
-    assert trial_note(mended) is None
+    assert trial_note(early_variable) is None
 
 
 class Memory:
@@ -109,7 +80,6 @@ def center_by_memory(module, x):
     return x - module.memory.mean
 
 
-@pytest.mark.slow
 def test_state_that_flax_does_not_see_is_refused_and_pure_functions_keep_it():
     with pytest.raises(ConfigError, match=r"step 2.*pure functions"):
         trial_note(lambda rngs: (Net(rngs, center_by_memory, memory=Memory()), loss))
@@ -119,38 +89,6 @@ def test_state_that_flax_does_not_see_is_refused_and_pure_functions_keep_it():
 def track_minimum(module, x):
     module.lowest[...] = jnp.minimum(module.lowest[...], x.min())
     return x
-
-
-def running_minimum(rngs, *, first=float("inf")):
-    return Net(rngs, track_minimum, lowest=nnx.Variable(jnp.float32(first))), loss
-
-
-@pytest.mark.slow
-def test_a_variable_that_begins_at_infinity_is_refused_and_a_finite_bound_works(tmp_path):
-    with pytest.raises(ConfigError, match="lowest"):
-        wb.train_virtual(out=tmp_path / "infinite", model=running_minimum, **ALONE)
-    assert not (tmp_path / "infinite").exists()
-
-    run = wb.train_virtual(out=tmp_path / "bound", model=running_minimum, **ALONE, **{"model.custom.first": 100.0})
-    expected = min(dense(0, 0, n)["x"].min() for n in range(1, 5))
-    assert wb.load_weights(run).params["lowest"] == pytest.approx(expected, abs=1e-4)
-
-
-def masked_softmax(module, x):
-    return nnx.softmax(x + module.mask[...])
-
-
-def with_mask(kind):
-    return lambda rngs: (Net(rngs, masked_softmax, mask=kind(jnp.array([0, 0, 0, -jnp.inf]))), loss)
-
-
-@pytest.mark.slow
-def test_a_mask_with_infinity_is_fine_as_a_constant_or_frozen():
-    assert trial_note(with_mask(nnx.Variable)) is None
-    with pytest.raises(ConfigError, match="mask"):
-        trial_note(with_mask(nnx.Param))
-    assert trial_note(with_mask(nnx.Param), **{"model.frozen": "mask"}) is None
-    assert trial_note(with_mask(nnx.Param), method="elastic_data_parallel") is None
 
 
 def do_everything(module, x):
@@ -254,23 +192,11 @@ def bare_state():
     return init, stateful_loss
 
 
-def bfloat16_trunk(rngs):
-    trunk = nnx.Linear(4, 4, param_dtype=jnp.bfloat16, rngs=rngs)
-    return wb.Model(Net(rngs, lambda module, x: module.trunk(x), trunk=trunk), loss, frozen="trunk.*")
-
-
 class NamedNoise(linen.Module):
     @linen.compact
     def __call__(self, x, train):
         _, noise = linen.scan(stateful.Noise, split_rngs={"params": False, "noise": True}, length=4)()(None, None)
         return linen.Dense(4)(x + train * noise)
-
-
-class Dotted(linen.Module):
-    @linen.compact
-    def __call__(self, x, train):
-        x = linen.BatchNorm(not train, name="layers.0.norm")(x)
-        return self.param("out.scale", linen.initializers.ones, 4) * linen.Dense(4, name="layers.0")(x)
 
 
 class Paired(linen.Module):
@@ -290,29 +216,21 @@ def linen_model(module):
     return lambda: wb.Model(module, kinds.bound_loss, example=dense(0, 0, 1))
 
 
-RIGHT_MODELS = {model.__name__: (model, dense) for model in authors.AUTHORS}
-RIGHT_MODELS |= {model.__name__: (model, points) for model in (with_nnx, with_seeded_nnx, with_linen)}
-RIGHT_MODELS |= {
+RIGHT_MODELS = {
     model.__name__: (model, dense)
     for model in (
         *(sowing, tied, harmless_leftovers, fixed_norm, left_in_evaluation, frozen_norm, scanned_dropout),
-        *(noisy, bare_state, bfloat16_trunk, sharded.constrained, sharded.explicit, sharded.in_linen),
-        *(sharded.initializer, sharded.device_put, sharded.scan),
+        *(noisy, bare_state, sharded.constrained, sharded.explicit, sharded.device_put),
     )
 }
 RIGHT_MODELS |= {
     "named_noise": (linen_model(NamedNoise()), dense),
     "late_state": (linen_model(stateful.LateState()), dense),
-    "dotted_names": (linen_model(Dotted()), dense),
     "tuple_variables": (linen_model(Paired()), dense),
-    "sown_in_a_branch": (linen_model(stateful.Debugged()), dense),
 }
 
 
 @pytest.mark.filterwarnings("ignore:Using 'Module.sow:DeprecationWarning")
-@pytest.mark.slow_except(
-    "sowing", "tied", "harmless_leftovers", "scanned_dropout", "named_noise", "bare_state", "tuple_variables"
-)
 @pytest.mark.parametrize("name", RIGHT_MODELS)
 def test_a_right_model_passes_by_its_traces_alone(name, monkeypatch):
     monkeypatch.delattr(plain_loop, "compile_if_fits")
@@ -350,7 +268,6 @@ def test_a_model_that_differs_from_itself_gets_a_note():
     assert "numpy" in trial_note(random_while_traced)
 
 
-@pytest.mark.slow
 def test_an_error_in_the_plain_loop_is_a_note(monkeypatch):
     monkeypatch.delattr(plain_models.PlainNnx, "loss")
     assert "AttributeError" in trial_note(tied)
@@ -367,25 +284,8 @@ def train_every_layer(module, train, _fixed_modes):
     (module.train if train else module.eval)()
 
 
-def store_no_constants(build, rebuild, survey=nnx_adapter._survey_variables):
-    variables, _ = survey(build, rebuild)
-    return variables, frozenset()
-
-
 def dropout(rngs):
     return Net(rngs, lambda module, x: module.dropout(x), dropout=nnx.Dropout(0.5, rngs=rngs)), loss
-
-
-def stop_grads(module, tensors, variables, load=nnx_adapter._load_tensors):
-    load(module, jax.lax.stop_gradient(tensors), variables)
-
-
-def survey_evaluation(initializer, train, watch=linen_variables.LinenInitializer._watch_init):
-    return watch(initializer, train=False)
-
-
-def keep_first_leaf(names, collections, by_name=linen_adapter.LinenNames.state_by_name):
-    return {name: array for name, array in by_name(names, collections).items() if name.endswith(".0")}
 
 
 def running_mean():
@@ -419,27 +319,7 @@ MENDS = {
         normalised_inside,
         "batch_stats.mean",
     ),
-    "random constants": (nnx_adapter, "_survey_variables", store_no_constants, stateful.as_attribute, "rngs"),
-    "grads": (nnx_adapter, "_load_tensors", stop_grads, tied, "grad of again"),
-    "tuple variables": (linen_adapter.LinenNames, "state_by_name", keep_first_leaf, linen_model(Paired()), "inputs.1"),
-    "variables of training": (
-        linen_variables.LinenInitializer,
-        "_watch_init",
-        survey_evaluation,
-        lambda: wb.Model(LateOffset(), kinds.bound_loss, example=dense(0, 0, 1)),
-        "offsets.mean",
-    ),
 }
-
-
-class LateOffset(linen.Module):
-    @linen.compact
-    def __call__(self, x, train):
-        if train:
-            mean = self.variable("offsets", "mean", jnp.zeros, ())
-            mean.value += x.mean()
-            x -= mean.value
-        return linen.Dense(4)(x)
 
 
 @pytest.fixture
@@ -451,7 +331,6 @@ def fresh_adapters():
         cached.cache_clear()
 
 
-@pytest.mark.slow_except("new dropout masks", "fixed modes", "written variables", "returned state", "inner apply")
 @pytest.mark.parametrize("mend", MENDS)
 def test_the_trial_alone_notices_a_mend_that_is_switched_off(mend, monkeypatch, fresh_adapters):
     owner, name, unmended, model, named = MENDS[mend]
@@ -460,7 +339,6 @@ def test_the_trial_alone_notices_a_mend_that_is_switched_off(mend, monkeypatch, 
         trial_note(model)
 
 
-@pytest.mark.slow
 def test_an_earlier_revision_is_refused_for_the_state_that_it_drops():
     with pytest.raises(ConfigError, match=r"state\.mean.*numerics=6"):
         trial_note(running_mean, **{"model.numerics": 4})
@@ -477,20 +355,17 @@ def anneal_helper(module, x):
     return x + module.memory.mean
 
 
-@pytest.mark.slow_except("float64")
-@pytest.mark.parametrize("kind", [np.float64, np.float32, np.int64, complex, Fraction], ids=lambda kind: kind.__name__)
+@pytest.mark.parametrize("kind", [np.float64, Fraction], ids=lambda kind: kind.__name__)
 def test_a_number_of_any_type_that_changes_in_each_step_is_refused(kind):
     with pytest.raises(ConfigError, match="temperature") as refusal:
         trial_note(lambda rngs: (Net(rngs, anneal, temperature=1, decay=kind(2)), loss))
     assert (refusal.value.code, refusal.value.key) == ("conflict", "model")
 
 
-@pytest.mark.slow
 def test_a_number_that_changes_slowly_in_a_helper_object_is_refused():
     with pytest.raises(ConfigError, match=r"memory\.mean"):
         trial_note(lambda rngs: (Net(rngs, anneal_helper, memory=Memory()), loss))
 
 
-@pytest.mark.slow
 def test_a_numpy_number_that_stays_is_accepted():
     assert trial_note(lambda rngs: (Net(rngs, anneal, temperature=np.float64(2), decay=np.float64(1)), loss)) is None

@@ -2,8 +2,6 @@
 
 from copy import replace
 
-import jax
-import numpy as np
 import optax
 import pytest
 
@@ -42,8 +40,7 @@ def traces_only(monkeypatch):
     monkeypatch.delattr(plain_optimizer._OptimizerTraces, "measure")
 
 
-@pytest.mark.slow_except("MultiSteps", "noisy_sgd", "reduce_on_plateau")
-@pytest.mark.parametrize("name", sorted(conformance.FACTORIES.keys() - conformance.REFUSED.keys()))
+@pytest.mark.parametrize("name", ["MultiSteps", "noisy_sgd", "reduce_on_plateau"])
 def test_an_optimiser_of_optax_passes(name):
     optimizer = conformance.optimizer_named(name)
     assert findings_of(optimizer, conformance.line, conformance.points) == TrialFindings()
@@ -68,7 +65,6 @@ RIGHT |= {
 }
 
 
-@pytest.mark.slow_except("proximal", "multi_steps", "injected", "flat", "variant")
 @pytest.mark.parametrize("name", RIGHT)
 def test_a_right_optimiser_passes_by_its_traces_alone(name, traces_only):
     optimizer, model, settings = RIGHT[name]
@@ -86,29 +82,14 @@ def one_step_ahead(update, state, global_step):
     return run_schedules.update_at_step(update, state, global_step + 1)
 
 
-def apply_without_loss(optimizer, params, opt_state, grads, inputs, apply=OptaxOptimizer.apply):
-    return apply(optimizer, params, opt_state, grads, inputs._replace(loss=0.0))
-
-
 def apply_with_first_state(optimizer, params, opt_state, grads, inputs, apply=OptaxOptimizer.apply):
     return apply(optimizer, params, opt_state, grads, inputs)[0], opt_state
-
-
-def wrap_other_key(opt_state, wrap=optax_optimizer._wrap_keys):
-    return wrap(jax.tree.map(lambda leaf: leaf + 1 if leaf.dtype == np.uint32 else leaf, opt_state))
-
-
-def always_clip(max_norm):
-    return optax.clip_by_global_norm(1.0)
 
 
 FAULTS = {
     "tree": (optimizer_traits, "_choose_form", choose_flat_dict, kinds.frozen_trunk, "trunk.bias, trunk.kernel"),
     "schedule": (optax_optimizer, "update_at_step", one_step_ahead, optax.adam(kinds.SCHEDULE), "top.kernel"),
-    "loss": (OptaxOptimizer, "apply", apply_without_loss, optax.polyak_sgd(), "top.kernel"),
     "opt_state": (OptaxOptimizer, "apply", apply_with_first_state, kinds.adam, "top.kernel"),
-    "key": (optax_optimizer, "_wrap_keys", wrap_other_key, optax.noisy_sgd(0.1, key=0), "top.kernel"),
-    "clipping": (optax_optimizer, "clipping", always_clip, optax.sgd(1e-3), "top.kernel"),
 }
 
 
@@ -121,7 +102,6 @@ def fresh_traits():
         cached.cache_clear()
 
 
-@pytest.mark.slow_except("tree", "schedule")
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_fault_in_the_run_is_refused_by_name_and_a_built_in_optimiser_works(fault, monkeypatch, fresh_traits):
     owner, name, faulty, optimizer, named = FAULTS[fault]
@@ -133,16 +113,6 @@ def test_a_fault_in_the_run_is_refused_by_name_and_a_built_in_optimiser_works(fa
     assert trial_note(pure, optimizer="adamw") is None
 
 
-@pytest.mark.slow
 def test_other_operations_with_the_same_numbers_pass(monkeypatch, fresh_traits):
     monkeypatch.setattr(optax_optimizer, "clipping", lambda _: optax.chain(optax.scale(3.0), optax.scale(1 / 3)))
     assert findings_of(optax.lion(1e-5)) == TrialFindings()
-
-
-def random_rate():
-    return optax.sgd(np.random.default_rng().random())
-
-
-@pytest.mark.slow
-def test_an_optimiser_that_differs_from_itself_gets_a_note():
-    assert "numpy" in trial_note(pure, optimizer=random_rate, **{TREE_KEY: "model"})

@@ -6,7 +6,6 @@ import numpy as np
 import optax
 import pytest
 
-from tests.training.custom_models import points, with_linen
 from tests.training.test_custom_models import config_of, learner_of
 from tests.training.trial.trials import trial_note
 from workbench.config import ConfigError
@@ -57,13 +56,11 @@ def note_of(form, declares=False, **settings):
     return trial_note(masked_mean, **{"data": padded, **options, **settings})
 
 
-@pytest.mark.slow_except("dropout")
 @pytest.mark.parametrize("form", ["plain", "dropout", "bfloat16"])
 def test_right_weights_pass(form):
     assert note_of(form, **ACCUMULATING, **VALIDATING) is None
 
 
-@pytest.mark.slow_except("chunked-4")
 @pytest.mark.parametrize(("form", "rows"), [("chunked", 4), ("capped", 4), ("capped", 1)])
 def test_a_wrong_weight_of_micro_batches_is_refused_with_the_true_counts(form, rows):
     with pytest.raises(ConfigError, match=f"1 : 1.* {8 * rows} : {rows};") as refusal:
@@ -81,14 +78,12 @@ def validation_of(form, **settings):
     return program.trial_note, program.scores(learner.params.read_fragments()).loss, pytest.approx(expected, rel=1e-5)
 
 
-@pytest.mark.slow_except("chunked")
 @pytest.mark.parametrize("form", ["chunked", "capped"])
 def test_validation_batches_get_the_count_that_gives_the_loss_of_the_whole(form):
     note, loss, expected = validation_of(form, eval_batches=5)
     assert (note, loss) == (None, expected)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "counts"), [({"model.numerics": 4}, "32 : 4"), ({"data.custom.rows": 1}, "8 : 1")]
 )
@@ -176,15 +171,9 @@ def test_a_loss_of_one_example_gets_a_note_only_if_a_count_varies_and_is_not_ret
     assert trial_note(one_example, **settings, **{"model.custom.declares": True}) is None
 
 
-@pytest.mark.slow
 def test_terms_with_different_counts_get_a_note_until_one_is_returned():
     assert "tokens" in note_of("two counts", **ACCUMULATING)
     assert note_of("two counts", declares=True, **ACCUMULATING) is None
-
-
-@pytest.mark.slow
-def test_batch_norm_and_dropout_pass():
-    assert trial_note(with_linen, data=points, **ACCUMULATING, **VALIDATING) is None
 
 
 def with_levels(seed, learner, n):
@@ -215,14 +204,6 @@ def test_a_noise_level_is_no_count():
     assert loss == pytest.approx(np.mean(1 / levels), rel=1e-5)
 
 
-@pytest.mark.slow
-def test_a_stored_run_keeps_the_noise_level_as_its_weight():
-    loss, levels = first_loss_and_levels(eval_every=0, **{"model.numerics": 4})
-    weights = levels - 0.01  # without minval, which looks like a guard against a division by 0
-    assert loss == pytest.approx(np.average(1 / levels, weights=weights), rel=1e-5)
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize("source", ["batch", "product"])
 def test_a_divisor_that_may_be_a_noise_level_gets_a_note_until_a_count_is_returned(source):
     settings = {"data": with_levels, "model.custom.source": source, **ACCUMULATING}

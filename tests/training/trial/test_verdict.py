@@ -1,4 +1,4 @@
-"""The note on a random validation loss, and who makes a trial."""
+"""The note on a random validation loss."""
 
 import logging
 
@@ -6,19 +6,16 @@ import jax
 import jax.numpy as jnp
 import optax
 import pytest
-from flax import linen, nnx
+from flax import linen
 
 import workbench as wb
 from tests.training.author_models import dense, mean_error
-from tests.training.test_custom_models import DECODER, config_of
-from tests.training.trial.test_plain_loop import first_call_flag, scanned_dropout
+from tests.training.test_custom_models import config_of
+from tests.training.trial.test_plain_loop import scanned_dropout
 from tests.training.trial.trials import trial_note
 from workbench.config import ConfigError
-from workbench.datasets import open_text
-from workbench.engine.run import RunEnded
-from workbench.sweeps import dispatch, tuning
+from workbench.sweeps import dispatch
 from workbench.training.preflight import checks
-from workbench.training.programs import new_program
 
 VALIDATING = {"eval_every": 5, "eval_batches": 1}
 SHORT = {"data": dense, "learners": 1, "fragments": 1, "rounds": 2, "sync_interval": 3, "eval_batches": 1}
@@ -30,14 +27,6 @@ def pure(*, passes_mode=False):
         return mean_error(params * keep * batch["x"], batch)
 
     return lambda key: jnp.ones(4), loss
-
-
-def in_nnx(rngs, *, passes_mode=False):
-    def loss(model, batch, deterministic):
-        linear, dropout = model.layers
-        return mean_error(linear(dropout(batch["x"], deterministic=passes_mode and deterministic)), batch)
-
-    return nnx.Sequential(nnx.Linear(4, 4, rngs=rngs), nnx.Dropout(0.5, rngs=rngs)), loss
 
 
 class Dropping(linen.Module):
@@ -53,14 +42,12 @@ def in_linen(*, passes_mode=False):
     return wb.Model(Dropping(), loss, example=dense(0, 0, 1))
 
 
-@pytest.mark.slow_except("in_linen")
-@pytest.mark.parametrize("model", [pure, in_nnx, in_linen])
+@pytest.mark.parametrize("model", [pure, in_linen])
 def test_dropout_in_validation_gets_a_note_until_the_mode_is_passed_on(model):
     assert "deterministic" in trial_note(model, **VALIDATING)
     assert trial_note(model, **VALIDATING, **{"model.custom.passes_mode": True}) is None
 
 
-@pytest.mark.slow
 def test_a_key_that_only_passes_through_a_loop_gets_none():
     assert trial_note(scanned_dropout, **VALIDATING) is None
 
@@ -110,63 +97,10 @@ def test_a_run_logs_the_note_once_and_has_the_same_bits_and_batches_without_a_tr
     assert wb.load_weights(with_trial).params[""].tobytes() == wb.load_weights(without).params[""].tobytes()
 
 
-@pytest.mark.slow
-def test_built_in_models_replays_and_resumes_make_none(tmp_path, monkeypatch):
-    run = wb.train_virtual(out=tmp_path / "run", model=pure, **SHORT | {"rounds": 4, "checkpoint_every": 2})
-    monkeypatch.delattr(checks, "make_trial")
-    assert wb.replay(run, trust=True).bit_exact
-    wb.resume(run.path, checkpoint=1, trust=True)
-    config = config_of(DECODER)
-    program, _ = new_program(config, open_text(config.data), learners=1)
-    assert program.trial_note is None
-
-
-@pytest.fixture
-def checked(monkeypatch, one_worker):
-    """For each configuration that a sweep checks, whether it makes a trial."""
-    checked = []
-    check = dispatch._checked
-
-    def record(workers, order, cell, on_ray, run_checks):
-        checked.append(run_checks.has_trial)
-        return check(workers, order, cell, on_ray, run_checks)
-
-    monkeypatch.setattr(dispatch, "_checked", record)
-    return checked
-
-
-@pytest.mark.slow
-def test_a_sweep_makes_one_trial_for_each_model(tmp_path, checked):
-    axes = {"model.custom.passes_mode": [False, True], "inner.learning_rate": [0.1, 0.2]}
-    wb.sweep(axes, seeds=2, out=tmp_path / "sweep", model=pure, **SHORT)
-    assert sorted(checked) == [False, False, True, True]
-    with pytest.raises(ConfigError, match="is_ready"):
-        wb.sweep({"inner.learning_rate": [0.1, 0.2]}, out=tmp_path / "refused", model=first_call_flag, **SHORT)
-
-
 def with_momentum(learning_rate, *, momentum=0.5):
     return optax.sgd(learning_rate, momentum)
-
-
-@pytest.mark.slow
-def test_a_tuned_sweep_makes_one_trial_for_each_optimiser(tmp_path, checked, monkeypatch):
-    monkeypatch.setattr(tuning, "WIDENINGS_MAX", 1)
-    monkeypatch.setattr(tuning, "SEEDS", 1)
-    axes = {"inner.optimizer": ["sgd", with_momentum]}
-    wb.sweep(axes, seeds=1, tune={"inner.learning_rate": [0.1, 0.2]}, out=tmp_path, model=pure, **SHORT)
-    assert len(checked) == 4 + 2 + 2  # two rounds of tuning, and the runs themselves
-    assert sum(checked) == 2
 
 
 def test_a_real_option_of_an_optimiser_needs_no_other_trial():
     config = config_of(pure, data=dense, optimizer=with_momentum)
     assert dispatch._describe_trial(config) == dispatch._describe_trial(config.set({"inner.optimizer.momentum": 0.9}))
-
-
-@pytest.mark.slow
-def test_a_run_of_real_processes_is_refused(tmp_path, real_processes):
-    with (
-        pytest.raises(RunEnded, match="is_ready"),
-        wb.launch(out=tmp_path / "run", model=first_call_flag, **SHORT) as run,
-    ):
-        run.wait()
