@@ -1,4 +1,4 @@
-"""Messages name a setting as the manual does, and `ConfigError.key` as a run stores it."""
+"""Messages name a setting as the manual does, and so does `ConfigError.key`."""
 
 import re
 from copy import replace
@@ -7,19 +7,17 @@ import pytest
 
 from workbench.cli.sweep import _parse_pair
 from workbench.config import ConfigError, RunConfig, load
-from workbench.config.keys import SETTINGS
+from workbench.config.stored_keys import STORED_KEYS
 from workbench.protocol.records import SYNCER, Kind, Record, first_unlike
 from workbench.protocol.settings import fixed_settings_of, settings_book_of
 from workbench.replay.what_if.changes import resolve_changes
 from workbench.sweeps.planning import plan_sweep
 
-RENAMED = [key for key in SETTINGS if key != key]
-
 
 def refusal_of(call, *args, **kwargs):
     with pytest.raises(ConfigError) as refused:
         call(*args, **kwargs)
-    assert not set(re.findall(r"\w+(?:\.\w+)*", str(refused.value))) & set(RENAMED), refused.value
+    assert not set(re.findall(r"\w+(?:\.\w+)*", str(refused.value))) & set(STORED_KEYS.values()), refused.value
     return refused.value
 
 
@@ -28,14 +26,13 @@ def change_live(values):
     settings_book_of(config).apply(values, fixed_settings_of(config))
 
 
-@pytest.mark.parametrize("key", RENAMED)
+@pytest.mark.parametrize("key", STORED_KEYS)
 def test_a_wrong_value_is_refused_under_the_documented_key(key):
-    name = key
-    for error in (refusal_of(load, sets=[f"{name}=-1"]), refusal_of(plan_sweep, {name: []})):
-        assert str(error).startswith(name) and error.key == key
+    for error in (refusal_of(load, sets=[f"{key}=-1"]), refusal_of(plan_sweep, {key: []})):
+        assert str(error).startswith(key) and error.key == key
     for error in (refusal_of(change_live, {key: -1}), refusal_of(resolve_changes, RunConfig(), {key: -1})):
-        assert name in str(error)
-    assert name in str(refusal_of(load, sets=[f"{name}x=1"]))
+        assert key in str(error)
+    assert key in str(refusal_of(load, sets=[f"{key}x=1"]))
 
 
 @pytest.mark.parametrize(
@@ -78,7 +75,7 @@ def test_a_live_conflict_has_the_code_and_key_of_a_start(values):
 
 def test_a_replay_accepts_the_earlier_wording_of_a_refusal_only():
     recorded = Record(
-        Kind.SETTING_REFUSED, SYNCER, 0, 0, 0, reason="period cannot change", detail={"values": {"sync_interval": 3}}
+        Kind.SETTING_REFUSED, SYNCER, 0, 0, 0, reason="period cannot change", detail={"values": {"period": 3}}
     )
     reworded = replace(recorded, reason="sync_interval cannot change")
     assert first_unlike(recorded, reworded) == ""

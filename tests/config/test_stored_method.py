@@ -178,7 +178,7 @@ def test_data_parallel_launches_the_same_wherever_it_is_named(values, sync_inter
     launch(config.set(method="data_parallel", **values), tmp_path / "config")
     by_argument, by_config = ((tmp_path / name / "config.toml").read_text() for name in ("argument", "config"))
     assert by_argument == by_config
-    assert tomllib.loads(by_config)["sync_interval"] == sync_interval
+    assert tomllib.loads(by_config)["period"] == sync_interval
 
 
 def test_a_new_method_is_one_file(tmp_path, monkeypatch):

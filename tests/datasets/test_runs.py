@@ -1,4 +1,4 @@
-"""Runs on a corpus: epochs, and replay, resume and what-if after its cache or tokenizer has changed."""
+"""Runs on a corpus: epochs of shards, and the text of the example tape."""
 
 from pathlib import Path
 

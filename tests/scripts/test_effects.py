@@ -84,7 +84,7 @@ def cost_of_kill(run, pairs):
 def test_a_late_effect_trains_little_more_than_the_steps_after_its_fork(tmp_path, monkeypatch, orders):
     run = train(tmp_path, PREFETCHING)
     orders.clear()
-    points, caveats = cost_of_kill(run, pairs=1)
+    points, caveats = cost_of_kill(run, pairs=2)
     assert not caveats & {"from_the_start", "same_data", "unequal_fork"}
     steps_after = sum(arm[-1].tokens for arm in points.values())
     assert steps_after < orders["step"] <= 1.5 * steps_after
