@@ -32,8 +32,8 @@ def small(**inner):
     [
         ({"optimizer": "lion"}, optax.lion(0.03)),
         ({"optimizer": "sgd(momentum=0.9)"}, optax.sgd(0.03, 0.9)),
-        ({"optimizer": optax.nadam, "schedule": inverse}, optax.nadam(inverse)),
-        ({"optimizer": "adam", "optimizer.b1": 0.5, "schedule": COSINE}, optax.adam(COSINE, 0.5)),
+        ({"optimizer": optax.nadam, "lr_schedule": inverse}, optax.nadam(inverse)),
+        ({"optimizer": "adam", "optimizer.b1": 0.5, "lr_schedule": COSINE}, optax.adam(COSINE, 0.5)),
         ({"optimizer": heavy_ball, "optimizer.momentum": 0.8}, optax.sgd(0.03, 0.8)),
         ({"optimizer": optax.adamw(COSINE)}, optax.adamw(COSINE)),
     ],
@@ -59,7 +59,7 @@ def test_warmup_stable_decay():
 
 
 def test_the_tape_has_learning_rate_and_gradient_norm_and_replays(tmp_path):
-    wb.train_virtual(small(optimizer="lion", schedule=inverse).set(rounds=4), tmp_path / "run")
+    wb.train_virtual(small(optimizer="lion", lr_schedule=inverse).set(rounds=4), tmp_path / "run")
     steps = wb.open_tape(tmp_path / "run")["steps"]
     np.testing.assert_allclose(steps["learning_rate"], inverse(steps["g"]), rtol=1e-6)
     batch = points(0, int(steps["learner"][0]), 1)
@@ -68,7 +68,7 @@ def test_the_tape_has_learning_rate_and_gradient_norm_and_replays(tmp_path):
 
 
 def test_a_learning_rate_beside_one_that_replaces_it_is_noted():
-    for inner in ({"schedule": inverse}, {"optimizer": optax.adam(0.1)}):
+    for inner in ({"lr_schedule": inverse}, {"optimizer": optax.adam(0.1)}):
         assert any("inner.learning_rate" in note for note in idle_in(small(**inner), "virtual"))
 
 
