@@ -147,15 +147,14 @@ def full_key(name: str) -> str:
 def axis_of(key: str, values: Any) -> SweepAxis:
     """Return a setting with its values, of which it must take each."""
     key = full_key(key)
-    name = key
     if key in ("seed", "preset"):
         instead = "give seeds=5" if key == "seed" else "give one preset beside the sweep"
         raise ConfigError(f"{key} is not a setting to vary; {instead}", key=key)
     if isinstance(values, str) or not isinstance(values, Sequence | np.ndarray):
-        raise ConfigError(f"{name} = {values!r:.60} is not a list; allowed: a list of values, as in [1, 2]", key=key)
+        raise ConfigError(f"{key} = {values!r:.60} is not a list; allowed: a list of values, as in [1, 2]", key=key)
     values = take_values(key, values, RUNS_MAX)
     if not values:
-        raise ConfigError(f"{name} is an empty list; allowed: one value or more", key=key)
+        raise ConfigError(f"{key} is an empty list; allowed: one value or more", key=key)
     plain = [value.item() if isinstance(value, np.generic) else value for value in values]
     typed = [{key: str(value)} if key == CHAOS else read_settings({key: value}) for value in plain]
     key = next(iter(typed[0])) if key in GROUPS else key  # a function in place of a group
@@ -163,7 +162,7 @@ def axis_of(key: str, values: Any) -> SweepAxis:
     if key == GRACE:  # as "fixed", all durations would be the same
         converted = tuple(setting.get(GRACE_S, setting[key]) for setting in typed)
     if len({str(value) for value in converted}) != len(converted):
-        raise ConfigError(f"{name} = {values!r:.60} holds a value twice; allowed: each once", key=key)
+        raise ConfigError(f"{key} = {values!r:.60} holds a value twice; allowed: each once", key=key)
     if key == GRACE:
         converted = tuple(map(_keep_unit, plain, converted, strict=True))
     return SweepAxis(key, converted, labels_of(key, converted))

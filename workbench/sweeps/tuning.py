@@ -265,18 +265,16 @@ def _asked_grids(tune: Any) -> dict[str, tuple[Any, ...]]:
 
 
 def _refuse_values(key: str) -> ConfigError:
-    name = key
-    return ConfigError(f"{name} cannot be tuned: that needs real numbers from 0; sweep it instead", key=key)
+    return ConfigError(f"{key} cannot be tuned: that needs real numbers from 0; sweep it instead", key=key)
 
 
 def _first_grid(key: str, values: Sequence[float], is_momentum: bool) -> list[float]:
-    name = key
     below = 1 if is_momentum else math.inf
     if not all(0 <= value < below for value in values):
         raise _refuse_values(key)
     grid = sorted(map(float, values)) if len(values) > 1 else _around(key, values[0], is_momentum)
     if len(grid) < 2:
-        raise ConfigError(f"{name} is 0, which gives no grid to tune it on; give two values or more", key=key)
+        raise ConfigError(f"{key} is 0, which gives no grid to tune it on; give two values or more", key=key)
     return grid
 
 
