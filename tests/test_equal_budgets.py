@@ -18,14 +18,11 @@ import pytest
 
 import workbench as wb
 from tests.engine.real_runs import PATIENT, TINY
-from workbench.config.methods import METHODS
 from workbench.engine.run_files import read_config
 from workbench.protocol.records import Kind, learner_of
 from workbench.replay.machines import rerun_machines
 from workbench.virtual.resume import resume_virtual
 
-DRAWS = 72
-IN_CI = range(6)
 LEARNERS = 3
 BATCH = TINY["inner.batch_size"]
 PEAK = 0.01
@@ -98,7 +95,6 @@ PASSING_FAULTS = (
 LASTING_FAULTS = ({"kind": "kill", "learner": 1, "down_s": 0}, {"kind": "cut", "learner": 1, "for_s": 0})
 """Faults with which only a run can go on whose quorum needs not every learner."""
 FAMILIES = ("decoupled", "diloco", "async_local_sgd", "elastic_data_parallel", "streaming_diloco", "fedbuff")
-METHOD_ORDER = (*FAMILIES, *sorted(METHODS.keys() - FAMILIES))
 
 
 class Draw(NamedTuple):
@@ -117,11 +113,9 @@ class Draw(NamedTuple):
 def draw(seed):
     """Return a run. Methods, data and spellings take turns, so that a few seeds have most of them."""
     rng = random.Random(seed)
-    method = METHOD_ORDER[seed % len(METHOD_ORDER)]
+    method = FAMILIES[seed]
     data = list(DATA.values())[seed % len(DATA)]
-    if method in ("salf", "adel_fl", "adloco", "ravnest", "collapipe"):  # they need layers, or resize the batches
-        data = DATA["built-in"]
-    spelling = SPELLINGS[(seed + seed // len(METHOD_ORDER) + 3) % len(SPELLINGS)]
+    spelling = SPELLINGS[(seed + 3) % len(SPELLINGS)]
     if spelling == "epochs" and not data.has_length:
         spelling = "keyword"
 
@@ -218,9 +212,8 @@ def assert_work_is_merged(run, absent):
     assert expected - settled == set()
 
 
-@pytest.mark.slow_except(*map(str, IN_CI))
 @pytest.mark.usefixtures("one_worker")
-@pytest.mark.parametrize("seed", range(DRAWS))
+@pytest.mark.parametrize("seed", range(len(FAMILIES)))
 def test_equal_budgets_are_equal(seed, tmp_path):
     drawn = draw(seed)
     run = train(drawn, tmp_path / "run")

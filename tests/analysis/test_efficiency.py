@@ -90,7 +90,6 @@ def with_loss(last: float) -> list[Record]:
     return [evaluated(0.1 + n / 10, n, 5.5 * (last / 5.5) ** (n / 60), n + 1) for n in range(0, 61, 5)]
 
 
-@pytest.mark.slow
 def test_ratio_between_runs_over_seeds(tmp_path: Path) -> None:
     sides: dict[str, list[Path]] = {"a": [], "b": []}
     for side, shift in (("a", 1.0), ("b", 0.0)):

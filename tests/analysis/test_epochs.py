@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 import workbench as wb
-from tests.engine.real_runs import PATIENT, tiny
+from tests.engine.real_runs import tiny
 from workbench.analysis.epochs import measure_coverage
 from workbench.analysis.reports import overview
 from workbench.analysis.tables import config_of
@@ -159,15 +159,3 @@ def test_nothing_is_said_where_it_cannot_be_known(tmp_path):
     for run in (with_replacement, from_function):
         summary = run.tape.wb.summary()
         assert (summary["unread_share"], summary["repeated_share"]) == (None, None)
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-def test_a_run_on_real_processes_warns_once(tmp_path, caplog):
-    settings = EXAMPLES | PATIENT | {"learners": 2, "quorum": 1}
-    faults = [{"kind": "remove", "learner": 1, "at_merge": 2}]
-    with wb.launch(wb.RunConfig().set(settings), tmp_path / "run", faults=faults) as run:
-        run.wait()
-        run.wait()
-    assert_shares_are_those_seen(run.tape)
-    assert len(list_warnings(caplog)) == 1

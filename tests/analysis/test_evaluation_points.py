@@ -40,7 +40,6 @@ def test_runs_that_differ_in_eval_every_alone_are_not_shown_apart(runs: list[Pat
     assert ratio.ratio == 1 and ratio.a == ratio.b
 
 
-@pytest.mark.slow
 def test_another_method_shares_no_evaluation_behind_the_first_merge_that_differs(runs: list[Path]) -> None:
     comparison = wb.compare(runs[0], runs[2], axis="merges")
     least = comparison.curves["least"][1].values
@@ -71,7 +70,6 @@ def test_missing_points_are_computed_afterwards_and_seen_by_every_reader(
     assert main(["evaluate", str(run), "--at", "3", "--json"]) == 0, "a point that is known costs no replay"
 
 
-@pytest.mark.slow
 def test_a_run_is_evaluated_at_all_merges_or_at_one(runs: list[Path]) -> None:
     assert wb.evaluate(runs[0], at="all")["merges"].values.tolist() == list(range(41))
     assert main(["evaluate", str(runs[0]), "--at", "all"]) == 0
@@ -81,7 +79,6 @@ def test_a_run_is_evaluated_at_all_merges_or_at_one(runs: list[Path]) -> None:
             wb.evaluate(runs[0], at=wrong)
 
 
-@pytest.mark.slow
 def test_a_run_is_measured_again_on_the_validation_set_of_another(runs: list[Path], tmp_path: Path) -> None:
     config = config_of(runs[0].parent / "counting.bin", rounds=40, eval_every=20, eval_batches=1)
     small = train_virtual(config, tmp_path / "small").path

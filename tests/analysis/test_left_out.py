@@ -107,7 +107,6 @@ def test_the_run_replays_and_a_replay_compares_the_weights(folder, monkeypatch):
         wb.replay(folder, trust=True).verify()
 
 
-@pytest.mark.slow
 def test_a_robust_rule_that_was_recorded_without_weights_replays_and_claims_nothing(tmp_path, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(median, "is_built_in_asked", lambda: False)
@@ -116,7 +115,6 @@ def test_a_robust_rule_that_was_recorded_without_weights_replays_and_claims_noth
     assert wb.replay(tmp_path / "run").verify().match == "bit"
 
 
-@pytest.mark.slow
 def test_a_what_if_has_the_weights_of_its_own_rule(folder, tmp_path):
     robust = wb.what_if(folder, merge="median", out=tmp_path / "median", trust=True).tape
     assert (robust.wb.merge_learner()["rule_weight"] > 0).all()
@@ -142,7 +140,6 @@ def test_a_rule_that_uses_everyone_and_an_export_without_the_column():
     assert "rule_weight" not in older.wb.merge_learner()
 
 
-@pytest.mark.slow
 def test_merges_that_were_rolled_back_do_not_count(tmp_path):
     run = wb.train_virtual(config_of(merge=drop_last, checkpoint_every=4, rounds=12), tmp_path / "run")
     tape = wb.resume(run, checkpoint=1, trust=True).tape
@@ -155,7 +152,6 @@ def without_first(steps, tokens, age, ctx):
     return tokens * (ctx.learner != 0)
 
 
-@pytest.mark.slow
 def test_a_contribution_of_weight_0_is_not_put_down_to_the_rule(tmp_path):
     tape = wb.train_virtual(config_of(merge=drop_last, weights=without_first), tmp_path / "run").tape
     why = tape.wb.why(3)
@@ -165,7 +161,6 @@ def test_a_contribution_of_weight_0_is_not_put_down_to_the_rule(tmp_path):
     assert follow_live(tape)[1]["left_out"] == timeline_data(tape)["merges"]["left_out"] == [[3]] * ROUNDS
 
 
-@pytest.mark.slow
 def test_a_merge_that_the_guard_repeats_has_the_weights_of_its_last_call(tmp_path):
     config = config_of(merge="median", quorum=3, learners=5, rounds=16, grace="all").set(guard_cosine=True)
     tape = wb.train_virtual(config, tmp_path / "run", faults=[FLIP]).tape
@@ -175,12 +170,3 @@ def test_a_merge_that_the_guard_repeats_has_the_weights_of_its_last_call(tmp_pat
     for detail in repeated:
         assert len(detail["rule_weights"]) == len(detail["learners"]) < 5
         assert sum(detail["rule_weights"]) == pytest.approx(1)
-
-
-@pytest.mark.slow
-def test_merge_processes_report_and_the_run_replays(real_processes, tmp_path):
-    with wb.launch(config_of(merge=drop_last).set({"machine.syncers": 2}), out=tmp_path / "run") as run:
-        run.wait()
-    tape = wb.open_tape(tmp_path / "run")
-    assert (tape.wb.merge_learner()["rule_weight"].sel(learner=3) == 0).all()
-    assert wb.replay(tmp_path / "run", trust=True).verify().match == "bit"

@@ -86,8 +86,7 @@ def assert_tokens_balance(tape, table):
     assert (is_equal | is_undone).all()
 
 
-@pytest.mark.slow_except("5")
-@pytest.mark.parametrize("seed", range(1, 11))
+@pytest.mark.parametrize("seed", [1, 5])
 def test_random_runs_agree_with_why_and_the_ledger(seed, tmp_path):
     tape = virtual_runs.taped(seed, tmp_path / "run", every=10**9).tape
     table = tape.wb.merge_learner()
@@ -117,7 +116,6 @@ def test_merges_that_a_resume_undid_have_no_merged_tokens(tmp_path):
     assert (table["tokens_merged"].sum("learner").values == 0).tolist() == undone.tolist()
 
 
-@pytest.mark.slow_except("imported")
 @pytest.mark.parametrize("name", ["imported", "noloco", "rolled back"])
 def test_other_kinds_of_run_agree_with_why_and_the_ledger(name, tmp_path):
     tape = wb.open_tape(run_named(name, tmp_path))

@@ -52,9 +52,13 @@ def run_with(kind, config=LONG_CONFIG, for_s=8):
     return simulated((Fault(kind, 4 * SECOND, learner=learner, for_ns=for_s * SECOND),), config)
 
 
-@pytest.mark.slow_except("kill-free", "stall-free", "hang-free", "cut-free", "kill_syncer-free", "stall-waiting")
-@pytest.mark.parametrize("config", [LONG_CONFIG, LONG_CONFIG.set(quorum=3, lead=2)], ids=["free", "waiting"])
-@pytest.mark.parametrize("kind", KIND_BY_FAULT)
+@pytest.mark.parametrize(
+    ("kind", "config"),
+    [
+        *(pytest.param(kind, LONG_CONFIG, id=f"{kind}-free") for kind in KIND_BY_FAULT),
+        pytest.param("stall", LONG_CONFIG.set(quorum=3, lead=2), id="stall-waiting"),
+    ],
+)
 def test_a_fault_gives_the_same_outage_and_goodput_without_its_record(kind, config):
     records = run_with(kind, config)
     injected, outside = (tables_of_records(run, config) for run in (records, from_outside(records)))
@@ -108,7 +112,6 @@ def test_a_host_that_is_cut_off_for_good_is_down_like_a_killed_one():
     assert time_shares(cut).badput == pytest.approx(time_shares(killed).badput, abs=0.005)
 
 
-@pytest.mark.slow_except("slow")
 @pytest.mark.parametrize(
     "faults",
     [

@@ -43,7 +43,6 @@ def test_figures_that_were_right_are_the_same(run: Path) -> None:
     assert (validation_set.sequences, validation_set.context, validation_set.text_bytes) == (BATCH * BATCHES, 16, 1000)
 
 
-@pytest.mark.slow
 def test_more_points_are_measured_on_the_set_that_the_run_had(run: Path) -> None:
     before = wb.open_tape(run).wb.efficiency()
     curve = wb.evaluate(run, [3, 7])

@@ -108,7 +108,6 @@ def test_every_table_has_rows_behind_it() -> None:
     assert set(ROWS.values()) <= set(ACCESSORS)
 
 
-@pytest.mark.slow
 def test_a_longer_run_takes_hardly_more_operations_to_report() -> None:
     diagnosed_rounds = WINDOWS_MAX * WINDOW_INTERVALS * CONFIG.fragments  # this many are read record by record
     rounds = (100, diagnosed_rounds, diagnosed_rounds + 300)  # the first time modules are loaded

@@ -155,7 +155,6 @@ def test_health_names_the_weight_and_gives_no_advice(world, tape):
         assert diagnoses == [(1, "zero_weight", {}), (2, "zero_weight", {})]
 
 
-@pytest.mark.slow
 def test_a_curve_agrees_with_the_ledger_after_a_return_to_a_checkpoint(tmp_path):
     config = tiny().set(learners=3, rounds=24, eval_every=4, checkpoint_every=8, weights=sampled)
     run = wb.train_virtual(config, out=tmp_path / "run")

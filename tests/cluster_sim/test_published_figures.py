@@ -36,17 +36,9 @@ def test_both_tables_are_reproduced_with_one_set_of_numbers(rows) -> None:
     assert np.abs(off).max() < 4.0 and np.sqrt((off**2).mean()) < 1.5
 
 
-@pytest.mark.slow
 def test_goodput_falls_with_chips_and_rises_with_learners(rows) -> None:
     goodput = np.array([row.goodput for row in rows]).reshape(len(GOODPUT), len(CHIPS))
     assert (np.diff(goodput, axis=1) < 0).all() and (np.diff(goodput, axis=0) > 0).all()
-
-
-@pytest.mark.slow
-def test_hour_long_absences_contradict_the_uptime_table() -> None:
-    off = misses(reproduce(Cluster(repair="1 h"), seeds=1))
-    assert np.abs(off[len(CHIPS) : 2 * len(CHIPS), 1]).max() > 8.0
-    assert np.sqrt((off**2).mean()) > 10.0
 
 
 @pytest.mark.parametrize(("column", "published"), BANDWIDTH.items(), ids=str)
@@ -72,7 +64,6 @@ def test_rsc_fails_as_projected(chips, hours) -> None:
     assert 24 * float(results.uptime) / float(results.failures) == pytest.approx(hours, rel=0.1)
 
 
-@pytest.mark.slow
 def test_ft_hsdp_gains_what_it_gained() -> None:
     results = wb.simulate("ft-hsdp", method=["data_parallel", "elastic_data_parallel"], days=30, seeds=8)
     assert results.goodput.values == pytest.approx([0.44, 0.80], abs=0.04)

@@ -88,7 +88,6 @@ def test_training_under_outages_replays_bit_for_bit(trained: xr.DataTree) -> Non
     assert wb.replay(trained).report.bit_exact and rerun_machines(trained).equal
 
 
-@pytest.mark.slow
 def test_what_if_without_an_outage(trained: xr.DataTree, tmp_path: Path) -> None:
     injected = injected_faults(tables_of(trained))
     place = np.flatnonzero((injected.kind == "shrink") & (injected.end_ns - injected.start_ns > 30e9))[0]
@@ -100,14 +99,12 @@ def test_what_if_without_an_outage(trained: xr.DataTree, tmp_path: Path) -> None
     assert set(batches[0].tolist()) == {1} and set(batches[1].tolist()) == {2}
 
 
-@pytest.mark.slow
 def test_what_if_nothing_were_changed(trained: xr.DataTree, tmp_path: Path) -> None:
     child = wb.open_tape(wb.what_if(trained, resimulate=True, out=tmp_path / "child").runs[0])
     for name in ("batch", "loss", "end_ns"):
         assert (child["steps"].dataset[name].values == trained["steps"].dataset[name].values).all(), name
 
 
-@pytest.mark.slow
 def test_one_learner_of_all_chips_stands_still_at_every_failure(
     simulated: Path, trained: xr.DataTree, tmp_path: Path
 ) -> None:
@@ -119,7 +116,6 @@ def test_one_learner_of_all_chips_stands_still_at_every_failure(
     assert wb.replay(tape).report.bit_exact
 
 
-@pytest.mark.slow
 def test_learners_that_send_gradients_all_have_the_outages_of_the_elastic_learner(simulated: Path) -> None:
     cluster = read_simulated(simulated)
     config = config_under(cluster, method="elastic_data_parallel")
@@ -137,7 +133,6 @@ def test_diloco_has_the_same_names_in_training_and_in_the_simulator() -> None:
     assert {wb.RunConfig().set(method=name) for name in names} == {wb.RunConfig().set(method="diloco")}
 
 
-@pytest.mark.slow
 def test_the_same_chips_fail_after_the_same_work_in_one_learner() -> None:
     three = simulate_run(HARD, days=0.1, events=True)
     single = simulate_run(HARD, "elastic_data_parallel", days=0.1, events=True, as_of=3)
@@ -145,7 +140,6 @@ def test_the_same_chips_fail_after_the_same_work_in_one_learner() -> None:
     assert single.loss_table[0][0, 0] == pytest.approx(first)
 
 
-@pytest.mark.slow
 def test_outages_are_stretched_to_the_length_of_a_training(simulated: Path) -> None:
     simulation = read_simulated(simulated)
     longer = outages(simulation, config_under(simulation, rounds=10 * STEPS, period=6, fragments=6))
@@ -156,7 +150,6 @@ def test_outages_are_stretched_to_the_length_of_a_training(simulated: Path) -> N
     )
 
 
-@pytest.mark.slow
 def test_steps_get_longer_where_the_batch_is_kept(simulated: Path) -> None:
     simulation = read_simulated(simulated)
     plan = outages(simulation, config_under(simulation), keep_batch=True)
@@ -217,7 +210,6 @@ def ramps(seed, learner, step):
     return np.tile(np.arange(17), (2, 1))
 
 
-@pytest.mark.slow
 def test_a_baseline_trusts_stored_parts_and_notes_other_outages(
     simulated: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -29,7 +29,6 @@ def test_a_file_warns_of_its_faults_but_not_of_its_links(tmp_path):
     assert (NO_FAULTS + build_fault_plan(path, tiny())).warnings == (WARNING,)
 
 
-@pytest.mark.slow
 def test_a_run_and_the_faults_of_a_what_if_warn_once_each(tmp_path, caplog):
     wb.train_virtual(tiny(2, rounds=3), tmp_path / "run", [DELAY])
     assert caplog.messages.count(WARNING) == 1
@@ -37,7 +36,6 @@ def test_a_run_and_the_faults_of_a_what_if_warn_once_each(tmp_path, caplog):
     assert caplog.messages.count(WARNING) == 2
 
 
-@pytest.mark.slow
 def test_a_sweep_warns_before_it_trains():
     plan = plan_sweep({}, arms={"base": {}, "far": {"faults": [DELAY]}}, seeds=2, config=tiny(rounds=6))
     assert plan.list_warnings().count(WARNING) == 1

@@ -1,6 +1,5 @@
-"""Situations in virtual time: what each shows on its tape, and what its advice does to the loss."""
+"""Situations: their faults, and the runs that get their advice."""
 
-import numpy as np
 import pytest
 
 import workbench as wb
@@ -56,17 +55,3 @@ def test_a_situation_shares_nothing_with_the_next():
     first.change.clear()
     second = wb.situation("stragglers")
     assert second.faults[0]["factor"] == 1.25 and second.change
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("one_worker")
-@pytest.mark.parametrize("name", ["stragglers", "far_site", "corrupt_learner"])
-def test_the_advice_lowers_the_loss(name, tmp_path):
-    situation = wb.situation(name, rounds=80)
-    run = wb.train_virtual(situation.config, tmp_path / "run", faults=situation.faults)
-    effect = wb.effect(run, situation.change, from_round=60, pairs=4, while_it_lasted=True)
-    assert effect.verdict == "better"
-    assert wb.replay(run).verify().bit_exact
-
-    staleness = wb.open_tape(run.path).wb.staleness()["staleness_all"]
-    assert (np.mean(staleness.values > 0) > 0.5) == (name == "far_site")

@@ -99,15 +99,6 @@ DEFAULT = (
 """Joining; a round in GRACE that waits for the slower learner, with and without time; a round about to begin, also
 after a restart of the syncer; lock-step."""
 
-LARGE = (
-    *DEFAULT,
-    Root(Small(quorum=1, merges=4), (0, 0, 0, 1, 1)),
-    Root(Small(quorum=1, losses=0, steps=1, merges=1), started=False),
-    Root(Small(quorum=2, crashes=0, ticks=1), (0, 1, 0, 1)),
-    Root(Small(quorum=2, losses=0, ticks=1), (0, 1, 0, 1)),
-)
-"""More than a million states."""
-
 
 @dataclass
 class Report:

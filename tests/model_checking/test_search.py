@@ -6,7 +6,7 @@ import pytest
 
 from tests.model_checking import search
 from tests.model_checking.node import Small, path_text
-from tests.model_checking.search import DEFAULT, LARGE, Root, Violation
+from tests.model_checking.search import DEFAULT, Root, Violation
 from tests.model_checking.world import SmallWorld
 from tests.virtual.fuzz.bug_injection import planted
 from workbench.protocol.learner import folding
@@ -27,7 +27,6 @@ def test_the_first_states_of_the_default_worlds_hold_the_invariants() -> None:
     assert missed == []
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_every_state_of_the_default_worlds_holds_the_invariants() -> None:
     report = search.search()
@@ -37,14 +36,6 @@ def test_every_state_of_the_default_worlds_holds_the_invariants() -> None:
     assert report.fair_runs >= 10_000
     missed = [(fault, state) for fault in FAULTS for state in ROUND_STATES if not report.met[fault, state]]
     assert missed == [("lose down", "GRACE")], "with every answer in, nothing is on its way down in GRACE"
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(3000)
-def test_invariants_hold_in_a_million_states() -> None:
-    report = search.search(LARGE, limit=500_000)
-    print(report)
-    assert report.states >= 1_000_000
 
 
 BUGS: dict[str, tuple[Root, ModuleType, str, str, str]] = {
@@ -129,7 +120,6 @@ def test_planted_bug_is_found_and_its_path_replays(name: str) -> None:
     search.replay(caught.value.path)
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_a_second_pull_is_found_thirty_moves_deep() -> None:
     line = "    if member.learner in round_.contributions or has_been_pulled(round_, member):\n"

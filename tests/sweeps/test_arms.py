@@ -30,7 +30,6 @@ def test_arms_are_a_dimension_beside_swept_settings():
     assert wb.verdict(results, between=("paper", "plain")).better == "plain"
 
 
-@pytest.mark.slow
 def test_a_sweep_tells_the_runs_that_are_left(capsys):
     def counts(**options):
         wb.sweep(arms=ARMS, **options)
@@ -71,7 +70,6 @@ def test_other_learners_share_out_the_global_batch(swept):
     ]
 
 
-@pytest.mark.slow
 def test_all_arms_lose_the_same_chips_and_data_parallel_stops_at_each_failure():
     arms = {**BASELINE, "elastic": {"method": "elastic_data_parallel"}}
     cells = plan_sweep(arms=arms, seeds=2, learners=8, cluster="paper", budget="time", total_steps=200).cells

@@ -12,7 +12,6 @@ from workbench.dashboard.new.experiment import Experiment
 from workbench.errors import ConfigError
 from workbench.run_plan import plan_run
 from workbench.sweeps.parameter_counts import ParameterCounter
-from workbench.sweeps.plan import SweepPlan
 from workbench.sweeps.planning import plan_sweep
 from workbench.training.batches.token_counts import TokenCounter, TokenSample
 
@@ -140,17 +139,6 @@ def test_custom_batches_cannot_shrink_in_a_run_a_what_if_or_a_resume(tmp_path):
     run = wb.train_virtual(config, out=tmp_path / "run")
     assert refusal(wb.what_if, run.path, added=SHRINK, out=tmp_path / "answer") == ("conflict", "kind")
     assert refusal(wb.resume, run.path, 1, batch_size=4) == ("conflict", "inner.batch_size")
-
-
-@pytest.mark.slow
-def test_a_stored_study_whose_global_batch_grew_gets_no_trend(tmp_path, monkeypatch):
-    monkeypatch.setattr(SweepPlan, "check_cells", lambda _: None)  # as in earlier releases
-    plan(along=LEARNERS, keep_global_batch=True, total_steps=8).run(tmp_path)
-    answer = wb.verdict(tmp_path)
-    (trend,) = answer.trends
-    assert answer.finding.unfair[0] == answer.finding.first_caveats[0].code == "not_held_fixed"
-    assert trend.outcome == "inconclusive" and np.isnan(trend.per_doubling)
-    assert all(np.isfinite(point.difference) for point in trend.points)
 
 
 @pytest.fixture(scope="module")

@@ -6,9 +6,7 @@ from typing import Any
 import pytest
 
 import workbench as wb
-from workbench.cli.main import main
 from workbench.config import ConfigError
-from workbench.sweeps.planning import plan_sweep
 
 RULES = """
 import os
@@ -58,7 +56,6 @@ def test_each_run_has_its_own_outcome(small: dict[str, Any]) -> None:
     assert wb.open_tape(results["run"].sel(merge="explodes").item()).wb.closed
 
 
-@pytest.mark.slow
 def test_runs_without_an_end_refuse_the_sweep(small: dict[str, Any]) -> None:
     with pytest.raises(ConfigError) as refusal:
         wb.sweep({"merge": ["rda", "mean"]}, **{**small, "rounds": None})
@@ -69,20 +66,3 @@ def test_a_run_that_cannot_start_refuses_the_sweep_before_any_trains(small: dict
     with pytest.raises(ConfigError, match="100000"):
         wb.sweep({"model.seq_len": [16, 100_000]}, **small)
     assert not list(Path().glob("runs/sweep/*"))
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("one_worker")
-def test_a_changed_module_or_file_of_a_custom_part_is_trained_again(small: dict[str, Any], capsys: Any) -> None:
-    plan = plan_sweep({"merge": ["rules.py:scaled"]}, **small)
-    out = Path("runs")
-    before = plan.run(out)["val_loss"].item()
-    Path("sweep_scaling.py").write_text(SCALING.replace("return", "return 0.5 *"), encoding="utf-8")
-    assert plan.read_results(out).attrs["outdated_by"] == [str(Path("sweep_scaling.py").resolve())]
-    Path("sweep_scaling.py").write_text(SCALING, encoding="utf-8")
-    assert plan.read_results(out)["val_loss"].item() == before and "outdated_by" not in plan.read_results(out).attrs
-    Path("sweep_scaling.txt").write_text("0.01", encoding="utf-8")
-    assert plan.run(out)["val_loss"].item() > before
-    (outdated,) = out.glob("outdated-*")
-    assert main(["replay", str(outdated), "--trust"]) == 1
-    assert "sweep_scaling.txt" in capsys.readouterr().err

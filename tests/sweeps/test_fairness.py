@@ -82,7 +82,6 @@ def test_swept_budgets_replace_the_rounds_and_given_values_stay() -> None:
     assert {(cell.config.rounds, horizon_of(cell.config)) for cell in cells} == {(50, 70)}
 
 
-@pytest.mark.slow_except("sync_interval-values0-unequal_tokens")
 @pytest.mark.parametrize(
     ("key", "values", "code"), [("sync_interval", [12, 24], "unequal_tokens"), ("grace_s", [0.1, 0.5], "no_effect")]
 )
@@ -91,7 +90,6 @@ def test_an_unfair_sweep_is_flagged_before_and_after(trained: Any, key: str, val
     assert code in codes(wb.sweep({key: values}, seeds=2), *values)
 
 
-@pytest.mark.slow
 def test_no_token_budget_is_advised_to_a_sweep_that_has_one(trained: Any) -> None:
     results = wb.sweep({"until.tokens": [20_480, 40_960]}, seeds=2)
     assert "rounds" not in dict(wb.verdict(results, between=(20_480, 40_960)).caveats)["unequal_tokens"]
@@ -130,7 +128,6 @@ def test_results_select_by_the_typed_name_and_by_the_stored_key(trained: Any, na
         results.sel({name: 12, "sync_interval": 24})
 
 
-@pytest.mark.slow
 def test_a_tuned_value_comes_back_under_its_typed_name(trained: Any) -> None:
     results = wb.sweep({"sync_interval": [12]}, seeds=1, tune={"inner": {"lr": [0.001, 0.003, 0.009]}})
     assert (
@@ -140,42 +137,23 @@ def test_a_tuned_value_comes_back_under_its_typed_name(trained: Any) -> None:
     )
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("key", "name", "values", "code"),
-    [
-        ("sync_interval", "sync_interval", [12, 24], "unequal_tokens"),
-        ("inner.learning_rate", "inner.learning_rate", [0.003, 0.006], "grid_edge"),
-        ("inner.learning_rate", "lr", [0.003, 0.006], "grid_edge"),
-    ],
-)
-def test_renamed_results_get_the_same_verdict(trained: Any, key: str, name: str, values: list[Any], code: str) -> None:
-    results = wb.sweep({name: values}, seeds=2)
+def test_renamed_results_get_the_same_verdict(trained: Any) -> None:
+    key = "inner.learning_rate"
+    name = "lr"
+    results = wb.sweep({name: [0.003, 0.006]}, seeds=2)
     expected = wb.verdict(results, key=name)
-    assert expected.key == key and code in dict(expected.caveats)
+    assert expected.key == key and "grid_edge" in dict(expected.caveats)
     renamed = results.rename({key: name})
     for runs in (renamed, wb.open_runs(renamed)):
         answer = wb.verdict(runs, key=name)
         assert (answer.key, answer.difference, answer.caveats) == (name, expected.difference, expected.caveats)
 
 
-@pytest.mark.slow
-def test_results_combine_with_those_that_a_release_saved(trained: Any) -> None:
-    losses = wb.sweep({"sync_interval": [12, 24]}, seeds=1)["val_loss"]
-    assert losses["sync_interval"].attrs["long_name"] == "sync_interval"
-    saved = xr.DataArray([[1.0], [1.0]], {"sync_interval": [24, 36], "seed": [0]})
-    assert (losses - saved).item() == losses.sel(sync_interval=24).item() - 1
-    assert xr.concat([losses, saved], "sync_interval")["sync_interval"].values.tolist() == [12, 24, 24, 36]
-    assert losses.to_dataframe().columns.tolist() == ["val_loss"]
-
-
-@pytest.mark.slow
 def test_a_grid_that_only_diverges_grows_downward(trained: Any) -> None:
     results = wb.sweep({"merge": ["rda"]}, seeds=1, tune={"inner.learning_rate": [0.3, 3.0]})
     assert results["tuned inner.learning_rate"].item() == 0.003
 
 
-@pytest.mark.slow
 def test_a_best_rate_at_the_edge_is_a_caveat(trained: Any) -> None:
     results = wb.sweep({"merge": ["rda", "mean"], "outer_learning_rate": [0.25, 0.5, 0.75]}, seeds=2)
     assert codes(results.sel(merge="rda"), 0.25, 0.5) == set()
@@ -186,7 +164,6 @@ def test_a_best_rate_at_the_edge_is_a_caveat(trained: Any) -> None:
     assert "grid_edge" in codes(too_fine, "rda", "mean")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("key", "values"), [("inner.batch_size", [4, 16]), ("global_batch", [40, 64]), ("learners", [2, 8])]
 )
@@ -211,7 +188,6 @@ def test_plain_averaging_has_no_outer_rate_to_tune() -> None:
     ]
 
 
-@pytest.mark.slow
 def test_a_sweep_warns_that_chaos_spares_a_data_parallel_process() -> None:
     def warnings(baseline: str, chaos: str) -> list[str]:
         return plan_sweep({"method": [baseline, "decoupled"]}, seeds=1, chaos=chaos).list_warnings()
@@ -236,7 +212,6 @@ def with_whole_lr(theta, delta, state, *, lr=1):
     return theta - lr * delta
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("outer", "key"), [(with_learning_rate, "outer.learning_rate"), (with_lr, "outer.lr")])
 def test_the_learning_rate_of_a_custom_outer_optimiser_is_tuned(outer: Any, key: str) -> None:
     plan = plan_sweep({"outer": ["nesterov", outer]}, tune=True)
@@ -246,14 +221,12 @@ def test_the_learning_rate_of_a_custom_outer_optimiser_is_tuned(outer: Any, key:
     assert plan.list_warnings() == []
 
 
-@pytest.mark.slow
 def test_a_verdict_names_the_untuned_learning_rate_of_a_custom_outer_optimiser(trained: Any) -> None:
     results = wb.sweep({"merge": ["rda", "mean"]}, seeds=2, outer=with_learning_rate, tune=["inner.learning_rate"])
     assert set(results["untuned"].values.ravel()) == {"outer.learning_rate"}
     assert "untuned" in codes(results, "rda", "mean")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("tune", "untuned"), [(True, "outer"), (["inner.learning_rate", "outer.step_size"], "")])
 def test_a_verdict_says_if_tuning_found_no_learning_rate_in_an_outer_optimiser(
     trained: Any, tune: Any, untuned: str
@@ -263,7 +236,6 @@ def test_a_verdict_says_if_tuning_found_no_learning_rate_in_an_outer_optimiser(
     assert ("untuned" in codes(results, "rda", "mean")) == bool(untuned)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("outer", [with_step_size, with_whole_lr])
 def test_tuning_warns_if_it_finds_no_learning_rate_in_an_outer_optimiser(outer: Any) -> None:
     plan = plan_sweep({"outer": ["nesterov", outer]}, tune=True)

@@ -49,7 +49,6 @@ def test_a_further_value_keeps_the_cached_runs(tmp_path):
     assert (before.folder, before.inputs) == (after.folder, after.inputs)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("one_worker")
 def test_trained_arms_against_what_ifs_and_an_effect(tmp_path):
     arms = {"base": {}, "kill": {"faults": KILL}, "guard": {"guard_norm": 10}, "rare": {"sync_interval": 8}}

@@ -114,7 +114,6 @@ def routes(key: str, value: Any, beside: dict[str, Any], file: Path) -> Iterator
     yield "form", experiment.config
 
 
-@pytest.mark.slow_except("learners-{}", "sync_interval-{}", "quorum-{}", "grace_s-{}", "merge-{'quorum': 3}")
 @pytest.mark.parametrize(("key", "beside"), CASES, ids=str)
 def test_a_value_is_the_same_by_every_route(key: str, beside: dict[str, Any], tmp_path: Path) -> None:
     rng = random.Random(key)

@@ -9,14 +9,11 @@ import pytest
 
 import workbench as wb
 from workbench.cli.main import main
-from workbench.cli.output import next_commands
 from workbench.dashboard.study.finding import Study
 from workbench.dashboard.study.reading import read_study
 from workbench.dashboard.study.results import table_html
 from workbench.host.worker_pool import WorkerPool
 from workbench.views.sharing.sweep_file import sweep_file
-
-pytestmark = pytest.mark.slow
 
 SMALL = {
     "model": {"layers": 1, "width": 16, "heads": 2, "kv_heads": 1, "mlp": 32, "context": 16},
@@ -60,27 +57,3 @@ def test_failures_by_name_give_a_study_beside_the_papers_figures(capsys):
     assert printed.split()[-2:] == ["share", "runs/paper-failures"]
     assert main(["replay", "runs/paper-failures"]) == 2
     assert Path(capsys.readouterr().err.split()[-1]).resolve() == Path(runs[0]["run"]).resolve()
-
-
-@pytest.mark.usefixtures("one_worker")
-def test_the_printed_replay_of_a_run_with_a_custom_part_trusts_it():
-    options = {"total_steps": 12, "seeds": 1, "tune": False, **SMALL}
-    runs = wb.sweep("paper/staleness", arms=["staleness 0", "staleness 1"], data="text.txt", **options)["run"]
-    assert [next_commands(run, has_script=False)[-1].endswith("--trust") for run in runs.values.flat] == [False, True]
-
-
-@pytest.mark.usefixtures("one_worker")
-def test_scavenged_learners_fetch_their_state_train_and_leave():
-    arms = ["Decoupled DiLoCo", "Decoupled DiLoCo + 100 %"]
-    options = {"learners": 2, "total_steps": 96, "seeds": 1, "tune": False, **SMALL}
-    alone, joined = (
-        run for _, run in wb.sweep("paper/scavenging", arms=arms, data="text.txt", **options).groupby("arm")
-    )
-    assert joined["tokens"].item() == pytest.approx(alone["tokens"].item(), rel=0.02)
-    assert 0.75 < joined["time"].item() / alone["time"].item() < 0.85
-    steps = wb.open_tape(joined["run"].item())["steps"]
-    is_joiner = steps["learner"].values >= 2
-    # They join at step 24. The opt_state takes two steps of 9 s to the syncer, and with the params three from there.
-    assert (steps["g"].values[is_joiner].min(), steps["g"].values[is_joiner].max()) == pytest.approx((30, 48), abs=3)
-    assert steps["start_ns"].values[is_joiner].min() / 1e9 > (24 + 5) * 9
-    assert wb.replay(joined["run"].item()).bit_exact

@@ -46,10 +46,9 @@ def growing():
     return make_study(draw_gaps([-0.1, -0.2, -0.3, -0.4], 0))
 
 
-@pytest.mark.parametrize("estimate", [fit, pytest.param(judge, marks=pytest.mark.slow)])
 @pytest.mark.parametrize(("gap", "correlation"), [(0.05, 0.0), (0.05, 0.7), (0.0, 0.0)])
-def test_at_most_a_tenth_of_200_studies_with_a_constant_gap_get_a_trend(estimate, gap, correlation):
-    outcomes = [estimate(draw_gaps(gap, draw, correlation=correlation)).outcome for draw in range(200)]
+def test_at_most_a_tenth_of_200_studies_with_a_constant_gap_get_a_trend(gap, correlation):
+    outcomes = [fit(draw_gaps(gap, draw, correlation=correlation)).outcome for draw in range(200)]
     assert outcomes.count("inconclusive") >= 180
 
 

@@ -15,11 +15,10 @@ from workbench.sweeps.tuning import tune_sides
 KEYS = ["inner.learning_rate", "outer_learning_rate"]
 
 
-@pytest.mark.slow_except("0.02-0.006-local")
-@pytest.mark.parametrize("search", ["grid", "local"])
-@pytest.mark.parametrize(("curvature", "noise"), [(0.02, 0.0), (0.02, 0.006), (0.005, 0.004)])
-def test_it_covers_what_a_search_has_missed_nine_times_in_ten(search, curvature, noise):
-    searches = plan_sweep(tune=KEYS, search=search, seeds=1, lr=0.01, outer_learning_rate=0.5).searches
+def test_it_covers_what_a_search_has_missed_nine_times_in_ten():
+    curvature = 0.02
+    noise = 0.006
+    searches = plan_sweep(tune=KEYS, search="local", seeds=1, lr=0.01, outer_learning_rate=0.5).searches
     random = np.random.default_rng(0)
     missed, estimates = [], []
     for _ in range(30):

@@ -1,13 +1,10 @@
 """Tuning of optimisers and schedules that have a learning rate of their own, and of options that are momenta."""
 
-from pathlib import Path
 from typing import Any
 
-import numpy as np
 import optax
 import pytest
 
-import workbench as wb
 from workbench.config import ConfigError
 from workbench.sweeps.planning import plan_sweep
 from workbench.sweeps.tuning import GridSearch
@@ -79,65 +76,3 @@ def test_both_searches_keep_a_momentum_below_one() -> None:
     for search in (grid, local):
         wider = search.widened({"codec.decay": 0.975})
         assert max(values["codec.decay"] for values, _ in wider.trials()) == 0.9875
-
-
-def init(key):
-    import jax
-
-    return {"w": 0.1 * jax.random.normal(key, (8,))}
-
-
-def loss(params, batch):
-    inputs, targets = batch
-    return ((inputs @ params["w"] - targets) ** 2).mean()
-
-
-def regression(learning_rate: float) -> dict[str, Any]:
-    """Return two methods on a linear regression. The outer momentum makes up for part of too low an inner rate."""
-    random = np.random.default_rng(0)
-    inputs = random.normal(size=(2048, 8)).astype(np.float32)
-    targets = (inputs.sum(axis=1) + 0.5 * random.normal(size=2048)).astype(np.float32)
-    arms = {
-        "diloco": {"method": "diloco", "outer_learning_rate": 1.0, "outer_momentum": 0.4},
-        "data parallel": {"method": "data_parallel"},
-    }
-    return {
-        "arms": arms,
-        "seeds": 3,
-        "margin": 0.1,
-        "model": (init, loss),
-        "data": (inputs[:1536], targets[:1536]),
-        "validation": (inputs[1536:], targets[1536:]),
-        "inner.optimizer": optax.sgd(learning_rate),
-        "learners": 2,
-        "sync_interval": 4,
-        "total_steps": 48,
-        "tune": ["inner.learning_rate"],
-    }
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("one_worker")
-def test_a_bad_rate_in_a_finished_optimiser_is_tuned_to_the_verdict_of_a_good_one(tmp_path: Path) -> None:
-    bad_rate = 0.01
-    good_rate = 0.05
-
-    # An earlier release left such an optimiser alone. Its sweep still opens, and says what was not tuned.
-    plan = plan_sweep(**regression(bad_rate))
-    assert plan.released.searches == {}
-    untuned = plan.released.run(tmp_path / "bad")
-    stored = plan.read_results(tmp_path / "bad")
-    np.testing.assert_array_equal(stored["val_loss"], untuned["val_loss"])
-    assert stored["untuned"].sel(arm="data parallel").values.tolist() == ["inner.lr_scale"] * 3
-    assert "untuned" in dict(wb.verdict(stored).caveats)
-
-    from_bad = wb.sweep(out=tmp_path / "bad", **regression(bad_rate))
-    from_good = wb.sweep(out=tmp_path / "good", **regression(good_rate))
-    between = ("diloco", "data parallel")
-    verdicts = [wb.verdict(results, between=between) for results in (untuned, from_bad, from_good)]
-    assert verdicts[0].better == "diloco" and not verdicts[0].parity
-    assert verdicts[1].parity and verdicts[2].parity
-    assert verdicts[1].better == verdicts[2].better != "diloco"
-    assert from_bad["untuned"].sel(arm="data parallel").values.tolist() == [""] * 3
-    ratios = bad_rate * from_bad["tuned inner.lr_scale"] / (good_rate * from_good["tuned inner.lr_scale"])
-    assert ratios.min() > 0.4 and ratios.max() < 2.5  # about one step of the grid

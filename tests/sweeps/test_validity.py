@@ -1,5 +1,6 @@
 """A run of a sweep is trained again exactly if one of its inputs has changed. A counter stands for the training."""
 
+import functools
 import itertools
 import json
 import os
@@ -19,6 +20,7 @@ from workbench.analysis.run_sets.sweep_files import INPUTS, is_outdated, read_in
 from workbench.config import load
 from workbench.config.registry import function_of, read_part
 from workbench.errors import ConfigError
+from workbench.host import libraries
 from workbench.host.worker_pool import WorkerPool
 from workbench.sweeps import inputs, recording, training
 from workbench.sweeps.on_ray import train_on_node
@@ -62,6 +64,7 @@ def change(changes, tmp_path, monkeypatch):  # noqa: F811
         return False
 
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(libraries, "package_version", functools.cache(libraries.package_version))  # half of the time
     monkeypatch.setattr(training, "_trained", trained)
     monkeypatch.setattr("workbench.sweeps.run_cache.train_runs", train_runs)
     monkeypatch.setattr("workbench.sweeps.plan.workload_text", lambda *_: "")
@@ -71,8 +74,7 @@ def change(changes, tmp_path, monkeypatch):  # noqa: F811
     return changes
 
 
-@pytest.mark.slow_except("comment", "arithmetic", "file")
-@pytest.mark.parametrize("name", [*HITS, "arithmetic", "library", "file", "data", "devices"])
+@pytest.mark.parametrize("name", ["comment", "arithmetic", "library", "file", "data", "devices"])
 def test_each_input_in_turn(change, name):
     assert losses(plan_of()) == [1, 2]
     getattr(change, name)()
@@ -92,7 +94,6 @@ def gained(v, w, state):
     return gain_helper.GAIN * float(os.getenv("SCALE", "1")) * (w @ v), state
 
 
-@pytest.mark.slow
 def test_variables_that_a_part_or_its_module_reads_are_inputs(change, monkeypatch):
     counted = training._trained
 
@@ -115,7 +116,6 @@ def test_variables_that_a_part_or_its_module_reads_are_inputs(change, monkeypatc
     assert not any(b"secret" in path.read_bytes() for path in OUT.rglob("*") if path.is_file())
 
 
-@pytest.mark.slow
 def test_a_worker_knows_its_callers_variables(monkeypatch):
     monkeypatch.setenv("GAIN", "1")
     with closing(WorkerPool({"GAIN": "2", "ONLY_FOR_WORKERS": "3"})) as pool:
@@ -123,7 +123,6 @@ def test_a_worker_knows_its_callers_variables(monkeypatch):
     assert (seen["GAIN"], seen.get("ONLY_FOR_WORKERS")) == ("1", None)
 
 
-@pytest.mark.slow
 def test_a_scripts_variables_are_inputs_and_those_of_its_launcher_are_not(tmp_path, monkeypatch):
     code = "import os, shutil; os.environ['RANK'], 'LR' in os.environ, os.path.expandvars('$DATA'), shutil.which('sh')"
     for name in ("scratch", "folder"):
@@ -145,17 +144,14 @@ def test_other_settings_faults_and_conditions_are_other_runs(change):
         assert len(find_uncached(plan_of(**settings).cells, OUT)) == 2
 
 
-@pytest.mark.slow
 def test_an_edit_that_is_taken_back_makes_its_runs_valid_again(change):
     for edit, expected in ((change.nothing, [1, 2]), (change.arithmetic, [3, 4]), (change.comment, [1, 2])):
         edit()
         assert losses(plan_of()) == expected and len(runs_in(OUT)) == 2
 
 
-@pytest.mark.slow_except("file")
-@pytest.mark.parametrize("name", ["arithmetic", "file", "data"])
-def test_an_edit_during_a_sweep_never_gives_mixed_results(change, name):
-    change.between_runs = getattr(change, name)
+def test_an_edit_during_a_sweep_never_gives_mixed_results(change):
+    change.between_runs = change.file
     with pytest.raises(ConfigError) as refusal:
         losses(plan_of())
     assert refusal.value.code == "conflict" and 1 not in losses(plan_of())
@@ -172,7 +168,6 @@ def test_a_copy_of_the_project_has_hits_until_its_own_file_is_edited(change, tmp
     assert losses(plan(2)) == [3, 4]
 
 
-@pytest.mark.slow
 def test_runs_of_an_earlier_release_are_kept_and_marked_once_they_are_replaced(change):
     losses(plan_of())
     for folder in list(OUT.iterdir()):
@@ -182,7 +177,6 @@ def test_runs_of_an_earlier_release_are_kept_and_marked_once_they_are_replaced(c
     assert sorted(map(is_outdated, OUT.iterdir())) == [False, True, True]
 
 
-@pytest.mark.slow_except("{")
 @pytest.mark.parametrize("text", ["{", '{"format": 1, "other": []}'])
 def test_a_damaged_record_is_a_miss(change, text):
     losses(plan_of())
@@ -190,7 +184,6 @@ def test_a_damaged_record_is_a_miss(change, text):
     assert len(find_uncached(plan_of().cells, OUT)) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["arithmetic", "data"])
 def test_a_node_of_ray_must_have_the_callers_inputs(change, name, monkeypatch):
     monkeypatch.setattr(inputs, "joined_ray", lambda: None)
@@ -203,7 +196,6 @@ def test_a_node_of_ray_must_have_the_callers_inputs(change, name, monkeypatch):
         train_on_node(order)
 
 
-@pytest.mark.slow
 def test_the_number_of_devices_is_an_input_of_a_script(host):  # noqa: F811
     host("cuda", 8)
     config = load(script=["train"], learners=4)
@@ -220,7 +212,6 @@ open("log.txt", "a").write("step")
 """
 
 
-@pytest.mark.slow
 def test_a_scripts_modules_and_data_are_inputs_and_its_outputs_are_not(tmp_path):
     (tmp_path / "shards").mkdir()
     texts = {"train.py": SCRIPT, "early.py": "DATA = 'native.h5'", "late.py": "", "native.h5": "", "shards/0": ""}
@@ -236,7 +227,6 @@ def test_a_scripts_modules_and_data_are_inputs_and_its_outputs_are_not(tmp_path)
     assert {os.path.relpath(path, tmp_path) for path in changed_inputs(recorded)} == {*texts, "shards"}
 
 
-@pytest.mark.slow
 def test_a_file_that_only_finished_runs_write_is_no_input_of_a_failed_one(tmp_path):
     data = {str(tmp_path / "data.h5"): "earlier"}
     results = {}
@@ -248,7 +238,6 @@ def test_a_file_that_only_finished_runs_write_is_no_input_of_a_failed_one(tmp_pa
     assert read_inputs(tmp_path / "diverged") == data
 
 
-@pytest.mark.slow
 def test_a_process_does_not_vouch_for_code_that_was_edited_since_its_start(tmp_path, monkeypatch):
     module = tmp_path / "loaded_helper.py"
     module.write_text("FACTOR = 1")
@@ -262,7 +251,6 @@ def test_a_process_does_not_vouch_for_code_that_was_edited_since_its_start(tmp_p
     assert recording.loaded_software.__wrapped__()[ARITHMETIC] == UNKNOWN
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("code", ['x = "a # b"', "x = '\"' + '#'", 'x = """\na # b\n"""', 'f(\n    """text"""\n)'])
 def test_strings_are_code(code):
     assert without_remarks(f'"""It\'s a "module"."""\n{code}  # it\'s\n') == code

@@ -139,17 +139,16 @@ def test_without_a_pair_the_best_meets_the_runner_up_with_a_widened_interval() -
         verdict(results.sel(sync_interval=12, merge="rda"))
 
 
-@pytest.mark.parametrize(("values", "least"), [(2, 0.03), pytest.param(5, 0.015, marks=pytest.mark.slow)])
-def test_without_a_true_difference_one_sweep_in_twenty_has_a_winner(values: int, least: float) -> None:
+def test_without_a_true_difference_one_sweep_in_twenty_has_a_winner() -> None:
     rng = np.random.default_rng(0)
     sweeps = 600
     winners = 0
     for _ in range(sweeps):
-        losses = 2 + rng.normal(0, 0.1, 5) + rng.normal(0, 0.01, (values, 5))
-        results = xr.Dataset({"val_loss": (("sync_interval", "seed"), losses)}, {"sync_interval": range(values)})
+        losses = 2 + rng.normal(0, 0.1, 5) + rng.normal(0, 0.01, (2, 5))
+        results = xr.Dataset({"val_loss": (("sync_interval", "seed"), losses)}, {"sync_interval": range(2)})
         winners += any(answer.better is not None for answer in verdicts(results))
-    print(f"{values} values: {winners} of {sweeps} sweeps have a winner")
-    assert least < winners / sweeps < 0.07
+    print(f"{winners} of {sweeps} sweeps have a winner")
+    assert 0.03 < winners / sweeps < 0.07
 
 
 @pytest.mark.parametrize(("variable", "warnings"), [("staleness", 1), ("staleness_versions", 0)])

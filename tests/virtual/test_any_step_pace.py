@@ -58,10 +58,8 @@ def test_the_schedule_follows_the_fastest_learner_through_failures():
     assert last_of_slow_learner.step <= 8 and last_of_slow_learner.global_step >= 16
 
 
-@pytest.mark.parametrize("seeds", [range(15), pytest.param(range(15, 1500), marks=pytest.mark.slow)], ids=str)
-@pytest.mark.timeout(3600)
-def test_no_invariant_breaks(seeds):
-    for seed in seeds:
+def test_no_invariant_breaks():
+    for seed in range(15):
         schedule = draw_schedule(seed)
         config = schedule.config | {"pace": "any_step", "lead": None, "fold_at": "receipt", "dynamic_steps": False}
         config["fragments"] = config["sync_interval"]

@@ -89,14 +89,12 @@ def test_a_resume_keeps_every_merge_takes_the_opt_states_and_replays(lost, resum
     assert rerun_machines(resumed.tape).equal
 
 
-@pytest.mark.slow
 def test_a_what_if_recomputes_the_autosave(resumed, tmp_path):
     answer = wb.what_if(resumed.tape, {"inner.learning_rate": 5e-3}, out=tmp_path / "answer").tape
     assert adopted(answer.wb.records())[0].digest != adopted(records_of(resumed.path))[0].digest
     assert wb.replay(answer).verify().bit_exact
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("forks_before", [True, False])
 def test_a_simulated_what_if_has_the_autosave_too(forks_before, lost, resumed, tmp_path):
     at_s = 1.0 if forks_before else records_of(lost)[-1].time_ns / 1e9 - 0.001
@@ -119,7 +117,6 @@ def test_after_a_power_cut_the_run_goes_back_to_what_is_intact_of_the_autosave(l
     assert wb.replay(trained.tape).verify().bit_exact
 
 
-@pytest.mark.slow
 def test_a_part_whose_manifest_names_another_step_is_not_taken(lost, tmp_path):
     run = shutil.copytree(lost, tmp_path / "run")
     path = next(run.glob("autosave/L0/*/manifest.json"))

@@ -78,7 +78,6 @@ def test_demo_matches_its_published_formula(tmp_path):
     assert np.abs(over_all - w).max() > LEARNING_RATE
 
 
-@pytest.mark.slow
 def test_scaling_at_the_learner_leaves_the_step_of_any_optimiser_as_it_is(tmp_path):
     warming_up = {"inner.lr_schedule": "cosine", "inner.warmup_steps": 3, "inner.optimizer": "sgd"}
     at_syncer, at_learner = (
@@ -89,7 +88,6 @@ def test_scaling_at_the_learner_leaves_the_step_of_any_optimiser_as_it_is(tmp_pa
     assert at_learner == pytest.approx(at_syncer, abs=1e-6)
 
 
-@pytest.mark.slow
 def test_chunk_topk_with_the_mean_matches_its_formula(tmp_path):
     w = W0.astype(float)
     residuals = np.zeros((LEARNERS, 8, 12))

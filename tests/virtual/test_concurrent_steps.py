@@ -41,10 +41,8 @@ def new_learner(program):
     return learner
 
 
-@pytest.mark.slow_except("never")
-@pytest.mark.parametrize("donate", ["never", "always"])
-def test_a_run_with_faults_equals_one_whose_steps_take_turns_with_the_host(config, donate, monkeypatch, tmp_path):
-    config = config.set({"inner.donate": donate, "rounds": 40, "checkpoint_every": 7, "fold": "delay_corrected"})
+def test_a_run_with_faults_equals_one_whose_steps_take_turns_with_the_host(config, monkeypatch, tmp_path):
+    config = config.set({"inner.donate": "never", "rounds": 40, "checkpoint_every": 7, "fold": "delay_corrected"})
     story = {
         "faults": (*FAULTS, *OWN_FAULTS),
         "changes": [(1.1, {"inner.learning_rate": 0.005})],

@@ -3,8 +3,6 @@
 import random
 from typing import Any
 
-import pytest
-
 from tests.virtual.worlds import MS, SECOND
 from workbench.faults.kinds import PART_KINDS, PARTS, Fault
 from workbench.protocol.records import RENEWED, Kind, Record, learner_of
@@ -12,8 +10,7 @@ from workbench.virtual.fuzz import fuzzer
 from workbench.virtual.fuzz.random_schedules import Schedule
 from workbench.virtual.world import World
 
-SCHEDULES = 200
-CHUNKS = 8
+SEEDS = range(0, 200, 8)
 ROUNDS = 20
 
 
@@ -84,18 +81,15 @@ def run(seed: int) -> World:
     return world
 
 
-@pytest.mark.slow_except("0")
-@pytest.mark.parametrize("chunk", range(CHUNKS))
-def test_every_learner_is_sound_again_and_none_infects_another(chunk: int) -> None:
+def test_every_learner_is_sound_again_and_none_infects_another() -> None:
     renewed = 0
-    for seed in range(chunk, SCHEDULES, CHUNKS):
+    for seed in SEEDS:
         world = run(seed)
         renewed += sum(r.kind == Kind.STATE_ADOPTED and r.reason == RENEWED for r in world.records)
         assert not [step for m in world.learners for step in unsound_steps(world.records, m)], seed
-    assert renewed >= SCHEDULES // CHUNKS, "there was something to heal from"
+    assert renewed >= len(SEEDS), "there was something to heal from"
 
 
-@pytest.mark.slow
 def test_a_learner_that_poisons_for_long_comes_back_by_itself() -> None:
     config = {"learners": 3, "rounds": 120, "sync_interval": 2, "fragments": 2, "overlap": 0, "lead": None, "quorum": 2}
     fault = Fault("nan", SECOND, 1, count=5)

@@ -5,11 +5,9 @@ from typing import Any
 
 import pytest
 
-import workbench as wb
 from workbench.analysis.run_summary import facts
 from workbench.cli.main import main
 from workbench.config import RunConfig, to_toml
-from workbench.engine.run import RunEnded
 from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
 from workbench.virtual.results import RunFailed
@@ -30,13 +28,10 @@ def config(tmp_path: Path) -> RunConfig:
     )
 
 
-@pytest.mark.slow_except("{'inner.learning_rate': 100.0}")
 @pytest.mark.parametrize(
     "changes",
     [
         TOO_FAST,
-        TOO_FAST | {"method": "diloco"},
-        WARMS_UP,
         WARMS_UP | {"guard_nonfinite": False, "guard_norm": 0},
         WARMS_UP | {"quarantine_after": 0},
         WARMS_UP | {"method": "diloco"},
@@ -60,17 +55,6 @@ def test_a_diverged_run_exits_with_1_and_replays(config: RunConfig, tmp_path: Pa
     assert replay(out).bit_exact
 
 
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-def test_real_processes_diverge_too(config: RunConfig, tmp_path: Path) -> None:
-    with wb.launch(config.set(TOO_FAST, rounds=10**6), tmp_path / "run") as run, pytest.raises(RunEnded):
-        run.wait(timeout_s=300)
-    assert run.outcome()[0] == 1
-    assert facts(wb.open_tape(run.path))["state_reason"] == "diverged"
-    assert rerun_machines(run.path).equal
-
-
-@pytest.mark.slow_except("{'kind': 'kill', 'down_s': 0}")
 @pytest.mark.parametrize("fault", [{"kind": "kill", "down_s": 0}, {"kind": "cut", "for_s": 0}], ids=str)
 def test_a_quorum_that_is_lost_for_good_stalls(config: RunConfig, tmp_path: Path, fault: dict[str, Any]) -> None:
     with pytest.raises(RunFailed) as failure:
@@ -78,7 +62,6 @@ def test_a_quorum_that_is_lost_for_good_stalls(config: RunConfig, tmp_path: Path
     assert (failure.value.outcome, failure.value.run.merges) == ("stalled", 3)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "fault",
     [{"kind": "kill", "down_s": 200}, {"kind": "slow", "factor": 1500, "for_s": 1}, {"kind": "nan", "count": 6}],

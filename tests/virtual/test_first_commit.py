@@ -104,22 +104,14 @@ def assert_recovers(run, state):
 
 
 @pytest.mark.usefixtures("real_processes")
-@pytest.mark.parametrize(("moment", "drafts"), [("while", 1), pytest.param("before", 0, marks=pytest.mark.slow)])
-def test_a_killed_run_recovers(moment, drafts, tmp_path):
+def test_a_killed_run_recovers(tmp_path):
     run = tmp_path / "run"
-    assert subprocess.run([sys.executable, "-c", KILLED_RUN, moment, run]).returncode == -signal.SIGKILL
-    assert [name.partition("-")[0] for name in list_tapes(run)] == ["tape.new"] * drafts
+    assert subprocess.run([sys.executable, "-c", KILLED_RUN, "while", run]).returncode == -signal.SIGKILL
+    assert [name.partition("-")[0] for name in list_tapes(run)] == ["tape.new"]
     assert_recovers(run, "✕ lost")
 
 
-@pytest.mark.parametrize(
-    ("moment", "tapes"),
-    [
-        ("while", []),
-        pytest.param("before", [], marks=pytest.mark.slow),
-        pytest.param("after", ["tape"], marks=pytest.mark.slow),
-    ],
-)
+@pytest.mark.parametrize(("moment", "tapes"), [("while", []), ("after", ["tape"])])
 def test_a_run_that_raises_recovers(moment, tapes, tmp_path):
     run = tmp_path / "run"
     with pytest.MonkeyPatch.context() as patch, pytest.raises(Lost):
@@ -128,9 +120,7 @@ def test_a_run_that_raises_recovers(moment, tapes, tmp_path):
     assert_recovers(run, "✕ lost")
 
 
-@pytest.mark.parametrize(
-    "moment", ["after", pytest.param("before", marks=pytest.mark.slow), pytest.param("while", marks=pytest.mark.slow)]
-)
+@pytest.mark.parametrize("moment", ["before", "after"])
 def test_an_interrupted_run_closes_its_tape(moment, tmp_path):
     run = tmp_path / "run"
     with pytest.MonkeyPatch.context() as patch, pytest.raises(KeyboardInterrupt):

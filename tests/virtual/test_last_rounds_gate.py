@@ -50,7 +50,6 @@ DEFENCES = {
 }
 
 
-@pytest.mark.slow_except("median")
 @pytest.mark.parametrize("defence", DEFENCES)
 def test_a_corrupt_learner_is_never_merged_alone(defence, tmp_path):
     config = budget_config().set(DEFENCES[defence])
@@ -93,7 +92,6 @@ def test_a_run_that_the_gate_leaves_without_a_merge_says_why(tmp_path):
     assert list(run.tape.wb.summary()["skipped_merges"]) == [TOO_FEW]
 
 
-@pytest.mark.slow
 def test_a_run_that_stalls_at_the_gate_names_it(tmp_path):
     config = budget_config().set(learners=3, slow=[], merge="median", until_tokens=0, rounds=20)
     with pytest.raises(RunFailed, match=SKIP_REASONS[TOO_FEW]):

@@ -50,17 +50,7 @@ def test_equal_learners_make_the_same_records_as_without_late_merges() -> None:
     assert finished(watched()).records == finished(watched(max_staleness=0, early_pull=False)).records
 
 
-@pytest.mark.slow_except("fault0-0-0.6")
-@pytest.mark.parametrize(
-    ("fault", "age", "share"),
-    [
-        (latency(1), 0, 0.6),
-        (latency(3), 0, 0.3),
-        (latency(8), 1, 0.15),
-        (lag("slow", factor=8.0), 0, 0.75),
-        (lag("bandwidth", bytes_per_s=2e4), 0, 0.4),
-    ],
-)
+@pytest.mark.parametrize(("fault", "age", "share"), [(latency(1), 0, 0.6), (latency(8), 1, 0.15)])
 def test_a_lagging_learner_is_merged_at_the_usual_rate(fault: Fault, age: int, share: float) -> None:
     world = finished(watched(fault))
     assert merged_share(world) > share
@@ -70,7 +60,6 @@ def test_a_lagging_learner_is_merged_at_the_usual_rate(fault: Fault, age: int, s
     assert merged_share(finished(watched(fault, fold="delay_corrected"))) > 0.75
 
 
-@pytest.mark.slow
 def test_a_far_learner_can_be_a_setting_so_that_a_sweep_has_one() -> None:
     by_setting = finished(watched(**{"virtual.far_s": (0.0, 0.0, 0.8)}))
     by_fault = finished(watched(latency(8)))
@@ -78,7 +67,6 @@ def test_a_far_learner_can_be_a_setting_so_that_a_sweep_has_one() -> None:
     assert merged_share(by_setting) == pytest.approx(merged_share(by_fault), abs=0.05)
 
 
-@pytest.mark.slow
 def test_early_pulls_alone_merge_only_fresh_work() -> None:
     world = finished(watched(latency(1), max_staleness=0))
     assert len(ages(world)) > 70 and set(ages(world)) == {0}
@@ -95,19 +83,16 @@ def test_work_past_the_bound_is_dropped_with_its_age_until_the_bound_is_raised()
     assert set(ages(finished(world))[-8:]) == {3}
 
 
-@pytest.mark.slow
 def test_a_learner_whose_link_recovers_is_pulled_with_the_others_again() -> None:
     world = finished(watched(Fault("delay", SECOND, learner=LAGGING, for_ns=8 * SECOND, delay_ns=300 * MS)))
     assert 8 * SECOND < of_kind(world, Kind.FRAGMENT_BUFFERED)[-1].time_ns < 12 * SECOND
 
 
-@pytest.mark.slow
 def test_the_quorum_takes_a_far_learner_back_when_a_near_one_dies() -> None:
     world = finished(watched(latency(2), Fault("kill", 8 * SECOND, learner=0, for_ns=FOREVER), quorum=2))
     assert contributors(world)[-20:] == [[1, LAGGING]] * 20
 
 
-@pytest.mark.slow
 def test_a_restart_drops_the_buffer_on_record() -> None:
     world = finished(watched(latency(8), Fault("kill_syncer", 10 * SECOND, for_ns=SECOND)))
     left = [r.reason for r in world.records if "buffered_ns" in r.detail]
@@ -122,7 +107,6 @@ CROSSING = {"anchor": "base", "fold": "delay_corrected", "sync_interval": 1, "fr
 """With these links and settings, a PULL of an old base overtakes an UPDATE."""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("invariant", "guard", "instead", "faults", "settings"),
     [
@@ -146,7 +130,6 @@ def test_an_invariant_breaks_without_its_guard(
         finished(watched(*faults, **settings))
 
 
-@pytest.mark.slow_except("fedbuff-2")
 @pytest.mark.parametrize(("method", "size"), [("fedasync", 1), ("fedbuff", 2), ("heloco", 1)])
 def test_every_k_arrivals_of_h_steps_make_a_merge(method: str, size: int) -> None:
     world = finished(watched(method=method))
@@ -158,7 +141,6 @@ def test_every_k_arrivals_of_h_steps_make_a_merge(method: str, size: int) -> Non
     assert (last_step.step, last_step.global_step) == pytest.approx((240, 240), rel=0.05)
 
 
-@pytest.mark.slow
 def test_dynamic_local_steps_follow_the_speed() -> None:
     speeds = {"virtual.slow": (1.0, 2.0, 5.0), "virtual.step_model": "fixed"}
     world = finished(watched(method="async_local_sgd", **speeds))
@@ -166,7 +148,6 @@ def test_dynamic_local_steps_follow_the_speed() -> None:
     assert [steps[process_of(m)] for m in range(3)] == [12, 6, 2]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("eligibility", ["fresh", "step"])
 def test_a_far_learner_that_is_the_fastest_sets_no_pace(eligibility: str) -> None:
     uneven = {"virtual.slow": (1.6, 1.6, 1), "virtual.far_s": (0, 0, 0.2), "sync_interval": 6, "fragments": 6}

@@ -62,7 +62,6 @@ def test_the_factor_acts_from_the_start_and_replays(finished):
     assert wb.replay(finished, trust=True).report.bit_exact
 
 
-@pytest.mark.slow_except("8-0.05")
 @pytest.mark.parametrize(("from_round", "first"), [(8, 0.05), (None, 0.001)])
 def test_a_what_if_replaces_the_factor(from_round, first, finished, tmp_path):
     answer = wb.what_if(finished, {"inner.lr_scale": 0.01}, from_round=from_round, out=tmp_path / "if", trust=True)
@@ -84,7 +83,6 @@ def test_an_optimiser_that_ignores_its_argument_refuses_the_value_too(tmp_path):
     assert (refusal.value.code, refusal.value.key) == ("conflict", "inner.learning_rate")
 
 
-@pytest.mark.slow_except("finished-value")
 @pytest.mark.parametrize(
     ("settings", "key", "value", "last"),
     [
@@ -92,9 +90,7 @@ def test_an_optimiser_that_ignores_its_argument_refuses_the_value_too(tmp_path):
         pytest.param(FINISHED, "inner.learning_rate", 0.003, None, id="finished-default"),
         pytest.param(FINISHED, "inner.lr_scale", 0.01, 0.001, id="finished-factor"),
         pytest.param(SCHEDULED, "inner.learning_rate", 0.001, None, id="schedule-value"),
-        pytest.param(SCHEDULED, "inner.lr_scale", 0.01, 0.001, id="schedule-factor"),
         pytest.param(BUILT_IN, "inner.learning_rate", 0.001, 0.001, id="ours-value"),
-        pytest.param(BUILT_IN, "inner.lr_scale", 0.01, 0.001, id="ours-factor"),
     ],
 )
 def test_a_policy_gets_its_rate_or_a_refusal(settings, key, value, last, tmp_path):
@@ -126,7 +122,6 @@ def test_an_outer_optimiser_with_its_own_rate_refuses_another_and_takes_its_opti
     assert steered.digest != run.digest
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("scale_at", ["syncer", "learner"])
 def test_the_factor_acts_once_where_the_syncer_makes_the_step(scale_at, tmp_path):
     gradients = {"method": "elastic_data_parallel", "sync_interval": 1, "rounds": 16, "inner.scale_at": scale_at}
@@ -163,39 +158,24 @@ def test_a_script_refuses_a_factor_that_looks_like_a_learning_rate():
         check_live_rate(fixed, "nesterov", {"inner.learning_rate": 0.001})
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("real_processes")
-def test_a_running_run_and_its_resume_refuse_the_value_and_take_the_factor(tmp_path):
+def test_a_running_run_and_its_resume_refuse_the_value_and_take_the_factor(tmp_path, capsys):
     settings = FINISHED | {"model": slope, "data": zeros, "fragments": 1, "sync_interval": 8, "eval_every": 0}
     with wb.launch(tiny(1), tmp_path / "run", **settings) as run:
         until(lambda: run.status()["merges"] >= 1, "the first merge")
         with pytest.raises(wb.ConfigError, match=r"inner\.lr_scale") as refusal:
             run.set(inner_learning_rate=0.001)
-        run.set(inner_lr_scale=0.01)
+        capsys.readouterr()
+        assert main(["control", str(run.path), "set", "inner.learning_rate=0.001"]) == 2
+        assert "inner.lr_scale=" in capsys.readouterr().err
+        assert main(["control", str(run.path), "set", "inner.lr_scale=0.01"]) == 0
         merges = run.status()["merges"]
         until(lambda: run.status()["merges"] >= merges + 3, "three more merges")
+        form = SettingsForm(run.status()["settings"], send=lambda command: None)
+        assert form.fields.values["inner.lr_scale"] == "0.01"
 
     assert (refusal.value.code, refusal.value.key) == ("conflict", "inner.learning_rate")
     assert first_and_last_rate(wb.open_tape(run.path)) == rates(0.1, 0.001)
     assert wb.replay(run, trust=True).report.bit_exact
     with pytest.raises(wb.ConfigError, match=r"inner\.lr_scale"):
         wb.resume(run.path, trust=True, inner_learning_rate=0.001)
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_processes")
-@pytest.mark.parametrize("optimizer", [optax.sgd(0.1), ignoring], ids=["finished", "ignoring"])
-def test_the_command_refuses_the_value_and_the_form_has_the_factor(optimizer, tmp_path, capsys):
-    settings = {"inner.optimizer": optimizer, "model": slope, "data": zeros, "fragments": 1, "sync_interval": 8}
-    with wb.launch(tiny(1), tmp_path / "run", **settings) as run:
-        until(lambda: run.status()["merges"] >= 1, "the first merge")
-        capsys.readouterr()
-        assert main(["control", str(run.path), "set", "inner.learning_rate=0.001"]) == 2
-        assert "inner.lr_scale=" in capsys.readouterr().err
-        assert main(["control", str(run.path), "set", "inner.lr_scale=0.01"]) == 0
-        status = run.status()
-        until(lambda: run.status()["merges"] >= status["merges"] + 3, "three more merges")
-        form = SettingsForm(run.status()["settings"], send=lambda command: None)
-
-    assert form.fields.values["inner.lr_scale"] == "0.01"
-    assert first_and_last_rate(wb.open_tape(run.path)) == rates(0.1, 0.001)

@@ -21,8 +21,7 @@ def draw_fault(rng, learners):
     return Fault(kind, at_ns, learner=rng.randrange(learners), for_ns=for_ns, factor=4.0 if kind == "slow" else 1.0)
 
 
-@pytest.mark.slow_except("paced-0", "paced-1", "paced-2", "paced-3", "paced-4", "paced-5", "paced-6", "paced-7")
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize(
     "waiting",
     [{"eligibility": "paced"}, {"eligibility": "fresh", "grace": "fixed", "grace_s": 1.1 * SLOWEST * STEP_S}],

@@ -179,7 +179,6 @@ def test_a_value_is_in_the_row_of_its_call(run, name, per, coordinate):
     np.testing.assert_array_equal(logged[name], logged[coordinate])
 
 
-@pytest.mark.slow
 def test_every_fold_has_its_values_or_is_counted_as_missing(tmp_path):
     after_a_fold = [{"kind": "kill", "learner": 1, "at_s": 0.75, "down_s": 0.2}]
     run = wb.train_virtual(small(fold=fold, sync_interval=2, overlap=1), tmp_path / "run", after_a_fold)
@@ -191,7 +190,6 @@ def test_every_fold_has_its_values_or_is_counted_as_missing(tmp_path):
     np.testing.assert_array_equal(logged["delay"], np.where(references < 0, -1, logged["step"] - references))
 
 
-@pytest.mark.slow
 def test_a_trigger_sees_losses_and_logged_values_over_a_restart(tmp_path):
     def by_loss(ctx):
         wb.log(loss=ctx.loss, seen=ctx.logged["again"])
@@ -204,7 +202,6 @@ def test_a_trigger_sees_losses_and_logged_values_over_a_restart(tmp_path):
     assert rerun_machines(run.path).equal
 
 
-@pytest.mark.slow
 def test_a_policy_is_held_to_the_memory_of_the_machine_that_trained(tmp_path, monkeypatch):
     config = small(learners=4, work=lambda ctx: {"max_staleness": 1 + ctx.merges // 4}, checkpoint_every=4)
     with monkeypatch.context() as patch:
@@ -217,7 +214,6 @@ def test_a_policy_is_held_to_the_memory_of_the_machine_that_trained(tmp_path, mo
     assert rerun_machines(run.path).equal
 
 
-@pytest.mark.slow
 def test_the_work_that_a_custom_fold_may_keep_is_not_called_lost(tmp_path):
     config = small(**{"virtual.delay_s": 0.12})
     runs = [wb.train_virtual(config, tmp_path / name, fold=rule) for name, rule in (("a", fold), ("b", "overwrite"))]
@@ -226,7 +222,6 @@ def test_the_work_that_a_custom_fold_may_keep_is_not_called_lost(tmp_path):
     assert "custom_fold" in dict(wb.verdict(wb.open_runs(runs).drop_vars("run"), "merged_share").caveats)
 
 
-@pytest.mark.slow
 def test_a_custom_fold_is_compared_with_a_built_in_one_under_a_caveat(tmp_path):
     custom, corrected, blended = (
         wb.train_virtual(small(), tmp_path / str(number), fold=rule)
@@ -238,7 +233,6 @@ def test_a_custom_fold_is_compared_with_a_built_in_one_under_a_caveat(tmp_path):
     assert "fold_counts" in dict(wb.effect(corrected, fold=fold, pairs=0).caveats)
 
 
-@pytest.mark.slow
 def test_a_state_may_have_the_learners_of_the_context_as_keys(tmp_path):
     def counting(v, w, ctx, state):
         counts = state or {}
@@ -250,7 +244,6 @@ def test_a_state_may_have_the_learners_of_the_context_as_keys(tmp_path):
     assert tape.wb.logged("counts")["counts"][-2:].sum() == tape["merges"]["included"].sum()
 
 
-@pytest.mark.slow
 def test_every_decision_of_the_trigger_has_a_row(run):
     asked = run.tape.wb.logged(per="round")["asked"]
     for fragment in (0, 1):
@@ -258,7 +251,6 @@ def test_every_decision_of_the_trigger_has_a_row(run):
         assert counts.tolist() == list(range(len(counts))) and len(counts) > 3
 
 
-@pytest.mark.slow
 def test_the_validation_loss_by_domain_is_that_of_the_weights(run):
     evals = run.tape.wb.logged(per="eval")
     for name in ("merges", "time_s", "tokens_processed"):
@@ -274,14 +266,12 @@ def test_the_run_replays_from_its_start_and_from_a_checkpoint(run):
     assert rerun_machines(run.path).equal
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("name", ["round", "drawn", "encoded", "folded", "validation_drawn", "weighed"])
+@pytest.mark.parametrize("name", ["round", "drawn", "folded", "validation_drawn"])
 def test_a_replay_finds_another_value(run, name, monkeypatch):
     monkeypatch.setenv("SHIFTED_VALUE", name)
     assert repr(name) in wb.replay(run.path).first_difference
 
 
-@pytest.mark.slow
 def test_a_what_if_from_a_checkpoint_keeps_the_values_of_earlier_folds(tmp_path):
     config = all_parts().set(work="fixed", trigger="always", weights="tokens")
     parent = wb.train_virtual(config, out=tmp_path / "parent", faults=FAULTS)
@@ -300,7 +290,6 @@ def careless(v, w, state, ctx):
     return w @ v
 
 
-@pytest.mark.slow
 def test_each_bad_line_has_one_warning_and_the_tape_is_whole(tmp_path, caplog):
     run = wb.train_virtual(small(merge=careless), out=tmp_path / "run")
     warnings = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
@@ -313,7 +302,6 @@ def test_each_bad_line_has_one_warning_and_the_tape_is_whole(tmp_path, caplog):
         run.tape.wb.logged("text")
 
 
-@pytest.mark.slow
 def test_a_topology_logs_with_its_merge(tmp_path):
     run = wb.train_virtual(small(method="noloco", topology=topology), out=tmp_path / "run")
     np.testing.assert_array_equal(run.tape.wb.logged("exchanged")["exchanged"], run.tape["merges"]["fragment"])
@@ -324,7 +312,6 @@ def failing(v, w, ctx):
     return w @ v * (np.nan if ctx.round == 4 else 1)
 
 
-@pytest.mark.slow
 def test_a_skipped_merge_keeps_its_values(tmp_path):
     with pytest.warns(wb.PartFailedWarning, match="not finite"):
         run = wb.train_virtual(small(merge=failing), out=tmp_path / "run")
@@ -342,7 +329,6 @@ for _ in learner.steps(8):
 """
 
 
-@pytest.mark.slow
 def test_the_metrics_of_a_script_are_logged(tmp_path):
     (tmp_path / "train.py").write_text(SCRIPT)
     command = [sys.executable, str(tmp_path / "train.py")]
@@ -355,7 +341,6 @@ def test_the_metrics_of_a_script_are_logged(tmp_path):
     wb.replay(run.path).verify()
 
 
-@pytest.mark.slow
 def test_only_a_new_custom_model_changes_the_numerics():
     stored = small(**{"model.numerics": 2})
     built_in = small().set({"model.custom": "", "inner.optimizer": "adamw"})

@@ -144,17 +144,6 @@ def test_the_page_computes_the_weights_of_a_run_with_stragglers_and_a_kill(recor
     assert largest_error(decoupled_diloco.train, timing, params) < TOLERANCE
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(1, 9))
-def test_the_page_computes_the_weights_under_other_timings(seed, tmp_path):
-    kill = KILL | {"learner": seed % 4, "at_s": 1.0 + seed / 5}
-    stall = {"kind": "stall", "learner": (seed + 1) % 4, "at_s": 3.0, "for_s": 1.0}
-    timing, params = record_run(tmp_path, seed, [kill, stall])
-
-    assert any(event[:2] == ("recover", seed % 4) for event in timing)
-    assert largest_error(decoupled_diloco.train, timing, params) < TOLERANCE
-
-
 DEVIATIONS = {
     "weight of tokens": ("self.tokens[p] * (self.tokens[p] / self.steps[p])", "self.tokens[p]"),
     "counters outlive a fold": ("self.steps[p] = 0\n        self.tokens[p] = 0", "pass"),

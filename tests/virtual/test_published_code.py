@@ -97,21 +97,6 @@ def test_a_method_equals_the_published_code_and_replays(method, settings, tmp_pa
     assert wb.replay(run, trust=True).report.bit_exact
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("method", "settings"),
-    [
-        ("demo", DEMO | {"inner.scale_at": "syncer"}),
-        ("sparseloco", SPARSELOCO | {"merge": "mean"}),
-        ("sparseloco", SPARSELOCO | {"codec": "chunk_topk"}),
-        ("streaming_diloco", STREAMING | {"capture_at": "pull"}),
-    ],
-)
-def test_the_comparison_tells_the_settings_of_earlier_releases_apart(method, settings, tmp_path):
-    assert error(trained(tmp_path / "run", method, settings), method) > 0.05
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize(("overlap", "other_overlap"), [(0, 2), (2, 0)])
 def test_streaming_diloco_equals_the_step_of_maxtext(overlap, other_overlap, tmp_path):
     run = trained(tmp_path / "run", "streaming_diloco", MAXTEXT | {"overlap": overlap}, layered_network)

@@ -92,7 +92,6 @@ def spread(rows):
     return math.sqrt(np.square(rows - rows.mean(axis=0)).sum(axis=1).mean())
 
 
-@pytest.mark.slow_except("0")
 @pytest.mark.parametrize("params_group", [0, 1])
 def test_gossip_with_full_mixing_is_diloco(params_group):
     gossip = Trained("factored_gossip", topology=f"factored(params_group={params_group}, gradients_group=0)")
@@ -100,14 +99,12 @@ def test_gossip_with_full_mixing_is_diloco(params_group):
     assert {merge.detail["consensus_distance"] for merge in gossip.merges} == {0.0}
 
 
-@pytest.mark.slow
 def test_noloco_in_one_group_is_diloco_with_heavy_ball():
     together = Trained("noloco", **{"topology.size": LEARNERS}).params
     assert together == close(Trained("diloco", outer="heavy_ball", outer_learning_rate=0.7).params)
     assert np.abs(together - Trained("diloco", outer_learning_rate=0.7).params).max() > 1e-4
 
 
-@pytest.mark.slow
 def test_fda_with_threshold_0_merges_at_every_step_and_with_infinity_only_at_the_end():
     always = Trained("fda", **{"trigger.threshold": 0.0})
     assert [merge.round for merge in always.merges] == list(range(1, ROUNDS + 1))
@@ -115,7 +112,6 @@ def test_fda_with_threshold_0_merges_at_every_step_and_with_infinity_only_at_the
     assert [merge.round for merge in Trained("fda", **{"trigger.threshold": math.inf}).merges] == [ROUNDS]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("method", ["salf", "adel_fl"])
 def test_without_stragglers_layerwise_is_fedavg(method):
     assert Trained(method).params == close(Trained("local_sgd", sync_interval=1).params)
@@ -134,7 +130,6 @@ def test_factored_gossip_matches_its_formula():
     assert len({run.pairs(phase).tobytes() for phase in range(ROUNDS)}) == 3
 
 
-@pytest.mark.slow
 def test_factored_gossip_mixes_and_waits_for_the_chosen_layers_only(tmp_path):
     run = Trained("factored_gossip", topology="factored_layers(layers='0')")
     x = rows_of(W0)
@@ -170,7 +165,6 @@ def test_noloco_matches_its_formula():
     assert run.params == close(slow.mean(axis=0))
 
 
-@pytest.mark.slow
 def test_ungrouped_learners_are_independent():
     run = Trained("factored_gossip", topology="factored(params_group=1, gradients_group=1)")
     x = rows_of(W0)
@@ -183,7 +177,6 @@ def test_ungrouped_learners_are_independent():
     assert run.merges[-1].detail["link_bytes"] == [[0, 0]] * LEARNERS
 
 
-@pytest.mark.slow_except("linear")
 @pytest.mark.parametrize("estimator", ["naive", "linear"])
 def test_fda_matches_its_formula(estimator):
     steps = 130
@@ -244,7 +237,6 @@ def test_adloco_matches_its_formula():
     assert is_apart == [True] * merge_every + [False] * (ROUNDS - merge_every)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("faults", [[], [Fault("stall", 2 * SECOND, 1, 4 * SECOND)]], ids=["calm", "one misses rounds"])
 def test_the_state_of_a_function_as_outer_optimiser_is_mixed_like_momentum(faults):
     config = config_of("adloco", **{"work.eta": 100.0, "rounds": 40})
@@ -270,7 +262,6 @@ def layerwise(grads, progress, history, correction):
     return merged
 
 
-@pytest.mark.slow_except("salf")
 @pytest.mark.parametrize("correction", ["salf", "inverse", "none"])
 def test_salf_matches_its_formula(correction, tmp_path):
     durations = np.random.default_rng(1).choice([0.08, 0.13, 0.3], (LEARNERS, ROUNDS), p=[0.3, 0.3, 0.4])
@@ -286,7 +277,6 @@ def test_salf_matches_its_formula(correction, tmp_path):
     assert max(step.detail["end_ns"] - step.detail["start_ns"] for step in run.steps) == pytest.approx(1e8, abs=2)
 
 
-@pytest.mark.slow
 def test_adel_fl_matches_its_formula():
     slow = np.array([0.5, 1, 1, 2])
     run = Trained("adel_fl", **{"virtual.slow": list(slow), "work.first": 1.3, "work.last": 0.62})
@@ -306,7 +296,6 @@ def test_adel_fl_matches_its_formula():
     assert np.ptp([step.detail["progress"] for step in last if step.step == ROUNDS]) < 1e-6
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "delay", "step_s", "sent"),
     [("ravnest", 1, [0.1, 0.125], [[384, 0]] * LEARNERS), ("collapipe", 0, [0.125, 0.15625], None)],
@@ -328,7 +317,6 @@ def test_pipelined_methods_match_their_formulas(method, delay, step_s, sent):
     assert run.merges[-1].detail.get("link_bytes") == sent
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "settings", "transfers"),
     [

@@ -66,7 +66,6 @@ def test_in_lock_step_a_resumed_run_is_the_unbroken_one_bit_for_bit(corpus_path:
     assert facts(tables_of_records(whole.records))["merges_rolled_back"] == 0
 
 
-@pytest.mark.slow
 def test_the_first_step_after_a_resume_has_the_loss_of_the_unbroken_run(corpus_path: Path, tmp_path: Path) -> None:
     keys: dict[str, Any] = {"rounds": 40, "recovery": "peer"}
     whole = live(config_of(corpus_path, **keys))
@@ -160,7 +159,6 @@ def test_a_resume_that_cannot_open_the_tape_leaves_no_lock(lost: Path, monkeypat
     assert not being_written(lost)
 
 
-@pytest.mark.slow
 def test_a_run_that_was_ended_in_order_goes_on(corpus_path: Path, tmp_path: Path) -> None:
     pressed: list[int] = []
 
@@ -186,7 +184,6 @@ def test_damaged_slots_go_back_to_the_newest_checkpoint(lost: Path) -> None:
     assert {r.value for r in restored} == {float(newest)}
 
 
-@pytest.mark.slow
 def test_a_resume_reads_nothing_before_the_newest_checkpoint(lost: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     folder = RunFolder(lost)
     offsets = []
@@ -212,7 +209,6 @@ def replace_by_the_one_before(run: Path, number: int) -> None:
     shutil.copytree(run / "snapshots" / str(number - 1), run / "snapshots" / str(number))
 
 
-@pytest.mark.slow_except("damage_a_part-False")
 @pytest.mark.parametrize(("damage", "has_slots"), [(damage_a_part, False), (replace_by_the_one_before, True)])
 def test_an_unusable_checkpoint_gives_way_to_the_one_before(lost: Path, damage: Any, has_slots: bool) -> None:
     newest = checkpoint_numbers(resumable(lost))[-1]
@@ -247,7 +243,6 @@ def test_a_checkpoint_that_is_asked_for_rolls_tokens_back(lost: Path) -> None:
     assert ledger.totals()["tokens_rolled_back"] > 0
 
 
-@pytest.mark.slow
 def test_without_slots_and_without_a_checkpoint_nothing_can_go_on(corpus_path: Path, tmp_path: Path) -> None:
     run = lost_run(corpus_path, tmp_path / "run", merges=4)
     RunFolder(run).slots.unlink()
@@ -255,7 +250,6 @@ def test_without_slots_and_without_a_checkpoint_nothing_can_go_on(corpus_path: P
         resume_virtual(run)
 
 
-@pytest.mark.slow
 def test_a_partial_checkpoint_left_by_a_crash_does_no_harm(lost: Path) -> None:
     run = lost
     number = checkpoint_numbers(resumable(run))[-1]
@@ -319,7 +313,6 @@ def test_planned_faults_go_on_where_the_run_was_lost(faulty_run: Path) -> None:
     assert cut.time_ns > 0
 
 
-@pytest.mark.slow
 def test_back_at_a_checkpoint_the_rest_of_the_plan_goes_on_too(corpus_path: Path, tmp_path: Path) -> None:
     run = lost_run(corpus_path, tmp_path / "run", 42, PLANNED, checkpoint_every=10, checkpoints_kept=0)
     resume_virtual(run, checkpoint_numbers(resumable(run))[0])
@@ -328,7 +321,6 @@ def test_back_at_a_checkpoint_the_rest_of_the_plan_goes_on_too(corpus_path: Path
     assert [number for number, _, _ in injections(run)].count(5) == 1
 
 
-@pytest.mark.slow
 def test_a_resume_can_leave_the_plan_out(faulty_run: Path) -> None:
     run = faulty_run
     resume_virtual(run, faults=False)
@@ -338,7 +330,6 @@ def test_a_resume_can_leave_the_plan_out(faulty_run: Path) -> None:
     assert 2 not in merged[29] and 2 in merged[-1], "its link is whole again"
 
 
-@pytest.mark.slow
 def test_faults_due_during_downtime_are_skipped_and_reported(lost: Path) -> None:
     run = lost
     stored = resumable(run)
@@ -357,7 +348,6 @@ def spoils(v: Any, w: Any, state: Any) -> Any:
     return w @ v, 1
 
 
-@pytest.mark.slow
 def test_a_run_whose_merge_rule_only_fails_is_lost(corpus_path: Path, tmp_path: Path) -> None:
     with pytest.raises(RunLost, match=r"spoils, line \d+: ValueError: no more"):
         train_virtual(
@@ -366,7 +356,6 @@ def test_a_run_whose_merge_rule_only_fails_is_lost(corpus_path: Path, tmp_path: 
         )
 
 
-@pytest.mark.slow
 def test_a_resume_replaces_the_rule_also_of_rounds_that_were_open(corpus_path: Path, tmp_path: Path) -> None:
     run = lost_run(corpus_path, tmp_path / "run", 10, rounds=20, merge="rda_all")
     before = (run / "journal").read_bytes()

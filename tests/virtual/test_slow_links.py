@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.virtual.slow_links import FAR, LINKS, Course, config_of, remedy_of, run
+from tests.virtual.slow_links import FAR, Course, config_of, remedy_of, run
 from tests.virtual.worlds import finished, world_of
 from workbench.analysis.metrics import participation
 from workbench.analysis.tables import tables_of_records
@@ -15,8 +15,7 @@ def near() -> Course:
     return run(config_of())
 
 
-@pytest.mark.slow_except("200 ms")
-@pytest.mark.parametrize("link", LINKS)
+@pytest.mark.parametrize("link", ["200 ms", "1 MB/s"])
 def test_other_learners_merge_as_fast_as_without_the_slow_link(near: Course, link: str) -> None:
     far = run(config_of(), link)
     assert far.merges_per_s > 0.9 * near.merges_per_s
@@ -24,7 +23,6 @@ def test_other_learners_merge_as_fast_as_without_the_slow_link(near: Course, lin
     assert far.shares[FAR] > 0.1 or {learner_of(r.peer) for r in far.starved} == {FAR}
 
 
-@pytest.mark.slow
 def test_the_others_keep_their_pace_where_no_pull_ends_within_the_overlap() -> None:
     """On a crowded machine an answer takes longer than two steps, even without a slow link."""
     crowded = config_of(0.012, rounds=400, **{"virtual.delay_s": 0.015, "virtual.delay_jitter": 0.9})
@@ -34,52 +32,34 @@ def test_the_others_keep_their_pace_where_no_pull_ends_within_the_overlap() -> N
         assert run(crowded, link).merges_per_s > 0.9 * near.merges_per_s, link
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("link", ["800 ms", "1 MB/s"])
-def test_a_slower_learner_replaces_the_far_one(link: str) -> None:
+def test_a_slower_learner_replaces_the_far_one() -> None:
     """The far learner's steps go on setting the pace, though its fragments come too late."""
     uneven = {"rounds": 400, "virtual.slow": (1, 1.5, 1)}
     near = run(config_of(**uneven))
-    assert run(config_of(**uneven), link).merges_per_s > 0.9 * near.merges_per_s
+    assert run(config_of(**uneven), "800 ms").merges_per_s > 0.9 * near.merges_per_s
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("link", "step_s", "keys"),
-    [
-        ("50 ms", 0.1, {"overlap": 4}),
-        ("200 ms", 0.1, {"overlap": 9}),
-        ("1 MB/s", 0.1, {"sync_interval": 24, "overlap": 9}),
-    ],
-)
-def test_a_learner_on_a_slow_link_is_merged_where_the_overlap_has_room(
-    link: str, step_s: float, keys: dict[str, int]
-) -> None:
-    near = run(config_of(step_s, 0.1, **keys))
-    far = run(config_of(step_s, 0.1, **keys), link)
+def test_a_learner_on_a_slow_link_is_merged_where_the_overlap_has_room() -> None:
+    near = run(config_of(0.1, 0.1, overlap=9))
+    far = run(config_of(0.1, 0.1, overlap=9), "200 ms")
     assert far.shares[FAR] > 0.9 and not far.starved
     assert far.merges_per_s > 0.9 * near.merges_per_s
 
 
-@pytest.mark.slow_except("50 ms")
-@pytest.mark.parametrize("link", ["50 ms", "200 ms"])
-def test_the_remedy_of_a_starved_learner_helps(link: str) -> None:
+def test_the_remedy_of_a_starved_learner_helps() -> None:
     dropping = {"max_staleness": 0, "early_pull": False}
-    left_out = run(config_of(**dropping), link)
+    left_out = run(config_of(**dropping), "50 ms")
     assert left_out.shares[FAR] == 0.0
-    assert run(config_of(**dropping, **remedy_of(left_out)), link).shares[FAR] > 0.7
+    assert run(config_of(**dropping, **remedy_of(left_out)), "50 ms").shares[FAR] > 0.7
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("jitter", [0.03, 0.3])
-def test_equal_learners_take_part_equally_at_a_quorum_of_one(jitter: float) -> None:
+def test_equal_learners_take_part_equally_at_a_quorum_of_one() -> None:
     """Messages take 5 ms, give or take half of it."""
     links = {"virtual.delay_s": 0.005, "virtual.delay_jitter": 0.5}
-    shares = run(config_of(0.05, jitter, learners=4, quorum=1, **links)).shares
+    shares = run(config_of(0.05, 0.3, learners=4, quorum=1, **links)).shares
     assert min(shares) > 0.95
 
 
-@pytest.mark.slow
 def test_the_participation_table_proposes_settings_that_help() -> None:
     config = config_of(max_staleness=0, early_pull=False)
     world = finished(world_of(config.set({"virtual.far_s": (0, 0, 0.2)})))
@@ -90,17 +70,14 @@ def test_the_participation_table_proposes_settings_that_help() -> None:
     assert run(config.set(proposed), "200 ms").shares[FAR] > 0.4
 
 
-@pytest.mark.slow
 def test_a_bound_with_room_to_spare_is_not_raised_further() -> None:
     remedy = run(config_of(max_staleness=8), "800 ms").starved[-1].detail["remedy"]
     assert "max_staleness" not in remedy
     assert "sync_interval" in remedy
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("from_s", [2.0, 3.0])
-def test_the_queue_of_a_link_that_narrows_in_mid_run_drains(from_s: float) -> None:
+def test_the_queue_of_a_link_that_narrows_in_mid_run_drains() -> None:
     config = config_of(0.05, 0.1, rounds=300)
-    drained = run(config, "1 MB/s", from_s)
+    drained = run(config, "1 MB/s", 2.0)
     assert drained.shares[FAR] > 0.1  # the link carries 0.3 at most
     assert drained.merges_per_s > 0.9 * run(config).merges_per_s

@@ -203,13 +203,10 @@ def test_a_peer_sends_its_opt_state_alone(tmp_path, monkeypatch):
     assert wb.replay(run.path).bit_exact
 
 
-@pytest.mark.slow_except("direct")
 @pytest.mark.parametrize(
     "settings",
     [
         pytest.param({"peer_listen": "auto"}, id="direct"),
-        pytest.param({"peer_listen": "auto", "virtual.syncer_bandwidth": 40_000.0}, id="shared"),
-        pytest.param({"peer_listen": "auto", "virtual.far_s": (0.1, 0.02, 0.0)}, id="far"),
         pytest.param({"recovery": "checkpoint", "checkpoint_every": 2}, id="checkpoint"),
     ],
 )

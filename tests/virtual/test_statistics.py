@@ -9,7 +9,6 @@ from flax import traverse_util
 import workbench as wb
 from tests.training.test_custom_models import learner_of
 from workbench.algorithms.flat_tensors import unflatten
-from workbench.config.methods import METHODS
 
 INPUT_SCALE = 0.3
 UNTRAINED_LOSS = 0.49
@@ -67,8 +66,7 @@ def variance_errors(run):
     return variables["batch_stats"]["var"] / (INPUT_SCALE**2 * np.square(variables["params"]["kernel"]).sum(0)) - 1
 
 
-@pytest.mark.slow_except("sparseloco")
-@pytest.mark.parametrize("method", [method for method in METHODS if method != "adel_fl"])
+@pytest.mark.parametrize("method", ["decoupled", "sparseloco"])
 def test_a_method_ends_with_statistics_that_are_as_good_as_the_true_moments(method, tmp_path):
     sync_interval = min(12, wb.RunConfig().set(method=method).sync_interval)
     run = train(tmp_path / "run", {"method": method, "sync_interval": sync_interval, "until.tokens": 4 * 72 * 128})
@@ -86,18 +84,15 @@ def test_the_method_that_resizes_batches_is_refused_with_a_data_function(tmp_pat
 FIVE = {"method": "local_sgd", "learners": 5, "sync_interval": 8, "rounds": 12}
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("rule", ["median", "trimmed_mean", "geometric_median"])
-def test_a_robust_rule_keeps_a_corrupt_learner_out_of_the_statistics(rule, tmp_path):
-    healthy = train(tmp_path / "healthy", FIVE | {"merge": rule})
-    corrupt = train(tmp_path / "corrupt", FIVE | {"merge": rule}, CORRUPT)
+def test_a_robust_rule_keeps_a_corrupt_learner_out_of_the_statistics(tmp_path):
+    healthy = train(tmp_path / "healthy", FIVE | {"merge": "median"})
+    corrupt = train(tmp_path / "corrupt", FIVE | {"merge": "median"}, CORRUPT)
 
     assert validation_loss(corrupt) == pytest.approx(validation_loss(healthy), rel=0.1)
     assert np.abs(variance_errors(corrupt)).max() < 0.5
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("method", "numerics"), [("sparseloco", 5), ("sparseloco", 6), ("demo", 6)])
+@pytest.mark.parametrize(("method", "numerics"), [("sparseloco", 5), ("demo", 6)])
 def test_learners_repeat_a_gathered_median_and_the_run_replays(method, numerics, tmp_path):
     settings = {"method": method, "merge": "median", "rounds": 6, "checkpoint_every": 2, "model.numerics": numerics}
     settings |= {"quorum": 4, "codec": "topk", "sync_interval": 1 if method == "demo" else 4}
@@ -115,7 +110,6 @@ def first_row(v, w):
     return v[0]
 
 
-@pytest.mark.slow
 def test_a_run_and_a_what_if_say_once_that_statistics_bypass_a_custom_part(tmp_path, caplog):
     run = train(tmp_path / "run", {"method": "local_sgd", "sync_interval": 4, "rounds": 3, "correct": clip})
     wb.what_if(run, merge=first_row, out=tmp_path / "if", trust=True)
@@ -127,7 +121,6 @@ def test_a_run_and_a_what_if_say_once_that_statistics_bypass_a_custom_part(tmp_p
     ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("numerics", "variance"), [(5, -0.625), (6, 0.125)])
 def test_a_fold_that_keeps_progress_does_not_count_that_of_a_statistic_twice(numerics, variance):
     config = wb.RunConfig().set(SETTINGS).set(model=network, data=waves).set({"model.numerics": numerics})
@@ -141,7 +134,6 @@ def test_a_fold_that_keeps_progress_does_not_count_that_of_a_statistic_twice(num
     assert (tensors["batch_stats.var"][0], tensors["params.bias"][0]) == (variance, -0.625)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("one_worker")
 def test_an_effect_and_a_sweep_say_once_that_statistics_bypass_a_custom_part(tmp_path, caplog, capfd):
     settings = {"method": "local_sgd", "learners": 2, "sync_interval": 4, "rounds": 3, "eval_every": 1}

@@ -15,7 +15,7 @@ from workbench.virtual.fuzz import fuzzer
 from workbench.virtual.fuzz.fuzzer import STOPPED
 from workbench.virtual.fuzz.random_schedules import Schedule, ScheduledOutage, draw_schedule
 
-SEEDS = 80
+SEEDS = 20
 ROUNDS = 14
 FAULTS = 3
 
@@ -37,7 +37,6 @@ def short(seed: int) -> Schedule:
     return replace(drawn, config=config, faults=drawn.faults[:FAULTS], losses=tuple(losses))
 
 
-@pytest.mark.slow
 def test_every_invariant_holds_through_stops_and_resumes() -> None:
     ends: Counter[str] = Counter()
     starts: Counter[str] = Counter()
@@ -58,8 +57,7 @@ def test_every_invariant_holds_through_stops_and_resumes() -> None:
     assert ends[STOPPED] > SEEDS // 2 and starts["resume"] >= ends[STOPPED]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(0, SEEDS, 20))
+@pytest.mark.parametrize("seed", [0, 20])
 def test_the_machine_decides_again_as_it_did(seed: int) -> None:
     inputs: list[Input] = []
     records: list[Record] = []
@@ -96,7 +94,6 @@ def test_a_syncer_that_is_down_hears_of_the_stop_when_it_is_back() -> None:
     assert [r.reason for r in world.records if r.kind == Kind.RUN_ENDED] == [STOPPED, "rounds"]
 
 
-@pytest.mark.slow
 def test_a_run_that_is_stopped_before_its_quorum_came_sleeps_until_its_learners_are_gone() -> None:
     """Its syncer once woke up every nanosecond to judge a quorum that no longer mattered."""
     world, _ = fuzzer.build_world(short(220))

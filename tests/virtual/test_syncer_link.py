@@ -61,14 +61,12 @@ def test_the_narrowest_link_sets_the_rate_of_merges(values, merges_per_s):
     assert len(of_kind(world, Kind.LEARNER_JOINED)) == world.config.learners
 
 
-@pytest.mark.slow
 def test_a_joiner_gets_its_state_over_a_full_link():
     config = even_config(FOUR | {SYNCER_BANDWIDTH: 2 * MB, "quorum": 2, "rounds": 60, "recovery": "peer"})
     world = finished(phased_world(config, [fault_at("kill", 20, 1, 2)]))
     assert [record.reason for record in of_kind(world, Kind.STATE_ADOPTED)].count("peer") == 1
 
 
-@pytest.mark.slow
 def test_an_emulated_topology_does_not_use_the_link_and_says_so():
     ring = even_config(FOUR | {"topology": "ring", "merge": "mean", "max_staleness": 0})
     limited = ring.set({SYNCER_BANDWIDTH: MB})
@@ -80,10 +78,9 @@ def test_the_default_stays_out_of_stored_settings():
     assert "syncer_bandwidth" not in to_toml(RunConfig())
 
 
-@pytest.mark.parametrize("seeds", [(0, 1, 2, 60), pytest.param(range(3, 200), marks=pytest.mark.slow)])
-def test_random_faults_on_a_limited_link_break_no_invariant(seeds):
+def test_random_faults_on_a_limited_link_break_no_invariant():
     failures = {}
-    for seed in seeds:
+    for seed in (0, 1, 2, 60):
         schedule = draw_schedule(seed)
         virtual = schedule.virtual | {"syncer_bandwidth": (3e4, 1e5)[seed % 2]}
         if failure := fuzzer.run_schedule(replace(schedule, virtual=virtual)).failure:

@@ -38,7 +38,6 @@ def test_a_run_that_a_part_has_ended_has_the_frame_of_that_part(tmp_path):
     assert "culprit" in innermost_variables(lost.tb)
 
 
-@pytest.mark.slow
 def test_a_run_that_survives_reports_the_failures_and_leaves_the_last_frame(tmp_path, monkeypatch):
     for name in ("ps1", "last_exc", "last_type", "last_value", "last_traceback"):
         monkeypatch.setattr(sys, name, None, raising=False)
@@ -48,7 +47,6 @@ def test_a_run_that_survives_reports_the_failures_and_leaves_the_last_frame(tmp_
     assert len(warned) == 1
 
 
-@pytest.mark.slow
 def test_a_fault_that_came_too_late_is_reported(tmp_path, caplog):
     late = [{"kind": "kill", "learner": 1, "at_s": 4321.0}]
     run = wb.train_virtual(tiny(2, rounds=8), tmp_path / "run", late)

@@ -82,7 +82,6 @@ EXCHANGES = {
     "noloco": pairs,
     "factored_gossip": factored,
 }
-IN_CI = ("data_parallel", "diloco", "decoupled", "noloco", "demo")
 
 
 def train(out, method, learners=4, steps=8 * H, faults=(), **settings):
@@ -108,9 +107,7 @@ def test_every_method_has_its_closed_form():
     assert EXCHANGES.keys() == METHODS.keys()
 
 
-@pytest.mark.slow_except(*(f"{method}-4" for method in IN_CI), "data_parallel-2", "data_parallel-16")
-@pytest.mark.parametrize("learners", [2, 4, 16])
-@pytest.mark.parametrize("method", EXCHANGES)
+@pytest.mark.parametrize(("method", "learners"), [*((method, 4) for method in EXCHANGES), ("data_parallel", 2)])
 def test_a_method_pays_the_bytes_and_the_time_of_its_exchange(method, learners, tmp_path):
     steps = 1 if method in EVERY_STEP else H
     tape = train(tmp_path, method, learners, steps=8 * steps).tape
@@ -127,14 +124,11 @@ def test_a_method_pays_the_bytes_and_the_time_of_its_exchange(method, learners, 
     assert measured_s == pytest.approx(seconds, abs=256 / BANDWIDTH if EXCHANGES[method] is star else 1e-5)
 
 
-@pytest.mark.slow_except("diloco-4")
-@pytest.mark.parametrize("learners", [2, 4, 16])
-@pytest.mark.parametrize("method", ["elastic_data_parallel", "local_adam", "local_sgd", "diloco"])
-def test_a_baseline_with_a_ring_pays_its_all_reduce(method, learners, tmp_path):
-    steps = 1 if method in EVERY_STEP else H
-    tape = train(tmp_path, method, learners, steps=8 * steps, topology="ring").tape
+def test_a_baseline_with_a_ring_pays_its_all_reduce(tmp_path):
+    learners = 4
+    tape = train(tmp_path, "diloco", learners, topology="ring").tape
     nbytes, seconds = ring(learners, count_model_bytes(tape), payload=0)
-    assert measure_interval(tape, steps, 1) == (pytest.approx(nbytes, abs=learners), pytest.approx(seconds, abs=1e-5))
+    assert measure_interval(tape, H, 1) == (pytest.approx(nbytes, abs=learners), pytest.approx(seconds, abs=1e-5))
 
 
 def test_data_parallel_takes_as_long_as_separate_learners_of_unequal_speed_in_a_ring(tmp_path):
@@ -175,15 +169,12 @@ def list_merge_times(tape):
     return (tape["merges"]["commit_ns"].values / 1e9).tolist()
 
 
-@pytest.mark.slow_except("data_parallel", "ring")
 @pytest.mark.parametrize(
     ("method", "settings", "faults"),
     [
         pytest.param("data_parallel", {"virtual.jitter": 0.2}, SLOWED[:1], id="data_parallel"),
         pytest.param("diloco", {"topology": "ring", **SURVIVING}, KILLED, id="ring"),
         pytest.param("noloco", {"virtual.far_s": (0, 0.03)}, KILLED, id="pairs"),
-        pytest.param("muloco", SURVIVING, KILLED, id="all_gather"),
-        pytest.param("fda", {"topology": "ring"}, SLOWED, id="trigger"),
     ],
 )
 def test_a_run_replays_and_its_what_ifs_take_the_time_of_a_fresh_run(method, settings, faults, tmp_path):

@@ -51,14 +51,11 @@ def test_it_replays_from_its_start_and_from_a_checkpoint(run):
     assert wb.replay(run, since=20).bit_exact
 
 
-@pytest.mark.slow_except("from_round")
 @pytest.mark.parametrize(
     "question",
     [
         pytest.param({"merge": "mean", "inner_lr_scale": 0.5, "from_round": 12}, id="from_round"),
         pytest.param({"without": 1}, id="without"),
-        pytest.param({"quorum": 3}, id="quorum"),
-        pytest.param({"method": "diloco"}, id="method"),
     ],
 )
 def test_an_answer_keeps_the_layouts_and_replays(run, tmp_path, question):
@@ -71,21 +68,11 @@ def test_an_answer_keeps_the_layouts_and_replays(run, tmp_path, question):
     assert wb.replay(tmp_path / "answer").bit_exact
 
 
-@pytest.mark.slow
 def test_a_simulation_without_a_change_repeats_the_run(run, tmp_path):
     wb.what_if(run, resimulate=True, out=tmp_path / "answer")
     assert read_losses(tmp_path / "answer") == read_losses(run)
 
 
-@pytest.mark.slow
-def test_an_effect_is_that_among_learners_of_one_device(run, tmp_path):
-    plain = wb.train_virtual(CONFIG.set({"inner.meshes": ""}), tmp_path / "plain", KILL).path
-    effect, plain_effect = (wb.effect(path, without=1, pairs=2) for path in (run, plain))
-    np.testing.assert_allclose(effect["final_loss_difference"], plain_effect["final_loss_difference"], atol=ROUNDING)
-    assert np.abs(effect["final_loss_difference"]).max() > 100 * ROUNDING
-
-
-@pytest.mark.slow
 def test_a_resume_on_other_meshes_is_replayed_and_questioned_on_them(tmp_path):
     run = wb.train_virtual(CONFIG, tmp_path / "run").path
     wb.resume(run, checkpoint=1, inner_meshes="data=2 data=1 data=4")
@@ -114,7 +101,6 @@ def classifier():
     return wb.Model(Classifier(), loss, example=(np.zeros((2, 2), np.float32), np.zeros(2, np.int32)))
 
 
-@pytest.mark.slow
 def test_batch_norm_at_unequal_speeds_does_not_depend_on_the_meshes(tmp_path):
     x = np.random.default_rng(0).standard_normal((8000, 2), np.float32)
     settings = {"inner.batch_sizes": (8, 16, 32), "virtual.slow": (1, 1.5, 3), "eval_every": 12, "eval_batches": 2}

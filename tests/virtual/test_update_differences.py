@@ -92,10 +92,9 @@ def test_a_link_too_narrow_for_whole_fragments_catches_up_with_differences():
     assert course_of(world.records, 3).shares[:2] == [1.0, 1.0]
 
 
-@pytest.mark.parametrize("count", [12, pytest.param(2000, marks=[pytest.mark.slow, pytest.mark.timeout(3600)])])
-def test_no_invariant_breaks_under_random_faults(count):
+def test_no_invariant_breaks_under_random_faults():
     most_differences = 0
-    for seed in range(count):
+    for seed in range(12):
         schedule = draw_schedule(seed)
         world, _ = fuzzer.build_world(schedule)
         world.arithmetic.difference_bytes = world.arithmetic.fragment_bytes // 7

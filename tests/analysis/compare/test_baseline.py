@@ -78,7 +78,6 @@ def test_a_baseline_steps_on_the_batches_of_all_learners(runs: tuple[Path, Path]
         assert np.array_equal(joint.batch(0, n), np.concatenate([apart.batch(learner, n) for learner in range(3)]))
 
 
-@pytest.mark.slow
 def test_a_baseline_is_the_bare_loop_on_the_joint_batch(runs: tuple[Path, Path]) -> None:
     """No merge changes anything: the losses are those of steps without any syncer."""
     tape = wb.open_tape(runs[1])

@@ -76,7 +76,6 @@ def test_only_a_verdict_on_the_loss_is_too_short(paths: list[Path]) -> None:
     assert "too_short" not in dict(wb.verdict(paths, "goodput").caveats)
 
 
-@pytest.mark.slow
 def test_a_grid_of_learning_rates_counts_as_tuning_in_a_comparison(tmp_path: Path) -> None:
     losses = {0.1: 3.0, 0.2: 2.0, 0.4: 2.5}
     runs = [made(tmp_path / f"r{rate}", [6.0, loss], outer_learning_rate=rate) for rate, loss in losses.items()]

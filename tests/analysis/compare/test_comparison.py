@@ -75,7 +75,6 @@ def test_the_dicts_of_a_comparison_have_their_declared_types(tmp_path: Path) -> 
         assert mismatches(getattr(comparison, name), declared[name], name) == []
 
 
-@pytest.mark.slow
 def test_the_same_run_twice_has_no_divergence(tmp_path: Path) -> None:
     a = run(tmp_path / "a", 2.0)
     comparison = wb.compare(a, wb.open_tape(a))
@@ -123,7 +122,6 @@ def test_runs_of_the_same_seed_are_no_replicates(tmp_path: Path) -> None:
     assert four.groups[0]["figures"]["val_loss_last"]["mean"] == pytest.approx(2.1)
 
 
-@pytest.mark.slow
 def test_a_setting_that_was_changed_on_the_way_has_all_that_was_in_force(tmp_path: Path) -> None:
     def changed(name: str, *changes: Record) -> Path:
         made = records(2.0)
@@ -141,7 +139,6 @@ def test_a_setting_that_was_changed_on_the_way_has_all_that_was_in_force(tmp_pat
     }
 
 
-@pytest.mark.slow
 def test_a_counterfactual_names_its_parent_and_brings_its_children(tmp_path: Path) -> None:
     a = run(tmp_path / "a", 2.0)
     lineage = {"run_id": "a", "event": 6, "class": "schedule", "changes": {"quorum": 2}, "without": []}
@@ -166,7 +163,6 @@ def test_only_keys_that_differ_are_settings(tmp_path: Path) -> None:
     assert read_run_settings(tape) is None
 
 
-@pytest.mark.slow
 def test_points_between_the_ends_of_all_runs() -> None:
     assert list_common_points([np.array([0, 10, 20]), np.array([5, 12, 30])]).tolist() == [5, 10, 12, 20]
     assert list_common_points([np.array([0, 1]), np.array([2, 3])]).tolist() == []
@@ -196,7 +192,6 @@ def test_an_import_has_unknown_settings_and_no_first_divergence(tmp_path: Path) 
     assert [row["runs"] for row in three.groups] == [[0], [1], [2]]
 
 
-@pytest.mark.slow
 def test_two_imported_runs_have_no_first_divergence(tmp_path: Path) -> None:
     first = imported(tmp_path / "one", events())
     other = imported(tmp_path / "other", events()[:-4])

@@ -46,7 +46,6 @@ def judge(first, second, variable="val_loss"):
     return Judge([first, second], Criterion(variable))
 
 
-@pytest.mark.slow_except("bend")
 @pytest.mark.parametrize(("noise", "speed"), [(0.001, 1.0), (0.03, 1.0), (0.001, 1.1)], ids=["bend", "dips", "saving"])
 def test_the_token_ratio_covers_the_truth_at_any_cadence(noise, speed):
     rng = np.random.default_rng(0)
@@ -61,7 +60,6 @@ def test_the_token_ratio_covers_the_truth_at_any_cadence(noise, speed):
     assert (high < speed).all() == (speed > 1)
 
 
-@pytest.mark.slow_except("12-tokens_to_loss", "12-loss_by_tokens")
 @pytest.mark.parametrize("variable", ["tokens_to_loss", "loss_by_tokens"])
 @pytest.mark.parametrize("every", [12, 24, 48])
 def test_a_figure_between_evaluations_makes_no_winner(variable, every):
@@ -69,14 +67,12 @@ def test_a_figure_between_evaluations_makes_no_winner(variable, every):
     assert report_ranking(judge(side("a", rng, 1), side("b", rng, every), variable), Wording()).behind == ()
 
 
-@pytest.mark.slow_except("tokens_to_loss")
 @pytest.mark.parametrize("variable", ["tokens_to_loss", "loss_by_tokens"])
 def test_a_true_lead_between_evaluations_is_found(variable):
     rng = np.random.default_rng(0)
     assert report_ranking(judge(side("a", rng, 1), side("b", rng, 8, speed=1.2), variable), Wording()).behind == ("a",)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("intervals", [(1, 2), (2, 3), (3, 4), (4, 5)])
 def test_the_turns_of_fragments_make_no_saving(intervals):
     rng = np.random.default_rng(0)

@@ -9,8 +9,6 @@ import workbench as wb
 from tests.replay.runs import config_of
 from workbench.effects import idle_workers, workers
 
-pytestmark = pytest.mark.slow
-
 
 def failing_at_times(vectors, weights, state, ctx, *, every=5):
     if every and ctx.round % every == 0:

@@ -73,7 +73,6 @@ def runs(parts, changes):
     }
 
 
-@pytest.mark.slow_except("by_hand-")
 @pytest.mark.parametrize(("arm", "refusal"), REFUSALS.items())
 def test_no_winner_between_runs(runs, arm, refusal, capsys):
     paths = [*runs["base"], *runs[arm]]
@@ -89,7 +88,6 @@ def test_no_winner_between_runs(runs, arm, refusal, capsys):
         assert "ahead" not in finding["claim"]
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("one_worker")
 @pytest.mark.parametrize("arm", ["by_hand", "longer"])
 def test_no_winner_in_a_what_if_or_an_effect(runs, changes, arm, tmp_path):
@@ -100,7 +98,6 @@ def test_no_winner_in_a_what_if_or_an_effect(runs, changes, arm, tmp_path):
     assert wb.effect(parent, changes[arm], pairs=2, trust=True).verdict == "no_difference"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("arm", ["validation_size", "shifted"])
 @pytest.mark.parametrize("ask", [wb.what_if, wb.effect])
 def test_a_question_cannot_change_how_the_loss_is_measured(runs, changes, arm, ask):
@@ -108,7 +105,6 @@ def test_a_question_cannot_change_how_the_loss_is_measured(runs, changes, arm, a
         ask(runs["base"][0], changes[arm], trust=True)
 
 
-@pytest.mark.slow_except("base-slower-1")
 @pytest.mark.usefixtures("one_worker")
 @pytest.mark.parametrize(("first", "second", "sign"), [("base", "slower", 1), ("slower", "base", -1)])
 def test_all_entries_agree_and_swapping_the_arms_flips_the_sign(runs, first, second, sign, tmp_path):
@@ -128,7 +124,6 @@ def test_all_entries_agree_and_swapping_the_arms_flips_the_sign(runs, first, sec
     assert effect.interval[0] == pytest.approx(answer.difference, rel=0.1)
 
 
-@pytest.mark.slow
 def test_a_decaying_learning_rate_wins_nothing_for_a_length_and_is_named_at_any_other_cut(parts, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     config = load(**SMALL | {"model.custom": f"{parts}:linear", "data": f"{parts}:batches", "eval_every": 1})
@@ -144,7 +139,6 @@ def test_a_decaying_learning_rate_wins_nothing_for_a_length_and_is_named_at_any_
     assert wb.verdict(dataset.drop_vars("run_record")).finding.proviso == "uncut"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("arm", ["validation_size", "shifted"])
 def test_losses_of_different_measures_have_no_difference_in_the_tables(runs, arm):
     comparison = wb.compare(*runs["base"], *runs[arm])
@@ -152,7 +146,6 @@ def test_losses_of_different_measures_have_no_difference_in_the_tables(runs, arm
     assert comparison.groups[1]["figures"]["val_loss_last"]["difference"] is None
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("one_worker")
 def test_an_effect_names_the_tokens_that_a_setting_adds(runs):
     assert "unequal_tokens" in dict(wb.effect(runs["base"][0], learners=2, quorum=2, pairs=1, trust=True).caveats)

@@ -84,7 +84,6 @@ def test_the_revision_of_a_folder_is_that_of_its_tape(runs):
         assert SideRun(seed=0, value=1.0, source=source).rule_revision == rules.MEASURED_BUDGETS - 1
 
 
-@pytest.mark.slow_except("old")
 @pytest.mark.parametrize("age", ["old", "new"])
 def test_a_what_if_names_the_older_rules_of_its_run(runs, age, tmp_path):
     answer = wb.what_if(runs[age, "budget"], {"merge": "mean"}, out=tmp_path / "if", trust=True)

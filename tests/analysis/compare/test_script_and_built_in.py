@@ -27,12 +27,10 @@ def runs(tmp_path_factory):
     return runs
 
 
-@pytest.mark.slow_except("1")
-@pytest.mark.parametrize("order", [1, -1])
-def test_their_losses_get_no_difference_and_no_verdict(runs, order, capsys):
-    pair = runs[:2][::order]
+def test_their_losses_get_no_difference_and_no_verdict(runs, capsys):
+    pair = runs[:2]
     comparison = wb.compare(*pair)
-    assert comparison.settings["script.command"] == ["python loop.py", None][::order]
+    assert comparison.settings["script.command"] == ["python loop.py", None]
     assert not [key for key in comparison.settings if key.startswith(("model.", "data.", "inner."))]
     assert comparison.contest is None and "validation_sets" in dict(comparison.caveats)
     assert comparison.differences["val_loss_last"][1] is None

@@ -49,7 +49,6 @@ def runs(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
     }
 
 
-@pytest.mark.slow_except("fixed-0-False", "only_seed_7-7-True")
 @pytest.mark.parametrize(
     ("data", "seed", "depends"),
     [("fixed", 0, False), ("fixed", 3, False), ("seeded", 0, True), ("seeded", 3, True), ("only_seed_7", 7, True)],
@@ -58,7 +57,6 @@ def test_a_run_finds_out_whether_its_validation_batches_depend_on_the_seed(data,
     assert CustomLoader(config_of(data, seed)).validation_depends_on_seed() == depends
 
 
-@pytest.mark.slow_except("a1 b1-True-False", "a0 a1 b1-False-False")
 @pytest.mark.parametrize(
     ("names", "is_equal", "has_caveat"),
     [

@@ -96,7 +96,6 @@ def test_open_runs_has_a_number_and_curves_for_each_scalar(parent, probed, tmp_p
     runs.reset_coords(drop=True).to_netcdf(tmp_path / "runs.nc", engine="h5netcdf")
 
 
-@pytest.mark.slow
 def test_a_sweep_names_a_winner_only_with_a_direction(tmp_path, one_worker):
     results = wb.sweep({"outer_learning_rate": [0.01, 0.7]}, seeds=2, out=tmp_path, correct=probe, **SETTINGS)
     runs = wb.open_runs(results)
@@ -115,7 +114,6 @@ def test_a_sweep_names_a_winner_only_with_a_direction(tmp_path, one_worker):
     xr.testing.assert_equal(wb.open_runs(results)["norm"], results["norm"])
 
 
-@pytest.mark.slow
 def test_a_longer_run_is_cut_as_for_the_loss(parent, tmp_path):
     changes = {"rounds": 12, "outer_learning_rate": 0.05}
     shorter = wb.train_virtual(out=tmp_path / "shorter", **SETTINGS | changes)
@@ -130,7 +128,6 @@ def test_a_longer_run_is_cut_as_for_the_loss(parent, tmp_path):
     assert wb.verdict(runs, DOMAIN).finding.not_comparable == "validation_sets"
 
 
-@pytest.mark.slow
 def test_the_cost_of_a_kill_in_one_domain_is_that_of_a_fresh_run(parent, tmp_path, one_worker):
     healthy = wb.train_virtual(out=tmp_path / "healthy", **SETTINGS)
     finals = [wb.open_runs(run.path)[DOMAIN].item() for run in (healthy, parent)]
@@ -141,7 +138,6 @@ def test_the_cost_of_a_kill_in_one_domain_is_that_of_a_fresh_run(parent, tmp_pat
     assert stored.on("total").sentence == effect.on("total").sentence
 
 
-@pytest.mark.slow
 def test_live_and_recorded_timelines_have_the_same_lines(probed):
     data = timeline_data(probed.tape, explained=0)
     lines = {line["name"]: line for line in data["logged"]}
@@ -159,7 +155,6 @@ def test_live_and_recorded_timelines_have_the_same_lines(probed):
         assert drawn["t"] == pytest.approx(lines[name]["t"], abs=2e-4)
 
 
-@pytest.mark.slow
 def test_tensorboard_gets_logged_values(probed, tmp_path, monkeypatch):
     events = []
     writer = ScalarWriter(tmp_path, 0.0)
@@ -171,7 +166,6 @@ def test_tensorboard_gets_logged_values(probed, tmp_path, monkeypatch):
     assert last["logged/validation_total"] == pytest.approx(last["validation/loss"])
 
 
-@pytest.mark.slow
 def test_keys_that_never_repeat_do_not_make_endless_names():
     reader = ScalarReader()
     entries = ({"name": "x", "source": "", "numbers": [1.0], "labels": [key]} for key in range(2 * ELEMENTS_MAX))

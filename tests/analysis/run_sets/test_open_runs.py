@@ -82,7 +82,6 @@ def test_the_cost_of_a_loss_is_nan_where_it_was_not_reached(folder: Path, runs: 
     assert wb.open_runs(folder, reach=[0.5, 4.05])["target_loss"].values.tolist() == [4.05, 0.5]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("table", "column"), [("steps", "end_ns"), ("merges", "version"), ("efficiency", "loss"), ("evals", "tokens")]
 )
@@ -148,7 +147,6 @@ def test_dimensions_are_the_settings_from_which_the_others_follow(rows: list[Any
     assert layout_of([f"run {number}" for number in range(len(rows))], rows).dims == dims
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("header", "settings", "named", "code"),
     [
@@ -180,13 +178,11 @@ def test_a_source_without_a_run_is_refused(source: Any, tmp_path: Path, monkeypa
     assert (error.value.code == "no_match") == ("*" in str(source))
 
 
-@pytest.mark.slow
 def test_the_quick_reader_gives_the_record_of_the_whole_tape() -> None:
     quick = quick_tables(DEMO)
     assert quick is not None and record_of(*quick) == record_of(wb.open_tape(DEMO))
 
 
-@pytest.mark.slow
 def test_a_run_is_read_once_until_it_changes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     run = Path(shutil.copytree(DEMO, tmp_path / "run"))
     before = wb.open_runs(run)
@@ -213,7 +209,6 @@ def drawn(figure: Any, kind: type) -> dict[str, Any]:
     return {layer.label: layer for layer in figure if type(layer) is kind}
 
 
-@pytest.mark.slow
 def test_figures_draw_the_means_of_the_seeds(runs: xr.Dataset) -> None:
     loss = wb.views.loss(runs)
     assert drawn(loss, hv.Curve)["merge=mean (n=2)"].dimension_values(1) == pytest.approx([6, 4.05, 3.055])
@@ -223,7 +218,6 @@ def test_figures_draw_the_means_of_the_seeds(runs: xr.Dataset) -> None:
     assert all(hv.render(figure) is not None for figure in (loss, effect))
 
 
-@pytest.mark.slow
 def test_a_figure_of_one_run_takes_a_selection(runs: xr.Dataset) -> None:
     (curve,) = drawn(wb.views.loss(runs.sel(merge="mean", seed=0)), hv.Curve).values()
     assert curve.dimension_values(1).tolist() == LOSSES["mean", 0]
@@ -231,7 +225,6 @@ def test_a_figure_of_one_run_takes_a_selection(runs: xr.Dataset) -> None:
         wb.views.swimlanes(runs)
 
 
-@pytest.mark.slow
 def test_a_setting_that_changed_during_a_run_is_labelled_with_its_history(tmp_path: Path) -> None:
     with tarfile.open(Path(__file__).parents[2] / "released" / "runs.tar.xz") as archive:
         members = [member for member in archive if Path(member.name).parts[:1] in (("child",), ("plain",))]
@@ -241,7 +234,6 @@ def test_a_setting_that_changed_during_a_run_is_labelled_with_its_history(tmp_pa
     assert wb.verdict(runs).pairs == 1
 
 
-@pytest.mark.slow
 def test_a_run_and_the_tape_inside_it_are_one_run() -> None:
     assert wb.open_runs([DEMO, DEMO / "tape"])["run"].values.tolist() == [str(DEMO)]
 

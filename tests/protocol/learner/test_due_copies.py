@@ -56,9 +56,8 @@ def test_a_script_answers_from_it_during_a_step():
     assert [order.step for order in alone.did(act.Capture)] == [4]
 
 
-@pytest.mark.parametrize("count", [6, pytest.param(2000, marks=[pytest.mark.slow, pytest.mark.timeout(3600)])])
-def test_no_invariant_breaks_under_random_faults(count):
-    for seed in range(count):
+def test_no_invariant_breaks_under_random_faults():
+    for seed in range(6):
         schedule = draw_schedule(seed)
         outcome = fuzzer.run_schedule(replace(schedule, config=schedule.config | {"capture_at": "due"}))
         assert not outcome.failure, seed

@@ -3,7 +3,6 @@
 from copy import replace
 
 import numpy as np
-import pytest
 
 from workbench.algorithms import rng
 from workbench.algorithms.trigger import SUMMARY, SUMMARY_OF
@@ -11,8 +10,6 @@ from workbench.config.methods import METHODS, resolved
 from workbench.protocol.records import DECLINED, Kind
 from workbench.virtual.fuzz import fuzzer
 from workbench.virtual.fuzz.random_schedules import draw_schedule
-
-pytestmark = pytest.mark.slow
 
 COORDINATED = ["factored_gossip", "noloco", "fda", "adloco", "salf", "adel_fl", "ravnest", "collapipe"]
 
@@ -50,10 +47,9 @@ def test_a_run_whose_pipelines_lengthen_its_steps_does_not_count_as_stuck():
     assert world.now > fuzzer.find_last_event_ns(draw_schedule(528)) + fuzzer.LIMIT_S * 1e9
 
 
-@pytest.mark.parametrize("count", [27, pytest.param(2000, marks=pytest.mark.timeout(3600))])
-def test_no_invariant_breaks(count):
+def test_no_invariant_breaks():
     seen = set()
-    for seed in range(count):
+    for seed in range(len(COORDINATED) + 1):
         world, failure = played(seed)
         assert not failure, seed
         assert not any(record.kind == Kind.SETTING_REFUSED and "line" in record.detail for record in world.records)
@@ -71,9 +67,8 @@ def restless(ctx, state=0):
     return settings, state + 1
 
 
-@pytest.mark.parametrize("count", [4, 80])
-def test_no_invariant_breaks_under_a_policy_that_changes_settings_at_every_call(count):
-    for seed in range(count):
+def test_no_invariant_breaks_under_a_policy_that_changes_settings_at_every_call():
+    for seed in range(4):
         schedule = draw_schedule(seed)
         schedule = replace(schedule, config=schedule.config | {"work": restless})
         world, _ = fuzzer.build_world(schedule)

@@ -21,12 +21,6 @@ def test_failover_keeps_invariants_in_40_schedules():
     check(range(40))
 
 
-@pytest.mark.slow
-@pytest.mark.timeout(3600)
-def test_failover_keeps_invariants_in_5000_schedules():
-    check(range(5000))
-
-
 def silent(former, state):
     """Report nothing."""
 

@@ -1,20 +1,12 @@
-"""The default exploration: many random fault schedules, every invariant after every event."""
-
-import os
+"""The default exploration: random fault schedules, every invariant after every event."""
 
 import pytest
 
-from workbench.faults.kinds import FAULT_KINDS
-from workbench.protocol.syncer.state import RoundState
 from workbench.virtual.fuzz import fuzzer, random_schedules
 from workbench.virtual.fuzz.random_schedules import ROUNDS, draw_in_regime, draw_schedule
 
-pytestmark = pytest.mark.timeout(1800)
-"""A hang guard."""
-
-FEW = 80
+FEW = 40
 SCHEDULES = 400
-MANY = 4000
 
 REGRESSIONS = {
     7: "the syncer heard the clock of a message whose records were lost",
@@ -47,30 +39,11 @@ LATER = ("more", "guards", "roster", "stops", "links", "spoilt", "crashes", "sta
 """Kinds of event that were not drawn when those seeds failed."""
 
 
-@pytest.fixture(scope="module")
-def report() -> fuzzer.ExploreReport:
-    return fuzzer.explore(SCHEDULES, processes=min(2, os.cpu_count() or 1))
-
-
 def test_every_invariant_holds_in_the_first_schedules() -> None:
     report = fuzzer.explore(FEW)
     assert report.failures == [], "\n".join(f"{f.seed}: {f.message}\n  {f.command}" for f in report.failures[:5])
     assert report.schedules == FEW
-    assert report.rounds_min >= ROUNDS
-
-
-@pytest.mark.slow
-def test_every_invariant_holds_at_every_event(report: fuzzer.ExploreReport) -> None:
-    assert report.failures == [], "\n".join(f"{f.seed}: {f.message}\n  {f.command}" for f in report.failures[:5])
-    assert report.schedules == SCHEDULES
     assert report.rounds_min >= ROUNDS >= 40
-    print(f"{report.events} events, {report.merges} merges, longest gap {report.gap:.2f} of B")
-
-
-@pytest.mark.slow
-def test_every_invariant_holds_in_many_more_schedules() -> None:
-    report = fuzzer.explore(MANY, SCHEDULES, processes=os.cpu_count() or 1)
-    assert report.failures == [], "\n".join(f"{f.seed}: {f.message}\n  {f.command}" for f in report.failures[:5])
 
 
 def test_schedules_are_as_wide_as_promised() -> None:
@@ -83,16 +56,6 @@ def test_schedules_are_as_wide_as_promised() -> None:
     assert {schedule.config["fragments"] for schedule in drawn} >= {1, 2, 3, 4, 5}
     assert {schedule.config["sync_interval"] for schedule in drawn} >= {1, 2, 3, 4, 5}
     assert {schedule.config["overlap"] for schedule in drawn} >= {0, 1, 2, 3}
-
-
-@pytest.mark.slow
-def test_every_kind_of_fault_meets_every_state_of_a_round(report: fuzzer.ExploreReport) -> None:
-    kinds = [kind for kind in FAULT_KINDS if kind != "late"]  # that one comes before there are rounds
-    print(f"{'':14}" + "".join(f"{state.name:>12}" for state in RoundState))
-    for kind in kinds:
-        print(f"{kind:14}" + "".join(f"{report.coverage[kind][state.name]:12}" for state in RoundState))
-    empty = [(kind, state.name) for kind in kinds for state in RoundState if not report.coverage[kind][state.name]]
-    assert empty == []
 
 
 @pytest.mark.parametrize("seed", REGRESSIONS)

@@ -25,18 +25,24 @@ from workbench.virtual.fuzz import fuzzer
 from workbench.virtual.fuzz.random_schedules import draw_schedule
 
 SEEDS = 2000
-"""Number of seeds that the default tests of the explorer try."""
+"""Number of seeds in which a bug must be found."""
 
 FIRST_FAILING_SEED = {
     "a step before every fragment has come": 5,
     "a late learner ends the checkpoint": 25,
     "fragment of an old incarnation taken": 162,
     "unhealed joiner counted in K": 39,
-    "peer answers before the stamp": 37,
+    "peer answers before the stamp": 7,
     "a waiting learner that sends no METADATA": 26,
     "rounds in flight kept when the run goes back to a snapshot": 15,
     "own steps not rolled back with a snapshot": 15,
-    "late fragment taken": 10,
+    "late fragment taken": 11,
+    "base version not compared": 2,
+    "backlog skipped by other than whole periods": 5,
+    "state sent before its records are acknowledged": 2,
+    "a refused contribution merged all the same": 3,
+    "a refused contribution's learner pulled again before it is healed": 1,
+    "heartbeat gap of the syncer's own stop not added": 5,
 }
 """Seeds that found a bug late, tried first; all others are tried where one of these does not find it any more."""
 
@@ -95,7 +101,7 @@ BUGS: dict[str, tuple[ModuleType, str, str]] = {
     ),
     "setting read at merge instead of at OPEN": (
         merging,
-        '        "outer_learning_rate": outer_learning_rate.learning_rate(round_),\n'
+        '        "outer_learning_rate": outer_rate.learning_rate(round_),\n'
         '        "outer_momentum": round_.settings.outer_momentum,\n'
         '        "anchor"',
         '        "outer_learning_rate": state.book.merge.outer_learning_rate,\n'
@@ -180,9 +186,6 @@ def first_seed_that_fails(name: str) -> tuple[int, str]:
     return -1, ""
 
 
-@pytest.mark.slow_except(
-    "base version not compared", "UPDATE before commit", "weights divided by M instead of the contributors"
-)
 @pytest.mark.parametrize("name", BUGS)
 def test_planted_bug_is_found(name: str) -> None:
     module, line, instead = BUGS[name]

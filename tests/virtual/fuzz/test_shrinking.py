@@ -9,8 +9,6 @@ from workbench.cli.main import main
 from workbench.protocol.syncer import restart
 from workbench.virtual.fuzz import fuzzer, random_schedules
 
-pytestmark = pytest.mark.slow
-
 QUICK = 0
 """First seed that fails because its syncer is killed."""
 LINE = "        note_step(state, member, record)\n"
