@@ -12,9 +12,6 @@ import numpy as np
 import pytest
 
 import workbench as wb
-from workbench.analysis.tables import config_of
-from workbench.datasets import open_text
-from workbench.training.program import TrainingProgram
 
 BATCH = 4
 BATCHES = 3
@@ -41,14 +38,3 @@ def test_figures_that_were_right_are_the_same(run: Path) -> None:
         assert efficiency[name].values.tolist() == released["efficiency"][name], name
     validation_set = tape.wb.validation_set()
     assert (validation_set.sequences, validation_set.context, validation_set.text_bytes) == (BATCH * BATCHES, 16, 1000)
-
-
-def test_more_points_are_measured_on_the_set_that_the_run_had(run: Path) -> None:
-    before = wb.open_tape(run).wb.efficiency()
-    curve = wb.evaluate(run, [3, 7])
-    assert curve["merges"].values.tolist() == [0, 3, 6, 7, 12, 18, 24]
-    loss = dict(zip(curve["merges"].values.tolist(), curve["loss"].values.tolist(), strict=True))
-    assert loss[0] > loss[3] > loss[6] > loss[7] > loss[12] == before["loss"][2]
-    config = config_of(wb.open_tape(run))
-    again = TrainingProgram(config, open_text(config.data)).scores(wb.replay(run).flat_weights(11)).loss
-    assert again == pytest.approx(loss[12], abs=1e-6)

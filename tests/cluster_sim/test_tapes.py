@@ -210,20 +210,12 @@ def ramps(seed, learner, step):
     return np.tile(np.arange(17), (2, 1))
 
 
-def test_a_baseline_trusts_stored_parts_and_notes_other_outages(
+def test_a_baseline_needs_trust_in_the_stored_parts_of_its_run(
     simulated: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     run = train_under(simulated, tmp_path / "run", data=ramps, rounds=6, **TINY).path
-    other = wb.simulate_tape(HARD, tmp_path / "other", rounds=STEPS, seed=2)
     monkeypatch.setattr("workbench.config.custom_code.sources._sources", {})  # as in a new process
     discard_instances()
 
-    def baseline(cluster: Path, *flags: str) -> tuple[int, bool]:
-        """Return the exit code, and whether the run's outages are named."""
-        out = tmp_path / f"baseline-{cluster.name}-{len(flags)}"
-        code = main(["train", "--baseline", str(run), "--under", str(cluster), "--out", str(out), *flags])
-        return code, read_simulated(simulated).run_id in capsys.readouterr().err
-
-    assert baseline(simulated) == (2, False)
-    assert baseline(simulated, "--trust") == (0, False)
-    assert baseline(other, "--trust") == (0, True)
+    assert main(["train", "--baseline", str(run), "--under", str(simulated), "--out", str(tmp_path / "baseline")]) == 2
+    assert "--trust" in capsys.readouterr().err

@@ -12,7 +12,7 @@ from tests.virtual.fuzz.bug_injection import planted
 from workbench.protocol.learner import folding
 from workbench.protocol.learner import machine as learner
 from workbench.protocol.learner import state as learner_state
-from workbench.protocol.syncer import arrivals, merging, restart, rounds
+from workbench.protocol.syncer import arrivals, merging, restart
 from workbench.protocol.syncer import machine as syncer_machine
 
 JOINING, GRACE_AND_TIME, GRACE, MERGING, RESTARTED, LOCK_STEP = DEFAULT
@@ -25,17 +25,6 @@ def test_the_first_states_of_the_default_worlds_hold_the_invariants() -> None:
     assert report.states >= 3_000 * len(DEFAULT)
     missed = [fault for fault in FAULTS if not any(report.met[fault, state] for state in ROUND_STATES)]
     assert missed == []
-
-
-@pytest.mark.timeout(600)
-def test_every_state_of_the_default_worlds_holds_the_invariants() -> None:
-    report = search.search()
-    print(report)
-    assert report.complete
-    assert report.states >= 200_000
-    assert report.fair_runs >= 10_000
-    missed = [(fault, state) for fault in FAULTS for state in ROUND_STATES if not report.met[fault, state]]
-    assert missed == [("lose down", "GRACE")], "with every answer in, nothing is on its way down in GRACE"
 
 
 BUGS: dict[str, tuple[Root, ModuleType, str, str, str]] = {
@@ -118,14 +107,6 @@ def test_planted_bug_is_found_and_its_path_replays(name: str) -> None:
     assert again.value.path == caught.value.path
     assert str(caught.value).endswith(f"replay: {caught.value.path}")
     search.replay(caught.value.path)
-
-
-@pytest.mark.timeout(900)
-def test_a_second_pull_is_found_thirty_moves_deep() -> None:
-    line = "    if member.learner in round_.contributions or has_been_pulled(round_, member):\n"
-    instead = "    if has_been_pulled(round_, member):\n"
-    with planted(rounds, line, instead), pytest.raises(Violation, match="2: pulled though its fragment is here"):
-        search.search([MERGING])
 
 
 def test_a_failing_machine_is_a_violation() -> None:

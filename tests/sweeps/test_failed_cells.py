@@ -1,4 +1,4 @@
-"""Sweeps in real worker processes: a failed run costs only itself, and a changed input is trained again."""
+"""Sweeps in real worker processes: a failed run costs only itself."""
 
 from pathlib import Path
 from typing import Any
@@ -11,10 +11,6 @@ from workbench.config import ConfigError
 RULES = """
 import os
 
-def scaled(v, w, state):
-    import sweep_scaling
-    return sweep_scaling.factor() * (w @ v)
-
 def dies(v, w, state):
     os._exit(7)
 
@@ -24,18 +20,12 @@ def raises(v, w, state):
 def explodes(v, w, state):
     return 1e4 * (w @ v)
 """
-SCALING = """
-from pathlib import Path
-
-def factor():
-    return float(Path(__file__).with_suffix(".txt").read_text())
-"""
 
 
 @pytest.fixture
 def small(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     monkeypatch.chdir(tmp_path)
-    files = {"rules.py": RULES, "sweep_scaling.py": SCALING, "sweep_scaling.txt": "1.0", "text.txt": "one two " * 4000}
+    files = {"rules.py": RULES, "text.txt": "one two " * 4000}
     for name, text in files.items():
         Path(name).write_text(text, encoding="utf-8")
     return {

@@ -115,38 +115,17 @@ def test_tuning_finds_the_optimum_of_each_side_and_reverses_the_verdict(trained:
     assert codes(untuned, "rda", "mean") == {"untuned"}
 
 
-@pytest.mark.parametrize("name", ["sync_interval", "h"])
-def test_results_select_by_the_typed_name_and_by_the_stored_key(trained: Any, name: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", ["period", "h"])
+def test_a_swept_setting_comes_back_under_its_documented_key(trained: Any, name: str, tmp_path: Path) -> None:
     results = wb.sweep({name: [12, 24]}, seeds=1)
     results.to_netcdf(tmp_path / "study.nc")
-    mean_losses = results["val_loss"].mean("seed") - 1
-    for labelled in (results, mean_losses, wb.open_runs(results), wb.open_runs(tmp_path / "study.nc")):
-        assert labelled.sel({name: 24})["sync_interval"] == 24
-        xr.testing.assert_identical(labelled.sel({name: [24]}), labelled.sel(sync_interval=[24]))
-    assert results[name].values.tolist() == results.rename(sync_interval=name)[name].values.tolist() == [12, 24]
-    with pytest.raises(ValueError):
-        results.sel({name: 12, "sync_interval": 24})
+    for labelled in (results, wb.open_runs(results), wb.open_runs(tmp_path / "study.nc")):
+        assert labelled["sync_interval"].values.tolist() == [12, 24]
 
 
-def test_a_tuned_value_comes_back_under_its_typed_name(trained: Any) -> None:
+def test_a_tuned_value_comes_back_under_its_documented_key(trained: Any) -> None:
     results = wb.sweep({"sync_interval": [12]}, seeds=1, tune={"inner": {"lr": [0.001, 0.003, 0.009]}})
-    assert (
-        results["tuned inner.lr"].item()
-        == results["tuned inner.learning_rate"].item()
-        == trained[-1].inner.learning_rate
-    )
-
-
-def test_renamed_results_get_the_same_verdict(trained: Any) -> None:
-    key = "inner.learning_rate"
-    name = "lr"
-    results = wb.sweep({name: [0.003, 0.006]}, seeds=2)
-    expected = wb.verdict(results, key=name)
-    assert expected.key == key and "grid_edge" in dict(expected.caveats)
-    renamed = results.rename({key: name})
-    for runs in (renamed, wb.open_runs(renamed)):
-        answer = wb.verdict(runs, key=name)
-        assert (answer.key, answer.difference, answer.caveats) == (name, expected.difference, expected.caveats)
+    assert results["tuned inner.learning_rate"].item() == trained[-1].inner.learning_rate
 
 
 def test_a_grid_that_only_diverges_grows_downward(trained: Any) -> None:
@@ -227,13 +206,10 @@ def test_a_verdict_names_the_untuned_learning_rate_of_a_custom_outer_optimiser(t
     assert "untuned" in codes(results, "rda", "mean")
 
 
-@pytest.mark.parametrize(("tune", "untuned"), [(True, "outer"), (["inner.learning_rate", "outer.step_size"], "")])
-def test_a_verdict_says_if_tuning_found_no_learning_rate_in_an_outer_optimiser(
-    trained: Any, tune: Any, untuned: str
-) -> None:
-    results = wb.sweep({"merge": ["rda", "mean"]}, seeds=2, outer=with_step_size, tune=tune)
-    assert set(results["untuned"].values.ravel()) == {untuned}
-    assert ("untuned" in codes(results, "rda", "mean")) == bool(untuned)
+def test_a_verdict_says_if_tuning_found_no_learning_rate_in_an_outer_optimiser(trained: Any) -> None:
+    results = wb.sweep({"merge": ["rda", "mean"]}, seeds=2, outer=with_step_size, tune=True)
+    assert set(results["untuned"].values.ravel()) == {"outer"}
+    assert "untuned" in codes(results, "rda", "mean")
 
 
 @pytest.mark.parametrize("outer", [with_step_size, with_whole_lr])

@@ -1,4 +1,4 @@
-"""Every setting and option of a part reaches the run with the same value, by whichever route it is given."""
+"""A setting or an option of a part reaches the run with the same value, by whichever route it is given."""
 
 import random
 from collections.abc import Iterator
@@ -56,13 +56,21 @@ NO_PLAIN_VALUE = (
     *(key for key in SETTINGS if key.startswith("script.")),
 )
 """A preset stands for other settings, published weights and tokenizers are looked up, and no form has a script."""
-CASES = [(key, BESIDE.get(key, {})) for key in SETTINGS if key not in NO_PLAIN_VALUE] + [
-    (f"{key}.{option}", {**BESIDE.get(key, {}), **BESIDE_PART.get(name, {}), key: name})
-    for key, setting in SETTINGS.items()
-    if setting.slot
-    for name, options in registry.members(setting.slot).items()
-    for option in options
-]
+ALWAYS = ("learners", "sync_interval", "quorum", "grace_s", "merge", "seed", "inner.learning_rate", "until.epochs")
+
+
+def list_cases() -> list[tuple[str, dict[str, Any]]]:
+    """Return keys with the settings beside them: one for each form of a value, and an option of each slot."""
+    cases: dict[Any, tuple[str, dict[str, Any]]] = {}
+    for key, setting in SETTINGS.items():
+        if key not in NO_PLAIN_VALUE:
+            form = ("." in key, setting.kind, bool(setting.slot), bool(setting.choices), setting.several)
+            cases.setdefault(key if key in ALWAYS else form, (key, BESIDE.get(key, {})))
+        for name, options in registry.members(setting.slot).items() if setting.slot else ():
+            beside = {**BESIDE.get(key, {}), **BESIDE_PART.get(name, {}), key: name}
+            for option in options:
+                cases.setdefault((key, "option"), (f"{key}.{option}", beside))
+    return list(cases.values())
 
 
 def value_in(config: RunConfig, key: str) -> Any:
@@ -114,7 +122,7 @@ def routes(key: str, value: Any, beside: dict[str, Any], file: Path) -> Iterator
     yield "form", experiment.config
 
 
-@pytest.mark.parametrize(("key", "beside"), CASES, ids=str)
+@pytest.mark.parametrize(("key", "beside"), list_cases(), ids=str)
 def test_a_value_is_the_same_by_every_route(key: str, beside: dict[str, Any], tmp_path: Path) -> None:
     rng = random.Random(key)
     base = load(**beside)

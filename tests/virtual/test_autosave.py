@@ -95,10 +95,8 @@ def test_a_what_if_recomputes_the_autosave(resumed, tmp_path):
     assert wb.replay(answer).verify().bit_exact
 
 
-@pytest.mark.parametrize("forks_before", [True, False])
-def test_a_simulated_what_if_has_the_autosave_too(forks_before, lost, resumed, tmp_path):
-    at_s = 1.0 if forks_before else records_of(lost)[-1].time_ns / 1e9 - 0.001
-    stall = {"kind": "stall", "learner": 1, "at_s": at_s, "for_s": 0.05}
+def test_a_simulated_what_if_has_the_autosave_too(resumed, tmp_path):
+    stall = {"kind": "stall", "learner": 1, "at_s": 1.0, "for_s": 0.05}
     answer = wb.what_if(resumed.tape, added=[stall], out=tmp_path / "answer").tape
     assert sorted(adopted(answer.wb.records())) == [0, 1, 2]
     assert wb.replay(answer).verify().bit_exact

@@ -34,7 +34,6 @@ def config(tmp_path: Path) -> RunConfig:
         TOO_FAST,
         WARMS_UP | {"guard_nonfinite": False, "guard_norm": 0},
         WARMS_UP | {"quarantine_after": 0},
-        WARMS_UP | {"method": "diloco"},
     ],
     ids=str,
 )

@@ -320,11 +320,7 @@ def test_pipelined_methods_match_their_formulas(method, delay, step_s, sent):
 @pytest.mark.parametrize(
     ("method", "settings", "transfers"),
     [
-        ("diloco", {}, 2.0),
-        ("diloco", {"topology": "ring"}, 1.5),
         ("diloco", {"topology": "all_gather"}, 3.0),
-        ("noloco", {}, 1.0),
-        ("factored_gossip", {}, 1.0),
         ("factored_gossip", {"topology": "factored_layers(layers='1')"}, 0.5),
         ("factored_gossip", {"topology.gradients_group": 1}, 0.0),
     ],

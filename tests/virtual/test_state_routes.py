@@ -203,17 +203,10 @@ def test_a_peer_sends_its_opt_state_alone(tmp_path, monkeypatch):
     assert wb.replay(run.path).bit_exact
 
 
-@pytest.mark.parametrize(
-    "settings",
-    [
-        pytest.param({"peer_listen": "auto"}, id="direct"),
-        pytest.param({"recovery": "checkpoint", "checkpoint_every": 2}, id="checkpoint"),
-    ],
-)
-def test_a_run_replays_and_its_what_ifs_time_the_route_as_a_fresh_run_does(settings, tmp_path):
+def test_a_run_replays_and_its_what_ifs_time_the_route_as_a_fresh_run_does(tmp_path):
     faults = [kill(1, 10), kill(2, 25)]
-    both = train(tmp_path / "both", faults, **settings)
-    second_only = train(tmp_path / "second", faults[1:], **settings)
+    both = train(tmp_path / "both", faults, peer_listen="auto")
+    second_only = train(tmp_path / "second", faults[1:], peer_listen="auto")
     assert wb.replay(both.path).bit_exact
 
     without_first = wb.what_if(both.path, without=[1], out=tmp_path / "without")

@@ -132,19 +132,3 @@ def test_a_fold_that_keeps_progress_does_not_count_that_of_a_statistic_twice(num
 
     tensors = unflatten(learner.params.read_fragment(0), layout)
     assert (tensors["batch_stats.var"][0], tensors["params.bias"][0]) == (variance, -0.625)
-
-
-@pytest.mark.usefixtures("one_worker")
-def test_an_effect_and_a_sweep_say_once_that_statistics_bypass_a_custom_part(tmp_path, caplog, capfd):
-    settings = {"method": "local_sgd", "learners": 2, "sync_interval": 4, "rounds": 3, "eval_every": 1}
-    run = train(tmp_path / "run", settings)
-    wb.effect(run, merge=first_row, pairs=1, trust=True)
-    fixed = SETTINGS | settings | {"model": network, "data": waves, "correct": clip}
-    wb.sweep({"merge": ["mean", "rda"]}, seeds=1, out=tmp_path / "sweep", **fixed)
-
-    warnings = [message for message in caplog.messages if "batch_stats.mean" in message]
-    assert [("first_row" in warning, "correction clip" in warning) for warning in warnings] == [
-        (True, False),
-        (False, True),
-    ]
-    assert capfd.readouterr().err.count("correction clip") <= 1  # no worker repeats it

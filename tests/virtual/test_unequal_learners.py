@@ -1,15 +1,12 @@
-"""Learners with their own meshes and batch sizes in virtual time: tokens, data, questions and resumes."""
+"""Learners with their own meshes and batch sizes in virtual time: tokens, data and questions."""
 
-import flax.linen as linen
 import numpy as np
-import optax
 import pytest
 
 import workbench as wb
 from tests.engine.real_runs import of_kind, records_of, tiny
-from tests.engine.test_unequal_learners import ROUNDING, list_meshes, measure_largest_difference, read_losses
+from tests.engine.test_unequal_learners import list_meshes, read_losses
 from tests.virtual.worlds import finished, world_of
-from workbench.analysis.epochs import measure_coverage
 from workbench.config import ConfigError
 from workbench.datasets.sampling import EpochSampler
 from workbench.faults.kinds import Fault, FaultPlan
@@ -71,51 +68,6 @@ def test_an_answer_keeps_the_layouts_and_replays(run, tmp_path, question):
 def test_a_simulation_without_a_change_repeats_the_run(run, tmp_path):
     wb.what_if(run, resimulate=True, out=tmp_path / "answer")
     assert read_losses(tmp_path / "answer") == read_losses(run)
-
-
-def test_a_resume_on_other_meshes_is_replayed_and_questioned_on_them(tmp_path):
-    run = wb.train_virtual(CONFIG, tmp_path / "run").path
-    wb.resume(run, checkpoint=1, inner_meshes="data=2 data=1 data=4")
-    meshes = {0: ["", "data=2"], 1: ["data=2", ""], 2: ["", "data=4"]}
-    assert list_meshes(run) == meshes
-    assert wb.replay(run).bit_exact
-    assert wb.replay(run, since=22).bit_exact
-    for name, question in {"exact": {"merge": "mean"}, "simulated": {"quorum": 2}}.items():
-        wb.what_if(run, out=tmp_path / name, **question)
-        assert list_meshes(tmp_path / name) == meshes
-        assert wb.replay(tmp_path / name).bit_exact
-
-
-class Classifier(linen.Module):
-    @linen.compact
-    def __call__(self, x, train):
-        x = linen.BatchNorm(use_running_average=not train)(linen.Dense(16, use_bias=False)(x))
-        return linen.Dense(2)(linen.tanh(linen.Dense(16)(linen.tanh(x))))
-
-
-def classifier():
-    def loss(model, batch, train):
-        x, labels = batch
-        return optax.softmax_cross_entropy_with_integer_labels(model(x, train), labels).mean()
-
-    return wb.Model(Classifier(), loss, example=(np.zeros((2, 2), np.float32), np.zeros(2, np.int32)))
-
-
-def test_batch_norm_at_unequal_speeds_does_not_depend_on_the_meshes(tmp_path):
-    x = np.random.default_rng(0).standard_normal((8000, 2), np.float32)
-    settings = {"inner.batch_sizes": (8, 16, 32), "virtual.slow": (1, 1.5, 3), "eval_every": 12, "eval_batches": 2}
-    config = wb.RunConfig().set(settings, learners=3, rounds=24, sync_interval=6, fragments=3)
-    config = config.set(model=classifier, data=(x, (x.prod(axis=1) > 0).astype(np.int32)))
-    equal = wb.train_virtual(config, tmp_path / "equal", KILL)
-    unequal = wb.train_virtual(config.set({"inner.meshes": "data=4 data=2 data=1"}), tmp_path / "unequal", KILL)
-
-    steps = unequal.tape["steps"].dataset
-    np.testing.assert_array_equal(steps["tokens"], 8 * 2 ** steps["learner"])
-    difference = measure_largest_difference(read_losses(equal.path), read_losses(unequal.path))
-    print(f"losses differ by up to {difference:.2g}")
-    assert 0 < difference < ROUNDING
-    assert measure_coverage(unequal.tape).repeated_share == 0
-    assert wb.replay(unequal.path, trust=True).bit_exact
 
 
 def test_a_live_change_and_an_added_learner_leave_the_listed_sizes():

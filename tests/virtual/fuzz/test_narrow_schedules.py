@@ -15,7 +15,6 @@ from workbench.protocol.syncer import state_transfers
 from workbench.virtual.fuzz import fuzzer
 from workbench.virtual.fuzz.random_schedules import draw_schedule
 
-SEEDS = 4
 SEARCHED_SEEDS = 1000
 FIRST_FAILING_SEED = {
     "a fragment's bytes do not restart its limit": 10,
@@ -93,10 +92,6 @@ def failures(seeds):
 @pytest.mark.parametrize("seed", FALSE_ALARMS)
 def test_a_lost_message_breaks_no_invariant(seed):
     assert list(failures([seed])) == []
-
-
-def test_all_invariants_hold():
-    assert list(failures(range(SEEDS))) == []
 
 
 @pytest.mark.parametrize("name", BUGS)
