@@ -40,7 +40,7 @@ def test_every_accessor_gives_the_same_from_tape_and_tables(tape: xr.DataTree) -
     given: dict[str, dict[str, Any]] = {
         "merge_availability": {"config": CONFIG},
         "summary": {"config": CONFIG, "sizes": [2, 4, 6]},
-        "effective_period": {"sync_interval": CONFIG.sync_interval},
+        "effective_period": {"period": CONFIG.sync_interval},
     }
     assert tables_of(tape).sizes == [2, 4, 6]
     for name, function in ACCESSORS.items():

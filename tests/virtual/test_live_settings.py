@@ -6,6 +6,7 @@ import pytest
 
 from tests.messages import assert_mentions
 from tests.virtual.worlds import MS, SECOND, config_of, finished, of_kind, world_of
+from workbench.config.stored_keys import with_stored_keys
 from workbench.faults.kinds import Fault
 from workbench.protocol import actions as act
 from workbench.protocol.events import SettingsRequested
@@ -173,7 +174,7 @@ def test_an_invalid_live_change_is_refused_whole_and_recorded(values: dict[str, 
     assert_mentions(refused.reason, *parts)
     assert refused.detail["who"] == "somebody"
     assert refused.time_ns == AT_NS
-    assert repr(refused.detail["values"]) == repr(values)
+    assert repr(refused.detail["values"]) == repr(with_stored_keys(values))
     assert not of_kind(world, Kind.SETTING_CHANGED)
     assert {(r.reason, r.setting) for r in of_kind(world, Kind.MERGED)} == {("rda", 0)}
 
