@@ -57,6 +57,7 @@ ASKED_FOR = (
     "pages",
     "peer",
     "questions",
+    "orders",
     "rejoin",
     "runs",
     "soak",

@@ -264,3 +264,17 @@ def test_the_command_checks_its_question_first(trained: list[RunConfig], capsys:
     assert first["better"] == 0.003 and second["caveats"][0]["code"] == "failed_seeds"
     assert main(["sweep", "sweep.toml"]) == 0
     assert "2 of 2 diverged" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("key", "name", "values", "code"),
+    [("sync_interval", "H", [12, 24], "unequal_tokens"), ("inner.learning_rate", "lr", [0.003, 0.006], "grid_edge")],
+)
+def test_renamed_results_get_the_same_verdict(trained: Any, key: str, name: str, values: list[Any], code: str) -> None:
+    results = wb.sweep({key: values}, seeds=2)
+    expected = wb.verdict(results, key=key)
+    assert expected.key == key and code in dict(expected.caveats)
+    renamed = results.rename({key: name})
+    for runs in (renamed, wb.open_runs(renamed)):
+        answer = wb.verdict(runs, key=name)
+        assert (answer.key, answer.difference, answer.caveats) == (name, expected.difference, expected.caveats)

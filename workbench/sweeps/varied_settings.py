@@ -11,7 +11,7 @@ from workbench.analysis.compare.injected_faults import ADDED
 from workbench.analysis.compare.settings import NAMES_ONLY, SEEDS, find_differing_settings
 from workbench.analysis.run_sets.figures import RUN_RECORD, number
 from workbench.analysis.run_sets.grid import SEED
-from workbench.analysis.run_sets.labels import labels_of
+from workbench.analysis.run_sets.labels import labels_of, renamed_settings
 from workbench.analysis.run_sets.points import PARAMETER_COUNT
 from workbench.analysis.run_sets.records import RunRecord
 from workbench.analysis.run_sets.run_entries import decode_entry
@@ -54,7 +54,7 @@ def find_varied_settings(runs: xr.Dataset, key: str) -> tuple[VariedSetting, ...
         for name, values in _read_changes(arm, key):
             values_by_name.setdefault(name, {})[arm_name] = tuple(values)
 
-    values_by_name.pop(key, None)
+    values_by_name.pop(renamed_settings(runs).get(key, key), None)
     return tuple(
         VariedSetting(name=name, values=values, is_in_all=len(values) == len(arm_indices))
         for name, values in values_by_name.items()

@@ -2,9 +2,9 @@
 
 import pytest
 
+from tests.virtual.fuzz.failover import run_failover
 from workbench.protocol.syncer import unrecorded_steps
 from workbench.supervisor.lease import Lease
-from workbench.virtual.fuzz.failover import run_failover
 
 
 def check(seeds):

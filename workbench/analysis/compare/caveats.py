@@ -12,6 +12,7 @@ from workbench.analysis.compare.settings import SCRIPT_FILES, SEEDS
 from workbench.analysis.compare.side_tables import OF_LOSS, SideTables, measures_quality, read_lines
 from workbench.analysis.compare.tuning_caveats import check_swept_edge, check_tuning
 from workbench.analysis.run_sets.grid import DERIVED, INCIDENTAL, SWEPT
+from workbench.analysis.run_sets.labels import renamed_settings
 from workbench.analysis.run_sets.records import MISSING
 from workbench.analysis.run_sets.sweep_files import CHAOS
 from workbench.analysis.run_sets.task_scores import RESOLUTION
@@ -62,6 +63,9 @@ def check_varied_setting(sweep: xr.Dataset, variable: str, key: str, values: Map
     values : mapping
         The two compared values of the setting, by the names of their sides.
     """
+    if keys := renamed_settings(sweep):
+        sweep = sweep.rename(keys)
+        key = keys.get(key, key)
     sides = {name: sweep.sel({key: value}) for name, value in values.items()}
 
     caveats = list(check_no_effect(sides, variable, key))

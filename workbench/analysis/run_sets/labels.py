@@ -14,6 +14,8 @@ from workbench.utils.keys.redactor import KeyRedactor
 
 SPELLED_OUT = "spelled_out"
 """Attribute of a coordinate whose labels are short: the label of each value's whole text, as JSON."""
+SETTING = "setting"
+"""Attribute of a coordinate with the key of its setting, which stays if the user renames the coordinate."""
 
 
 def are_numbers(values: Sequence[Any]) -> bool:
@@ -59,8 +61,20 @@ def coordinate(key: str, values: Sequence[Any]) -> xr.Variable:
     """Return the dimension of a setting with these values."""
     labels = labels_of(key, values)
     attrs: dict[str, Any] = {}
+    if key in SETTINGS:
+        attrs[SETTING] = key
     if key in LEARNING_RATES and are_numbers(values):
         attrs["grid_edges"] = [min(values), max(values)]
     if any(str(label) != text_of(value) for label, value in zip(labels, values, strict=True)):
         attrs[SPELLED_OUT] = json.dumps(dict(zip(map(text_of, values), labels, strict=True)))
     return xr.Variable(key, list(labels), attrs)
+
+
+def renamed_settings(runs: xr.Dataset) -> dict[str, str]:
+    """Return the key of each coordinate that was renamed, as by ``runs.rename(sync_interval="H")``."""
+    names = {}
+    for name, labels in runs.coords.items():
+        key = labels.attrs.get(SETTING, labels.attrs.get("long_name"))  # studies from before 0.27 have only the latter
+        if isinstance(key, str) and key in SETTINGS and key not in runs and key not in runs.dims:
+            names[key] = str(name)
+    return {name: key for key, name in names.items()}

@@ -4,7 +4,6 @@
 - `fuzzer` runs such schedules, shrinks those that fail, and prints their traces.
 - `invariants` observes a run. It checks the machines' actions itself, and passes on what `journal_checks`, `liveness`,
   `checkpoint_age`, `transfer_limits`, `hung_steps` and `merge_gate` check.
-- `failover` has schedules of its own, in which a standby host takes over the run.
 
 The numbers of the invariants are those of docs/design/protocol.md. A failure's message begins with the number, if the
 check has one.

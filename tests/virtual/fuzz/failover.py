@@ -5,8 +5,7 @@ the former holder's world goes on with the learners that have not moved yet. So 
 all invariants of the fuzzer. Those of the mirror are checked here, at every write (docs/deploy/mirror.md, "A standby
 syncer").
 
-The simulation's own clock counts seconds, and those of the worlds ns. ``python -m pytest -m slow -k 5000_schedules``
-runs 5,000 schedules.
+The simulation's own clock counts seconds, and those of the worlds ns.
 """
 
 import random
