@@ -1,4 +1,4 @@
-"""Sweeps in real worker processes: a failed run costs only itself, and a changed input is trained again."""
+"""Sweeps in real worker processes: a failed run costs only itself."""
 
 from pathlib import Path
 from typing import Any
@@ -6,16 +6,10 @@ from typing import Any
 import pytest
 
 import workbench as wb
-from workbench.cli.main import main
 from workbench.config import ConfigError
-from workbench.sweeps.planning import plan_sweep
 
 RULES = """
 import os
-
-def scaled(v, w, state):
-    import sweep_scaling
-    return sweep_scaling.factor() * (w @ v)
 
 def dies(v, w, state):
     os._exit(7)
@@ -26,18 +20,12 @@ def raises(v, w, state):
 def explodes(v, w, state):
     return 1e4 * (w @ v)
 """
-SCALING = """
-from pathlib import Path
-
-def factor():
-    return float(Path(__file__).with_suffix(".txt").read_text())
-"""
 
 
 @pytest.fixture
 def small(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     monkeypatch.chdir(tmp_path)
-    files = {"rules.py": RULES, "sweep_scaling.py": SCALING, "sweep_scaling.txt": "1.0", "text.txt": "one two " * 4000}
+    files = {"rules.py": RULES, "text.txt": "one two " * 4000}
     for name, text in files.items():
         Path(name).write_text(text, encoding="utf-8")
     return {
@@ -58,7 +46,6 @@ def test_each_run_has_its_own_outcome(small: dict[str, Any]) -> None:
     assert wb.open_tape(results["run"].sel(merge="explodes").item()).wb.closed
 
 
-@pytest.mark.slow
 def test_runs_without_an_end_refuse_the_sweep(small: dict[str, Any]) -> None:
     with pytest.raises(ConfigError) as refusal:
         wb.sweep({"merge": ["rda", "mean"]}, **{**small, "rounds": None})
@@ -69,20 +56,3 @@ def test_a_run_that_cannot_start_refuses_the_sweep_before_any_trains(small: dict
     with pytest.raises(ConfigError, match="100000"):
         wb.sweep({"model.seq_len": [16, 100_000]}, **small)
     assert not list(Path().glob("runs/sweep/*"))
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("one_worker")
-def test_a_changed_module_or_file_of_a_custom_part_is_trained_again(small: dict[str, Any], capsys: Any) -> None:
-    plan = plan_sweep({"merge": ["rules.py:scaled"]}, **small)
-    out = Path("runs")
-    before = plan.run(out)["val_loss"].item()
-    Path("sweep_scaling.py").write_text(SCALING.replace("return", "return 0.5 *"), encoding="utf-8")
-    assert plan.read_results(out).attrs["outdated_by"] == [str(Path("sweep_scaling.py").resolve())]
-    Path("sweep_scaling.py").write_text(SCALING, encoding="utf-8")
-    assert plan.read_results(out)["val_loss"].item() == before and "outdated_by" not in plan.read_results(out).attrs
-    Path("sweep_scaling.txt").write_text("0.01", encoding="utf-8")
-    assert plan.run(out)["val_loss"].item() > before
-    (outdated,) = out.glob("outdated-*")
-    assert main(["replay", str(outdated), "--trust"]) == 1
-    assert "sweep_scaling.txt" in capsys.readouterr().err

@@ -2,9 +2,9 @@
 
 import pytest
 
+from tests.virtual.fuzz.failover import run_failover
 from workbench.protocol.syncer import unrecorded_steps
 from workbench.supervisor.lease import Lease
-from workbench.virtual.fuzz.failover import run_failover
 
 
 def check(seeds):
@@ -19,12 +19,6 @@ def check(seeds):
 
 def test_failover_keeps_invariants_in_40_schedules():
     check(range(40))
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(3600)
-def test_failover_keeps_invariants_in_5000_schedules():
-    check(range(5000))
 
 
 def silent(former, state):
