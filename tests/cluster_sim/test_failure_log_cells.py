@@ -195,7 +195,7 @@ def test_a_scenario_is_read_wherever_its_beginning_is_cut(tmp_path):
 @pytest.mark.parametrize("comment", ["", "# comment\n"])
 def test_names_of_nodes_that_are_equal_as_numbers_stay_apart(comment, read, caplog):
     rows = "".join(f"{node},0,60\n" for node in ("1.1", "1.10", "1", "01"))
-    assert read(f"{comment}node,start,end\n{rows}", unit="s").nodes == 4
+    assert len(set(read(f"{comment}node,start,end\n{rows}", unit="s").node)) == 4
     assert not caplog.records
 
 
