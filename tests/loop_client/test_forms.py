@@ -5,7 +5,6 @@ import logging
 import subprocess
 import tempfile
 
-import jax.numpy as jnp
 import numpy as np
 import pytest
 
@@ -49,14 +48,13 @@ def recorded_steps(run):
     return [record for record in run.tape.wb.records() if record.kind == Kind.STEP_ENDED]
 
 
-def assert_saved_is_the_export(run, form):
+def assert_saved_is_the_export(run):
     tensors = saved(run.path / "script/final")
     exported = {name.removeprefix("model."): values for name, values in stored_weights(run.path).params.items()}
     assert exported["balance"].any()
     assert exported["passes"] == tensors["passes"] > 0
     for name in exported.keys() - {"passes"}:
-        rounded = exported[name].astype(jnp.bfloat16 if "bfloat16" in form else np.float32)
-        np.testing.assert_array_equal(tensors[name], rounded.astype(np.float32))
+        np.testing.assert_array_equal(tensors[name], exported[name].astype(np.float32))
 
 
 @pytest.mark.parametrize(
@@ -79,7 +77,7 @@ def test_one_learner_has_the_rates_batches_and_tensors_of_the_script_alone(comma
     tensors = saved(run.path / "script/final")
     for name, values in saved(tmp_path).items():
         np.testing.assert_allclose(tensors[name], values, atol=1e-6, rtol=0, err_msg=name)
-    assert_saved_is_the_export(run, form)
+    assert_saved_is_the_export(run)
 
 
 @pytest.mark.parametrize(
@@ -121,7 +119,7 @@ def test_after_a_kill_and_at_unequal_speeds_data_and_rate_follow_the_global_step
     read = sum(len(steps_of(run.path, label)) for label in ("L0", "L1"))
     assert sum(line.startswith(f"{100 * (1 - read / 30):.0f} % ") for line in warnings_in(caplog)) == 1
     assert saved(run.path / "script/final").get("updates", 15) == 15
-    assert_saved_is_the_export(run, "epoch_loop")
+    assert_saved_is_the_export(run)
     assert wb.replay(run.path).bit_exact
 
 

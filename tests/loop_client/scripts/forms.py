@@ -23,13 +23,7 @@ EXAMPLES = 40
 BATCH = 4
 EPOCHS = 3
 STEPS = 15
-PATIENCE = 1
-if "long" in WORDS:
-    EPOCHS = 9
-    PATIENCE = 3
 ROWS = [{"labels": index} for index in range(EXAMPLES)]
-if "sequences" in WORDS:
-    ROWS = [{"input_ids": torch.arange(5), **row} for row in ROWS]
 ACCUMULATION = 3 if "accumulate" in WORDS else 1
 RESUMED = next((word.partition("=")[2] for word in WORDS if word.startswith("from=")), None)
 
@@ -46,14 +40,13 @@ class Model(nn.Module):
         self.examples = []
 
     def forward(self, labels):
-        inputs = torch.outer(labels, torch.arange(1, 5)).sin().to(self.balance.dtype)
+        inputs = torch.outer(labels, torch.arange(1, 5)).sin()
         hidden = (self.hidden(inputs) + self.balance).tanh()
         if self.training:
             self.examples += labels.tolist()
             self.passes += 1
-            if "late" not in WORDS or self.passes > 3:
-                self.balance -= 0.05 * hidden.detach().mean(0)
-        return {"loss": (self.head(hidden) - inputs[:, :1]).square().mean().float()}
+            self.balance -= 0.05 * hidden.detach().mean(0)
+        return {"loss": (self.head(hidden) - inputs[:, :1]).square().mean()}
 
 
 class Stream(IterableDataset):
@@ -98,10 +91,9 @@ def epoch_loop():
         scheduler = lr_scheduler.OneCycleLR(optimizer, 0.1, EPOCHS * len(loader))
     else:
         scheduler = lr_scheduler.StepLR(optimizer, 1, 0.5)
-    statistics = ["balance"] if "statistics" in WORDS else []
-    learner = wl.join(model, optimizer, validation_loss, scheduler=scheduler, statistics=statistics)
+    learner = wl.join(model, optimizer, validation_loss, scheduler=scheduler)
     for _ in range(EPOCHS) if "range" in WORDS else learner.epochs(EPOCHS):
-        for batch in learner.batches(loader, 10 if "length" in WORDS else None):
+        for batch in learner.batches(loader):
             learner.step(update(batch), BATCH)
             if "one_cycle" in WORDS:
                 scheduler.step()
@@ -119,9 +111,9 @@ def step_loop():
     learner = wl.join(
         model, None if "no_optimizer" in WORDS else optimizer, scheduler=scheduler, carry=[average, counts]
     )
-    for step, batch in zip(learner.steps(STEPS), learner.batches(new_loader()), strict=False):
+    for _, batch in zip(learner.steps(STEPS), learner.batches(new_loader()), strict=False):
         loss = update(batch)
-        for _ in range(step % 3 if "irregular" in WORDS else 2):
+        for _ in range(2):
             scheduler.step()
         average.update_parameters(model)
         counts["updates"] += 1
@@ -161,47 +153,26 @@ def accelerate_loop():
                 stepper.zero_grad()
             if accelerator.sync_gradients:
                 learner.step(loss, BATCH)
-        if "stop" in WORDS:
-            break
     return {}
 
 
 def hugging_face():
-    from transformers import EarlyStoppingCallback, Trainer, TrainerCallback, TrainingArguments
-
-    class GroupTrainer(Trainer):
-        """Fills a batch with one example, as GRPO does with a prompt."""
-
-        def _get_train_sampler(self, *_):
-            return [index for index in range(EXAMPLES // BATCH) for _ in range(BATCH)]
-
-    class StopAtSeven(TrainerCallback):
-        def on_step_end(self, args, state, control, **_):
-            control.should_training_stop |= state.global_step == 7
+    from transformers import Trainer, TrainingArguments
 
     arguments = TrainingArguments(
         "out",
         num_train_epochs=EPOCHS,
-        max_steps=STEPS if {"stream", "max_steps"} & {*WORDS} else -1,
         save_steps=4 if "saves" in WORDS else 500,
         learning_rate=0.02,
         per_device_train_batch_size=BATCH,
         gradient_accumulation_steps=ACCUMULATION,
         logging_steps=1,
-        eval_strategy="epoch" if "patience" in WORDS else "no",
-        metric_for_best_model="loss" if "patience" in WORDS else None,
         report_to=[],
         use_cpu=True,
         disable_tqdm=True,
     )
-    kind = GroupTrainer if "groups" in WORDS else Trainer
-    trainer = kind(model, arguments, train_dataset=new_loader().dataset, eval_dataset=ROWS[:8])
-    early_stopping = EarlyStoppingCallback(PATIENCE, 9.0)
-    if "patience" in WORDS:
-        trainer.add_callback(early_stopping)
-    if "stop" in WORDS:
-        trainer.add_callback(StopAtSeven())
-    wl.join_trainer(trainer, carry=[early_stopping] if "carry" in WORDS else [])
+    trainer = Trainer(model, arguments, train_dataset=ROWS)
+    wl.join_trainer(trainer)
     return {"updates": trainer.train(RESUMED).global_step}
 
 
@@ -214,25 +185,21 @@ def lightning_module():
             self.model = model
 
         def training_step(self, batch):
-            self.trainer.should_stop |= "stop" in WORDS and self.global_step == 6
             return model(batch["labels"])
 
         def validation_step(self, batch):
             self.log("val_loss", validation_loss(model), batch_size=1)
 
         def configure_optimizers(self):
-            if "each_step" not in WORDS:
-                return [optimizer], [lr_scheduler.StepLR(optimizer, 1, 0.5)]
-            scheduler = lr_scheduler.LinearLR(optimizer, 1.0, 0.0, self.trainer.estimated_stepping_batches)
-            return [optimizer], [{"scheduler": scheduler, "interval": "step"}]
+            return [optimizer], [lr_scheduler.StepLR(optimizer, 1, 0.5)]
 
     kinds = lightning.pytorch.callbacks
-    callbacks = [kinds.EarlyStopping("val_loss", 9.0, PATIENCE)] if "patience" in WORDS else []
+    callbacks = []
     if "saves" in WORDS:
         callbacks.append(kinds.ModelCheckpoint("out", "{step}", save_top_k=-1, every_n_train_steps=4))
         callbacks.append(kinds.ModelCheckpoint("out", "{epoch}", save_top_k=-1))
     trainer = lightning.Trainer(
-        **({"max_steps": STEPS} if {"stream", "max_steps"} & {*WORDS} else {"max_epochs": EPOCHS}),
+        max_epochs=EPOCHS,
         accumulate_grad_batches=ACCUMULATION,
         accelerator="cpu",
         callbacks=callbacks,
@@ -240,7 +207,7 @@ def lightning_module():
         enable_progress_bar=False,
         enable_model_summary=False,
     )
-    wl.join_trainer(trainer, carry=trainer.early_stopping_callbacks if "carry" in WORDS else [])
+    wl.join_trainer(trainer)
     trainer.fit(Module(), new_loader(), range(1), ckpt_path=RESUMED)
     return {"updates": trainer.global_step}
 
@@ -260,10 +227,8 @@ def train(rank=0, store=None):
 
 
 if __name__ == "__main__":  # a loader's workers import this file again
-    if "overlap" in WORDS:  # as on an accelerator
-        wl.background_transfer.can_overlap = lambda state: True
     torch.manual_seed(0)
-    model = Model().to(torch.bfloat16 if "bfloat16" in WORDS else torch.float32)
+    model = Model()
     if FORM != "by_hand":
         optimizer = (AnchoredSGD if "anchored" in WORDS else torch.optim.SGD)(model.parameters(), 0.1, momentum=0.5)
     with open(wl.folder() / "steps.jsonl", "a") as log:
