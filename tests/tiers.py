@@ -61,9 +61,11 @@ WITHOUT_CLUSTER = (
     "tests/test_find_python.py",
     "tests/test_installed.py",
     "tests/test_workbench.py",
+    "tests/training/devices/test_device_groups.py",
     "tests/training/devices/test_environment.py",
     "tests/training/devices/test_mesh.py",
     "tests/training/devices/test_process_setup.py",
+    "tests/training/devices/test_threads.py",
     "tests/views/test_cards.py",
 )
 """Tests with the fixture ``real_processes`` that start other interpreters, but no run in real time."""

@@ -1,11 +1,17 @@
-"""The BOS token follows a published model's tokenizer."""
+"""The BOS token follows a published model's tokenizer, in training, in sampling and in an export."""
+
+import json
 
 import pytest
+from tokenizers import Tokenizer
 
+import workbench as wb
 from tests.datasets.corpora import tokens_in, write
-from tests.datasets.word_corpora import BOS, EOS, jsonl, published_model, texts, word_ids
+from tests.datasets.word_corpora import BOS, EOS, TINY, jsonl, published_model, texts, word_ids
+from workbench.cli.main import main
 from workbench.config import ConfigError, load
 from workbench.datasets import open_text
+from workbench.inference import sampling
 
 IDS = word_ids(50)
 
@@ -56,3 +62,24 @@ def test_an_unknown_token_is_refused(corpus, tmp_path):
     with pytest.raises(ConfigError) as refusal:
         stream_of(load(model=write(tmp_path / "model", published_model()), data={"path": corpus, "bos_token": "<b>"}))
     assert refusal.value.key == "data.bos_token"
+
+
+def test_prompts_begin_as_the_training_documents(corpus, tmp_path, monkeypatch):
+    files = published_model("<s> $A </s>")
+    settings = json.loads(files["tokenizer_config.json"]) | {"add_bos_token": True}
+    model = write(tmp_path / "model", files | {"tokenizer_config.json": json.dumps(settings).encode()})
+    run = tmp_path / "run"
+    out = tmp_path / "out"
+    config = load(sets=[TINY], model=model, data=corpus)
+    wb.train_virtual(config, run)
+    assert wb.replay(run).report.bit_exact
+    assert stream_of(load(model=run, data=corpus)) == stream_of(config)
+
+    prompts = []
+    monkeypatch.setattr(sampling, "generate", lambda model, params, start, *_: prompts.append(start) or [])
+    wb.sample(run, "w5 w6")
+    assert prompts == [[BOS, 5, 6]]
+
+    assert main(["export", str(run), "--format", "hf", "--out", str(out)]) == 0
+    assert Tokenizer.from_file(str(out / "tokenizer.json")).encode("w5 w6").ids == [BOS, 5, 6]
+    assert json.loads((out / "tokenizer_config.json").read_bytes()).get("add_bos_token", True) is True

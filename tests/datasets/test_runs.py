@@ -1,12 +1,18 @@
-"""Runs on a corpus: epochs of shards, and the text of the example tape."""
+"""Runs on a corpus: epochs, and replay, resume and what-if after its cache and tokenizer are gone."""
 
+import gzip
+import json
+import os
+import shutil
 from pathlib import Path
 
 import numpy as np
+import pytest
 
 import workbench as wb
-from tests.datasets.corpora import VOCAB, config_of
-from workbench.config import load
+from tests.datasets.corpora import DOCUMENTS, JSONL, VOCAB, config_of, encode, write
+from workbench.cli.main import main
+from workbench.config import ConfigError, load
 from workbench.config.derived import loss_unit
 from workbench.datasets import open_text
 from workbench.datasets.prepare import prepare_data
@@ -17,6 +23,37 @@ SMALL = (
     "model.heads=2 "
     f"model.kv_heads=1 model.mlp=8 model.seq_len=16 model.vocab={VOCAB} checkpoint_every=4"
 )
+
+
+def test_a_run_outlives_its_cache_its_tokenizer_and_the_place_of_its_corpus(
+    tmp_path: Path, tokenizer: Path, cache: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    corpus = write(tmp_path / "corpus", {"train.jsonl.gz": gzip.compress(JSONL), "val.jsonl": JSONL})
+    run = tmp_path / "run"
+    copy = shutil.copy(tokenizer, tmp_path)
+    flags = ["--data", f"{corpus}/*", "--tokenizer", copy, "--until", "epochs=1", "--set", SMALL]
+    assert main(["train", "--clock", "virtual", *flags, "--out", str(run), "--json"]) == 0
+    summary = json.loads(capsys.readouterr().out)
+    tokens = len(encode(tokenizer, DOCUMENTS))
+    assert tokens <= summary["tokens_processed"] <= tokens + 2 * 128
+    assert summary["epochs"] == summary["tokens_processed"] / tokens
+    assert summary["val_loss_last"] < summary["val_loss_first"]
+
+    shutil.rmtree(cache)
+    os.remove(copy)
+    assert main(["what-if", str(run), "--set", "global_batch=12", "--out", str(tmp_path / "child")]) == 0
+    assert wb.replay(next((tmp_path / "child").rglob("config.toml")).parent).report.bit_exact
+    moved = corpus.rename(tmp_path / "moved")
+    assert wb.replay(run, data=list(moved.iterdir())).report.bit_exact
+    shutil.rmtree(cache)
+    shutil.rmtree(run / "tape")
+    os.truncate(run / "journal", (run / "journal").stat().st_size * 3 // 4)
+    assert main(["resume", str(run), "--checkpoint", "1", "--data", *map(str, moved.iterdir())]) == 0
+    assert wb.replay(run).report.bit_exact
+
+    (moved / "train.jsonl.gz").write_bytes(gzip.compress(JSONL.replace(b"199", b"198")))
+    with pytest.raises(ConfigError, match=r"train\.jsonl\.gz"):
+        wb.replay(run)
 
 
 def test_shards_resolve_epochs_and_the_unit(tmp_path: Path) -> None:

@@ -12,11 +12,13 @@ from flax.traverse_util import flatten_dict
 from safetensors.numpy import load_file
 
 import workbench as wb
-from tests.reference_libraries import needs_reference, tensorboard_scalars
+from tests.models import tiny_gpt2
+from tests.reference_libraries import needs_reference, tensorboard_scalars, transformers_outputs
 from workbench.cli.main import main
 from workbench.config import load
 from workbench.inference.loading import byte_tokenizer
 from workbench.models.building import initial_values
+from workbench.models.generation import logits_fn
 from workbench.virtual.results import TrainedRun
 from workbench.virtual.resume import resume_virtual
 
@@ -113,6 +115,21 @@ def test_sampling_follows_its_seed_beyond_the_context(run: TrainedRun, capsys: A
     assert text == wb.sample(run.path, PROMPT, seed=1) != wb.sample(run.path, PROMPT, seed=2)
     for flags in (["--prompt", "x" * 25], ["--temperature", "nan"], ["--checkpoint", "9"], ["--tokenizer", "other"]):
         assert main(["sample", str(run.path), *flags]) == 2
+
+
+@pytest.mark.usefixtures("real_processes")
+@needs_reference
+def test_transformers_agrees_on_logits_and_greedy_text(run: TrainedRun, tmp_path: Path) -> None:
+    runs = [run, train(tmp_path / "tuned", model=str(tiny_gpt2.make(tmp_path / "gpt2")))]
+    exports = [wb.export(trained.path, "hf", tmp_path / f"hf-{index}") for index, trained in enumerate(runs)]
+    outputs = transformers_outputs(exports, PROMPT)
+    assert [output["class"] for output in outputs] == ["LlamaForCausalLM", "GPT2LMHeadModel"]
+    assert outputs[0]["ids"] == list(PROMPT.encode())
+    for trained, expected in zip(runs, outputs, strict=True):
+        weights = wb.load_weights(trained.path)
+        logits = logits_fn(weights.config.model)(weights.params, np.array([expected["ids"]]))
+        np.testing.assert_allclose(logits[0], expected["logits"], atol=1e-4)
+        assert wb.sample(trained.path, PROMPT, max_new_tokens=8, temperature=0) == expected["greedy"]
 
 
 @pytest.mark.usefixtures("real_processes")

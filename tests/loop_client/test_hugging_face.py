@@ -6,6 +6,8 @@ import numpy as np
 import pytest
 
 from tests.loop_client.fake_run import (
+    LOOPS,
+    assert_a_joiner_goes_on_as_its_peer,
     require_package,
     started,
     write_script,
@@ -40,6 +42,16 @@ REGRESSION = """
 @pytest.fixture(scope="module", autouse=True)
 def accelerate(real_processes):
     require_package(PYTHON, "accelerate")
+
+
+def test_a_joiner_goes_on_as_its_peer(tmp_path, forked_python):
+    script = (LOOPS / "train_hf.py", "--save", tmp_path / "out")
+    with started(*script, python=forked_python) as peer, started(*script, python=forked_python) as joiner:
+        assert peer.joined["tied"] == {"lm_head.weight": "model.embed_tokens.weight"}
+        assert_a_joiner_goes_on_as_its_peer(peer, joiner)
+        loss = peer.ask("evaluate", seed=0).head["loss"]
+        peer.ask("finish")
+        assert peer.output()[1].splitlines()[-1] == f"validation loss {loss:.4f}"
 
 
 def test_a_run_of_the_first_revision_chooses_examples_rate_and_end(tmp_path, forked_python):

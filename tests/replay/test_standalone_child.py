@@ -7,6 +7,7 @@ import pytest
 
 import workbench as wb
 from tests.engine.real_runs import tiny
+from tests.models import tiny_gpt2
 from workbench.config.hf.pretrained import facts_of
 from workbench.config.load import load
 
@@ -51,3 +52,10 @@ def test_its_what_if_stands_alone_too(child, change, tmp_path):
     wb.what_if(copy, change, out=tmp_path / "answer")
     shutil.rmtree(copy)
     assert wb.replay(tmp_path / "answer").report.bit_exact
+
+
+def test_a_gpt2_keeps_its_sizes(tmp_path):
+    published = load(**SHORT, model=str(tiny_gpt2.make(tmp_path / "gpt2")), **{"model.seq_len": 8})
+    path, _ = orphan(tmp_path, published)
+    assert wb.replay(path).report.bit_exact
+    assert wb.export(path, "hf", tmp_path / "exported").is_dir()

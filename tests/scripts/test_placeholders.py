@@ -1,9 +1,12 @@
 """``{batch:N}`` and ``{steps}`` in a script's command, and the data-parallel arm that they give it."""
 
+import json
 import re
+import subprocess
 import sys
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 import workbench as wb
@@ -15,6 +18,7 @@ from workbench.engine.remote.handshake import claims_of, first_difference
 from workbench.replay.what_if.changes import resolve_changes
 from workbench.sweeps.conditions import under_conditions
 from workbench.sweeps.planning import plan_sweep
+from workbench.training.script.environment import script_environment
 from workbench.training.script.length import with_steps
 from workbench.training.script.placeholder_trials import TrialOutcome, check_batch
 
@@ -28,6 +32,10 @@ def refused_key(function, *args, **kwargs):
         function(*args, **kwargs)
     assert refusal.value.code == "conflict"
     return refusal.value.key
+
+
+def final_of(folder):
+    return json.loads(Path(folder, "final.json").read_text(encoding="utf-8"))
 
 
 def test_other_braces_stay_text():
@@ -77,6 +85,25 @@ def test_steps_follow_the_outages_of_each_arm():
     assert (
         len(plan_sweep("paper/failures", script=COMMAND[:3], seeds=1).list_warnings()) == len(plan.list_warnings()) + 1
     )
+
+
+def test_the_data_parallel_arm_is_the_script_alone_with_the_validation_set_of_all_arms(tmp_path, one_worker):
+    study = {"seeds": 1, "tune": False, "total_steps": 12, "cluster": "none", "budget": "tokens", **SMALL}
+    results = wb.sweep("paper/failures", script=COMMAND, out=tmp_path / "study", **study)
+    assert results["tokens"].values.ravel().tolist() == [48, 48]
+    assert {"validation_sets", "schedule_stages"}.isdisjoint(dict(wb.verdict(results).caveats))
+
+    decoupled, joint = map(Path, results["run"].values.ravel())
+    subprocess.run(
+        [*SCRIPT, "--batch_size=4", "--validation_size=2"], cwd=tmp_path, env=script_environment(1), check=True
+    )
+    alone = final_of(tmp_path)
+    in_run = final_of(joint / "script" / "final")
+    np.testing.assert_allclose(in_run["weight"], alone["weight"], atol=1e-6)
+    assert results["val_loss"].values[1, 0] == pytest.approx(alone["loss"], rel=1e-5) != in_run["loss"]
+    assert wb.replay(joint).bit_exact
+    baseline = wb.baseline(decoupled)
+    assert (baseline.rounds, baseline.script.batch_scale, baseline.script.steps) == (12, 2, 12)
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,7 @@
 """bf16, rematerialisation, scan, donation, split embeddings and the chunked loss, against the plain step."""
 
+import functools
+
 import jax
 import numpy as np
 import optax
@@ -20,6 +22,7 @@ from workbench.training.tensors.initial_weights import fragmentation_of
 BATCH = np.random.default_rng(0).integers(0, 256, (4, 9))
 
 
+@functools.cache
 def loss_and_grads(**model):
     config = config_of(DECODER | model).model
     (loss, _), grads = jax.jit(jax.value_and_grad(measured_loss(config), has_aux=True))(
@@ -28,11 +31,20 @@ def loss_and_grads(**model):
     return float(loss), np.concatenate([np.ravel(leaf) for leaf in jax.tree.leaves(grads)])
 
 
-def test_gradients_are_those_of_the_released_step_within_rounding():
-    loss, grads = loss_and_grads(kind="decoder", remat=True)
-    plain_loss, plain_grads = loss_and_grads(kind="decoder", numerics=1)
-    assert loss == pytest.approx(plain_loss, rel=1e-6) and grads.dtype == np.float32
-    assert np.linalg.norm(grads - plain_grads) / np.linalg.norm(plain_grads) < 1e-5
+@pytest.mark.parametrize(
+    ("kind", "model", "least", "most"),
+    [
+        ("decoder", {"remat": True}, 0, 1e-5),
+        ("moe", {"remat": True, "scan": "always"}, 0, 1e-5),
+        ("decoder", {"dtype": "bf16", "scan": "always"}, 1e-3, 1e-1),
+    ],
+    ids=["remat", "scanned experts", "bf16"],
+)
+def test_gradients_are_those_of_the_released_step_within_rounding(kind, model, least, most):
+    loss, grads = loss_and_grads(kind=kind, **model)
+    plain_loss, plain_grads = loss_and_grads(kind=kind, numerics=1)
+    assert loss == pytest.approx(plain_loss, rel=most / 10) and grads.dtype == np.float32
+    assert least <= np.linalg.norm(grads - plain_grads) / np.linalg.norm(plain_grads) < most
 
 
 def test_the_chunked_loss_is_that_of_optax(monkeypatch):
