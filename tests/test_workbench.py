@@ -74,3 +74,11 @@ def test_every_analysis_is_a_method_with_its_docstring() -> None:
 
     for name in set(analysis.__all__) - {"ACCESSORS"}:
         assert vars(TapeAnalyses)[name].__doc__ == getattr(analysis, name).__doc__
+
+
+def test_an_editor_completes_the_methods_of_a_tape() -> None:
+    import jedi
+
+    code = "import workbench as wb\nwb.open_tape('run').wb.stalen"
+    script = jedi.Script(code, environment=jedi.InterpreterEnvironment())
+    assert {"staleness", "staleness_over_time"} <= {completion.name for completion in script.complete()}

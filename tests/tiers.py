@@ -49,6 +49,7 @@ WITHOUT_CLUSTER = (
     "tests/docs/test_site.py",
     "tests/engine/test_device_routes.py::test_every_process_of_a_route_gets_its_device[rocm-virtual]",
     "tests/exporters",
+    "tests/guest/test_devices.py",
     "tests/host",
     "tests/loop_client/test_forms.py",
     "tests/loop_client/test_hugging_face.py",

@@ -1,4 +1,5 @@
 import json
+import math
 import os
 import re
 import subprocess
@@ -15,6 +16,7 @@ from tests.distribution import JAX_FAMILY, ROOT, requirements
 from workbench.cli import dependencies, doctor, trial_step
 from workbench.cli.doctor import CHECKS, Diagnostic
 from workbench.cli.main import explain_error, main
+from workbench.config import load
 
 pytestmark = pytest.mark.usefixtures("real_processes")  # the doctor makes its trial step in another interpreter
 
@@ -164,3 +166,15 @@ def test_uncompiled_packages_are_noticed(monkeypatch: pytest.MonkeyPatch, tmp_pa
     [finding] = doctor.check_bytecode(Path())
     assert finding.value == "missing"
     assert finding.type_this.endswith(str(tmp_path))
+
+
+def test_the_compiler_says_what_a_learner_needs() -> None:
+    config = load("tiny-4").set({"model.layers": 1, "model.width": 16, "model.mlp": 32})
+    assert 0.0001 < float(doctor.diagnose_step_memory(config).value.partition(" GB")[0]) < 0.1
+
+
+def test_the_step_lowers_the_loss_of_an_untrained_model():
+    finding = trial_step.try_training_step()
+    before, after = map(float, re.findall(r"\d+\.\d+", finding.value))
+    assert not finding.broken
+    assert after < before == pytest.approx(math.log(256), rel=0.15)

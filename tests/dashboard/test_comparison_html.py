@@ -13,7 +13,7 @@ from tests.analysis.runs import CONFIG, rec
 from tests.analysis.tapes import taped
 from tests.messages import assert_mentions
 from workbench.cli.main import main
-from workbench.dashboard.compare.tables import LinkedRuns, settings_html
+from workbench.dashboard.compare.tables import LinkedRuns, figures_html, settings_html
 from workbench.dashboard.study.figures import FigureChoice, comparison_figures
 from workbench.faults.scenario import format_scenario
 from workbench.protocol.records import Kind
@@ -164,3 +164,24 @@ def test_faults_in_words_keep_whatever_differs() -> None:
     assert "0.75" in second and "[[" not in second
     assert_mentions(contrast_faults("faults.scenario", ["", "[[link]]\nlearners = [2]\ndelay_s = 0.4"])[1], "L2", "0.4")
     assert len(set(contrast_faults("faults.chaos", ["", "mtbi=20s", "mtbi=20s,down=9s"]))) == 3
+
+
+def test_page_and_card_draw_the_tokens_that_a_run_of_half_the_pace_loses(tmp_path: Path) -> None:
+    losses = 6 * 0.98 ** np.arange(21)
+    runs = linked(made(tmp_path / "fast", (losses**2 / 6).tolist()), made(tmp_path / "slow", losses.tolist(), quorum=2))
+    drawn = figures_of(runs)["savings"].renderers[-1].data_source.data
+    slow_tokens = 100 * np.log(drawn["target_loss"] / 6) / np.log(0.98)
+    assert drawn["tokens_saved"] == pytest.approx(-slow_tokens / 2, rel=0.02)
+    assert runs.comparison._repr_html_().count("<img") == 1
+
+
+def test_runs_of_a_sweep_are_named_without_letters_or_digests(tmp_path: Path) -> None:
+    paths = [
+        run(tmp_path / f"merge-{rule}_seed-{seed}_5afeb47016a6068{seed}", 2.0 + seed, CONFIG.set(seed=seed, merge=rule))
+        for rule in ("rda", "mean")
+        for seed in (0, 1)
+    ]
+    runs = linked(*paths)
+    assert runs.labels == ["rda, seed 0", "rda, seed 1", "mean, seed 0", "mean, seed 1"]
+    assert linked(paths[0], paths[0]).labels == ["merge-rda_seed-0 (run 1)", "merge-rda_seed-0 (run 2)"]
+    assert not re.search(r"5afeb|\b[A-D]\b", f"{settings_html(runs)} {figures_html(runs)} {runs.finding}")

@@ -8,8 +8,11 @@ import time
 import pytest
 
 import workbench as wb
-from tests.engine.real_runs import tiny
+from tests.engine.real_runs import kill_everything, tiny, until
+from workbench.dashboard import site as sites
 from workbench.dashboard.alerts import EndWatch
+from workbench.dashboard.auth import new_access
+from workbench.dashboard.folders import RunDirectories
 from workbench.virtual.results import RunLost
 
 
@@ -61,3 +64,20 @@ def test_a_run_in_virtual_time_that_stalled(tmp_path):
     assert ended.value.outcome == "stalled"
     written_now(run / "journal")
     assert kinds(watch, run) == ["failed"]
+
+
+@pytest.mark.usefixtures("real_processes")
+def test_a_killed_run_reaches_the_command(tmp_path, monkeypatch):
+    monkeypatch.setattr(sites, "GUARD_EVERY_S", 0.1)
+    alerts = []
+    monkeypatch.setattr(sites, "notify", lambda target, name, alert: alerts.append((name, alert.kind)))
+    site = sites.Site(RunDirectories([tmp_path]), new_access())
+    try:
+        with wb.launch(tiny(2), tmp_path / "run") as run:
+            run.wait(1)
+            site.guard("a command")
+            until(lambda: bool(site._watchers), "the server has seen the run")
+            kill_everything(run)
+        until(lambda: (f"{tmp_path.name}/run", "died") in alerts, "the alert is sent")
+    finally:
+        site.close()

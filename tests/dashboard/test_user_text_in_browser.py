@@ -1,5 +1,6 @@
-"""Markup in a user's text stays text on pages and in exports."""
+"""Markup in a user's text stays text on pages and in exports; and such a run can be renamed and deleted."""
 
+import csv
 import json
 import shutil
 from collections.abc import Iterator
@@ -12,8 +13,9 @@ import pytest
 import workbench as wb
 from tests.dashboard.serving import Served
 from tests.dashboard.tabs import Tab
-from tests.engine.real_runs import tiny
+from tests.engine.real_runs import tiny, until
 from workbench.cli.main import main
+from workbench.tape.notes import write_note
 from workbench.virtual.results import RunLost
 from workbench.virtual.train import train_virtual
 
@@ -84,3 +86,41 @@ def test_markup_stays_text(pages: Served, browser: Any, runs: Path, pictures: Pa
     page.get_by_text(f"{FAILED}-csv.zip").wait_for()
     assert "<img src=x" not in download(tab, "share:").read_text(encoding="utf-8")
     tab.close(pages.port)  # an image would have failed to load, which is an error in the console
+
+
+def test_a_run_is_annotated_renamed_and_deleted(pages: Served, browser: Any, runs: Path, pictures: Path | None) -> None:
+    tab = Tab(browser)
+    note = f"={MARKUP} #<u>"
+    page = tab.page
+    page.goto(pages.url(pages.control))
+    page.get_by_label("filter the runs").fill("injected")
+    tab.run_row(f"{runs.name}/{FORK}").get_by_text("finished").wait_for()
+    tab.picture(pictures, "runs")
+    page.locator(".count", has_text="4 of").wait_for()
+    for order in ("ascending", "descending"):  # a tick must mean the run of its row, in any order
+        page.locator(".tabulator-col[tabulator-field=run]").click()
+        page.locator(f"[aria-sort={order}]").wait_for()
+    tab.run_row(f"{runs.name}/{FORK}").get_by_role("checkbox").click()
+    page.get_by_role("button", name="name and note").click()
+    tab.field("name", FORK)
+    tab.filter_runs(FORK)
+    page.get_by_label("name", exact=True).fill(f"{FORK}2")
+    page.get_by_label("note", exact=True).fill(note)
+    page.get_by_role("button", name="save").click()
+    tab.run_row(f"{runs.name}/{FORK}2").get_by_text(note).wait_for()
+    (row,) = csv.DictReader(download(tab, "CSV:").read_text(encoding="utf-8-sig").splitlines())
+    assert (row["note"], row["merge"]) == (f"'{note}", "mean")
+    assert float(row["val_loss"]) == pytest.approx(float(wb.open_tape(runs / f"{FORK}2")["evals"]["loss"][-1]))
+    write_note(runs / f"{FORK}2", "from another tab")
+    tab.run_row(f"{runs.name}/{FORK}2").get_by_text("from another tab").wait_for()
+    notebook = runs / f"{FORK}2" / "<b class=injected>.ipynb"
+    notebook.write_text("mine")
+    page.get_by_role("button", name="delete", exact=True).click()
+    page.get_by_role("button", name="yes, delete 1 run").wait_for()
+    page.get_by_text(notebook.name).wait_for()
+    assert (runs / f"{FORK}2").exists() and page.locator(".injected").count() == 0
+    page.get_by_role("button", name="yes, delete 1 run").click()
+    page.locator(".count", has_text="0 of").wait_for()
+    until(lambda: list(notebook.parent.iterdir()) == [notebook], "all that the run wrote is deleted")
+    assert (runs / FIRST).exists()
+    tab.close(pages.port)

@@ -20,7 +20,7 @@ from tests.messages import assert_mentions
 from workbench.cli.main import explain_error
 from workbench.config import ConfigError
 from workbench.engine import control
-from workbench.engine.launch import Run, launch
+from workbench.engine.launch import Run, attach, launch
 from workbench.engine.resume import resume
 from workbench.protocol.records import EVALUATOR, Kind
 from workbench.replay.exact import replay
@@ -28,7 +28,7 @@ from workbench.replay.machines import rerun_machines
 from workbench.tape import open_tape
 from workbench.tape.checkpoints.resume_point import resumable
 from workbench.tape.journal.file import read_journal
-from workbench.tape.run_folder import held
+from workbench.tape.run_folder import RunFolder, held
 from workbench.training.checkpoints.checkpoint_files import read_manifest, read_part
 
 pytestmark = pytest.mark.usefixtures("real_processes")
@@ -211,3 +211,21 @@ def test_a_deleted_working_directory_gives_a_one_line_error(tmp_path: Path) -> N
     assert done.returncode == 2
     (line,) = done.stderr.splitlines()
     assert_mentions(line, "workbench: ", "current folder", "(cd)")
+
+
+def test_of_two_resumes_at_once_one_goes_on_and_the_other_says_so(killed: Path, tmp_path: Path) -> None:
+    path = Path(shutil.copytree(killed, tmp_path / "run"))
+    words = [sys.executable, "-m", "workbench", "resume", str(path)]
+    pipe = subprocess.PIPE
+    both = [subprocess.Popen(words, stdout=pipe, stderr=pipe, text=True) for _ in range(2)]
+    until(lambda: any(process.poll() is not None for process in both), "one of the two is turned away")
+    loser, winner = both if both[0].poll() is not None else both[::-1]
+    stderr = loser.communicate()[1]
+    assert loser.returncode == 2 and stderr.count("\n") == 1, stderr
+    until(lambda: held(RunFolder(path).supervisor_lock) and (path / "control.json").exists(), "the other listens")
+    run = attach(path)
+    further(run, 5)
+    run.stop()
+    stderr = winner.communicate(timeout=GUARD_S)[1]
+    assert winner.returncode == 0, stderr
+    check_closed(path)

@@ -1,13 +1,14 @@
-"""Data parallel on real processes, against the elastic method and a plain loop of optax."""
+"""Methods on real processes: against other ways to compute them, and through a kill and a resume."""
 
 import jax
 import numpy as np
 import optax
 import pytest
 
-from tests.engine.real_runs import GUARD_S, Journal, of_kind, tiny
+from tests.engine.real_runs import GUARD_S, Journal, kill_everything, of_kind, tiny, until
 from workbench.datasets import open_text
 from workbench.engine.launch import launch
+from workbench.engine.resume import resume
 from workbench.protocol.records import Kind
 from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
@@ -56,3 +57,33 @@ def test_data_parallel_merges_rarely_and_equals_the_elastic_method_and_optax(tmp
         distance = max(np.abs(params[name] - reference[name]).max() for name in params)
         print(distance)
         assert distance < 1e-4
+
+
+def test_a_kill_and_a_resume_of_an_asynchronous_method_replay_bit_for_bit(tmp_path):
+    path = tmp_path / "run"
+    journal = Journal(path)
+    with launch(tiny(learners=2).set(method="async_local_sgd"), path) as run:
+        run.wait(rounds=5, timeout_s=GUARD_S)
+        run.kill(1, down_s=0.1)
+        until(lambda: journal.has_merged(1, Kind.LEARNER_JOINED, 2.0), "the victim is merged again")
+        checkpoint = run.checkpoint()
+        kill_everything(run)
+    lost_at = len(journal.records())
+    with resume(path, checkpoint=checkpoint) as run:
+        until(lambda: len(of_kind(journal.records()[lost_at:], Kind.MERGED)) > 5, "it merges again")
+    assert run.outcome() == (0, "")
+    report = replay(path)
+    assert report.bit_exact, report.first_difference
+    assert rerun_machines(path).equal
+
+
+def test_streaming_diloco_ends_with_the_weights_of_virtual_time(tmp_path):
+    config = tiny(learners=2, rounds=12).set({"machine.threads": 1}, method="streaming_diloco")
+    with launch(config, tmp_path / "real") as run:
+        run.wait(timeout_s=GUARD_S)
+    merges = of_kind(Journal(run.path).records(), Kind.MERGED)
+    assert [merge.detail["steps_captured"] for merge in merges] == [[t, t] for t in range(2, 26, 2)]
+    assert replay(run.path).bit_exact
+    assert rerun_machines(run.path).equal
+    train_virtual(config.set({"virtual.slow": (1.0, 1.7)}), tmp_path / "virtual")
+    np.testing.assert_equal(stored_weights(run.path).params, stored_weights(tmp_path / "virtual").params)

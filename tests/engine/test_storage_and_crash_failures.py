@@ -16,6 +16,7 @@ import pytest
 from tests.engine.real_runs import GUARD_S, is_alive, of_kind, records_of, tiny, until
 from workbench.analysis.metrics.incidents import storage_waits
 from workbench.analysis.tables import tables_of
+from workbench.datasets.stdlib import store_stdlib
 from workbench.engine import control
 from workbench.engine.launch import Run, launch
 from workbench.engine.run import RunEnded
@@ -105,3 +106,45 @@ def test_a_run_whose_folder_is_taken_away_ends(tmp_path: Path) -> None:
         began = time.monotonic()
         until(lambda: not run.running and not any(is_alive(pid) for pid in pids), "nothing of it is left")
     print(f"nothing was left {time.monotonic() - began:.1f} s after the folder")
+
+
+BROKEN_RECORDER = """
+import builtins
+import sys
+
+_import = builtins.__import__
+
+
+def _fail(*arguments, **named):
+    raise RuntimeError("this cannot be done, says the test")
+
+
+def _watching(*arguments, **named):
+    module = _import(*arguments, **named)
+    if recorder := getattr(sys.modules.get("workbench.tape.recorder"), "Recorder", None):
+        recorder.__init__ = _fail
+    return module
+
+
+builtins.__import__ = _watching
+"""
+"""A sitecustomize with which no recorder of a run can start."""
+
+
+def test_a_disk_that_is_full_from_the_start_is_one_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The tape cannot be laid either: that is not tried again and again."""
+    (tmp_path / "sitecustomize.py").write_text(BROKEN_RECORDER)
+    monkeypatch.setenv("PYTHONPATH", os.pathsep.join([str(tmp_path), str(ROOT)]))
+    path = tmp_path / "run"
+    store_stdlib(tmp_path)  # fills the cache, from which the run links its corpus without writing it
+    own = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (15_000, own[1]))
+    try:
+        run = launch(tiny(2), path)
+        with pytest.raises(RunEnded, match=f"no room for {path}") as ended:
+            run.wait(timeout_s=GUARD_S)
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, own)
+    assert ended.value.code == 3
+    log = path / "logs" / "recorder.log"
+    assert not log.exists() or log.read_text().count("Traceback") <= 2

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 import zmq
 
-from tests.engine.real_runs import until
+from tests.engine.real_runs import GUARD_S, records_of, tiny, until
+from workbench.engine.launch import launch
 from workbench.engine.runtime_folder import RuntimeFolder
 from workbench.engine.telemetry import (
     BATCH_EVERY_S,
@@ -241,3 +242,32 @@ def test_frames_that_are_no_batch_are_counted_not_raised(folder: Path) -> None:
 def test_iterating_ends_with_the_run(folder: Path, sender: TelemetrySender, clock: Clock) -> None:
     with Telemetry(folder, lambda: False) as telemetry:
         assert list(telemetry) == []
+
+
+@pytest.mark.not_quick
+@pytest.mark.usefixtures("real_processes")
+def test_a_subscriber_of_a_real_run_sees_the_journal_and_outlives_the_syncer(tmp_path: Path) -> None:
+    with launch(tiny(learners=2), tmp_path / "run") as run, run.telemetry() as telemetry:
+        run.wait(rounds=4, timeout_s=GUARD_S)
+        batches = taken(telemetry, lambda received: sum(len(batch.records) for batch in received) > 100)
+        assert telemetry.missed == 0
+        run.kill("syncer", down_s=0.01)
+        batches += taken(telemetry, lambda received: telemetry.missed > 0)
+        batches += taken(telemetry, lambda received: any(batch.status for batch in received))
+        run.set(grace_gamma=0.5)
+        run.stop()
+        batches += list(telemetry)
+    journal = records_of(tmp_path / "run")
+    start = batches[0].first
+    at = start
+    for batch in batches:
+        at += batch.missed
+        assert batch.first == at
+        assert batch.records == journal[at : at + len(batch.records)]
+        at += len(batch.records)
+    assert at == len(journal), "the last record came"
+    shown = {record.kind for batch in batches for record in batch.records}
+    assert {Kind.STEP_ENDED, Kind.MERGED, Kind.SETTING_CHANGED, Kind.RUN_ENDED} <= shown
+    run_status = next(batch.status for batch in reversed(batches) if batch.status)
+    assert run_status["merges"] > 3 and set(run_status["learners"]) == {"0", "1"}
+    print(f"{at - start} records, not shown: {telemetry.missed}")

@@ -1,16 +1,25 @@
 """The wall clock of the machine may jump: it decides nothing in a run, and stands in no time of its tape."""
 
 import ast
+import os
 import shutil
 import struct
 import subprocess
 import sys
+import time
+from collections import defaultdict
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
 
 import workbench
-from tests.engine.real_runs import GUARD_S
+from tests.engine.real_runs import GUARD_S, of_kind, records_of, tiny
+from workbench.engine.launch import launch
+from workbench.protocol.records import Kind
+from workbench.replay.exact import replay
+from workbench.replay.machines import rerun_machines
+from workbench.tape import open_tape
 
 PACKAGE = Path(workbench.__file__).parent
 WALL = {
@@ -43,6 +52,7 @@ READERS = {
     "training/script/program.py": "which checkpoints a script wrote during its run, for a warning",
 }
 """Modules that read the wall clock, and what for: no other may, and none of them for what decides in a run."""
+HOUR_S = 3600
 
 
 def test_only_listed_modules_read_the_wall_clock() -> None:
@@ -99,3 +109,38 @@ def test_a_tape_is_laid_anew_if_no_commit_can_follow_the_last(clock: Path, tmp_p
     done = subprocess.run(words, capture_output=True, text=True, timeout=GUARD_S, check=False)
     assert done.returncode == 0, done.stderr
     assert done.stdout.split() == ["True", "False", "True"], "the same tape, but where the clock was set back"
+
+
+def set_clock(clock: Path, seconds: int) -> None:
+    """Set the wall clock by so many seconds, in all processes at once."""
+    with clock.open("r+b") as file:
+        os.pwrite(file.fileno(), struct.pack("<q", seconds), 0)
+
+
+def test_a_run_goes_on_through_a_clock_that_is_set_back_and_forward(clock: Path, tmp_path: Path) -> None:
+    path = tmp_path / "run"
+    began = time.monotonic()
+    # a busy machine is no silent learner
+    with launch(tiny(2, checkpoint_every=10, heartbeat_limit_s=60.0), path) as run:
+        for seconds in (0, -HOUR_S, 24 * HOUR_S):
+            set_clock(clock, seconds)
+            run.wait(rounds=run.status()["merges"] + 20, timeout_s=GUARD_S)
+        assert run.status()["phase"] == "running"
+    took = time.monotonic() - began
+    assert run.outcome() == (0, "")
+    records = records_of(path)
+    assert not of_kind(records, Kind.QUORUM_LOST)
+    assert {r.reason for r in of_kind(records, Kind.CHECKPOINT_ABANDONED)} <= {"run_ended"}
+    assert all(r.value < HOUR_S / 10 for r in of_kind(records, Kind.SELF_STOPPED)), "as long as it really stood still"
+    assert {r.reason for r in of_kind(records, Kind.LEARNER_LOST)} <= {"left", "ended"}
+    assert {r.reason for r in of_kind(records, Kind.PROCESS_ENDED)} == {"exit 0"}
+    times = defaultdict(list)
+    for record in records:
+        times[record.process].append(record.time_ns)
+    assert all(a <= b for of_one in times.values() for a, b in pairwise(of_one)), "times of a process never go back"
+    assert min(r.time_ns for r in records) >= 0 and max(r.time_ns for r in records) < took * 1e9
+    tape = open_tape(path)
+    assert tape.wb.closed and tape["events"].sizes["event"] == len(records)
+    assert tape.wb.records() == records
+    assert replay(path).bit_exact
+    assert rerun_machines(path).equal

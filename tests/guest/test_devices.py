@@ -1,21 +1,40 @@
 """A call chooses devices, threads and kernels for its own work, and the caller's code gets what it would have got."""
 
+import json
 import os
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from types import SimpleNamespace
 
 import jax
 import numpy as np
 import pytest
+from jax._src import compiler
 
 import workbench as wb
+from tests import fake_accelerators
 from tests.engine.real_runs import tiny
 from workbench.analysis import evaluation
 from workbench.host.accelerators import CUDA, Accelerator
 from workbench.training.batches.custom_data import CustomLoader
 from workbench.training.devices import guest_setup, process_setup
-from workbench.training.devices.environment import fingerprint
+from workbench.training.devices.environment import DETERMINISTIC, fingerprint
 from workbench.utils.call_scope import call_scope, work_devices
+
+DEMO_TAPE = Path(__file__).parents[2] / "data/demo-tape"
+NOTEBOOK = """
+import json, sys
+import jax
+import workbench as wb
+
+session = wb.replay(sys.argv[1], upto=1)
+session.weights(0)
+result = jax.jit(lambda x: x + 1)(1.0)
+assert result.device == jax.devices()[0]
+print(json.dumps(session.report.environment))  # the rest is replayed beside the caller's backend
+"""
 
 
 @pytest.fixture
@@ -90,3 +109,41 @@ def test_unequal_gpus_are_found_in_the_callers_order_of_devices(monkeypatch):
     chosen = [guest_setup._choose_accelerators({"CUDA_VISIBLE_DEVICES": gpu.id}) for gpu in gpus]
     assert chosen == [(devices[1],), (devices[0],), (devices[2],)]
     assert not guest_setup._is_needed_at_start("CUDA_DEVICE_ORDER", "PCI_BUS_ID")
+
+
+@pytest.mark.usefixtures("real_processes")
+def test_the_users_jit_gets_the_accelerators_after_the_example_was_replayed(tmp_path):
+    fake_accelerators.make_host(tmp_path, "tpu", 2)
+    environment = fake_accelerators.environment_of(tmp_path)
+    del environment["PJRT_NPROC"]
+    output = subprocess.check_output([sys.executable, "-c", NOTEBOOK, DEMO_TAPE], cwd=tmp_path, env=environment)
+
+    *of_replay, of_user = fake_accelerators.backends_of(tmp_path)
+    assert {backend["platform"] for backend in of_replay} == {"cpu"}
+    assert of_user.keys() <= {"process", "platform", "TPU_SKIP_MDS_QUERY"}  # JAX sets this variable at its import
+    assert of_user["platform"] == "tpu"
+    assert [line for line in json.loads(output) if "device_kind" in line or "nproc" in line] == []
+
+
+def test_only_our_programs_get_deterministic_gpu_kernels(config, tmp_path, monkeypatch):
+    options_of_program = {}
+    compile_program = compiler.compile_or_get_cached
+
+    def note_options(backend, module, devices, options, *rest):
+        options_of_program[module.operation.attributes["sym_name"].value] = dict(options.env_option_overrides)
+        return compile_program(backend, module, devices, options, *rest)
+
+    def users_function(x):
+        return x + 1
+
+    monkeypatch.setattr(compiler, "compile_or_get_cached", note_options)
+    monkeypatch.setattr(jax, "default_backend", lambda: "gpu")
+    monkeypatch.setattr(guest_setup, "holds_accelerator", lambda: True)
+    monkeypatch.setattr(process_setup, "process_variables", lambda *_, **__: {"XLA_FLAGS": DETERMINISTIC})
+    run = wb.train_virtual(config, tmp_path / "run")
+    jax.jit(users_function)(1.0)
+
+    assert run.tape.attrs["fingerprint"]["xla_flags"] == DETERMINISTIC
+    deterministic = {name for name, options in options_of_program.items() if options.get("xla_gpu_deterministic_ops")}
+    assert deterministic == {"jit__init", "jit_inner_step", "jit_loss"}
+    assert options_of_program["jit_users_function"] == {}

@@ -10,7 +10,7 @@ import holoviews as hv
 import numpy as np
 import pytest
 import xarray as xr
-from bokeh.models import BasicTickFormatter, ColorBar, NumeralTickFormatter
+from bokeh.models import BasicTickFormatter, ColorBar, NumeralTickFormatter, Plot
 from bokeh.models.renderers import GlyphRenderer
 from matplotlib.figure import Figure
 
@@ -301,3 +301,14 @@ def test_matplotlib_axes_are_refused_with_a_call_that_takes_them() -> None:
     advised_call = str(refusal.value).rpartition("as in ")[2]
     points = eval(advised_call, {"tape": open_tape(DEMO), "ax": ax})
     assert points.axes is ax and points.get_offsets()[:, 1].min() == open_tape(DEMO).wb.efficiency()["loss"].min()
+
+
+@pytest.mark.parametrize("name", [*FIGURES, "training_curves"])
+def test_figures_are_drawn_on_canvas(name: str) -> None:
+    panels = drawn(getattr(views, name)(faulty())).select({"type": Plot})
+    assert {panel.output_backend for panel in panels} == {"canvas"}
+
+
+@pytest.mark.parametrize("name", FIGURES)
+def test_a_hundred_thousand_steps_stay_few_points(name: str) -> None:
+    assert points(drawn(getattr(views, name)(long()))) <= 12_000

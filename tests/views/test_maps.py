@@ -6,13 +6,26 @@ import holoviews as hv
 import numpy as np
 import pytest
 import xarray as xr
+from markupsafe import escape
 
 import workbench as wb
+from workbench.analysis.run_sets import example_maps
+from workbench.dashboard.auth import new_access
+from workbench.dashboard.folders import RunDirectories
+from workbench.dashboard.session import Session
+from workbench.dashboard.site import Site
+from workbench.dashboard.start.welcome import maps_pane
+from workbench.dashboard.study.figures import FigureChoice, study_figures
+from workbench.dashboard.study.finding import find_studies, study_named
+from workbench.dashboard.study.page import StudyView
+from workbench.dashboard.urls import STUDY, PageAddress
 from workbench.reporting.finding import INEQUALITIES, PROVISOS
 from workbench.sweeps.maps import judge_map
 from workbench.views.map_answer import find_notable_regime, find_notable_row, state_map_answer
+from workbench.views.sources import plain_name
 
 SAMPLE = Path(__file__).parents[1] / "released" / "formats" / "study-1.nc"
+ODD = "<img src=x>$$$a$$ {b}"
 
 
 @pytest.fixture(scope="module")
@@ -89,3 +102,30 @@ def test_the_answer_is_qualified_if_any_regime_is():
     high = high._replace(finding=high.finding._replace(proviso="too_short", unfair=("unequal_tokens",)))
     answer = state_map_answer(study._replace(regimes=[low, high]))
     assert PROVISOS["too_short"] in answer and INEQUALITIES["unequal_tokens"] in answer
+
+
+def test_pages_show_each_regime_with_its_faults_and_labels_as_text(runs, tmp_path, monkeypatch):
+    odd = runs.isel(merge=[0, 1], corruption=[0, 2]).assign_coords(merge=["a", ODD], corruption=["none", ODD])
+    odd.assign_attrs(question=ODD, description=ODD).to_netcdf(tmp_path / "odd.nc")
+    monkeypatch.setattr(example_maps, "MAPS", tmp_path)
+    site = Site(RunDirectories([tmp_path]), new_access())
+    session = Session(site, "view", "", PageAddress(STUDY))
+    try:
+        assert [study.name for study in find_studies(site, [])] == [f"{tmp_path.name}/odd.nc"]
+        view = StudyView(session, study_named(site, "map:odd"))
+        view._read(has_begun=False)
+        page = view._answers_html(view._results, is_running=False, is_complete=True)
+    finally:
+        site.close()
+    offer = maps_pane(session).object
+    assert escape(session.link(STUDY, "map:odd")) in offer and escape(ODD) in offer
+    shared = wb.views.share(wb.example_map("odd"), tmp_path / "odd.html").read_text(encoding="utf-8")
+    for text in (page, shared):
+        assert "<img src=x" not in text and escape(ODD) in text
+        assert text.count("<dt>corruption: ") == 2 and text.count('data-code="untuned"') == 1
+        assert "scale of L3 by -3" in text
+    figures = study_figures(odd.isel(corruption=0), FigureChoice(over="merge"))
+    assert plain_name(ODD) in figures["differences"].title.text
+    assert "$$" not in plain_name(ODD)
+    with pytest.raises(wb.ConfigError, match="odd"):
+        wb.example_map("../odd")

@@ -11,11 +11,17 @@ from markupsafe import Markup
 import workbench as wb
 from tests.analysis.runs import CONFIG, began, rec, simulated
 from tests.analysis.tapes import taped
+from tests.importers.dialects import EVENTS_MAP, events, write
 from tests.tapes import DEMO
 from workbench.cli.main import main
+from workbench.errors import ConfigError
+from workbench.importers.api import import_logs
+from workbench.importers.field_map import map_of
 from workbench.protocol.records import SUPERVISOR, Kind, process_of
 from workbench.tape.notes import write_note
 from workbench.views.sharing import run_file
+from workbench.virtual.results import RunFailed
+from workbench.virtual.train import train_virtual
 
 
 @pytest.fixture
@@ -106,3 +112,39 @@ def test_a_wrong_request_writes_nothing(tmp_path, monkeypatch, words):
     Path("taken.html").write_text("mine", encoding="utf-8")
     assert main(["share", str(DEMO), *words]) == 2
     assert [path.read_text(encoding="utf-8") for path in tmp_path.iterdir()] == ["mine"]
+
+
+def test_a_diverged_run(config, tmp_path):
+    with pytest.raises(RunFailed):
+        train_virtual(
+            config.set({"inner.learning_rate": 1000.0, "inner.lr_schedule": "constant"}, rounds=60), tmp_path / "run"
+        )
+    assert state_in(wb.views.share(tmp_path / "run", tmp_path / "run.html")) == "diverged"
+
+
+def test_an_imported_run(tmp_path):
+    run = import_logs([write(tmp_path / "log.jsonl", events())], map_of(EVENTS_MAP), tmp_path / "run")
+    path = wb.views.share(run.path, tmp_path / "run.html")
+    assert state_in(path) == "imported" and len(timeline_in(path)["merges"]["t"]) == run.syncs
+    assert tmp_path.name not in path.read_text(encoding="utf-8")
+
+
+def test_a_sweep_has_its_verdict_with_every_caveat(config, tmp_path):
+    folder = tmp_path / "rules"
+    for rule in ("mean", "rda"):
+        for seed in (0, 1):
+            train_virtual(config.set(merge=rule, seed=seed), folder / f"{rule}-{seed}")
+    path = tmp_path / "rules.html"
+    assert main(["share", str(folder), "--out", str(path)]) == 0
+    text = path.read_text(encoding="utf-8")
+    verdict = wb.verdict(folder)
+    assert verdict.finding.claim in text and verdict.finding.basis in text
+    assert (
+        re.findall(r'class="caveat" data-code="(\w+)"', text)
+        == [caveat.code for caveat in verdict.finding.caveats]
+        != []
+    )
+    assert texts_in(path, 'role="tab"') == ["merge = mean", "merge = rda"]
+    assert text.count("<figure>") == 3 and tmp_path.name not in text
+    with pytest.raises(ConfigError, match="for one run"):
+        wb.views.share(folder, tmp_path / "part.html", merges=(1, 2))

@@ -1,5 +1,6 @@
 """Figures saved through matplotlib have the data, colours and labels of the interactive ones."""
 
+import io
 from pathlib import Path
 
 import holoviews as hv
@@ -7,11 +8,13 @@ import numpy as np
 import pytest
 import xarray as xr
 from matplotlib.text import Text
+from PIL import Image, ImageColor
 
 from tests.views.runs import faulty, nothing
 from tests.views.test_svg_and_gif import texts
 from workbench import ConfigError, views
 from workbench.views import static
+from workbench.views.palette import GREEN
 
 
 @pytest.mark.parametrize("name", ["swimlanes", "loss"])
@@ -77,3 +80,10 @@ def test_long_row_labels_do_not_push_a_title_out_of_its_panel(columns: int, monk
         for extent in (title.get_window_extent(), ax.xaxis.label.get_window_extent()):
             assert canvas.bbox.count_contains(extent.corners()) == 4
             assert extent.x1 < (column + 1) * canvas.bbox.width / columns
+
+
+def test_an_area_has_the_colour_of_its_legend() -> None:
+    image = Image.open(io.BytesIO(static.render(views.goodput(faulty(), width=600, height=300), "png", dpi=96)))
+    assert image.size == (600, 300)
+    expected = 0.85 * np.array(ImageColor.getrgb(GREEN)) + 0.15 * 255
+    assert (np.abs(np.asarray(image.convert("RGB")) - expected).max(-1) < 8).mean() > 0.15

@@ -1,6 +1,8 @@
 """A mirrored run outlives two syncers: one is suspended past its lease, the next is lost with its disk."""
 
 import json
+import os
+import signal
 import time
 from types import SimpleNamespace
 
@@ -10,7 +12,7 @@ import workbench as wb
 from tests.engine.mirror.mirror_helpers import MirroredRun
 from tests.engine.real_runs import of_kind, until
 from tests.messages import assert_mentions
-from tests.object_stores import object_store, objects
+from tests.object_stores import FolderStore, object_store, objects
 from workbench.cli.main import main
 from workbench.protocol.records import Kind, learner_of
 from workbench.replay.machines import rerun_machines
@@ -151,3 +153,21 @@ def test_a_url_that_holds_a_run_is_refused_before_training(story, tmp_path, caps
     assert main(["train", "--mirror", story.url, "--out", str(tmp_path / "run")]) == 2
     (line,) = capsys.readouterr().err.splitlines()
     assert "another run" in line and not (tmp_path / "run").exists()
+
+
+def test_a_syncer_that_is_evicted_hands_over_its_last_merge_through_a_folder(tmp_path):
+    url = FolderStore(tmp_path).url("evicted")
+    with MirroredRun(tmp_path, url, 600.0) as run:
+        run.start_learners()
+        until_checkpoint(run.primary)
+        standby = run.standby("standby")
+        until(lambda: standing_by(standby), "it stands by")
+        os.kill(run.primary.pids()[0], signal.SIGTERM)
+        standby.merge_more(6)
+        wb.attach(standby.folder).stop()
+        assert [command.ended() for command in (run.primary.command, standby.command, *run.learners)] == [0] * 4
+    tape = wb.open_tape(url)
+    starts = of_kind(tape.wb.records(), Kind.SYNCER_STARTED)
+    assert [(start.reason, start.epoch) for start in starts] == [("new", 0), ("resume", 0)]
+    assert tape.wb.summary()["tokens_rolled_back"] == 0 and "log/0000000000" in objects(url)
+    assert wb.replay(url).report.bit_exact and rerun_machines(tape).equal

@@ -1,18 +1,29 @@
 """The evaluator beside a run that is faster: requests wait, the oldest give way, and the last merge is evaluated."""
 
+import contextlib
+import io
+from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import pytest
 
-from tests.engine.real_runs import tiny
+from tests.engine.real_runs import GUARD_S, of_kind, records_of, tiny, until
+from tests.messages import assert_mentions
+from workbench.analysis.reports import REPORTS
+from workbench.analysis.run_summary import summary
+from workbench.engine.launch import launch
 from workbench.engine.learner.evaluations import LearnerEvaluations
 from workbench.engine.processes.evaluation_backlog import COPIED_BYTES_MAX, WAIT_MAX_S, EvaluationBacklog
 from workbench.engine.supervisor.coordinators import EvaluationCoordinator
 from workbench.protocol.learner.state import LearnerCheckpoint, new_state
+from workbench.protocol.records import Kind
 from workbench.protocol.settings import fixed_settings_of, learner_settings_of
 from workbench.supervisor.events import EvaluationStatus, ManagedProcess
+from workbench.tape import open_tape
+
+EVERY = 5
 
 
 class Fleet(SimpleNamespace):
@@ -193,3 +204,57 @@ def test_a_learner_evaluates_for_a_tenth_of_its_time_and_survives_an_error() -> 
     failure, success = evaluations.answers
     assert "ZeroDivisionError" in failure["evaluation_failed"]
     assert success == {"evaluated": 5}
+
+
+class Slow(NamedTuple):
+    """A run, and what was printed while its settings changed."""
+
+    path: Path
+    stderr_lines: list[str]
+
+
+@pytest.fixture(scope="module")
+def slow(tmp_path_factory: pytest.TempPathFactory, real_processes: None) -> Slow:
+    """A run whose evaluations take longer than many merges; settings changed on the way, then stopped."""
+    path = tmp_path_factory.mktemp("runs") / "slow"
+    config = tiny(2, eval_every=EVERY, eval_batches=500)
+    with launch(config, path) as run:
+        until(lambda: run.status()["val_loss"] is not None, "the first evaluation is there")
+        run.wait(rounds=run.status()["merges"] + 4 * EVERY, timeout_s=GUARD_S)
+        with contextlib.redirect_stderr(io.StringIO()) as stderr:
+            assert run.set(grace_s=0.1) == 1
+            assert run.set(who="night shift", quorum=2) == 2
+        run.stop()
+    return Slow(path, stderr.getvalue().splitlines())
+
+
+@pytest.mark.not_quick
+def test_a_slow_evaluator_ends_with_the_last_merge_and_skips_none_in_silence(slow: Slow) -> None:
+    records = records_of(slow.path)
+    evals = of_kind(records, Kind.EVALUATED)
+    merges = [record.steps for record in evals]
+    total = len(of_kind(records, Kind.MERGED))
+    print("evaluations after", merges, "of", total, "merges, each", [f"{r.detail['seconds']:.1f} s" for r in evals])
+    assert merges[0] == 0 and merges[-1] == total, "round 0 first, the last merge last, also after a stop"
+    assert merges == sorted(set(merges))
+    assert [sum(record.detail["versions"]) for record in evals] == merges, "each names the versions that it is of"
+    tape = open_tape(slow.path)
+    assert np.asarray(tape["evals"].dataset["versions"]).sum(1).tolist() == merges
+    metrics = summary(tape)
+    assert (metrics["val_loss_first"], metrics["val_loss_last"]) == (evals[0].value, evals[-1].value)
+    assert REPORTS["validation"](tape)["curve"]["merges"] == merges
+    lacking = [due for due in range(0, total, EVERY) if not set(range(due, min(due + EVERY, total))) & set(merges)]
+    assert REPORTS["validation"](tape)["skipped"] == lacking
+    merged_s = np.r_[0, tape["merges"]["time_s"].values]
+    np.testing.assert_allclose(tape["evals"]["time_s"], merged_s[merges])
+
+
+@pytest.mark.not_quick
+def test_changes_say_who_asked_and_what_has_no_effect(slow: Slow) -> None:
+    changed = of_kind(records_of(slow.path), Kind.SETTING_CHANGED)
+    assert [(r.detail["who"], r.detail["values"]) for r in changed] == [
+        ("python", {"grace_s": 0.1}),
+        ("night shift", {"quorum": 2}),
+    ]
+    (note,) = slow.stderr_lines
+    assert_mentions(note, "workbench: grace_s ", "no effect", "grace = adaptive")
