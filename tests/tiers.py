@@ -48,6 +48,7 @@ WITHOUT_CLUSTER = (
     "tests/engine/test_device_routes.py::test_every_process_of_a_route_gets_its_device[rocm-virtual]",
     "tests/effects/test_killed_effect.py",
     "tests/exporters",
+    "tests/guest/test_devices.py",
     "tests/host",
     "tests/loop_client/test_forms.py",
     "tests/loop_client/test_hugging_face.py",
