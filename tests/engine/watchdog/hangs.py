@@ -1,4 +1,4 @@
-"""What the watchdog of a run did."""
+"""The hangs that the watchdog of a run has found."""
 
 from pathlib import Path
 
