@@ -178,6 +178,16 @@ def test_a_study_that_was_saved_with_stored_keys_opens_with_the_documented_ones(
     assert "period" in saved.dims
 
 
+def test_a_study_with_both_spellings_of_a_key_is_one_setting_or_refused():
+    saved = xr.load_dataset(SAMPLES / "study-1-stored-keys.nc")
+    assert wb.verdict(saved.assign_coords(sync_interval=saved["period"])).headline == wb.verdict(saved).headline
+
+    losses = [study[["val_loss"]] for study in (saved.isel(seed=[0]), wb.open_runs(saved).isel(seed=[1]))]
+    with pytest.raises(wb.ConfigError) as refusal:
+        wb.verdict(xr.concat(losses, "seed"))
+    assert (refusal.value.code, refusal.value.key) == ("no_study", "sync_interval")
+
+
 def test_a_pickled_configuration_with_stored_keys_keeps_its_values_and_its_choices():
     config = pickle.loads((SAMPLES / "config-0.26.pickle").read_bytes())
     assert (config.method, config.sync_interval, config.model.seq_len) == ("local_sgd", 4, 32)

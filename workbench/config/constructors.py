@@ -5,9 +5,10 @@
 
 import dataclasses
 import functools
+from collections.abc import Callable
 from typing import Any
 
-from workbench.config.stored_keys import documented_key
+from workbench.config.stored_keys import documented_key, stored_key, with_stored_names
 
 
 class GivenKeysRecord:
@@ -22,16 +23,24 @@ class GivenKeysRecord:
     _KEY_PREFIX = ""
 
     def __getstate__(self) -> dict[str, Any]:
-        return {**vars(self), "_given_keys": self._given_keys}
+        """Return the state under stored keys, since the digest of a custom part may cover it."""
+        keys = self._rename_keys(self._given_keys, stored_key)
+        return {**with_stored_names(type(self), vars(self)), "_given_keys": keys}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
-        keys = state.pop("_given_keys", None)
-        if state.pop("_is_clip_given", None):  # in the pickles of earlier releases, which also have the stored keys
-            keys = {"max_grad_norm"}
-        if keys is not None:
-            keys = frozenset(documented_key(self._KEY_PREFIX + key).removeprefix(self._KEY_PREFIX) for key in keys)
+        keys = self._rename_keys(state.pop("_given_keys", None), documented_key)
+        if state.pop("_is_clip_given", None):  # in the pickles of earlier releases
+            keys = frozenset({"max_grad_norm"})
         record_given_keys(self, keys)
-        vars(self).update(state)
+        vars(self).update({self._rename_key(name, documented_key): value for name, value in state.items()})
+
+    def _rename_key(self, name: str, rename: Callable[[str], str]) -> str:
+        return rename(self._KEY_PREFIX + name).removeprefix(self._KEY_PREFIX)
+
+    def _rename_keys(self, names: frozenset[str] | None, rename: Callable[[str], str]) -> frozenset[str] | None:
+        if names is None:
+            return None
+        return frozenset(self._rename_key(name, rename) for name in names)
 
 
 def record_given_keys(config: GivenKeysRecord, keys: frozenset[str] | None) -> None:

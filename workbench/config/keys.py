@@ -109,7 +109,11 @@ def with_options(values: Mapping[str, Any], present: Callable[[str], str]) -> di
                 code="unknown_key",
                 key=key,
             )
-        part = registry.read_part(merged.get(slot) or present(slot))
+        chosen = merged.get(slot) or present(slot)
+        if not chosen:
+            line = f"{slot} is not set, so it has no option {option!r}; give it a function with one"
+            raise ConfigError(line, code="unknown_key", key=key)
+        part = registry.read_part(chosen)
         merged[slot] = str(part.changed({option: values[key]}))
     return merged
 

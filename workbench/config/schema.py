@@ -36,7 +36,7 @@ from workbench.config.groups import (
 from workbench.config.keywords import RunKeywords, collect_run_settings
 from workbench.config.length import NO_LIMIT, RunLength
 from workbench.config.presets import warn_of_unused_preset
-from workbench.config.stored_keys import accept_stored_names, with_documented_keys
+from workbench.config.stored_keys import accept_stored_names, with_documented_keys, with_stored_keys
 from workbench.errors import ConfigError
 
 WITH_MOMENTUM = ("nesterov", "momentum_lookahead", "heavy_ball")
@@ -446,9 +446,14 @@ class RunConfig(GivenKeysRecord):
             if "rounds" not in self._given_keys and RunLength.of(self).has_budget:
                 object.__setattr__(self, "rounds", NO_LIMIT)
 
+    def __getstate__(self) -> dict[str, Any]:
+        state = super().__getstate__()
+        if self.chosen_method is not None:
+            state["chosen_method"] = self.chosen_method.rename_keys(with_stored_keys)
+        return state
+
     def __setstate__(self, state: dict[str, Any]) -> None:
-        # Earlier releases had no method and no script, and pickled the stored keys.
-        state = {"chosen_method": None, "script": ScriptConfig(), **with_documented_keys(state)}
+        state = {"chosen_method": None, "script": ScriptConfig(), **state}  # earlier releases had neither
         if state["chosen_method"] is not None:
             state["chosen_method"] = state["chosen_method"].rename_keys(with_documented_keys)
         super().__setstate__(state)

@@ -35,6 +35,8 @@ STORED_KEYS: Mapping[str, str] = {
     "virtual.packet_loss": "virtual.loss",
 }
 _DOCUMENTED_KEYS = {stored: key for key, stored in STORED_KEYS.items()}
+_STORED_NAMES = "_stored_names"
+"""Attribute of a class of settings: the stored name of each field that has one."""
 
 
 def stored_key(key: str) -> str:
@@ -66,6 +68,12 @@ def with_documented_keys[T](values: Mapping[str, T]) -> dict[str, T]:
     return {documented_key(key): value for key, value in values.items()}
 
 
+def with_stored_names[T](cls: type, values: Mapping[str, T]) -> dict[str, T]:
+    """Return the fields of any dataclass by name; those of a class of settings by their stored names."""
+    stored_names = vars(cls).get(_STORED_NAMES, {})
+    return {stored_names.get(name, name): value for name, value in values.items()}
+
+
 class _OtherName:
     """Attribute for a field that an instance holds under its other name."""
 
@@ -95,6 +103,7 @@ def accept_stored_names[ConfigT](group: str = "") -> Callable[[type[ConfigT]], t
             default = getattr(cls, name)
             setattr(cls, name, _OtherName(stored_name, default))
             setattr(cls, stored_name, _OtherName(name, default))
+        setattr(cls, _STORED_NAMES, {name: stored_name for stored_name, name in field_names.items()})
         init = cls.__init__
         all_names = {field.name for field in dataclasses.fields(cls)}  # type: ignore[arg-type]
 

@@ -51,6 +51,7 @@ from workbench.config.length.budgets import check_length
 from workbench.config.methods import COUNTED_KEYS, METHODS, is_whole, method_of
 from workbench.config.script_trust import command_digest
 from workbench.config.sizes import ModelSizes
+from workbench.config.stored_keys import stored_key
 from workbench.config.toml_text import settings_toml
 from workbench.config.typed_settings import TYPED, read_settings
 from workbench.errors import ConfigError
@@ -355,14 +356,15 @@ def _refuse_overlaps_of_points(along: SweepAxis, arms: Mapping[str, SweepArm], s
 
 
 def file_name(cell: SweepCell) -> str:
-    """Return the name of a cell for a folder.
+    """Return the name of a cell for a folder. It has stored keys, since outdated runs are found by this name.
 
     Examples
     --------
     >>> file_name(SweepCell((0, 1), "merge = rda, inner.learning_rate = 0.001", RunConfig(seed=1)))
     'merge-rda_inner.rate-0.001_seed-1'
     """
-    text = cell.name.replace(", ", "_").replace(" = ", "-")
+    text = re.sub(r"[\w.]+(?= = )", lambda key: stored_key(key[0]), cell.name)
+    text = text.replace(", ", "_").replace(" = ", "-")
     return re.sub(r"[^\w.-]+", "-", f"{text[:80]}_seed-{cell.config.seed}").lstrip("_")
 
 

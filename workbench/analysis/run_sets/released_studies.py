@@ -17,6 +17,7 @@ from workbench.analysis.run_sets.run_entries import decode_entry, list_texts
 from workbench.analysis.run_sets.sweep_files import ALONG, TUNED
 from workbench.analysis.run_sets.tuning_error import ABOUT, TUNING_ERROR, estimate_tuning_error
 from workbench.config.stored_keys import documented_key
+from workbench.errors import ConfigError
 
 _TRIAL_LOSS = f"{TRIAL} val_loss"
 _TEXTS_WITH_KEYS = ("untuned", "at_edge", "no_effect")
@@ -38,6 +39,17 @@ def _with_documented_keys(study: xr.Dataset) -> xr.Dataset:
     for name in map(str, study.data_vars):
         if name.startswith(TUNED):
             names[name] = TUNED + documented_key(name.removeprefix(TUNED))
+    names = {name: new_name for name, new_name in names.items() if new_name != name}
+    for name, new_name in names.items():
+        if new_name in study.dims and name in study.dims:
+            raise ConfigError(
+                f"these runs have both dimensions {name} and {new_name}, which are one setting; open the study that "
+                "an earlier release saved with wb.open_runs before you join it with another",
+                code="no_study",
+                key=new_name,
+            )
+    copies = [new_name for new_name in names.values() if new_name in study.coords and new_name not in study.dims]
+    study = study.drop_vars(copies)  # labels that the user has added under the documented key
     study = study.rename({name: new_name for name, new_name in names.items() if new_name not in study.variables})
 
     if SWEPT in study.attrs:

@@ -11,6 +11,7 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from workbench.config.custom_code.variable_keys import TextWriter
+from workbench.config.stored_keys import with_stored_names
 from workbench.errors import ConfigError
 from workbench.host.jax_internals import is_initializer
 from workbench.utils.signatures import read_signature
@@ -92,7 +93,7 @@ def _find_dataclass_call(instance: Any) -> Recipe | None:
         read_signature(type(instance).__init__).bind(None, **keywords)
     except TypeError:  # it has a constructor of its own, as a layer of Equinox has
         return None
-    return Recipe(type(instance), keywords=keywords)
+    return Recipe(type(instance), keywords=with_stored_names(type(instance), keywords))
 
 
 def home_of(value: Any) -> tuple[str, str] | None:
