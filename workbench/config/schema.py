@@ -448,8 +448,8 @@ class RunConfig(GivenKeysRecord):
 
     def __getstate__(self) -> dict[str, Any]:
         state = super().__getstate__()
-        if self.chosen_method is not None:
-            state["chosen_method"] = self.chosen_method.rename_keys(with_stored_keys)
+        if state.get("chosen_method") is not None:
+            state["chosen_method"] = state["chosen_method"].rename_keys(with_stored_keys)
         return state
 
     def __setstate__(self, state: dict[str, Any]) -> None:
