@@ -91,7 +91,7 @@ def build_run_config(
     cluster : SimulatedCluster, optional
         Simulated cluster under whose outages the run will train.
     trust : bool
-        Whether to accept a script's command that was not typed in this process.
+        Whether to accept a script's command that was not typed in this process, and code that a file of settings names.
 
     Raises
     ------
@@ -101,7 +101,7 @@ def build_run_config(
     if config is None and cluster is not None:
         config = config_under(cluster, clock, **settings)
     else:
-        config = resolve_config(config, settings)
+        config = resolve_config(config, settings, trust)
 
     admit_command(config.script, trust)
     check_split(config.data)  # before a corpus is searched for the split

@@ -97,7 +97,7 @@ def test_every_spelling_gives_the_same_split(tmp_path):
         load(data={"custom": {"id": IDS}, "validation": split}),
         load().set(data={"validation": split}),
         load(sets=[f"data.validation={tmp_path}/rows.py:SPLIT"]),
-        load(toml=tmp_path / "run.toml"),
+        load(toml=tmp_path / "run.toml", trust=True),
     ]
     expected = load(validation=split)
     assert {(config.data.validation, config.eval_batches) for config in configs} == {(expected.data.validation, 101)}

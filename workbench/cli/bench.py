@@ -24,6 +24,7 @@ LOAD_MAX = 0.5
 
 def add_bench(parser: Parser) -> None:
     options.add_config(parser)
+    parser.shared("--trust")
     parser.flag("--seconds S", "duration of each measurement of steps (default: 8)", float, 8.0)
     parser.flag("--out FILE", "write the figures as JSON, too", Path)
 

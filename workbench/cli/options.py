@@ -34,7 +34,7 @@ SHARED: dict[str, tuple[Any, ...]] = {
     "--out": ("--out FOLDER", "folder of the run (default: a new one in runs/)", Path),
     "--data": ("--data PATH", "where the run's corpus is now, or the standard library that it trained on"),
     "--strict": ("--strict", "exit with code 1 if a learner dropped out of the run, and name it"),
-    "--trust": ("--trust", "allow code that is stored in a run: its custom parts, and its script's command"),
+    "--trust": ("--trust", "allow code that a run or a file of settings has: custom parts, and a script's command"),
 }
 """Flags that mean the same in several verbs, as arguments of `Parser.flag`."""
 
@@ -171,7 +171,7 @@ def add_config(parser: Parser) -> None:
     parser.flag("--syncers N", "processes that share the merging of the fragments (default: 1); more can be slower")
     parser.flag("--data PATH", data, action="append")
     parser.flag("--tokenizer NAME", "hf:OWNER/NAME, a tokenizer.json, or a folder with one (default: bytes)")
-    parser.set_defaults(command=[])
+    parser.set_defaults(command=[], trust=False)
 
 
 def build_config(arguments: argparse.Namespace) -> RunConfig:
@@ -195,7 +195,9 @@ def read_config_sources(arguments: argparse.Namespace) -> ConfigSources:
     """Return the sources of a config from the flags of `add_config`."""
     sets = list_assignments(arguments)
     script_settings = read_script_settings(arguments, sets)
-    return ConfigSources(preset=arguments.preset, toml=arguments.config, sets=sets, overrides=script_settings)
+    return ConfigSources(
+        preset=arguments.preset, toml=arguments.config, sets=sets, overrides=script_settings, trust=arguments.trust
+    )
 
 
 def read_script_settings(arguments: argparse.Namespace, sets: Iterable[str] = ()) -> dict[str, Any]:

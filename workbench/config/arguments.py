@@ -10,6 +10,7 @@ from workbench.config.keys import quote_value
 from workbench.config.keywords import PresetName
 from workbench.config.load import load
 from workbench.config.schema import RunConfig
+from workbench.config.sources import ConfigSources
 from workbench.config.typed_settings import read_settings
 from workbench.errors import ConfigError
 
@@ -17,10 +18,12 @@ type ConfigLike = RunConfig | PresetName | str | os.PathLike[str] | Mapping[str,
 """A configuration, the name of a preset, a TOML file of settings, or settings by key."""
 
 
-def resolve_config(config: ConfigLike | None, settings: Mapping[str, Any] = NO_CHANGES) -> RunConfig:
+def resolve_config(
+    config: ConfigLike | None, settings: Mapping[str, Any] = NO_CHANGES, trust: bool = False
+) -> RunConfig:
     """Return the configuration that an argument ``config`` stands for, with the ``settings`` typed beside it.
 
-    A file and its settings combine as ``--config`` and ``--set`` do.
+    A file and its settings combine as ``--config`` and ``--set`` do. The code that it names needs ``trust``.
 
     >>> resolve_config("lab-4").rounds, resolve_config({"preset": "lab-4"}, {"rounds": 8}).rounds
     (160, 8)
@@ -28,7 +31,7 @@ def resolve_config(config: ConfigLike | None, settings: Mapping[str, Any] = NO_C
     if config is None:
         return load(**settings)
     if isinstance(config, str | os.PathLike) and Path(config).suffix.lower() == ".toml":
-        return load(toml=Path(config), **settings)
+        return ConfigSources(toml=Path(config), overrides=settings, trust=trust).build()
     return change_config(_resolve_base(config), read_settings(settings))
 
 

@@ -16,7 +16,11 @@ from workbench.config.sources import ConfigSources
 
 
 def load(
-    preset: str | None = None, toml: str | Path | None = None, sets: Iterable[str] = (), **overrides: Any
+    preset: str | None = None,
+    toml: str | Path | None = None,
+    sets: Iterable[str] = (),
+    trust: bool = False,
+    **overrides: Any,
 ) -> RunConfig:
     """Build a configuration from several sources; a later one overrides an earlier one.
 
@@ -29,6 +33,8 @@ def load(
         file that is of another method than they name.
     sets : iterable of str
         ``KEY=VALUE`` texts, as after ``--set``.
+    trust : bool
+        Whether to execute the code that the file names as ``FILE.py:NAME``.
     **overrides
         Values by key. Nested keys are ``**{"model.width": 64}`` or ``model={"width": 64}``.
 
@@ -37,7 +43,7 @@ def load(
     >>> load("tiny-4", sets=["grace=none"], learners=3).learners
     3
     """
-    return ConfigSources(preset, toml, sets, overrides).build()
+    return ConfigSources(preset, toml, sets, overrides, trust).build()
 
 
 @offer_keywords_of(collect_run_settings)

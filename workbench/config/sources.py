@@ -38,9 +38,10 @@ class ConfigSources:
         toml: str | Path | None = None,
         sets: Iterable[str] = (),
         overrides: Mapping[str, Any] = NO_CHANGES,
+        trust: bool = False,
     ) -> None:
         self._toml = toml
-        file = {} if toml is None else read_settings_file(Path(toml))
+        file = {} if toml is None else read_settings_file(Path(toml), trust)
         flags = parse_sets(sets)
         if preset:
             flags.setdefault("preset", preset)

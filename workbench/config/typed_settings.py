@@ -10,7 +10,7 @@ from workbench.config import examples
 from workbench.config.aliases import each_setting, known_key, nearest, with_known_keys, word_of
 from workbench.config.chosen_method import ChosenMethod
 from workbench.config.custom_code.bare_models import is_model_declaration
-from workbench.config.custom_code.named_files import announce_code, named_code
+from workbench.config.custom_code.named_files import named_code, refuse_named_code
 from workbench.config.data_paths import missing_paths
 from workbench.config.grace_window import is_grace_duration
 from workbench.config.groups import InnerConfig, ScriptConfig
@@ -45,10 +45,11 @@ def read_settings(values: Mapping[str, Any]) -> dict[str, Any]:
     return convert_settings({key: from_file(value, _is_part) for key, value in values.items()})
 
 
-def read_settings_file(path: Path) -> dict[str, Any]:
-    """Return `read_settings` of a TOML file."""
+def read_settings_file(path: Path, trust: bool) -> dict[str, Any]:
+    """Return `read_settings` of a TOML file. One that names code as ``FILE.py:NAME`` is refused without ``trust``."""
     values = read_toml(read_text(path, "the configuration"), where=str(path))
-    announce_code(path.absolute(), named_code(values))
+    if not trust:
+        refuse_named_code(path, named_code(values))
     with naming_newer_settings(values, str(path)):
         return read_settings(without_trust(with_known_keys(values, TYPED)))
 

@@ -26,6 +26,7 @@ from workbench.dashboard.jobs import Job, WhatIfJob, WhatIfRequest
 from workbench.dashboard.new.questions import QUESTIONS
 from workbench.errors import ConfigError
 from workbench.faults.kinds import NO_FAULTS, FaultPlan
+from workbench.sweeps.spec import spec_of
 from workbench.tape import being_written
 from workbench.tape.run_folder import reserved_folder
 from workbench.utils.ownership import is_own, vacate
@@ -194,10 +195,18 @@ class Site:
             with reserved_folder(folder, "sweep", parent) as folder:
                 folder.mkdir(exist_ok=True)
                 _store_sweep(folder / SWEEP, toml)
-            job = Job(["sweep", str(folder / SWEEP), "--out", str(folder), *self._trust_flag])
+            job = Job(["sweep", str(folder / SWEEP), "--out", str(folder), *self._choose_sweep_flags(folder)])
             self.sweeps[folder.resolve()] = job
             threading.Thread(target=job.run, name="sweep", daemon=True).start()
         return folder.resolve()
+
+    def _choose_sweep_flags(self, folder: Path) -> list[str]:
+        """Trust the code that was typed into the form, but not if that would trust a cloned run's command too."""
+        with suppress(ConfigError):  # the job reports it
+            spec = spec_of(folder / SWEEP)
+            if spec.code and not spec.has_command:
+                return ["--trust"]
+        return self._trust_flag
 
     def resume_virtual(self, path: Path) -> None:
         job = self.resumes[path] = Job(["resume", str(path), *self._trust_flag])

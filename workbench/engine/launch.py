@@ -89,7 +89,7 @@ def launch(
     lease_s : float
         Time for which a mirrored run must be silent before another host may take over [s].
     trust : bool
-        Whether to execute a script's command if ``config`` took it from a run or a file.
+        Whether to execute a script's command that ``config`` took from a run or a file, and a file's ``FILE.py:NAME``.
     **settings
         Settings that override ``config``, such as ``learners=8``, ``grace="200ms"``, ``merge=my_rule`` or
         ``model_width=64``. ``script=["python", "train.py"]`` trains with a loop of your own.

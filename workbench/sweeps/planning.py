@@ -14,7 +14,7 @@ from workbench.analysis.run_sets.sweep_files import (
 from workbench.config import RunConfig, flatten, to_toml
 from workbench.config.aliases import with_known_keys
 from workbench.config.arguments import ConfigLike, resolve_config
-from workbench.config.custom_code.named_files import announce_code, names_code
+from workbench.config.custom_code.named_files import names_code, refuse_named_code
 from workbench.config.keys import METHOD, options_of, resolve_options, slot_of
 from workbench.config.methods import is_whole
 from workbench.config.script_trust import trust_command
@@ -52,7 +52,7 @@ SEEDS = 5
 
 
 def plan_sweep(
-    settings: Mapping[str, Any] | str | Path | None = None,
+    settings: Mapping[str, Any] | SweepSpec | str | Path | None = None,
     *,
     seeds: int | Sequence[int] | None = None,
     config: ConfigLike | None = None,
@@ -83,7 +83,7 @@ def plan_sweep(
     """
     if settings is None:
         settings = {}
-    if not isinstance(settings, Mapping | str | os.PathLike):
+    if not isinstance(settings, Mapping | SweepSpec | str | os.PathLike):
         raise ConfigError(
             f"a {type(settings).__name__} does not say what to vary; allowed: lists by setting, as in "
             'wb.sweep({"merge": ["rda", "mean"]}, config=config), a TOML file, or the name of a study',
@@ -97,11 +97,11 @@ def plan_sweep(
         if tune is True:
             tune = None  # keeps the study's own choice of keys
 
-    spec = _load_spec(settings, fixed)
+    spec = _load_spec(settings, fixed, trust)
     spec = _override_options(spec, arms, seeds=seeds, tune=tune, search=search, margin=margin)
     if along is not None:
         spec = spec._replace(along=read_points(along))
-    base, axes = _build_base_and_axes(spec, config)
+    base, axes = _build_base_and_axes(spec, config, trust)
     requested_seeds = SEEDS if spec.seeds is None else spec.seeds
     seed_list = list_seeds(requested_seeds, first=base.seed)
 
@@ -136,7 +136,7 @@ def _complete_plan(plan: SweepPlan, as_released: bool = False) -> SweepPlan:
     return plan._replace(cells=cells, searches=searches)
 
 
-def _load_spec(source: Mapping[str, Any] | str | Path, fixed: Mapping[str, Any]) -> SweepSpec:
+def _load_spec(source: Mapping[str, Any] | SweepSpec | str | Path, fixed: Mapping[str, Any], trust: bool) -> SweepSpec:
     """Return the sweep that a mapping, a file or a study describes.
 
     ``fixed`` has the caller's settings and conditions for all runs, which override those of the source.
@@ -149,11 +149,14 @@ def _load_spec(source: Mapping[str, Any] | str | Path, fixed: Mapping[str, Any])
         spec = study_spec(str(source))
         return adapt_study(spec, settings, conditions)
 
-    if isinstance(source, Mapping):
+    if isinstance(source, SweepSpec):  # the caller has read the file, and has decided to trust its code
+        spec = source
+    elif isinstance(source, Mapping):
         spec = SweepSpec(settings=dict(source), fixed={})
     else:
         spec = read_sweep(source)
-        announce_code(Path(source).absolute(), spec.code)
+        if not trust:
+            refuse_named_code(Path(source), spec.code)
     return spec._replace(
         fixed=_override_fixed(spec.fixed, with_known_keys(settings, TYPED)),
         conditions={**spec.conditions, **conditions},
@@ -191,14 +194,14 @@ def _override_options(spec: SweepSpec, arms: ArmsSpec, **options: Any) -> SweepS
     return spec
 
 
-def _build_base_and_axes(spec: SweepSpec, config: ConfigLike | None) -> tuple[RunConfig, list[SweepAxis]]:
+def _build_base_and_axes(spec: SweepSpec, config: ConfigLike | None, trust: bool) -> tuple[RunConfig, list[SweepAxis]]:
     """Return the config that all runs start from, and the axes: any arms, each swept setting, and any ``along``."""
     values_by_key = with_known_keys(spec.settings, TYPED)
     given_axes = [axis_of(key, values) for key, values in values_by_key.items()]
     along = spec.along
     if along is not None and not along.changes:
         given_axes.append(axis_of(along.name, along.values)._replace(is_along=True))
-    base = base_of(config, spec.fixed, given_axes, spec.arms)
+    base = base_of(config, spec.fixed, given_axes, spec.arms, trust=trust)
 
     axes = [_resolve_axis_key(axis, given_axes, base) for axis in given_axes]
     if spec.arms:

@@ -10,7 +10,7 @@ from workbench.analysis.run_sets.sweep_files import ALONG
 from workbench.config.aliases import known_key
 from workbench.config.custom_code.named_files import named_code
 from workbench.config.typed_numbers import unquoted_numbers
-from workbench.config.typed_settings import TYPED, without_trust
+from workbench.config.typed_settings import SCRIPT, TYPED, without_trust
 from workbench.errors import ConfigError
 from workbench.sweeps.along import SweepPoints, read_points
 from workbench.sweeps.arms import PAPER, SweepArm, arms_of, split_conditions
@@ -46,10 +46,19 @@ class SweepSpec(NamedTuple):
     @property
     def code(self) -> tuple[str, ...]:
         """Each ``FILE.py:NAME`` that planning the sweep executes."""
+        return named_code(self._list_tables())
+
+    @property
+    def has_command(self) -> bool:
+        """Whether any of its runs has a script's command."""
+        tables = [dotted(table) for table in self._list_tables() if isinstance(table, Mapping)]
+        return any(str(key).partition(".")[0] == SCRIPT for table in tables for key in table)
+
+    def _list_tables(self) -> list[Any]:
         tables = [self.settings, self.fixed, self.tune, *(arm.settings for arm in self.arms.values())]
         if self.along is not None:
             tables += [{self.along.name: self.along.values}, *(point.settings for point in self.along.changes)]
-        return named_code(tables)
+        return tables
 
 
 def read_sweep(path: str | Path) -> SweepSpec:

@@ -65,7 +65,7 @@ def sweep(
         Hyperparameters that are first tuned for each combination, on two other seeds: True for the inner and outer
         learning rate, keys, or a first grid by key. A grid is widened until its best value is inside.
     trust : bool
-        Whether a script's command from ``config`` or from the TOML file may be executed.
+        Whether a script's command or a ``FILE.py:NAME`` from ``config`` or from the TOML file may be executed.
     arms : mapping or list of str, optional
         Named configurations along a dimension ``arm``, as in ``{"A": {"merge": "mean", "outer_lr": 0.7}, "B": {}}``.
         A list chooses among the arms of a file or study.

@@ -179,11 +179,12 @@ def base_of(
     fixed: Mapping[str, Any],
     axes: Sequence[SweepAxis] = (),
     arms: Mapping[str, SweepArm] = {},
+    trust: bool = False,
 ) -> RunConfig:
     """Return the configuration that all runs share; options of a part that varies are left to `cells_of`."""
     options = _options_of_swept_parts(fixed, axes) | options_of_arms_parts(fixed, arms)
     shared = {key: value for key, value in fixed.items() if key not in options}
-    base = resolve_config(config, shared)
+    base = resolve_config(config, shared, trust)
     if base.script.checkpoints and SCRIPT_CHECKPOINTS not in read_settings(shared):
         base = change_config(base, derived={SCRIPT_CHECKPOINTS: 0})
     if has_preset_checkpoints(base) and "checkpoint_every" not in read_settings(shared):

@@ -100,7 +100,7 @@ def train_virtual(
         Called repeatedly during training, and once at its end. It gets a `TrainingProgress`, which has the ``merges``
         so far, the virtual ``time_s`` and the latest validation ``loss``.
     trust : bool
-        Whether to execute a script's command if ``config`` took it from a run or a file.
+        Whether to execute a script's command that ``config`` took from a run or a file, and a file's ``FILE.py:NAME``.
     **settings
         Settings that override ``config``, such as ``learners=8``, as for `workbench.launch`. The group ``virtual``
         sets the durations of steps and the links.

@@ -1,13 +1,11 @@
 """Python files that a file of settings names, and that reading its settings therefore executes."""
 
-import functools
-import logging
 import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-logger = logging.getLogger(__name__)
+from workbench.errors import ConfigError
 
 
 def names_code(value: Any) -> bool:
@@ -30,8 +28,11 @@ def named_code(values: Any) -> tuple[str, ...]:
     return ()
 
 
-@functools.lru_cache(maxsize=1)  # one command reads its file several times
-def announce_code(file: Path, names: tuple[str, ...]) -> None:
-    """Say that the `named_code` of a file is about to be executed."""
+def refuse_named_code(file: Path, names: tuple[str, ...]) -> None:
+    """Raise `ConfigError` if a file that the user has not trusted has any `named_code`."""
     if names:
-        logger.warning("executing Python code that %s names: %s", file, ", ".join(map(repr, names)))
+        raise ConfigError(
+            f"{file} names Python code, {', '.join(map(repr, names)):.200}, which is executed only if you trust it: "
+            "read it, and give --trust (trust=True)",
+            code="untrusted",
+        )

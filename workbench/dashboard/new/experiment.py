@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from workbench.config import PRESETS, RunConfig, diff
 from workbench.config.checkpoint_schedule import has_preset_checkpoints, preset_interval
+from workbench.config.custom_code.named_files import named_code
 from workbench.config.differences import starting_point
 from workbench.config.given_keys import TOKENS, given_keys
 from workbench.config.keys import (
@@ -32,7 +33,7 @@ from workbench.faults.kinds import FaultPlan
 from workbench.faults.scenario import build_fault_plan, format_scenario
 from workbench.sweeps.planning import plan_sweep
 from workbench.sweeps.training import CHAOS, axis_of, check_chaos
-from workbench.utils.files import value_text
+from workbench.utils.files import read_toml, value_text
 from workbench.utils.limits import FORM_SEEDS_MAX, RUNS_MAX
 
 FIRST = (
@@ -199,7 +200,7 @@ class Experiment(NamedTuple):
         """Return the shell commands that do the same; they first write the files that they need."""
         if self.is_sweep:
             line = "workbench sweep sweep.toml"
-            if self.config.script.command:
+            if self.config.script.command or named_code(read_toml(self.sweep)):
                 line += " --trust"
             return f"cat > sweep.toml <<'END'\n{self.sweep}END\n{line}"
 

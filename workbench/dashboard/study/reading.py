@@ -153,9 +153,10 @@ def plan_of(folder: Path, is_trusted: bool = False) -> SweepPlan | None:
 @lru_cache(PLANS_KEPT)
 def _read_plan(file: Path, changed_ns: int, is_trusted: bool) -> SweepPlan | None:
     """Return the plan of a file, unless that would execute untrusted code; ``changed_ns`` only keys the cache."""
-    if not is_trusted and read_sweep(file).code:
+    spec = read_sweep(file)
+    if spec.code and not is_trusted:
         return None
-    return plan_sweep(file)
+    return plan_sweep(spec)
 
 
 def _read_question(folder: Path, settings: list[str]) -> str:
