@@ -62,7 +62,6 @@ WITHOUT_CLUSTER = (
     "tests/test_find_python.py",
     "tests/test_installed.py",
     "tests/test_workbench.py",
-    "tests/training/devices/test_device_groups.py",
     "tests/training/devices/test_environment.py",
     "tests/training/devices/test_mesh.py",
     "tests/training/devices/test_process_setup.py",

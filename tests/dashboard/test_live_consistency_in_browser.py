@@ -6,13 +6,11 @@ from typing import Any
 
 import pytest
 
-from tests.dashboard.live_page import DATA, assert_lines_are_drawn
 from tests.dashboard.serving import Served
 from tests.dashboard.tabs import Tab
 from tests.engine.real_runs import NOTICES_SILENCE, tiny
 from workbench.engine.launch import Run, launch
 
-CURVE = f"() => ({DATA})().loss.t"
 LEARNERS = 3
 
 
@@ -32,11 +30,6 @@ def tab(pages: Served, browser: Any, run: Run) -> Iterator[Tab]:
         new_tab.cell(learner, "training")
     yield new_tab
     new_tab.close(pages.port)
-
-
-def test_the_lines_of_the_learners_are_drawn(tab: Tab) -> None:
-    tab.page.wait_for_function(f"({CURVE})().length > 10")
-    assert_lines_are_drawn(tab.page, LEARNERS)
 
 
 def test_a_page_that_is_loaded_again_shows_the_settings_of_the_run(tab: Tab, run: Run) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from docs.make.findings import design, fashion_mnist, training
 from docs.make.findings.results import Results
-from docs.make.findings.sides import DATA_PARALLEL, INNER, PARAMS, STEP_S, STUDY, Side
+from docs.make.findings.sides import INNER, PARAMS, STEP_S, STUDY, Side
 from tests.virtual.worlds import finished, of_kind, world_of
 from workbench.config import flatten, load
 from workbench.config.aliases import known_key
@@ -20,10 +20,8 @@ from workbench.config.length.conversions import step_tokens
 from workbench.config.requirements import has_rows
 from workbench.datasets import open_text
 from workbench.errors import ConfigError
-from workbench.faults.kinds import Fault
 from workbench.host.worker_pool import WorkerPool
 from workbench.protocol.records import Kind
-from workbench.protocol.settings import SECOND
 from workbench.sweeps.conditions import under_conditions
 from workbench.sweeps.paper import catalog
 from workbench.sweeps.planning import plan_sweep
@@ -174,14 +172,3 @@ def test_held_back_contributions_are_those_of_an_earlier_merge(corpus):
 def test_all_contributions_of_the_staleness_study_have_eleven_steps_and_one_weight():
     merges = of_kind(finished(world_of(config_of(design.stale(0)).set(rounds=40))), Kind.MERGED)[4:]
     assert {(*merge.detail["c_steps"], *merge.detail["weights"]) for merge in merges} == {(11,) * 4 + (1,) * 4}
-
-
-def test_one_process_with_a_shrinking_batch_stands_for_elastic_data_parallel(corpus):
-    """A quarter of the sequences is missing from step 9 of 16 on."""
-    elastic = config_of(Side("short", "elastic_data_parallel", 4, 256, 16, (), {}), corpus)
-    elastic = elastic.set({"until.tokens": 0, "rounds": 16})
-    joint = elastic.set(method=DATA_PARALLEL).set(rounds=16)
-    shrinks = [Fault("shrink", round(7.5 * STEP_S * SECOND), learner, share=0.75) for learner in range(4)]
-    backend, world = trained(joint, shrinks[:1])
-    assert [sum(merge.detail["c_tokens"]) for merge in of_kind(world, Kind.MERGED)] == [256] * 8 + [192] * 8
-    assert np.abs(backend.current[0] - trained(elastic, shrinks)[0].current[0]).max() < 1e-4

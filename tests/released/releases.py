@@ -23,6 +23,8 @@ IN_NEW_FORMAT = (
     ("b31f7801", "faults"),  # checkpoints as safetensors
 )
 """Runs whose files are new to a replay or a resume, although their weights may not be."""
+ONLY_OPENED = ("adel_fl", "adloco", "collapipe", "decoupled", "diloco", "local_sgd", "moe", "streaming_diloco", "vit")
+"""Runs of ``b06c32c`` whose model, or whose kind of method, another frozen run replays."""
 
 
 def find_repeats():
@@ -38,4 +40,5 @@ def find_repeats():
 
 
 REPEATS = find_repeats()
+REPEATS += [("b06c32c", method) for method in ONLY_OPENED]
 ORIGINALS = [pair for pair in RUNS if pair not in REPEATS]

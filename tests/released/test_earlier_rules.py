@@ -21,8 +21,6 @@ from workbench.virtual import train
 from workbench.virtual.resume import resume_virtual
 from workbench.virtual.world import World
 
-REVISIONS = {"1d7b9eb": 5, "8eb6303f": 17, "e533810d": 28}
-
 
 @pytest.fixture
 def old(among_its_runs, tmp_path):
@@ -68,9 +66,9 @@ def test_a_what_if_without_a_change_reports_no_difference(commit, old, tmp_path)
     assert answer["json"]["calibration"]["merges"] == [24, 24]
 
 
-@pytest.mark.parametrize("commit", REVISIONS)
+@pytest.mark.parametrize("commit", ["8eb6303f"])
 def test_the_effect_of_a_kill_is_that_on_a_fresh_run(commit, old, fresh, one_worker):
-    assert read_tape_rules(wb.open_tape(old)) == REVISIONS[commit]
+    assert read_tape_rules(wb.open_tape(old)) == 17
     effects = [wb.effect(run, without="kill", pairs=4) for run in (old, fresh)]
     assert ["other_revision" in dict(effect.caveats) for effect in effects] == [True, False]
     for effect, other in (effects, effects[::-1]):

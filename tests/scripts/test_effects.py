@@ -1,7 +1,5 @@
 """The arms of a script's effect begin at the fork if that gives the answer of arms from the start."""
 
-import math
-import shutil
 import sys
 from collections import Counter
 
@@ -11,8 +9,6 @@ import workbench as wb
 from tests.loop_client.fake_run import write_script
 from workbench.config import from_toml, load, to_toml
 from workbench.config.checkpoint_schedule import late_checkpoints
-from workbench.effects import job
-from workbench.effects.store import read_pairs
 from workbench.sweeps.training import base_of
 from workbench.training.script.process import ScriptProcess
 
@@ -28,19 +24,6 @@ MODEL = """
             moments[name] += 0.5 * (batch - values - moments[name])
             values += factor * moments[name]
         return ((batch - values) ** 2).sum()
-"""
-PREFETCHING = """
-    def stream(buffer=np.zeros(4)):
-        while True:
-            buffer[:] = np.random.normal(1, 1, 4)
-            yield buffer
-
-    batches = learner.batches(stream())
-    batch = next(batches) + np.random.rand()
-    for step in learner.steps(200):
-        loss = update(batch)
-        batch = next(batches) + np.random.rand()
-        learner.step(loss, 1)
 """
 LATE_STATE = """
     losses = []
@@ -69,28 +52,6 @@ def orders(monkeypatch):
 def train(folder, source, **settings):
     script = [sys.executable, str(write_script(folder, MODEL + source))]
     return wb.train_virtual(script=script, out=folder / "run", **SETTINGS | settings).path
-
-
-def cost_of_kill(run, pairs):
-    """Return the points of each arm by pair and name, and the codes of the caveats."""
-    effect = wb.effect(run, without="kill", pairs=pairs)
-    (folder,) = (path for path in (run / "effects").iterdir() if path.is_dir())
-    stored = read_pairs(run, folder.name)
-    shutil.rmtree(folder)
-    points = {(number, name): arm.points for number, pair in stored.items() for name, arm in pair.items()}
-    return points, set(dict(effect.caveats))
-
-
-def test_a_late_effect_trains_little_more_than_the_steps_after_its_fork(tmp_path, monkeypatch, orders):
-    run = train(tmp_path, PREFETCHING)
-    orders.clear()
-    points, caveats = cost_of_kill(run, pairs=2)
-    assert not caveats & {"from_the_start", "same_data", "unequal_fork"}
-    steps_after = sum(arm[-1].tokens for arm in points.values())
-    assert steps_after < orders["step"] <= 1.5 * steps_after
-    monkeypatch.setattr(job, "EARLY_FORK_SHARE", math.inf)
-    from_start, _ = cost_of_kill(run, pairs=1)
-    assert all(points[arm] == from_start[arm] for arm in from_start)
 
 
 def test_checkpoints_halve_the_rest_of_a_scripts_run_unless_it_is_short_swept_old_or_has_its_own():

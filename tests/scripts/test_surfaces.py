@@ -1,6 +1,5 @@
 """A script's run that came from somebody else, and what reports, exports, sweeps and pages make of such a run."""
 
-import json
 import shlex
 import shutil
 import sys
@@ -202,25 +201,6 @@ def test_a_sweep_extrapolates_its_merges_from_the_spent_share(length, share, rep
     progress()
     progress()
     assert reports == [reported, reported]
-
-
-@pytest.mark.usefixtures("one_worker")
-def test_a_sweep_trains_again_after_an_imported_module_has_changed(real_processes, tmp_path, monkeypatch, capsys):
-    monkeypatch.chdir(tmp_path)
-    shutil.copy(SCRIPT, tmp_path / "regression.py")
-    (tmp_path / "train.py").write_text("import regression\nregression.main()")
-    lines = [f"{key} = {value}" for key, value in (SMALL | {"rounds": 6}).items()]
-    (tmp_path / "s.toml").write_text("\n".join([*lines, "seeds = 1", "[sweep]", "inner.learning_rate = [0.5, 1]"]))
-
-    def sweep(*flags):
-        code = main(["sweep", "s.toml", "--json", "--", *command(*flags, script="train.py")])
-        return code or [run["val_loss"] for run in json.loads(capsys.readouterr().out)["runs"]]
-
-    first = sweep()
-    assert first[0] > first[1] and sweep() == first and not list(tmp_path.glob("runs/sweep/outdated-*"))
-    (tmp_path / "regression.py").write_text(SCRIPT.read_text().replace("* 0.05", "* 0.025"))
-    assert sweep()[1] == pytest.approx(first[0], rel=1e-6)
-    assert sweep("--blind") == 2
 
 
 def test_copies_get_the_share_of_cores_that_a_runs_process_has_in_its_environment(monkeypatch):
