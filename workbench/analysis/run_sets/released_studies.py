@@ -35,7 +35,7 @@ def update_study(study: xr.Dataset) -> xr.Dataset:
 
 def _with_documented_keys(study: xr.Dataset) -> xr.Dataset:
     """Rename the stored keys in the names, attributes and texts of a study that was saved before 0.27."""
-    names = {name: documented_key(str(name)) for name in study.coords}
+    names = {name: documented_key(name) for name in study.coords if isinstance(name, str)}
     for name in map(str, study.data_vars):
         if name.startswith(TUNED):
             names[name] = TUNED + documented_key(name.removeprefix(TUNED))

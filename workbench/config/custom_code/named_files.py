@@ -7,6 +7,9 @@ from typing import Any
 
 from workbench.errors import ConfigError
 
+_PART_OF_STUDIES = Path(__file__).parents[2] / "sweeps" / "paper" / "hold_back.py"
+"""The file that the stored sweep of a paper's study names. It is our own, so it needs no trust."""
+
 
 def names_code(value: Any) -> bool:
     """Return whether a value is a text ``FILE.py:NAME``."""
@@ -30,6 +33,7 @@ def named_code(values: Any) -> tuple[str, ...]:
 
 def refuse_named_code(file: Path, names: tuple[str, ...]) -> None:
     """Raise `ConfigError` if a file that the user has not trusted has any `named_code`."""
+    names = tuple(name for name in names if Path(name.rpartition(":")[0]) != _PART_OF_STUDIES)
     if names:
         raise ConfigError(
             f"{file} names Python code, {', '.join(map(repr, names)):.200}, which is executed only if you trust it: "
