@@ -26,7 +26,6 @@ from workbench.dashboard.jobs import Job, WhatIfJob, WhatIfRequest
 from workbench.dashboard.new.questions import QUESTIONS
 from workbench.errors import ConfigError
 from workbench.faults.kinds import NO_FAULTS, FaultPlan
-from workbench.sweeps.spec import spec_of
 from workbench.tape import being_written
 from workbench.tape.run_folder import reserved_folder
 from workbench.utils.ownership import is_own, vacate
@@ -203,7 +202,7 @@ class Site:
     def _choose_sweep_flags(self, folder: Path) -> list[str]:
         """Trust the code that was typed into the form, but not if that would trust a cloned run's command too."""
         with suppress(ConfigError):  # the job reports it
-            spec = spec_of(folder / SWEEP)
+            spec = import_in_turn("workbench.sweeps.spec").spec_of(folder / SWEEP)  # it loads numba
             if spec.code and not spec.has_command:
                 return ["--trust"]
         return self._trust_flag

@@ -78,7 +78,7 @@ class WatchedRun:
 def local_run(config: Path) -> Iterator[WatchedRun]:
     """Yield a run that starts its own learners, and then wait for its end."""
     with _launching:
-        run = launch(config, config.with_name("run"))
+        run = launch(config, config.with_name("run"), trust=True)
     with run:
         yield WatchedRun(run)
         run.wait(timeout_s=START_GUARD_S)
