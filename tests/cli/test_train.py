@@ -150,8 +150,8 @@ def test_faults_come_from_a_file_and_from_chance(
     assert main([*words, "--out", str(tmp_path / "run")]) == 0
     faults = calls[0]["faults"].faults
     assert [(f.learner, f.at_merge) for f in faults if f.kind == "kill"] == [(1, 150), (3, 400)]
-    # They are drawn for ten times the 90 s that the run takes if nothing waits.
-    assert 850 * 10**9 < max(f.at_ns for f in faults if f.kind == "stall") < 900 * 10**9
+    # They are drawn for the 90 s that the run takes if nothing waits.
+    assert 85 * 10**9 < max(f.at_ns for f in faults if f.kind == "stall") < 90 * 10**9
     assert "fleet MTBF 1.25 s" in capsys.readouterr().err
 
 

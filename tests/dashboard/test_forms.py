@@ -22,7 +22,8 @@ def test_the_form_of_a_fault_asks_for_its_own_numbers_and_its_usual_values_are_t
     fields = usual_numbers(kind)
     assert set(fields) <= set(list_parameter_keys(kind)) and set(list_parameter_keys(kind)) - set(fields) <= {"for_s"}
     learner = {} if kind in SYNCER_KINDS else {"learner": 0}
-    usual = parse_fault({"kind": kind, **learner}, kind, 1, now=True)
+    duration = {"for_s": 3} if "for_s" in fields else {}  # the form suggests an end
+    usual = parse_fault({"kind": kind, **learner, **duration}, kind, 1, now=True)
     values = {key: number_of(key, text) for key, text in fields.items() if text}
     assert parse_fault({"kind": kind, **learner, **values}, kind, 1, now=True) == usual
     assert set(KINDS) | {"late"} == set(FAULT_KINDS)
@@ -36,9 +37,9 @@ def test_non_numeric_input_is_refused() -> None:
 
 def test_a_fault_says_the_numbers_that_it_acts_with_also_those_that_nobody_gave() -> None:
     asked = {
-        "bandwidth L0 (for 3 s, 1,000,000 bytes/s)": ("bandwidth", {}),
+        "bandwidth L0 (until healed, 1,000,000 bytes/s)": ("bandwidth", {}),
         "slow L0 (until healed, factor 2)": ("slow", {"for_s": 0.0, "factor": 2.0}),
-        "delay L0 (for 3 s, 0.2 s longer, jitter 0.1 s)": ("delay", {"jitter_s": 0.1}),
+        "delay L0 (for 3 s, 0.2 s longer, jitter 0.1 s)": ("delay", {"for_s": 3.0, "jitter_s": 0.1}),
         "kill L0 (down 3 s)": ("kill", {}),
         "kill L0 (until revived)": ("kill", {"down_s": 0.0}),
         "nan L0 (count 1)": ("nan", {}),

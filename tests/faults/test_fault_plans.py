@@ -74,7 +74,7 @@ def test_scenario_reads_the_parameters_and_triggers_of_each_kind(scenario: Path)
         '[[fault]]\nkind = "flip"\nat_s = 2\nlearner = 1\npersistent = true\n'
     )
     loss, narrow, late, delay, flip = load_faults(scenario, CONFIG).faults
-    assert delay == Fault("delay", SECOND, 0, 3 * SECOND, delay_ns=SECOND // 4, jitter_ns=SECOND // 10, seed=7)
+    assert delay == Fault("delay", SECOND, 0, delay_ns=SECOND // 4, jitter_ns=SECOND // 10, seed=7)
     assert loss == Fault("loss", 0, 0, 3 * SECOND, share=0.5, at_round=40, every_ns=10 * SECOND, times=0)
     assert narrow == Fault("bandwidth", 0, 0, 3 * SECOND, bytes_per_s=5e4, at_merge=9, every_ns=2 * SECOND, times=4)
     assert late == Fault("late", 0, 2, int(1.5 * SECOND))
@@ -228,7 +228,7 @@ def test_every_learner_is_interrupted_on_its_own_clock() -> None:
     fleet = np.diff([f.at_ns for f in plan.faults]) / SECOND
     assert kolmogorov_smirnov(fleet, 5.0 / 4) < 1.0  # MTBF of the fleet = MTBI / M
     (note,) = plan.notes
-    assert_mentions(note, "MTBI 5 s", "MTBF 1.25 s", f" {len(plan.faults)} faults", " 1500 s")
+    assert_mentions(note, "MTBI 5 s", "MTBF 1.25 s")
 
 
 def test_a_storm_depends_on_its_seed_alone() -> None:

@@ -1,6 +1,7 @@
 import pytest
 
-from workbench.faults.chaos import RATE_MAX, STORM_KINDS, Storm
+from workbench.faults.chaos import RATE_MAX, STORM_KINDS, Storm, StormFault
+from workbench.faults.kinds import NUMBER_KINDS
 from workbench.faults.tables import parse_fault
 
 STEP_S = 0.05
@@ -37,7 +38,8 @@ def test_the_same_seed_is_the_same_storm() -> None:
 
 def test_every_kind_of_a_storm_is_a_fault_with_usual_numbers() -> None:
     for kind in STORM_KINDS:
-        assert parse_fault({"kind": kind, "learner": 1}, kind, 2, now=True).kind == kind
+        fault = parse_fault(StormFault(kind, 1).table, kind, 2, now=True)
+        assert (fault.kind, fault.for_ns) == (kind, 0 if kind in NUMBER_KINDS else 3 * 10**9)
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -1,14 +1,16 @@
 """The plan of a run's faults: told by the header of its tape, and taken up where the journal ends."""
 
+from copy import replace
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from tests.virtual.worlds import SECOND, config_of
 from workbench.config import ConfigError
 from workbench.config.length.conversions import horizon_of
-from workbench.faults.chaos import REAL_FAULTS, parse_chaos
+from workbench.faults.chaos import REAL_FAULTS, continue_chaos, parse_chaos
 from workbench.faults.kinds import Fault, FaultPlan, build_ended_columns, build_injected_columns
 from workbench.faults.plan import (
     FaultHistory,
@@ -24,6 +26,7 @@ from workbench.faults.plan import (
     has_passed,
     number_faults,
 )
+from workbench.faults.poisson import LaterFaults
 from workbench.faults.scenario import load_faults
 from workbench.protocol.records import SUPERVISOR, SYNCER, Kind, Record, process_of
 
@@ -70,14 +73,22 @@ def test_a_pasted_scenario_that_an_earlier_release_stored_gives_its_faults() -> 
     assert faults and decode_plan({"chaos": "", "scenario": pasted}, CONFIG, "real").faults == faults
 
 
-def test_random_faults_go_on_when_a_virtual_run_takes_longer_than_expected() -> None:
-    spec = "mtbi=40s,kinds=kill"
-    expected_s = estimate_run_s(CONFIG)
-    plan = draw_virtual_chaos(spec, CONFIG, estimate_run_s(CONFIG))
-    within_expected = parse_chaos(spec, CONFIG, expected_s).faults
-    assert within_expected and plan.faults[: len(within_expected)] == within_expected
-    assert plan.faults[-1].at_ns > 9 * expected_s * SECOND
-    assert decode_plan(encode_plan(plan, CONFIG, "virtual"), CONFIG, "virtual").faults == number_faults(plan).faults
+@pytest.mark.parametrize("planned_s", [0.0, 30.0])
+def test_the_faults_beyond_a_plan_are_those_of_a_longer_plan(planned_s) -> None:
+    spec = "mtbi=10s,kinds=kill,cut"
+    scenario = FaultPlan((Fault("stall", 10**6 * SECOND, 0, SECOND),)) if planned_s else FaultPlan()
+    plan = parse_chaos(spec, CONFIG, planned_s)
+    later = msgspec.json.decode(msgspec.json.encode(continue_chaos(plan + scenario, CONFIG)), type=LaterFaults)
+    expected = parse_chaos(spec, CONFIG, 200.0).faults[len(plan.faults) :]
+    for number, expected_fault in enumerate(expected, len((plan + scenario).faults) + 1):
+        fault, later = later.pop()
+        assert fault == replace(expected_fault, planned=number)
+
+
+def test_a_plan_that_was_drawn_with_another_seed_is_not_doubled() -> None:
+    plan = parse_chaos("mtbi=10s", CONFIG, 100.0)
+    first, _rest = continue_chaos(plan, CONFIG.set(seed=4)).pop()
+    assert first.at_ns > plan.faults[-1].at_ns
 
 
 def test_random_faults_fill_a_budget_of_time() -> None:

@@ -107,7 +107,7 @@ def test_two_learners_have_the_batches_and_rates_of_two_ranks(command, tmp_path)
 
 def test_after_a_kill_and_at_unequal_speeds_data_and_rate_follow_the_global_step(command, tmp_path, caplog):
     batches = [step["examples"] for step in alone(command("epoch_loop"), tmp_path)]
-    faults = [*KILL, {"kind": "slow", "learner": 0, "at_merge": 7, "factor": 2.0}]
+    faults = [*KILL, {"kind": "slow", "learner": 0, "at_merge": 7, "factor": 2.0, "for_s": 3}]
     run = wb.train_virtual(out=tmp_path / "run", script=command("epoch_loop"), faults=faults, **DECOUPLED)
     assert max(record.global_step for record in recorded_steps(run)) == 14
     for learner in (0, 1):

@@ -52,7 +52,7 @@ def test_a_rate_that_is_lowered_by_hand_follows_the_epoch_through_kills_and_jump
             lr /= 2
     main()
     """
-    faults = [*KILLS, {"kind": "slow", "learner": 1, "at_merge": 10, "factor": 4.0}]
+    faults = [*KILLS, {"kind": "slow", "learner": 1, "at_merge": 10, "factor": 4.0, "for_s": 3}]
     run = train(source, faults=faults, **DECOUPLED)
     steps = run.tape["steps"]
     assert len(set(steps["incarnation"].values)) == 3

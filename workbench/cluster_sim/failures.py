@@ -12,6 +12,7 @@ from workbench.cluster_sim.hardware import Cluster, cluster_of
 from workbench.cluster_sim.repairs import MeasuredRepair, RepairFit, fit_repair
 from workbench.config import RunConfig
 from workbench.errors import ConfigError
+from workbench.faults.joint_process import count_targets
 from workbench.faults.kinds import FaultPlan
 from workbench.faults.scenario import format_scenario
 from workbench.faults.tables import parse_faults
@@ -123,9 +124,10 @@ class FailureLog:
                     kills[-1]["down_s"] = round(max(DOWN_MIN_S, down_s * scale), 3) if math.isfinite(down_s) else 0.0
         check_total(f"kills from {self.name}", len(kills), DRAWN_FAULTS_MAX, "faults", "take a part of the log")
         played = "".join(f"# L{learner} plays node {name!a}\n" for learner, name in enumerate(names))
+        learners = count_targets(config)
         note = (
             f"{self.name}: {_counted(len(self.start_s), 'failure')} of {_counted(len(failed_nodes), 'node')} in "
-            f"{self.days:.3g} days; {_counted(len(names), 'learner')} of {config.learners} play a node each, which "
+            f"{self.days:.3g} days; {_counted(len(names), 'learner')} of {learners} play a node each, which "
             f"makes {_counted(len(kills), 'kill')} in {length_s:.4g} s of the run (--faults-in TIME for another length)"
         )
         faults = parse_faults(kills, self.name, config)
@@ -151,11 +153,12 @@ class FailureLog:
 
 def _drawn(names: list[str], config: RunConfig) -> list[str]:
     """Return the nodes that learners play, by learner."""
-    if len(names) <= config.learners:
+    learners = count_targets(config)
+    if len(names) <= learners:
         return names
     seed = sub_seed(config.seed, "failure log")
     order = sorted(range(len(names)), key=lambda number: rng.uniform(seed, number))
-    return [names[number] for number in order[: config.learners]]
+    return [names[number] for number in order[:learners]]
 
 
 def _away(start_s: np.ndarray, end_s: np.ndarray, ends_known: bool) -> list[tuple[float, float | None]]:

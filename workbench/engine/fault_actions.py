@@ -7,9 +7,7 @@ from typing import Any
 
 from workbench.engine.control_messages import ControlAnswer, ControlRequest
 from workbench.errors import ConfigError
-from workbench.faults.default_durations import describe_default_durations
 from workbench.faults.kinds import CONTRIBUTION, NUMBER_KINDS
-from workbench.utils.logs import log_notes
 from workbench.utils.scalars import plain_scalar
 
 logger = logging.getLogger(__name__)
@@ -55,7 +53,8 @@ class FaultActions(ABC):
             A learner, as 2 or ``"L2"``. Leave it out for a fault of the syncer.
         **values
             The kind's own keys, as in a scenario: for_s or down_s [s], factor, count, delay_s and jitter_s [s],
-            share, bytes_per_s, persistent, seed. A duration that is left out is 3 s, with a warning.
+            share, bytes_per_s, persistent, seed. Without a duration, a fault on a link or on steps lasts until
+            `heal`, and any other for 3 s.
 
         Returns
         -------
@@ -70,9 +69,7 @@ class FaultActions(ABC):
         """
         values = {key: plain_scalar(value) for key, value in values.items()}
         table = {"kind": kind, "learner": number_of(learner), **values}
-        number = int(self._ask({"verb": "fault", "fault": table})["fault"])
-        log_notes(logger, describe_default_durations([table]), logging.WARNING)
-        return number
+        return int(self._ask({"verb": "fault", "fault": table})["fault"])
 
     def kill(self, target: ProcessTarget, down_s: float | None = None) -> None:
         """Kill a learner or the syncer with SIGKILL.

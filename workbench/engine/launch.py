@@ -229,7 +229,6 @@ def _log_plan(plan: RunPlan, corpus_report: str) -> list[str]:
 
     warnings = [*corpus_warnings, *continuation_warnings(plan.config)]
     log_notes(logger, warnings, logging.WARNING)
-    log_notes(logger, plan.faults.warnings, logging.WARNING)
     log_notes(logger, plan.notes)
     return warnings
 

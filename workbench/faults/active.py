@@ -297,10 +297,11 @@ class ActiveFaults:
         return [active.fault for active in self._by_learner.get(learner, ()) if active.has(parameter)]
 
     def slow_factor(self, learner: int) -> float:
-        """Return the factor by which a learner's steps take longer."""
-        factor = 1.0
+        """Return the factor by which a learner's steps take longer; for data parallel, that of its slowest member."""
+        factor_by_member: dict[int, float] = {}
         for fault in self.select(learner, FACTOR):
-            factor *= fault.factor
+            factor_by_member[fault.member] = factor_by_member.get(fault.member, 1.0) * fault.factor
+        factor = max(factor_by_member.values(), default=1.0)
         return min(factor, FACTOR.high)  # the product of many would overflow
 
     def is_hung(self, learner: int) -> bool:

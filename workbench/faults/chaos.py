@@ -1,13 +1,11 @@
 """Storms: faults that a Poisson process draws at random.
 
-`parse_chaos` draws all faults of ``--chaos`` before the run starts. A `Storm` draws those of the live page while the
-run goes on, so that the user can change their rate.
+`parse_chaos` draws the first faults of ``--chaos`` before the run starts, and `continue_chaos` gives all later ones.
+A `Storm` draws those of the live page, whose rate the user can change.
 """
 
 import re
-from copy import replace
-from itertools import count
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from workbench.algorithms import rng
 from workbench.algorithms.rng import sub_seed
@@ -15,15 +13,15 @@ from workbench.config import RunConfig
 from workbench.config.aliases import word_of
 from workbench.config.typed_numbers import seconds_of
 from workbench.errors import ConfigError
-from workbench.faults.kinds import ENDING_KINDS, FACTOR, FAULTS, FOR, Fault, FaultPlan, sort_by_time
+from workbench.faults.joint_process import aim_faults, count_targets
+from workbench.faults.kinds import ENDING_KINDS, FACTOR, FAULTS, FOR, Fault, FaultPlan
+from workbench.faults.poisson import LaterFaults, PoissonFaults
 from workbench.faults.tables import check_for_script, list_parameter_keys, parse_fault
-from workbench.protocol.settings import SECOND
 from workbench.utils.limits import DRAWN_FAULTS_MAX
 
 REAL_FAULTS = 2_000
-"""Expected number of faults at which a storm ends, unless the run is known to last longer."""
 REAL_S = 86_400.0
-"""Longest time that a storm covers if the length of the run is unknown [s]."""
+"""Expected number of faults, and longest time, that a plan covers if the length of the run is unknown."""
 REAL_MTBF_MIN_S = 0.05
 """Least time between faults; with a shorter one, no process would live long enough for the next fault."""
 CHAOS_KINDS = tuple(kind for kind, row in FAULTS.items() if row.drawn)
@@ -34,7 +32,7 @@ _NEAREST_KEYS = {"kind": "kinds", "down_s": "down", "for_s": "down", "stall_s": 
 """The key to suggest, by a key of scenarios that ``--chaos`` does not have."""
 
 
-def parse_chaos(spec: str, config: RunConfig, horizon_s: float | None, longest_s: float = 0.0) -> FaultPlan:
+def parse_chaos(spec: str, config: RunConfig, horizon_s: float | None) -> FaultPlan:
     """Draw a storm, in which a Poisson process interrupts each learner.
 
     Parameters
@@ -46,10 +44,8 @@ def parse_chaos(spec: str, config: RunConfig, horizon_s: float | None, longest_s
     config
         The run's config, for its learners and its seed.
     horizon_s
-        The time up to which faults are always drawn. None if the length of the run is unknown: they are then drawn for
-        a day, or until there are about `REAL_FAULTS`.
-    longest_s
-        A later time up to which the draws go on, within about `REAL_FAULTS` faults.
+        The time up to which the plan lists the faults; a run that lasts longer draws more. None if the length of the
+        run is unknown: the plan then covers a day, or about `REAL_FAULTS`.
 
     Returns
     -------
@@ -65,34 +61,36 @@ def parse_chaos(spec: str, config: RunConfig, horizon_s: float | None, longest_s
     check_for_script((Fault(kind, at_ns=0) for kind in kinds), config)
     _check_ranges(numbers)
     mtbi_s = numbers["mtbi"]
-    learners = config.learners
+    learners = count_targets(config)
     _check_rate(mtbi_s, learners, horizon_s)
 
     if horizon_s is None:
-        horizon_s = 0.0
-        longest_s = REAL_S
-    end_s = max(horizon_s, min(longest_s, REAL_FAULTS * mtbi_s / learners))
-    seed = sub_seed(config.seed if numbers["seed"] < 0 else int(numbers["seed"]), "chaos")
-    faults = []
-    for learner in range(learners):
-        at_s = 0.0
-        for draw in count(1):
-            # The last argument, 0 or 1, keeps the random numbers for the time and for the kind apart.
-            at_s += rng.exponential(mtbi_s, seed, learner, draw, 0)
-            if at_s >= end_s:
-                break
-            kind = kinds[int(rng.uniform(seed, learner, draw, 1) * len(kinds))]
-            faults.append(replace(_build_fault(kind, learner, numbers), at_ns=int(at_s * SECOND)))
+        horizon_s = min(REAL_S, REAL_FAULTS * mtbi_s / learners)
+    faults = _build_processes(spec, config).draw_until(horizon_s)
 
-    note = (
-        f"chaos: MTBI {mtbi_s:g} s per learner, fleet MTBF {mtbi_s / learners:g} s, "
-        f"{len(faults)} faults drawn for {end_s:.0f} s"
-    )
+    note = f"chaos: MTBI {mtbi_s:g} s per learner, fleet MTBF {mtbi_s / learners:g} s"
     duration_keys = dict.fromkeys(map(_find_duration_key, kinds))  # each once, in order
     durations = [f"{key}={numbers[key]:g}s" for key in duration_keys if key]
     if durations:
         note += "; they last " + ",".join(durations)
-    return FaultPlan(sort_by_time(faults), chaos=spec, notes=(note,))
+    return FaultPlan(faults, chaos=spec, notes=(note,))
+
+
+def continue_chaos(plan: FaultPlan, config: RunConfig) -> LaterFaults | None:
+    """Return the random faults that follow those of a run's plan; None if it has no ``chaos``."""
+    if not plan.chaos:
+        return None
+    return _build_processes(plan.chaos, config).continue_after(plan.faults)
+
+
+def _build_processes(spec: str, config: RunConfig) -> PoissonFaults:
+    numbers, kinds = parse_chaos_spec(spec)
+    seed = config.seed if numbers["seed"] < 0 else int(numbers["seed"])
+    choices = []
+    for learner in range(count_targets(config)):
+        faults = tuple(_build_fault(kind, learner, numbers) for kind in kinds)
+        choices.append(aim_faults(faults, config))
+    return PoissonFaults(mtbi_s=numbers["mtbi"], seed=sub_seed(seed, "chaos"), choices=tuple(choices))
 
 
 def parse_chaos_spec(spec: str) -> tuple[dict[str, float], list[str]]:
@@ -224,6 +222,14 @@ class StormFault(NamedTuple):
 
     kind: str
     learner: int
+
+    @property
+    def table(self) -> dict[str, Any]:
+        """The fault as a request gives it. Nobody heals the faults of a storm, so each has a duration."""
+        table: dict[str, Any] = {"kind": self.kind, "learner": self.learner}
+        if FOR.key in list_parameter_keys(self.kind):
+            table[FOR.key] = FOR.usual
+        return table
 
 
 class Storm:

@@ -24,6 +24,7 @@ from workbench.faults.kinds import (
     build_injected_columns,
 )
 from workbench.faults.plan import RemainingPlan, describe_planned_fault, has_passed, has_reached_tie
+from workbench.faults.poisson import LaterFaults
 from workbench.protocol.records import Kind
 from workbench.supervisor import events as ev
 from workbench.supervisor.events import NEVER, ManagedProcess
@@ -69,6 +70,9 @@ class FaultInjector:
         self.skipped: list[str] = []
         self._late_starts_ns: dict[int, int] = {}  # by learner, if its fault ``late`` was injected before a resume
         self._unscheduled: list[Fault] = []  # faults with a time, until the plan begins
+        self._later: LaterFaults | None = None  # random faults beyond the plan
+        self._next_random: Fault | None = None  # the one of them that is scheduled
+        self._members_back_ns: dict[int, int] = {}  # by member of data parallel, its start after the last kill
         self._repeated_outages = 0
         self._has_begun = False
         self._zero_ns: int | None = None  # the time from which the plan's times count
@@ -76,21 +80,45 @@ class FaultInjector:
 
     # The plan
 
-    def add_to_plan(self, faults: Iterable[Fault]) -> None:
-        """Add faults to the plan, each to wait for its trigger.
+    def add_to_plan(self, faults: Iterable[Fault], later: LaterFaults | None = None) -> None:
+        """Add faults to the plan, each to wait for its trigger, and the random ones that come ``later``.
 
         That is the start of its learner for the kind ``late``, and otherwise a round, a number of merges or a time.
         Faults with a time are scheduled only once `begin_plan` has fixed the zero of their times.
         """
         for fault in faults:
             if fault.kind == "late":
-                self.late[fault.learner] = fault
+                self._add_late_start(fault)
             elif fault.is_tied:
                 self.waiting.append(fault)
             elif self._has_begun:
                 self._schedule(fault)
             else:
                 self._unscheduled.append(fault)
+
+        if later is not None:
+            self._later = later
+            self._begin_random()
+
+    def _add_late_start(self, fault: Fault) -> None:
+        """Keep the latest start of a learner, since data parallel waits for all its members."""
+        other = self.late.get(fault.learner)
+        if other is None or fault.for_ns >= other.for_ns:
+            self.late[fault.learner] = fault
+
+    def _begin_random(self) -> None:
+        """Schedule the first random fault beyond the plan, once that has begun. A resume passes over earlier ones."""
+        if self._has_begun:
+            assert self._zero_ns is not None
+            self._schedule_random(from_ns=self._core.now - self._zero_ns)
+
+    def _schedule_random(self, from_ns: int = 0) -> None:
+        """Schedule the next random fault beyond the plan, if there are such, that is due from a time of the plan on."""
+        while self._later is not None and not self._core.ending.finished:
+            self._next_random, self._later = self._later.pop()
+            if self._next_random.at_ns >= from_ns:
+                self._schedule(self._next_random)
+                return
 
     def begin_plan(self, zero_ns: int | None) -> None:
         """Schedule the planned faults that have a time, and skip those whose time has passed.
@@ -110,6 +138,7 @@ class FaultInjector:
             else:
                 self._schedule(fault)
         self._unscheduled.clear()
+        self._begin_random()
 
     def _schedule(self, fault: Fault) -> None:
         assert self._zero_ns is not None
@@ -135,7 +164,7 @@ class FaultInjector:
                 self._skip(fault)
             else:
                 to_come.append(fault)
-        self.add_to_plan(to_come)
+        self.add_to_plan(to_come, rest.later)
 
         for number, fault, began_ns in rest.acting:
             if fault.kind == "late":  # its learner has still to start, when the original delay is over
@@ -190,6 +219,8 @@ class FaultInjector:
             self.inject(fault)
         else:
             self.waiting.append(fault)
+        if fault is self._next_random:
+            self._schedule_random()
 
     def inject(self, fault: Fault) -> bool:
         """Inject and record a fault now, and schedule its repetition if it has one.
@@ -281,8 +312,10 @@ class FaultInjector:
         if LATER in row.parameters:  # a late start
             core.wake_at(core.now + fault.for_ns, ev.StartDue(target, after=target.number))
             return True
-        if not target.alive:
+        if not target.alive or began_ns < self._members_back_ns.get(fault.member, 0):
             return False
+        if fault.cause:
+            self._members_back_ns[fault.member] = began_ns + fault.down_ns
 
         if row.acts_on == "steps":
             self._begin_lasting_fault(active, began_ns)

@@ -339,6 +339,10 @@ class Fault:
         The seed of its random draws. With -1 it is derived from the run's seed and the number of the fault.
     planned
         Its number in the run's plan, from 1; 0 for a fault on request.
+    member
+        Under data parallel, the learner that it hits, of those that the one process stands for.
+    cause, down_ns
+        For a stall of that process: the kind of fault that has ended the member, and the time until its next start.
     """
 
     kind: str
@@ -360,6 +364,14 @@ class Fault:
     part: str = CONTRIBUTION
     seed: int = -1
     planned: int = 0
+    member: int = -1
+    cause: str = ""
+    down_ns: int = 0
+
+    @property
+    def as_asked(self) -> tuple[str, int]:
+        """The kind and the learner by which a scenario names it."""
+        return self.cause or self.kind, max(self.member, self.learner)
 
     @property
     def is_tied(self) -> bool:
@@ -383,8 +395,6 @@ class FaultPlan:
         Lines for the user that describe the plan.
     under
         The description of the simulated cluster from which faults come, or empty.
-    warnings
-        Warnings for the user who has asked for the plan.
     counts_from_training
         Whether times count from the start of training in virtual time too, and not from launch.
     """
@@ -394,7 +404,6 @@ class FaultPlan:
     scenario: str = ""
     notes: tuple[str, ...] = ()
     under: str = ""
-    warnings: tuple[str, ...] = field(default=(), compare=False, repr=False)
     counts_from_training: bool = field(default=False, repr=False)
 
     def __add__(self, other: FaultPlan) -> FaultPlan:
@@ -404,7 +413,6 @@ class FaultPlan:
             scenario=self.scenario or other.scenario,
             notes=self.notes + other.notes,
             under=self.under or other.under,
-            warnings=self.warnings + other.warnings,
             counts_from_training=self.counts_from_training or other.counts_from_training,
         )
 
@@ -507,6 +515,11 @@ def build_injected_columns(fault: Fault, number: int, now: int, effect: bool, sk
         detail["persistent"] = int(fault.persistent)
         if fault.part != CONTRIBUTION:
             detail["part"] = fault.part
+    if fault.member >= 0:
+        detail["member"] = fault.member
+    if fault.cause:
+        detail["cause"] = fault.cause
+        detail["down_ns"] = fault.down_ns
     if fault.planned:
         detail["planned"] = fault.planned
     if skipped:
@@ -516,7 +529,7 @@ def build_injected_columns(fault: Fault, number: int, now: int, effect: bool, sk
 
 def read_injected_fault(record: Record) -> Fault:
     """Return the fault of a FAULT_INJECTED record, without its seed, which is not recorded."""
-    names = ("factor", "count", "part", *LINK_VALUES)
+    names = ("factor", "count", "part", "member", "cause", "down_ns", *LINK_VALUES)
     parameters: dict[str, Any] = {name: value for name, value in record.detail.items() if name in names}
     return Fault(
         kind=record.reason,

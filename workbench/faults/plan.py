@@ -7,7 +7,6 @@ effect, like any fault whose target is gone, and marked as skipped.
 Throughout, ``clock`` is `REAL` or ``virtual``.
 """
 
-import math
 from collections.abc import Iterable, Mapping
 from copy import replace
 from dataclasses import fields
@@ -16,22 +15,30 @@ from typing import Any, NamedTuple
 import msgspec
 
 from workbench.config import RunConfig
+from workbench.config.aliases import word_of
 from workbench.config.capabilities import plans_tokens
 from workbench.config.length import NO_LIMIT
 from workbench.config.length.conversions import estimate_steps, nominal_seconds
 from workbench.errors import ConfigError
 from workbench.faults.active import derive_fault_seed
-from workbench.faults.chaos import parse_chaos
+from workbench.faults.chaos import continue_chaos, parse_chaos
 from workbench.faults.counts import check_fault_counts
-from workbench.faults.kinds import LASTING_KINDS, Fault, FaultPlan, name_kind_and_target, read_injected_fault
+from workbench.faults.kinds import (
+    FAULTS,
+    FOR,
+    LASTING_KINDS,
+    Fault,
+    FaultPlan,
+    name_kind_and_target,
+    read_injected_fault,
+)
+from workbench.faults.poisson import LaterFaults
 from workbench.faults.tables import parse_faults
 from workbench.protocol.records import Kind, Record
 from workbench.utils.files import parse_stored_scenario
 
 REAL = "real"
 """The clock of a run with real processes. The times of its plan count from the start of training."""
-CHAOS_RESERVE = 10
-"""Time for which random faults are drawn in virtual time, relative to the expected length of the run."""
 SKIPPED_NAMED_MAX = 4
 """Largest number of skipped faults in a message."""
 _DEFAULTS = {field.name: field.default for field in fields(Fault)}
@@ -77,14 +84,7 @@ def _compute_nominal_s(config: RunConfig) -> float:
 
 
 def draw_virtual_chaos(spec: str, config: RunConfig, expected_s: float) -> FaultPlan:
-    """Draw the random faults of a run in virtual time.
-
-    They are drawn beyond the expected end. Otherwise a method that waits for slow and dead learners would be spared in
-    the additional time that it takes.
-
-    This reserve of `CHAOS_RESERVE` times the expected length ends at about 2,000 faults, but the planned steps are
-    always covered. If only ``until.seconds`` ends the run, the faults are drawn for that time. If ``until.loss`` can
-    end it too, that time is the reserve.
+    """Draw the random faults of a run in virtual time, for its expected length. If it waits, it draws more itself.
 
     Parameters
     ----------
@@ -93,13 +93,8 @@ def draw_virtual_chaos(spec: str, config: RunConfig, expected_s: float) -> Fault
     expected_s
         The length of the run if nothing waits.
     """
-    if _has_time_budget_only(config):
-        reserve_s = config.until.seconds
-        if config.until.loss:  # beside a target loss, a time is usually a generous cap
-            expected_s = 0.0
-    else:
-        reserve_s = min(CHAOS_RESERVE * expected_s, config.until.seconds or math.inf)
-    plan = parse_chaos(spec, config, horizon_s=expected_s, longest_s=reserve_s)
+    is_length_unknown = _has_time_budget_only(config) and config.until.loss  # the time is usually a generous cap then
+    plan = parse_chaos(spec, config, horizon_s=None if is_length_unknown else expected_s)
     check_fault_counts(plan.faults, config)
     return plan
 
@@ -188,7 +183,12 @@ def decode_plan(facts: Mapping[str, Any], config: RunConfig, clock: str) -> Faul
 
 
 def _parse_texts(stored: Mapping[str, Any], config: RunConfig, clock: str) -> FaultPlan:
-    """Return the plan that a stored scenario and a stored value of ``--chaos`` give together."""
+    """Return the plan that a stored scenario and a stored value of ``--chaos`` give together.
+
+    This reads a format, so its result must not change. Here a fault names a process, also under data parallel, and
+    lasts 3 s if it has no duration. A header lists its faults if they are any others.
+    """
+    of_processes = replace(config, data=replace(config.data, streams=1))
     scenario = str(stored.get("scenario", ""))
     chaos = str(stored.get("chaos", ""))
     plan = FaultPlan()
@@ -196,13 +196,21 @@ def _parse_texts(stored: Mapping[str, Any], config: RunConfig, clock: str) -> Fa
         tables = parse_stored_scenario(scenario).get("fault", [])
         if not isinstance(tables, list):
             raise ConfigError("scenario: fault is not a list of tables")
-        plan += FaultPlan(parse_faults(tables, "scenario", config), scenario=scenario)
+        plan += FaultPlan(parse_faults(list(map(_with_duration, tables)), "scenario", of_processes), scenario=scenario)
     if chaos:
-        # This length must not change, since a header without a list of faults has them drawn again for it.
-        # A header whose faults were drawn for longer lists them.
         length_s = None if clock == REAL else _compute_nominal_s(config)
-        plan += parse_chaos(chaos, config, length_s)
+        plan += parse_chaos(chaos, of_processes, length_s)
     return plan
+
+
+def _with_duration(table: Any) -> Any:
+    """Return a stored table, which has not been checked yet, with the duration that the format gives its fault."""
+    if not isinstance(table, dict):
+        return table
+    kind = word_of(str(table.get("kind")), tuple(FAULTS))
+    if kind in LASTING_KINDS and FOR in FAULTS[kind].parameters:
+        return {FOR.key: FOR.usual} | table
+    return table
 
 
 # The plan after a resume
@@ -284,12 +292,15 @@ class RemainingPlan(NamedTuple):
         The faults in progress, and the late starts that are still to come.
     began_ns
         The start of training, which is the zero of a plan with real processes; -1 before it.
+    later
+        The random faults beyond the plan, with those whose time has passed.
     """
 
     injections: int
     to_come: list[Fault]
     acting: list[InterruptedFault]
     began_ns: int
+    later: LaterFaults | None = None
 
 
 def find_remaining_plan(plan: FaultPlan, history: FaultHistory, config: RunConfig, clock: str) -> RemainingPlan:
@@ -319,7 +330,13 @@ def find_remaining_plan(plan: FaultPlan, history: FaultHistory, config: RunConfi
 
     pending_starts = [record for record in history.late if record.peer not in history.started]
     acting = [_rebuild_fault(record, plan, config.seed) for record in history.lasting + pending_starts]
-    return RemainingPlan(injections=history.injections, to_come=to_come, acting=acting, began_ns=history.began_ns)
+    return RemainingPlan(
+        injections=history.injections,
+        to_come=to_come,
+        acting=acting,
+        began_ns=history.began_ns,
+        later=continue_chaos(plan, config),
+    )
 
 
 def _rebuild_fault(injection: Record, plan: FaultPlan, run_seed: int) -> InterruptedFault:
@@ -337,7 +354,7 @@ def drop_remaining_faults(rest: RemainingPlan) -> RemainingPlan:
     """Return a remaining plan for ``--no-faults``: no fault is to come, and those in progress end at once."""
     # They get a duration of 1 ns, since 0 would mean no end.
     ending = [interrupted._replace(fault=replace(interrupted.fault, for_ns=1)) for interrupted in rest.acting]
-    return rest._replace(to_come=[], acting=ending)
+    return rest._replace(to_come=[], acting=ending, later=None)
 
 
 def has_passed(fault: Fault, now_ns: int, merges: int, round_: int) -> bool:
@@ -383,9 +400,11 @@ def describe_planned_fault(fault: Fault) -> str:
 
 def describe_remaining_plan(rest: RemainingPlan) -> str:
     """Return a line about the faults that are left after a resume; "" if there are none."""
-    if not rest.to_come and not rest.acting:
+    if not rest.to_come and not rest.acting and rest.later is None:
         return ""
     line = f"planned faults continue: {len(rest.to_come)} to come"
+    if rest.later is not None:
+        line += ", then more at random"
     if rest.acting:
         line += f", {len(rest.acting)} still acting"
     return f"{line} (--no-faults drops them)"

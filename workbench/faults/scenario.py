@@ -4,10 +4,10 @@ A scenario has ``[[fault]]`` tables, which `workbench.faults.tables` reads. A fi
 which give some learners a slow or lossy link for the whole run.
 """
 
-import logging
 import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from copy import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -15,7 +15,7 @@ from workbench.config import RunConfig
 from workbench.config.keys import quote_value
 from workbench.errors import ConfigError
 from workbench.faults.counts import check_concurrent_faults, check_fault_counts
-from workbench.faults.default_durations import describe_default_durations
+from workbench.faults.joint_process import aim_faults, count_targets
 from workbench.faults.kinds import Fault, FaultPlan
 from workbench.faults.tables import (
     check_learner,
@@ -24,9 +24,6 @@ from workbench.faults.tables import (
 )
 from workbench.utils.files import HEAD_BYTES, READ_ERRORS, decode_text, load_toml, open_bytes, read_text, value_text
 from workbench.utils.limits import LISTED_FAULTS_MAX, PLANNED_FAULTS_MAX, SCENARIO_VALUES_MAX, check_total, take_values
-from workbench.utils.logs import log_notes
-
-logger = logging.getLogger(__name__)
 
 type FaultPlanLike = FaultPlan | str | Path | Sequence[Mapping[str, Any]] | Mapping[str, Any] | None
 """Faults as a caller gives them: a plan, a scenario's file or built-in name, its tables, a single table, or None."""
@@ -47,32 +44,29 @@ def build_fault_plan(asked: FaultPlanLike, config: RunConfig) -> FaultPlan:
     4000000000
     """
     if isinstance(asked, FaultPlan):
-        return asked
+        is_for_more_learners = any(fault.learner >= config.learners for fault in asked.faults)
+        return replace(asked, faults=aim_faults(asked.faults, config)) if is_for_more_learners else asked
     if isinstance(asked, str | Path):
         return load_faults(find_fault_file(asked), config)
     tables = _list_entries(asked, LISTED_FAULTS_MAX)
     faults = parse_faults(tables, "faults", config)
     check_fault_counts(faults, config)
-    return FaultPlan(faults, scenario=format_scenario(tables), warnings=describe_default_durations(tables))
+    return FaultPlan(faults, scenario=format_scenario(tables))
 
 
 def build_faults(asked: FaultPlanLike | Sequence[Fault], config: RunConfig) -> tuple[Fault, ...]:
-    """Return the faults that a caller gives, and log the warnings about them.
+    """Return the faults that a caller gives.
 
     A list may hold `Fault` objects beside tables. These come first in the result, and are not checked.
     """
     if isinstance(asked, FaultPlan | str | Path):
-        plan = build_fault_plan(asked, config)
-        log_notes(logger, plan.warnings, logging.WARNING)
-        return plan.faults
+        return build_fault_plan(asked, config).faults
 
     entries = _list_entries(asked, PLANNED_FAULTS_MAX)
     given_faults = tuple(entry for entry in entries if isinstance(entry, Fault))
     tables = [entry for entry in entries if not isinstance(entry, Fault)]
     check_total("faults", len(tables), LISTED_FAULTS_MAX, key="faults")
-    table_faults = parse_faults(tables, "faults", config)
-    log_notes(logger, describe_default_durations(tables), logging.WARNING)
-    return given_faults + table_faults
+    return given_faults + parse_faults(tables, "faults", config)
 
 
 def _list_entries(asked: Iterable[Any] | None, limit: int) -> list[Any]:
@@ -152,10 +146,10 @@ def load_faults(path: str | Path, config: RunConfig) -> FaultPlan:
         raise ConfigError(f"{where} holds no [[fault]] table, and no [[link]] table")
     check_total(f"tables in {path}", len(fault_tables) + len(link_tables), LISTED_FAULTS_MAX, key="faults")
 
-    faults = _build_link_faults(link_tables, str(path), config.learners)
+    faults = aim_faults(_build_link_faults(link_tables, str(path), count_targets(config)), config)
     faults += parse_faults(fault_tables, str(path), config)
     check_fault_counts(faults, config)
-    return FaultPlan(faults, scenario=text, warnings=describe_default_durations(fault_tables))
+    return FaultPlan(faults, scenario=text)
 
 
 def _read_head(path: Path) -> bytes | None:

@@ -12,7 +12,19 @@ from workbench.config.aliases import word_of
 from workbench.config.capabilities import makes_batches, steps_in_process
 from workbench.config.keys import quote_value
 from workbench.errors import ConfigError
-from workbench.faults.kinds import CONTRIBUTION, DOWN, FAULTS, FOR, PARTS, Fault, FaultParameter, sort_by_time
+from workbench.faults.joint_process import aim_faults, count_members, count_targets
+from workbench.faults.kinds import (
+    CONTRIBUTION,
+    DOWN,
+    FAULTS,
+    FOR,
+    LASTING_KINDS,
+    PARTS,
+    ROSTER_KINDS,
+    Fault,
+    FaultParameter,
+    sort_by_time,
+)
 from workbench.protocol.settings import SECOND
 
 AT = (
@@ -39,17 +51,17 @@ def parse_faults(tables: list[Any], where: str, config: RunConfig) -> tuple[Faul
     where
         The scenario's name, for errors.
     config
-        The run's config. A fault can target its learners, and those that any of the tables adds.
+        The run's config. A fault can target its learners, and those that any of the tables adds. Under data parallel
+        these are the learners that its one process stands for.
     """
-    learners = config.learners
+    learners = count_targets(config)
     for table in tables:
         if _is_add(table):
             times = table.get("times", 1)
             if isinstance(times, int):
                 learners += times
-    return sort_by_time(
-        parse_fault(table, f"{where}, fault {number}", learners) for number, table in enumerate(tables, 1)
-    )
+    faults = (parse_fault(table, f"{where}, fault {number}", learners) for number, table in enumerate(tables, 1))
+    return aim_faults(sort_by_time(faults), config)
 
 
 def _is_add(table: Any) -> bool:
@@ -67,7 +79,8 @@ def parse_fault(table: Any, where: str, learners: int, *, now: bool = False) -> 
     ----------
     table
         A dict with ``kind``, ``learner``, one of ``at_s``, ``at_round`` and ``at_merge``, and the kind's parameters.
-        ``every_s`` and ``times`` repeat the fault.
+        ``every_s`` and ``times`` repeat the fault. A single fault on a link or on steps lasts until it is healed,
+        unless it has ``for_s``.
     where
         The table's name, for errors.
     learners
@@ -103,6 +116,8 @@ def parse_fault(table: Any, where: str, learners: int, *, now: bool = False) -> 
         raise ConfigError(f"{where}: an add with every_s needs times: how many learners are added in all")
     for parameter in parameters:
         fields[parameter.field] = _read_value(table, parameter, where)
+    if kind in LASTING_KINDS and FOR.key not in table and EVERY.key not in table:
+        fields[FOR.field] = 0
 
     fault = Fault(kind=kind, **fields)
     if fault.persistent and fault.part != CONTRIBUTION:
@@ -218,8 +233,11 @@ def check_for_script(faults: Iterable[Fault], config: RunConfig) -> None:
 
 
 def check_injectable(faults: Sequence[Fault], config: RunConfig) -> None:
-    """Refuse new faults that cannot act on the run's script or on its custom batches."""
+    """Refuse new faults that cannot act on the run's script, on its custom batches or on data parallel."""
     check_for_script(faults, config)
+    if count_members(config) and any(fault.kind in ROSTER_KINDS for fault in faults):
+        message = "data_parallel cannot add or remove a learner; allowed: method = elastic_data_parallel"
+        raise ConfigError(message, code="conflict", key="method")
     if not makes_batches(config) and any(fault.kind == "shrink" for fault in faults):
         message = "shrink cannot act on custom batches, which keep their size; allowed: slow"
         raise ConfigError(message, code="conflict", key="kind")

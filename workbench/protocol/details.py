@@ -277,6 +277,9 @@ class FaultDetail(TypedDict, total=False):
     part: str  # weights, moments, gradient or result, where a numeric fault acts on these
     planned: int  # number in the plan of the run, from 1
     skipped: int  # 1 if it came due while nothing ran
+    member: int  # data parallel: the learner that it hit, of those that the one process stands for
+    cause: str  # data parallel: the kind of fault that ended this member, and so stalls the process
+    down_ns: int  # with a cause: the time until the member's next start
     began_ns: int  # ENDED
     why: str  # ENDED: over, healed, used_up or process_ended
 

@@ -10,6 +10,7 @@ from typing import Any, Literal, NamedTuple
 from workbench.faults.active import ActiveFault
 from workbench.faults.kinds import Fault
 from workbench.faults.plan import RemainingPlan
+from workbench.faults.poisson import LaterFaults
 from workbench.protocol.details import Detail
 from workbench.protocol.learner.state import LearnerState
 from workbench.protocol.records import Kind, RecordColumns
@@ -118,9 +119,10 @@ class ManagedProcess:
 
 
 class FaultsPlanned(NamedTuple):
-    """Faults are to be injected at their times."""
+    """Faults are to be injected at their times, and then the ``later`` ones of a plan with ``chaos``."""
 
     faults: tuple[Fault, ...]
+    later: LaterFaults | None = None
 
 
 class PlanBegan(NamedTuple):

@@ -14,7 +14,6 @@ from workbench.config.learning_rates import has_unknown_outer_learning_rate
 from workbench.config.length.conversions import merges_per_sync_interval
 from workbench.config.placeholders import UNFITTED_SCHEDULE, takes_batch, takes_steps
 from workbench.datasets.prepare import data_warnings
-from workbench.faults.default_durations import describe_default_durations
 from workbench.sweeps.conditions import ignores_transfer_steps
 from workbench.sweeps.results import list_no_effect_notes
 from workbench.sweeps.step_sizes import StepSize
@@ -27,10 +26,6 @@ from workbench.sweeps.tuning import (
     TuneSpec,
 )
 
-FEWER_FAULTS = (
-    "data_parallel gets fewer faults than the other methods, because chaos is drawn for each learner and it has only "
-    "one; use elastic_data_parallel for the same faults"
-)
 UNTUNED_OUTER_OPTIMIZER = (
     "an outer optimiser is not tuned, because it has no float option named learning_rate, lr or rate. "
     'Name the option to tune, as in tune=["inner.learning_rate", "outer.step_size"]. '
@@ -69,17 +64,12 @@ def list_setting_warnings(cells: Sequence[SweepCell], axes: list[SweepAxis], tun
         warnings.append(UNEQUAL_CLIPPING)
     if fragment_counts := _fragments_along_sync_interval(cells, axes):
         warnings.append(FRAGMENTS_FOLLOW_SYNC_INTERVAL.format(min(fragment_counts)))
-    if any(_is_data_parallel_under_chaos(cell) for cell in cells):
-        warnings.append(FEWER_FAULTS)
     if any(_has_unfitted_schedule(cell) for cell in cells):
         warnings.append(UNFITTED_SCHEDULE)
     if tune is True and any(has_unknown_outer_learning_rate(config) for config in configs):
         warnings.append(UNTUNED_OUTER_OPTIMIZER)
     if any(ignores_transfer_steps(cell.config, cell.conditions) for cell in cells):
         warnings.append(IGNORED_TRANSFER_STEPS)
-
-    fault_tables = chain.from_iterable(cell.conditions.fault_tables for cell in cells)
-    warnings += describe_default_durations(fault_tables)
     warnings += _join_distinct(continuation_warnings(config) for config in configs)
     return warnings
 
@@ -143,11 +133,6 @@ def _fragments_along_sync_interval(cells: Sequence[SweepCell], axes: list[SweepA
         if cell.config.pace != "any_step":  # that pace needs a fragment for each step
             fragments_by_line[other_indices].add(cell.config.fragments)
     return {count for counts in fragments_by_line.values() if len(counts) > 1 for count in counts}
-
-
-def _is_data_parallel_under_chaos(cell: SweepCell) -> bool:
-    """Return whether a run has random faults, and one process that reads the data streams of several learners."""
-    return bool(cell.chaos) and cell.config.data.streams > 1
 
 
 def _has_unfitted_schedule(cell: SweepCell) -> bool:

@@ -328,7 +328,6 @@ def _log_start_warnings(program: Program, fault_plan: FaultPlan) -> None:
 
     param_count = sum(program.fragmentation.sizes)
     link_notes = narrow_link_notes(config, param_count, fault_plan.faults, clock="virtual")
-    log_notes(logger, fault_plan.warnings, logging.WARNING)
     log_notes(logger, [note.line for note in link_notes], logging.WARNING)
 
 

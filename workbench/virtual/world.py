@@ -18,6 +18,7 @@ from workbench.config.idle_settings import syncer_bandwidth_in_force
 from workbench.config.sizes import PARAM_BYTES
 from workbench.errors import CLOCK_STALLED, ConfigError
 from workbench.faults.active import ActiveFaults, Corruptions
+from workbench.faults.chaos import continue_chaos
 from workbench.faults.kinds import NO_FAULTS, TO_LEARNER, TO_SYNCER, FaultPlan
 from workbench.protocol.actions import Action, Adopt
 from workbench.protocol.details import Detail
@@ -225,7 +226,7 @@ class World:
         self._plan_awaits_training = plan_start_ns is None
         if plan_start_ns is not None:
             self.dispatch(PlanBegan(plan_start_ns))
-        self.dispatch(FaultsPlanned(plan.faults))
+        self.dispatch(FaultsPlanned(plan.faults, continue_chaos(plan, config)))
 
         if not history and earlier is None:
             self._schedule_first_starts()

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from docs.make.reference.markdown import MADE
-from workbench.faults.kinds import FAULTS, PARTS, FaultParameter
+from workbench.faults.kinds import FAULTS, FOR, LASTING_KINDS, PARTS, FaultParameter
 
 
 def fault_kinds() -> Iterator[str]:
@@ -16,13 +16,19 @@ Each fault in a scenario has a `kind`, and one of `at_s`, `at_round` and `at_mer
 unless it is `add` or a fault of the syncer. To repeat a fault, give it `every_s` and `times`. A `late` fault applies at
 the start of the run, so it has no `at_` key and cannot be repeated.
 
-Each key is listed with its default value, followed by the allowed values in brackets.
+Each key is listed with its default value, followed by the allowed values in brackets. A fault that can last until it
+is healed does so by default, unless it repeats: its `for_s` is then 3.
 
 | kind | effect | keys | available to `--chaos` |
 |---|---|---|---|"""
     for kind, row in FAULTS.items():
-        keys = "; ".join(f"`{parameter.key}` {_values(parameter)}" for parameter in row.parameters)
+        keys = "; ".join(f"`{parameter.key}` {_values(_as_default(parameter, kind))}" for parameter in row.parameters)
         yield f"| `{kind}` | {row.does} | {keys} | {'yes' if row.drawn else 'no'} |"
+
+
+def _as_default(parameter: FaultParameter, kind: str) -> FaultParameter:
+    """Return a parameter with the value that a single fault has if it leaves the parameter out."""
+    return parameter._replace(usual=0.0) if parameter == FOR and kind in LASTING_KINDS else parameter
 
 
 def _values(parameter: FaultParameter) -> str:

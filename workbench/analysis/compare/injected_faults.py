@@ -146,7 +146,7 @@ def _find_trigger(
     merges_before = int(np.searchsorted(tables["merges"]["event"], event))
     delay_by_index: dict[int, int] = {}
     for index, planned in enumerate(planned_faults):
-        is_alike = planned["kind"] == fault.kind and planned.get("learner", -1) == fault.learner
+        is_alike = (planned["kind"], planned.get("learner", -1)) == fault.as_asked
         if not is_alike or "at_s" in planned:
             continue
         delay_merges = merges_before - _count_merges_until_due(tables, planned)

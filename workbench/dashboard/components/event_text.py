@@ -139,6 +139,8 @@ def _describe_hang(record: Record) -> str:
 
 def _describe_injection(record: Record) -> str:
     text = f"fault: {_name_fault(record)}"
+    if "member" in record.detail:
+        text += f" ({record.detail.get('cause', record.reason)} of its member {record.detail['member']})"
     if why_missed := missed_by(record.detail):
         return f"{text}: {why_missed}"
     if record.value > 0:

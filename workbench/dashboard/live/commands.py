@@ -135,6 +135,8 @@ class ControlCommand:
         self.acknowledged = _describe_answer(answer, delay_s=self.answered_s - self._requested_s)
         if answer.get("healed") == 0:
             self._finish("no active fault to heal")
+        if self.fault_table.get("kind") in ENDING_KINDS and answer.get("done") == "stall":  # data parallel only waits
+            self._stages_left = expect_fault("stall", self.fault_table["learner"], restarts=True)
 
         for sighting in self._early_sightings:
             self.note(sighting.record, sighting.origin_s, sighting.open_round)

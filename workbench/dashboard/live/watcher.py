@@ -145,7 +145,7 @@ class RunWatcher:
 
     def _inject_storm_fault(self, injection: StormFault) -> bool:
         """Send a fault as if it had been clicked, and return whether the run accepted it."""
-        command = fault(injection.kind, injection.learner)
+        command = fault(**injection.table)
         command.what = f"storm: {command.what}"
         with self.lock:
             self.commands.add(command)

@@ -35,6 +35,7 @@ from workbench.engine.supervisor.syncer_reports import SyncerReports
 from workbench.engine.supervisor.watchdog import Watchdog
 from workbench.engine.transport.control_link import ProcessLink
 from workbench.engine.transport.link_faults import fault_table
+from workbench.faults.chaos import continue_chaos
 from workbench.faults.kinds import SCENARIO, FaultPlan
 from workbench.host.claims import Claim
 from workbench.protocol.records import FOREVER, SUPERVISOR
@@ -149,7 +150,7 @@ class SupervisorDriver:
             mirror=self.mirror,
             dispatch=self.dispatch,
         )
-        self.dispatch(ev.FaultsPlanned(plan.faults))
+        self.dispatch(ev.FaultsPlanned(plan.faults, continue_chaos(plan, config)))
 
     def _build_starter(self, watch: Callable[[ProcessLink, ManagedProcess], None]) -> ProcessStarter:
         argument_builder = ArgumentBuilder(

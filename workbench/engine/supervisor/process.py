@@ -30,6 +30,7 @@ from workbench.engine.runtime_folder import RuntimeFolder
 from workbench.engine.supervisor.driver import SupervisorDriver
 from workbench.engine.transport.control_link import ProcessLink
 from workbench.errors import NO_SYNCER, STORAGE_FULL, ConfigError
+from workbench.faults.joint_process import aim_faults, count_targets
 from workbench.faults.kinds import LASTING_KINDS, ROSTER_KINDS, Fault
 from workbench.faults.tables import check_injectable, parse_fault
 from workbench.protocol.records import label_of, process_of
@@ -298,9 +299,12 @@ class RequestHandler:
         return {"status": status_of(self.driver)}
 
     def _fault(self, request: ControlRequest) -> ControlAnswer:
+        config = self.driver.setup.config
+        learners = max(len(self.driver.machine.learners), count_targets(config))
         try:
-            fault = parse_fault(request.get("fault"), "fault", len(self.driver.machine.learners), now=True)
-            check_injectable([fault], self.driver.setup.config)
+            asked = parse_fault(request.get("fault"), "fault", learners, now=True)
+            check_injectable([asked], config)
+            [fault] = aim_faults((asked,), config)
         except ConfigError as error:
             raise RequestRefused(str(error)) from error
         target = self.driver.machine.learners[fault.learner] if fault.learner >= 0 else self.driver.machine.syncer
@@ -320,7 +324,7 @@ class RequestHandler:
             raise RequestRefused(f"{target.label} is under {CONCURRENT_FAULTS_MAX:,} faults, the limit; heal it first")
         self.driver.dispatch(ev.FaultDue(fault))
         if not injector.had_effect:
-            raise RequestRefused(f"{target.label} is {target.state}: there is no process for a {fault.kind}")
+            raise RequestRefused(f"{target.label} is {target.state}: there is no process for a {asked.kind}")
         return {"done": fault.kind, "target": target.label, "fault": injector.injections}
 
     def _heal(self, request: ControlRequest) -> ControlAnswer:

@@ -18,7 +18,18 @@ import msgspec
 from workbench.config import MachineConfig, RunConfig, UntilConfig, VirtualConfig
 from workbench.config.length.conversions import horizon_of, step_tokens
 from workbench.faults.chaos import CHAOS_KINDS
-from workbench.faults.kinds import HANG, PART_KINDS, PARTS, PREEMPT, ROSTER_KINDS, SYNCER_KINDS, Fault, sort_by_time
+from workbench.faults.kinds import (
+    FAULTS,
+    FOR,
+    HANG,
+    PART_KINDS,
+    PARTS,
+    PREEMPT,
+    ROSTER_KINDS,
+    SYNCER_KINDS,
+    Fault,
+    sort_by_time,
+)
 from workbench.faults.tables import parse_fault
 from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer.state import RoundState
@@ -465,7 +476,8 @@ def draw_unlisted_faults(seed: int, learners: int, horizon_s: float) -> list[Fau
     for kind in rng.sample(kinds, count):
         table = {"kind": kind, "learner": rng.randrange(learners)}
         fault = parse_fault(table, where=kind, learners=learners, now=True)
-        fault = replace(fault, at_ns=_draw_time_ns(rng, horizon_s), for_ns=min(fault.for_ns, SECOND))
+        has_duration = any(parameter.field == FOR.field for parameter in FAULTS[kind].parameters)
+        fault = replace(fault, at_ns=_draw_time_ns(rng, horizon_s), for_ns=SECOND if has_duration else 0)
         faults.append(draw_trigger(rng, fault))
     return faults
 

@@ -9,6 +9,7 @@ from workbench.algorithms.rng import sub_seed
 from workbench.errors import ConfigError
 from workbench.faults.active import derive_fault_seed
 from workbench.faults.incident_name import IncidentName
+from workbench.faults.joint_process import count_targets
 from workbench.faults.kinds import (
     ENDING_KINDS,
     LASTING_KINDS,
@@ -57,7 +58,8 @@ class RecordedFault(NamedTuple):
         if name.isdecimal():
             return self.number == int(name)
         kind, _, learner = name.partition(":")
-        return self.fault.kind == kind and (not learner or learner.lstrip("L") == str(self.fault.learner))
+        asked_kind, asked_learner = self.fault.as_asked
+        return asked_kind == kind and (not learner or learner.lstrip("L") == str(asked_learner))
 
 
 def read_faults(parent: ParentRun) -> list[RecordedFault]:
@@ -147,7 +149,7 @@ def _read_scenario(parent: ParentRun) -> list[Fault]:
         return []
     try:
         tables = parse_stored_scenario(text).get("fault", [])
-        return [parse_fault(table, "scenario", parent.config.learners) for table in tables]
+        return [parse_fault(table, "scenario", count_targets(parent.config)) for table in tables]
     except ConfigError:
         return []  # it is of another version, so its faults keep their recorded times
 
@@ -158,7 +160,7 @@ def _tie_as_planned(fault: Fault, unmatched: list[Fault]) -> Fault:
     Its plan is the first of its kind and learner among the ``unmatched`` ones, and is removed from that list.
     """
     for planned in unmatched:
-        if planned.kind == fault.kind and planned.learner == fault.learner:
+        if planned.as_asked == fault.as_asked:
             unmatched.remove(planned)
             if planned.seed >= 0:  # -1 stands for a seed that is derived from the run's
                 fault = replace(fault, seed=planned.seed)
