@@ -3,6 +3,9 @@
 import pytest
 
 from workbench.config import from_toml, load
+from workbench.engine.launch import launch
+from workbench.engine.remote.auth import new_listening
+from workbench.errors import ConfigError
 from workbench.run_plan import build_run_config, plan_run
 from workbench.sweeps.planning import plan_sweep
 
@@ -26,7 +29,14 @@ def test_only_real_data_parallel_without_faults_syncs_rarely(
     plan = plan_run(load(method="data_parallel", **settings), clock, faults, keeps_sync_interval=keeps_sync_interval)
     assert plan.config.sync_interval == sync_interval
     assert len(plan.notes) == (sync_interval > 1)
-    assert [fault.kind for fault in plan.faults.faults] == [table["kind"] for table in faults]
+    assert [fault.as_asked for fault in plan.faults.faults] == [(table["kind"], table["learner"]) for table in faults]
+
+
+def test_faults_for_standalone_learners_are_refused(tmp_path):
+    with pytest.raises(ConfigError) as refusal:
+        launch("lab-4", tmp_path / "run", faults=KILL, listening=new_listening("tcp://127.0.0.1:0"))
+    assert (refusal.value.code, refusal.value.key) == ("conflict", "faults")
+    assert not (tmp_path / "run").exists()
 
 
 def test_the_folder_holds_the_requested_config(tmp_path):

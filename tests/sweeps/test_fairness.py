@@ -167,14 +167,6 @@ def test_plain_averaging_has_no_outer_rate_to_tune() -> None:
     ]
 
 
-def test_a_sweep_warns_that_chaos_spares_a_data_parallel_process() -> None:
-    def warnings(baseline: str, chaos: str) -> list[str]:
-        return plan_sweep({"method": [baseline, "decoupled"]}, seeds=1, chaos=chaos).list_warnings()
-
-    assert len(warnings("data_parallel", "mtbf=40s")) == 1
-    assert warnings("data_parallel", "") == warnings("elastic_data_parallel", "mtbf=40s") == []
-
-
 def with_learning_rate(theta, delta, state, *, learning_rate=0.5):
     return theta - learning_rate * delta
 

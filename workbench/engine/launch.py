@@ -24,6 +24,7 @@ from workbench.errors import ConfigError
 from workbench.faults.kinds import NO_FAULTS
 from workbench.faults.plan import REAL, number_faults
 from workbench.faults.scenario import FaultPlanLike
+from workbench.faults.tables import check_for_standalone
 from workbench.run_plan import RunPlan, build_run_config, plan_run, predict_folder, resolve_script_length
 from workbench.tape.checkpoints.warm_start import resolve_pretrained
 from workbench.tape.outages import read_cluster
@@ -151,6 +152,8 @@ def launch(
     is_compared = listening is not None
     plan = plan_run(config, REAL, faults, cluster=cluster, keep_batch=keep_batch, keeps_sync_interval=is_compared)
     _check_ray_arguments(on, elastic)
+    if listening is not None and not on:
+        check_for_standalone(plan.faults)
     check_cores(plan.config)
     if on:
         plan, syncer_host = _fit_to_ray_nodes(plan)

@@ -23,6 +23,7 @@ from workbench.faults.kinds import (
     ROSTER_KINDS,
     Fault,
     FaultParameter,
+    FaultPlan,
     sort_by_time,
 )
 from workbench.protocol.settings import SECOND
@@ -230,6 +231,13 @@ def check_for_script(faults: Iterable[Fault], config: RunConfig) -> None:
         if fault.kind == "shrink":
             message = "shrink cannot act on a training script, which chooses its own batch; allowed: slow"
             raise ConfigError(message, code="conflict", key="kind")
+
+
+def check_for_standalone(plan: FaultPlan) -> None:
+    """Refuse a plan with faults of learners for a run whose user starts them, since they would have no effect."""
+    if plan.chaos or any(fault.learner >= 0 and fault.kind not in ROSTER_KINDS for fault in plan.faults):
+        message = "faults cannot be injected into standalone learners; leave out listening, or use on='ray'"
+        raise ConfigError(message, code="conflict", key="faults")
 
 
 def check_injectable(faults: Sequence[Fault], config: RunConfig) -> None:
