@@ -24,8 +24,8 @@ class ConfigError(ValueError):
     code : str
         For programs: ``unknown_key``, ``wrong_type``, ``unknown_word``, ``out_of_range`` or ``conflict`` (with another
         setting), ``after_the_end``, ``no_validation_set``, ``storage_full``, ``devices_busy``, ``cpu_fallback``,
-        ``no_syncer``, ``newer_release``, ``unknown_incident``, ``wrong_incidents``, ``holds_key`` or
-        ``clock_stalled``; else it is empty. Also an attribute.
+        ``no_syncer``, ``newer_release``, ``unknown_incident``, ``wrong_incidents``, ``holds_key``,
+        ``missing_key`` or ``clock_stalled``; else it is empty. Also an attribute.
     key : str
         Dotted key of the setting, or empty. Also an attribute.
     """

@@ -55,6 +55,15 @@ def test_a_command_executes_it_only_with_its_flag(words, file):
         assert file.with_name("executed").exists() == bool(flags)
 
 
+@pytest.mark.parametrize("text", ["script = %\n[sweep]\nquorum = [1, 2]", "[sweep]\nscript.command = [%]"])
+def test_a_command_is_never_read_as_code(text, file):
+    file.write_text(text.replace("%", '"broken.py:mine"'))
+    for read in (partial(load, None), plan_sweep):
+        with pytest.raises(ConfigError):
+            read(file)
+    assert not file.with_name("executed").exists()
+
+
 def test_typed_code_needs_no_trust(file):
     file.write_text('merge = "rule.py:mine"')
     trusted = load(toml=file, trust=True)

@@ -11,7 +11,7 @@ from workbench.cli import options
 from workbench.cli.main import build_parser, main
 from workbench.cli.multihost import list_learner_flags
 from workbench.config import ConfigError, RunConfig, ScriptConfig, from_toml, load, registry, to_toml
-from workbench.config.script_trust import command_text, require_trusted
+from workbench.config.script_trust import command_text, prepare_command
 from workbench.sweeps.planning import plan_sweep
 
 COMMAND = ["python", "my train.py", "--debug", "--data", "a@0123456789abcdef", "--", "$(x)"]
@@ -25,7 +25,7 @@ def nothing_trusted(monkeypatch, tmp_path):
 
 def is_trusted(config):
     try:
-        require_trusted(config.script)
+        prepare_command(config.script)
     except ConfigError as error:
         assert error.code == "untrusted" and shlex.join(config.script.command) in str(error)
         return False

@@ -88,6 +88,17 @@ def test_a_key_that_no_lookup_can_replace_is_refused(function, monkeypatch):
     assert "made-up" not in str(refusal.value)
 
 
+def test_a_key_that_no_variable_has_is_refused():
+    def with_name(v, w, state, *, api_key="", eos_token="<|reserved_1|>"):
+        return w @ v
+
+    config = wb.RunConfig().set(merge=with_name)
+    for change in ({"merge.api_key": "unknown-0815"}, {"data": close_over("hf_" + "0a" * 17)}):
+        with pytest.raises(wb.ConfigError) as refusal:
+            config.set(change)
+        assert refusal.value.code == "holds_key"
+
+
 def test_a_run_has_the_key_in_no_file_and_replays(tmp_path):
     run = wb.train_virtual(tiny(2, rounds=4).set(data=signed_batches), tmp_path / "run")
     files = [path for path in run.path.rglob("*") if path.is_file()]

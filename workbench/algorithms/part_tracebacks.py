@@ -16,6 +16,7 @@ from pathlib import Path
 from workbench.config.custom_code import sources
 from workbench.config.custom_code.loading import split_place
 from workbench.utils.files import private
+from workbench.utils.keys.variables import hide_variable_keys
 
 LOG_FILE = Path("logs", "part_errors.log")
 """File in a run's folder."""
@@ -134,7 +135,7 @@ def _format_traceback(error: BaseException) -> str:
         chained.stack[:] = map(_move_to_origin, user_frames or chained.stack)
         pending += filter(None, (chained.__cause__, chained.__context__, *(chained.exceptions or ())))
 
-    text = "".join(summary.format()).rstrip()
+    text = hide_variable_keys("".join(summary.format())).rstrip()
     if len(text) <= TRACEBACK_MAX:
         return text
     half = TRACEBACK_MAX // 2

@@ -1,6 +1,7 @@
 """Verbs of a run with standalone learners, on any machine: ``syncer``, ``learner`` and ``keys``."""
 
 import argparse
+import json
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -10,9 +11,13 @@ from workbench.cli import options
 from workbench.cli.options import Parser
 from workbench.cli.shell import print_to_stderr
 from workbench.config import RunConfig, to_toml
+from workbench.config.aliases import each_setting, known_key
+from workbench.config.keys import COMMAND, parse
 from workbench.config.layouts import MESH, get_mesh, has_listed_layouts, with_meshes
 from workbench.config.script_trust import admit_command
+from workbench.config.typed_settings import TYPED
 from workbench.errors import ConfigError
+from workbench.utils.keys.command_keys import replace_keys
 from workbench.utils.paths import scheme_of
 
 if TYPE_CHECKING:
@@ -189,12 +194,21 @@ def list_learner_flags(arguments: argparse.Namespace) -> list[str]:
         else:
             words += [f"--{flag}", str(value)]
     for text in arguments.sets:
-        words += ["--set", text]
+        words += ["--set", _replace_keys_of_set(text)]
     for budget in arguments.until:
         words += ["--until", budget]
     if arguments.command:
-        words += ["--", *arguments.command]
+        words += ["--", *replace_keys(arguments.command)]
     return words
+
+
+def _replace_keys_of_set(text: str) -> str:
+    """Return the text of a --set with placeholders for the keys of a command in it."""
+    for setting in list(each_setting([text], TYPED)):
+        name, _, value = setting.partition("=")
+        if known_key(name.strip(), TYPED) == COMMAND:
+            text = text.replace(setting, f"{name}={json.dumps(parse(COMMAND, value))}")
+    return text
 
 
 def add_learner(parser: Parser) -> None:

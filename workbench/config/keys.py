@@ -32,6 +32,7 @@ from workbench.config.schema import RunConfig
 from workbench.config.stored_keys import stored_key
 from workbench.config.typed_numbers import is_in_seconds, number_of, unquoted_numbers
 from workbench.errors import ConfigError
+from workbench.utils.keys.command_keys import replace_keys
 
 METHOD = "method"
 """Name that a configuration accepts in addition to its keys; it sets several of them (`workbench.config.methods`)."""
@@ -376,7 +377,7 @@ def _convert_validation(value: Any) -> str:
 
 
 def _convert_command(value: Any) -> tuple[str, ...]:
-    """Return the words of a command, given as a list or as the JSON text of one."""
+    """Return the words of a command, given as a list or as the JSON text of one, with placeholders for its keys."""
     words = value
     if isinstance(value, str):
         with contextlib.suppress(ValueError, RecursionError):
@@ -391,7 +392,7 @@ def _convert_command(value: Any) -> tuple[str, ...]:
     command = tuple(map(os.fsdecode, words))
     if command[:1] == ("",) or re.search("[\0\ud800-\udfff]", "".join(command)):
         raise _make_value_error(COMMAND, value, "cannot be executed; allowed: a program and its arguments, in UTF-8")
-    return command
+    return replace_keys(command)
 
 
 def _check_value(key: str, setting: Setting, value: Any) -> Any:

@@ -15,6 +15,7 @@ from copy import replace
 
 from workbench.config.groups import ScriptConfig
 from workbench.errors import ConfigError
+from workbench.utils.keys.command_keys import find_command_keys, list_key_variables
 
 BATCH_SCALE = "script.batch_scale"
 STEPS = "script.steps"
@@ -48,6 +49,16 @@ def takes_batch(script: ScriptConfig) -> bool:
 
 def takes_steps(script: ScriptConfig) -> bool:
     return script.steps != AS_TEXT and STEPS in placeholder_keys(script.command)
+
+
+def key_variables(script: ScriptConfig) -> list[str]:
+    """Return the variables of the placeholders ``{key:NAME}`` (`workbench.utils.keys.command_keys`)."""
+    return list_key_variables(script.command)
+
+
+def script_keys(script: ScriptConfig) -> dict[str, str]:
+    """Return the keys of a command by variable, for a process on another machine."""
+    return find_command_keys(script.command)
 
 
 def expanded_command(script: ScriptConfig) -> list[str]:

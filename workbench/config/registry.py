@@ -45,7 +45,7 @@ from workbench.config.custom_code.sources import store as store
 from workbench.config.custom_code.sources import stored as stored
 from workbench.config.custom_code.sources import trust as trust
 from workbench.config.custom_code.sources import trusted as trusted
-from workbench.config.custom_code.variable_keys import refuse_variable_keys
+from workbench.config.custom_code.variable_keys import refuse_keys
 from workbench.config.typed_numbers import unquoted_numbers
 from workbench.errors import ConfigError
 
@@ -279,7 +279,7 @@ def custom_part(function: Any, prefix: str = "") -> PartSpec:
             options[option] = parameter.default
         elif parameter.default is parameter.empty or not is_wrapper:
             raise ConfigError(f"{name}: the option {option} needs a default that is a number, text, True or False")
-    refuse_variable_keys(name, repr(options))  # they become part of the setting
+    refuse_keys(name, repr(options))  # they become part of the setting
     if prefix:
         source = _add_alias(source, name, prefix)
     return PartSpec(prefix + name, options, keep_source(source))

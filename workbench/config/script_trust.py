@@ -14,6 +14,7 @@ from workbench.config.groups import ScriptConfig
 from workbench.config.script_folder import working_folder
 from workbench.errors import ConfigError
 from workbench.utils.formatting import printable
+from workbench.utils.keys.command_keys import PREFIX, find_command_keys, hand_over_keys
 
 
 def trust_command(script: ScriptConfig) -> None:
@@ -26,20 +27,29 @@ def admit_command(script: ScriptConfig, trust: Any) -> None:
     """Trust a command if ``trust`` is True; `ConfigError` if it is not trusted then, or has no folder to run in."""
     if trust is True:
         trust_command(script)
-    require_trusted(script)
+    prepare_command(script)
     if script.command:
         working_folder(script.cwd)
 
 
-def require_trusted(script: ScriptConfig) -> None:
-    """Raise `ConfigError`, which names the command, unless this process may execute it."""
+def prepare_command(script: ScriptConfig) -> None:
+    """Hand over the keys of a command; `ConfigError` if this process may not execute it, or lacks one of them."""
     if script.command and command_digest(script) not in registry.trusted():
         raise ConfigError(
-            f"this would execute a stored command: {command_text(script)} (in {printable(shlex.quote(script.cwd))}); "
-            "it is executed only if you trust it: give --trust (trust=True; for the pages: workbench serve --trust)",
+            f"this would execute a stored command: {describe_command(script)}; it is executed only if you trust it: "
+            "give --trust (trust=True; for the pages: workbench serve --trust)",
             code="untrusted",
             key="script.command",
         )
+    hand_over_keys(script.command)
+
+
+def describe_command(script: ScriptConfig) -> str:
+    """Return a command with its folder, for a person who decides whether to trust it."""
+    text = f"{command_text(script)} (in {printable(shlex.quote(script.cwd))})"
+    if any(name.startswith(PREFIX) for name in find_command_keys(script.command)):  # a file may hide code as a key
+        text += ", whose keys are hidden here, but not in a file that spells them out"
+    return text
 
 
 def command_digest(script: ScriptConfig) -> str:

@@ -10,12 +10,13 @@ from workbench.config import examples
 from workbench.config.aliases import each_setting, known_key, nearest, with_known_keys, word_of
 from workbench.config.chosen_method import ChosenMethod
 from workbench.config.custom_code.bare_models import is_model_declaration
-from workbench.config.custom_code.named_files import named_code, refuse_named_code
+from workbench.config.custom_code.named_files import named_code, names_code, refuse_named_code
+from workbench.config.custom_code.variable_keys import refuse_keys
 from workbench.config.data_paths import missing_paths
 from workbench.config.grace_window import is_grace_duration
 from workbench.config.groups import InnerConfig, ScriptConfig
 from workbench.config.hf.hub import HUB
-from workbench.config.keys import CHOICES, COMMAND, GROUPS, METHOD, SETTINGS, convert, expand_grace, parse
+from workbench.config.keys import CHOICES, COMMAND, GROUPS, METHOD, SETTINGS, convert, expand_grace, parse, slot_of
 from workbench.config.methods import is_stored_key, method_name
 from workbench.config.newer_settings import naming_newer_settings
 from workbench.config.registry import from_file, is_optimizer
@@ -42,7 +43,18 @@ def read_settings(values: Mapping[str, Any]) -> dict[str, Any]:
 
     This executes such a file. Never call it with values from a tape or a message.
     """
-    return convert_settings({key: from_file(value, _is_part) for key, value in values.items()})
+    return convert_settings({key: _read_code(key, value) for key, value in values.items()})
+
+
+def _read_code(key: str, value: Any) -> Any:
+    """Return `from_file` of a value, unless it is plain text for its setting, as a command or a path is."""
+    if not names_code(value):
+        return value
+    key = known_key(key, TYPED)
+    is_slot = key in SETTINGS and SETTINGS[key].slot
+    if is_slot or key in (*NAMED_BY, examples.SPLIT_KEY):
+        return from_file(value, _is_part)
+    return value
 
 
 def read_settings_file(path: Path, trust: bool) -> dict[str, Any]:
@@ -125,6 +137,8 @@ def convert_settings(values: Mapping[str, Any]) -> dict[str, Any]:
         value = _store_examples(key, value)
         if key in NAMED_BY and _is_one_value(value):
             key = find_group_key(key, value)
+        if slot_of(key) and isinstance(value, str):
+            refuse_keys(slot_of(key), f"{key} = {value!r}")
         by_key[key] = value
     return convert_values(by_key)
 

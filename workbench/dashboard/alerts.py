@@ -5,7 +5,9 @@ import logging
 import shlex
 import subprocess
 import time
+from http.client import HTTPException
 from pathlib import Path
+from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 from workbench.protocol.divergence import FAILED
@@ -36,8 +38,20 @@ def notify(target: str, run: str, alert: Alert) -> None:
             with urlopen(Request(target, body, {"Content-Type": "application/json"}), timeout=NOTIFY_LIMIT_S):
                 return
         subprocess.run([*shlex.split(target), f"{run}: {alert.text}"], timeout=NOTIFY_LIMIT_S, check=True)
-    except (OSError, ValueError, subprocess.SubprocessError) as error:
-        logger.warning("the alert of %s was not sent: %s", run, error)
+    except HTTPError as response:
+        with response:
+            logger.warning("the alert of %s was not sent: %s", run, response)
+    except (OSError, ValueError, HTTPException, subprocess.SubprocessError) as error:
+        logger.warning("the alert of %s was not sent: %s", run, _describe_failure(error))
+
+
+def _describe_failure(error: Exception) -> str:
+    """Return why an alert was not sent, without its target: the address of a webhook is a key."""
+    if isinstance(error, subprocess.CalledProcessError):
+        return f"its command ended with exit code {error.returncode}"
+    if isinstance(error, OSError):  # it names at most a program
+        return str(error)
+    return type(error).__name__
 
 
 class EndWatch:

@@ -8,6 +8,7 @@ from typing import Any
 import xarray as xr
 
 from workbench.config import registry, to_toml
+from workbench.config.placeholders import key_variables
 from workbench.config.script_folder import present_path
 from workbench.effects.arms import get_checkpoint_number
 from workbench.effects.comparison import PairedComparison
@@ -118,7 +119,8 @@ def _collect_user_files(plan: WhatIfPlan) -> UserFiles:
     paths = list(present_modules(script.get("modules", {}), cwd))
     for config in configs:
         paths.extend(named_files(config))
-    return UserFiles(sources=sources, named=paths, cwd=present_path(cwd, cwd))
+    variables = [name for config in configs for name in key_variables(config.script)]
+    return UserFiles(sources=sources, named=paths, cwd=present_path(cwd, cwd), key_variables=variables)
 
 
 def _measure_model_of_time(parent: ParentRun) -> MeasuredRun:

@@ -23,7 +23,7 @@ from workbench.analysis.run_sets.sweep_files import (
     write_place,
 )
 from workbench.config import flatten, from_toml
-from workbench.config.script_trust import require_trusted
+from workbench.config.script_trust import prepare_command
 from workbench.errors import ConfigError
 from workbench.health.failure_warnings import FailureWarner
 from workbench.protocol.divergence import DIVERGED
@@ -228,7 +228,7 @@ class SweepPlan(NamedTuple):
             raise ConfigError(f"on = {on!r:.60} is unknown; allowed: 'ray', or leave it out to train locally")
 
         for cell in self.cells:
-            require_trusted(cell.config.script)
+            prepare_command(cell.config.script)
         self.check_cells()
 
     def _log_remaining_work(self, out: Path, on: str) -> None:

@@ -31,6 +31,7 @@ from workbench.tape.validity import (
 )
 from workbench.training.script.startup.workbench_files.variable_reads import watch_variables
 from workbench.utils.environ import caller_environment
+from workbench.utils.keys.command_keys import PREFIX
 from workbench_loop.file_reads import LOG_VARIABLE, changed_ns, is_tracked, watch_files
 
 _CUSTOM_PART = re.compile(r"<\w+@[0-9a-f]{16}>")
@@ -40,11 +41,15 @@ _PLACEMENT_VARIABLE = re.compile(r"\w+_VISIBLE_(DEVICES|CHIPS)|OMP_NUM_THREADS|P
 
 
 class UserFiles(NamedTuple):
-    """The ``sources`` of a task's custom parts, further files that it may read, and its script's working folder."""
+    """The ``sources`` of a task's custom parts, further files that it may read, and its script's working folder.
+
+    The ``key_variables`` are those whose values the script's command gets.
+    """
 
     sources: Sequence[str] = ()
     named: Sequence[str] = ()
     cwd: str = ""
+    key_variables: Sequence[str] = ()
 
 
 @contextmanager
@@ -58,6 +63,7 @@ def recording(files: UserFiles) -> Iterator[dict[str, str]]:
         rows = list(map(json.loads, log))
     inputs |= _logged_inputs([row for row in rows if not isinstance(row, dict)], files, began_ns)
     names = {row["name"] for row in rows if isinstance(row, dict) and is_tracked(row["reader"])}
+    names.update(name for name in files.key_variables if not name.startswith(PREFIX))  # the others name their value
     inputs |= _variable_inputs(sorted(names), environment)
     if files.sources and (digests := read_tracker().digests()):
         inputs |= digests | {CWD: os.getcwd()}

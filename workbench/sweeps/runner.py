@@ -1,9 +1,11 @@
 """The runner of sweeps and effects: independent tasks, in workers of this machine or on a Ray cluster."""
 
+import os
 from collections.abc import Callable, Hashable, Mapping
 from typing import Any, NamedTuple
 
 from workbench.config.footprint import Work
+from workbench.config.placeholders import script_keys
 from workbench.engine.remote.ray_nodes import init_ray, load_ray, options_of, task_needs
 from workbench.host.worker_pool import POLL_S, WorkerDied, run_in_threads
 from workbench.sweeps.workers import SweepWorkers, setup_of
@@ -99,8 +101,19 @@ def _submit[Key: Hashable](ray: Any, tasks: Mapping[Key, TrainingTask]) -> dict[
         # A worker keeps its threads and accelerators until it ends, and an effect takes those of its tape.
         is_reusable = has_one_setup and workload.work == Work.VIRTUAL and not needs.keys() & {"GPU", "TPU"}
         remote = ray.remote(**options_of(needs), max_retries=RETRIES, max_calls=0 if is_reusable else 1)
-        remotes[workload, function] = remote(function)
+        keys = script_keys(workload.config.script)
+        remotes[workload, function] = remote(_with_keys(function, keys) if keys else function)
     return {remotes[task.workload, task.function].remote(*task.arguments): key for key, task in tasks.items()}
+
+
+def _with_keys(function: Callable[..., Any], keys: dict[str, str]) -> Callable[..., Any]:
+    """Return a function that first sets the variables of a command's keys. Ray would log a ``runtime_env``."""
+
+    def call(*arguments: Any) -> Any:
+        os.environ.update(keys)
+        return function(*arguments)
+
+    return call
 
 
 def _result(ray: Any, reference: Any) -> Any:

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from workbench.analysis.run_sets.sweep_files import ALONG
 from workbench.config.aliases import known_key
 from workbench.config.custom_code.named_files import named_code
+from workbench.config.keys import COMMAND, convert
 from workbench.config.typed_numbers import unquoted_numbers
 from workbench.config.typed_settings import SCRIPT, TYPED, without_trust
 from workbench.errors import ConfigError
@@ -121,7 +122,17 @@ def is_file_of_study(path: Path) -> bool:
 
 def _lines(values: Mapping[str, Any], paper: str = "") -> list[str]:
     published = {PAPER: paper} if paper else {}
+    values = {key: _replace_keys(key, value) for key, value in values.items()}
     return [f"{_key_text(key, values)} = {_toml(value)}" for key, value in {**published, **values}.items()]
+
+
+def _replace_keys(key: str, value: Any) -> Any:
+    """Return a command, or a list of them, as a configuration has it; any other value as it is."""
+    if key not in (SCRIPT, COMMAND) or not value or isinstance(value, Mapping):
+        return value
+    if isinstance(value, list | tuple) and all(isinstance(words, list | tuple) for words in value):
+        return [convert(COMMAND, words) for words in value]
+    return convert(COMMAND, value)
 
 
 def _key_text(key: str, beside: Mapping[str, Any]) -> str:

@@ -49,6 +49,7 @@ from workbench.config.keys import GROUPS, METHOD, SETTINGS, options_of, slot_of
 from workbench.config.length import RunLength
 from workbench.config.length.budgets import check_length
 from workbench.config.methods import COUNTED_KEYS, METHODS, is_whole, method_of
+from workbench.config.placeholders import key_variables
 from workbench.config.script_trust import command_digest
 from workbench.config.sizes import ModelSizes
 from workbench.config.stored_keys import stored_key
@@ -79,6 +80,7 @@ from workbench.training.tensors.default_fragments import FragmentFitter
 from workbench.training.trainer import Program
 from workbench.utils.call_scope import call_scope
 from workbench.utils.files import write_private
+from workbench.utils.keys.variables import hide_variable_keys
 from workbench.utils.limits import RUNS_MAX, check_total, take_values
 from workbench.utils.ownership import vacate
 from workbench.utils.run_layout import RUN_LAYOUT
@@ -536,7 +538,7 @@ def train(order: RunSpec) -> SweepRunResult:
     clear(folder)
     config, sources = _load(order)
     data = {DATA: data_digest(config)} if opens_corpus(config) else {}  # it may have changed since the sweep began
-    with recording(UserFiles(sources, cwd=config.script.cwd)) as inputs:
+    with recording(UserFiles(sources, cwd=config.script.cwd, key_variables=key_variables(config.script))) as inputs:
         result = _trained(order, config)
     if outcome_of(result) != CRASHED:
         modules = {} if steps_in_process(config) else script_inputs(read_header(RunFolder(folder).journal))
@@ -574,7 +576,7 @@ def _trained(order: RunSpec, config: RunConfig) -> SweepRunResult:
         raise
     except Exception as error:
         result = store_crash(order, registry.line_about(error))
-        write_private(folder / TRACEBACK, traceback.format_exc().encode())
+        write_private(folder / TRACEBACK, hide_variable_keys(traceback.format_exc()).encode())
     return result
 
 

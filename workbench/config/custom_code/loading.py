@@ -19,6 +19,7 @@ from workbench.config.custom_code.named_files import names_code
 from workbench.config.custom_code.sources import digest_of, line_of, trusted
 from workbench.config.custom_code.submodules import import_submodules
 from workbench.errors import ConfigError
+from workbench.utils.keys.variables import hide_variable_keys
 from workbench.utils.part_imports import allow_part_imports
 from workbench.utils.paths import local_path
 
@@ -130,7 +131,7 @@ def line_about(error: BaseException) -> str:
     except Exception:  # the message is the user's code, too
         text = type(error).__name__
     text = text.encode(errors="backslashreplace").decode()  # no record can hold the surrogates of an odd file name
-    line = " ".join(text.split())
+    line = " ".join(hide_variable_keys(text).split())
     if len(line) > ERROR_MAX:
         return f"{line[: ERROR_MAX - 1]}…"
     return line

@@ -1,22 +1,19 @@
-"""Keys from the environment in a custom part. The stored text looks their variables up, and holds no value."""
+"""Keys in a custom part. The stored text looks up those of the environment, and a part with any other is refused."""
 
 import os
 import re
 
 from workbench.errors import ConfigError
-from workbench.utils.keys.names import find_variable_keys
-from workbench.utils.keys.redactor import KNOWN_LENGTH_MIN
+from workbench.utils.keys.search import TextKind, find_keys
+from workbench.utils.keys.variables import KNOWN_LENGTH_MIN, find_names_by_key, is_file_name, is_plain_word
 
-
-def _find_names_by_key() -> dict[str, str]:
-    """Return the variable of each key that is too long to occur by chance; the longest key comes first."""
-    names = {key: name for name, key in sorted(find_variable_keys().items()) if len(key) >= KNOWN_LENGTH_MIN}
-    return {key: names[key] for key in sorted(names, key=len, reverse=True)}
+_WRITTEN_KEY = re.compile(r"(?![A-Z0-9]+_[A-Z0-9_]+\Z)(?=.*\d)(?=.*[A-Za-z])[^ {}<>|\[\]]+", re.DOTALL)
+"""A value that is certain to be a key where a name says so: no word, special token, template or variable's name."""
 
 
 def _make_pattern(key: str) -> str:
     """Return what counts as a key's occurrence. A plain word may be part of any text, so it must be the whole."""
-    if key.isalpha():
+    if is_plain_word(key):
         return rf"\A{re.escape(key)}\Z"
     return re.escape(key)
 
@@ -32,7 +29,7 @@ class TextWriter:
         if len(value) < KNOWN_LENGTH_MIN:
             return repr(value)
         if self._names is None:
-            self._names = _find_names_by_key()
+            self._names = find_names_by_key()
         text = os.fsdecode(value)
         present_keys = [key for key in self._names if key in text]
         if not present_keys:
@@ -52,12 +49,20 @@ class TextWriter:
         return f"({' + '.join(terms)})"
 
 
-def refuse_variable_keys(part_name: str, text: str) -> None:
-    """Raise `ConfigError` if a text that a run would store for a part has a key of the environment."""
-    for key, name in _find_names_by_key().items():
-        if not key.isalpha() and (key in text or repr(key)[1:-1] in text):
+def refuse_keys(part_name: str, text: str) -> None:
+    """Raise `ConfigError` if a text that a run would store for a part has a key."""
+    for key, name in find_names_by_key().items():
+        if not is_plain_word(key) and (key in text or repr(key)[1:-1] in text):
             raise ConfigError(
                 f"{part_name} holds the value of {name}, which would be stored with the run; read it inside the "
                 f'function, as os.environ["{name}"]',
+                code="holds_key",
+            )
+    for start, end in find_keys(text, TextKind.SOURCE):
+        value = text[start:end]
+        if len(value) >= KNOWN_LENGTH_MIN and _WRITTEN_KEY.fullmatch(value) and not is_file_name(value):
+            raise ConfigError(
+                f"{part_name} holds a key that begins with {value[:3]!r}, which would be stored with the run; put it "
+                'into an environment variable, and read it inside the function, as os.environ["MY_API_KEY"]',
                 code="holds_key",
             )

@@ -13,7 +13,7 @@ from workbench.config.presets import LARGE_MODEL_TIMEOUTS
 from workbench.config.stored_keys import with_documented_keys
 from workbench.errors import ConfigError
 from workbench.utils.files import read_text, read_toml
-from workbench.utils.keys.redactor import HIDDEN
+from workbench.utils.keys.variables import HIDDEN
 from workbench.utils.stored_versions import check_known
 
 FINE_TUNING: Mapping[str, Any] = {"inner.learning_rate": 5e-5, "eval_batches": 8}

@@ -34,6 +34,7 @@ from workbench.faults.scenario import build_fault_plan, format_scenario
 from workbench.sweeps.planning import plan_sweep
 from workbench.sweeps.training import CHAOS, axis_of, check_chaos
 from workbench.utils.files import read_toml, value_text
+from workbench.utils.keys.command_keys import hand_over_keys
 from workbench.utils.limits import FORM_SEEDS_MAX, RUNS_MAX
 
 FIRST = (
@@ -195,6 +196,9 @@ class Experiment(NamedTuple):
             lines += ["", "[[faults]]"]
             lines += _format_toml_lines(table)
         return "\n".join(lines) + "\n"
+
+    def hand_over_keys(self) -> None:
+        hand_over_keys(self.config.script.command)
 
     def command(self) -> str:
         """Return the shell commands that do the same; they first write the files that they need."""

@@ -16,7 +16,7 @@ from workbench.config.keys import SETTINGS, flatten
 from workbench.config.length import RunLength
 from workbench.config.length.text import limit_texts
 from workbench.config.methods import method_of
-from workbench.config.script_trust import command_text
+from workbench.config.script_trust import describe_command
 from workbench.config.settings_text import describe_settings
 from workbench.dashboard.components import style
 from workbench.dashboard.components.fault_form import FaultForm, number_of
@@ -351,6 +351,8 @@ class _NewExperimentView:
         try:
             if isinstance(asked, PaperExperiment):  # before the study's page, which opens the corpus
                 await wrap_future(site.command_pool.submit(asked.plan.prepare_corpus))
+            else:  # a sweep's file has placeholders for the keys that a cloned run of an earlier release has stored
+                asked.hand_over_keys()
             if isinstance(asked, PaperExperiment) or asked.is_sweep:
                 folder = await wrap_future(site.command_pool.submit(site.sweep, self._format_sweep_file(asked), name))
                 self.browser.go(self.session.link(STUDY, site.folders.name(folder)))
@@ -436,7 +438,7 @@ def _describe_length(config: RunConfig, length: RunLength | None) -> str:
         text = limits[0]
 
     if not steps_in_process(config):  # the user must see what the button executes
-        text += f" by the script {command_text(config.script)} (in {config.script.cwd})"
+        text += f" by the script {describe_command(config.script)}"
     return text
 
 

@@ -22,6 +22,7 @@ from workbench.utils import work_marks
 from workbench.utils.environ import child_environment
 from workbench.utils.files import private
 from workbench.utils.interpreter import python_command
+from workbench.utils.keys.variables import hide_variable_keys
 
 PR_SET_PDEATHSIG = 1
 PR_SET_NAME = 15
@@ -194,7 +195,7 @@ def thread_exists(thread: threading.Thread) -> bool:
 
 def last_line(error: BaseException) -> str:
     """Return the line of a traceback that names the error."""
-    return "".join(traceback.format_exception_only(error)).strip().partition("\n")[0][:LINE_MAX]
+    return hide_variable_keys("".join(traceback.format_exception_only(error))).strip().partition("\n")[0][:LINE_MAX]
 
 
 def run_and_leave(main: Callable[[], int]) -> None:
@@ -205,7 +206,7 @@ def run_and_leave(main: Callable[[], int]) -> None:
     except SystemExit as leave:
         code = leave.code if isinstance(leave.code, int) else 3
     except BaseException:
-        sys.excepthook(*sys.exc_info())
+        sys.stderr.write(hide_variable_keys(traceback.format_exc()))
     finally:
         for stream in (sys.stdout, sys.stderr):
             with contextlib.suppress(OSError, ValueError):

@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 from workbench.config import registry, to_toml
 from workbench.config.capabilities import steps_in_process
 from workbench.config.layouts import with_meshes
+from workbench.config.placeholders import script_keys
 from workbench.datasets import corpus_of
 from workbench.datasets.prepare import stored_data_files
 from workbench.engine.processes import child
@@ -114,7 +115,12 @@ class NodeSlot:
     """Ray actor that runs one learner as a subprocess, with a copy of the files that it needs of the run's folder."""
 
     def begin(
-        self, files: dict[str, bytes], shared: dict[str, bytes], arguments: ProcessArguments, versions: dict[str, str]
+        self,
+        files: dict[str, bytes],
+        shared: dict[str, bytes],
+        arguments: ProcessArguments,
+        versions: dict[str, str],
+        command_keys: dict[str, str],
     ) -> None:
         """Start the learner with its own files and those of all learners, each by its path in the run's folder.
 
@@ -122,6 +128,7 @@ class NodeSlot:
         """
         learner = arguments["learner"]
         refuse_others(fingerprint(device=False), versions, socket.gethostname())
+        os.environ.update(command_keys)
         RuntimeFolder.sweep()
         self.runtime = RuntimeFolder.create()
         self.run = run = self.runtime.path / "run"
@@ -298,10 +305,11 @@ class RayLearners:
         if arguments["restore"] is not None:  # the learner downloads the arrays from the syncer
             with suppress(FileNotFoundError):  # a newer checkpoint has replaced this one; peers have the state too
                 files |= self._contents([Path("snapshots", str(arguments["restore"]), MANIFEST)])
-        needs = needs_of(with_meshes(read_config(self.run), {learner: arguments["mesh"]}), self.ray, learner)
+        config = read_config(self.run)
+        needs = needs_of(with_meshes(config, {learner: arguments["mesh"]}), self.ray, learner)
         actor = self.ray.remote(**options_of(needs), scheduling_strategy="SPREAD")(NodeSlot).remote()
         versions = fingerprint(device=False)  # of the workbench here, which may be newer than that which began the run
-        answer = actor.begin.remote(files, self._shared, arguments, versions)
+        answer = actor.begin.remote(files, self._shared, arguments, versions, script_keys(config.script))
         log = RunFolder(self.run).logs / f"{label_of(process_of(learner))}.log"
         self.incarnations[learner] = RayIncarnation(actor, answer, log, parts)
 

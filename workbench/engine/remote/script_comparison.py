@@ -11,6 +11,7 @@ import numpy as np
 
 from workbench.errors import ConfigError
 from workbench.protocol.records import Kind, label_of, learner_of, process_of
+from workbench.utils.keys.redactor import KeyRedactor
 from workbench_loop.loaded_files import find_differing_files, format_paths
 from workbench_loop.plan import LoopShape, LoopStart, StartState
 from workbench_loop.start_check import format_start_advice
@@ -58,7 +59,8 @@ def script_differences(syncer: ScriptFacts, learner: ScriptFacts) -> dict[str, s
     differences = {}
     if paths := find_differing_files(syncer.modules, learner.modules):
         differences["code"] = f"other code in {format_paths(sorted(set(map(os.path.basename, paths))))}"
-    if arguments := _differing_arguments(syncer.command[1:], learner.command[1:]):
+    hide_keys = KeyRedactor().command  # a machine may have keys of its own
+    if arguments := _differing_arguments(hide_keys(syncer.command)[1:], hide_keys(learner.command)[1:]):
         differences["arguments"] = arguments
     steps = [facts.shape.total_steps(1) for facts in (learner, syncer)]
     if all(steps) and steps[0] != steps[1]:

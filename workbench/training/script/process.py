@@ -23,13 +23,15 @@ import psutil
 from workbench.config import ScriptConfig
 from workbench.config.placeholders import expanded_command
 from workbench.config.script_folder import present_path
-from workbench.config.script_trust import require_trusted
+from workbench.config.script_trust import prepare_command
 from workbench.training.script import errors, reaper
 from workbench.training.script.file_view.changed_files import path_of_others
 from workbench.training.script.file_view.copy_files import STARTUP_PATH, TEMPORARY_PREFIX, CopyFiles, scratch_folder
 from workbench.training.script.file_view.protection import FileProtection, FilesNeeded
 from workbench.utils.files import private
 from workbench.utils.interpreter import python_command
+from workbench.utils.keys.command_keys import drop_held_keys, fill_keys, find_command_keys
+from workbench.utils.keys.variables import KNOWN_LENGTH_MIN, list_distinct_keys
 from workbench_loop import preemption, wire
 from workbench_loop.message_heads import MessageHead
 from workbench_loop.plan import PLAN_VARIABLE, CopyPlan
@@ -86,7 +88,7 @@ class ScriptProcess:
     """
 
     def __init__(self, script: ScriptConfig, place: CopyPlace, environment: dict[str, str], plan: CopyPlan) -> None:
-        require_trusted(script)
+        prepare_command(script)
         self.place = place
         self._script = script
         self.joined: MessageHead = {}
@@ -207,8 +209,8 @@ class ScriptProcess:
                 wire.FOLDER_VARIABLE: str(folder),
             }
             words = (present_path(word, self._script.cwd) for word in expanded_command(self._script))
-            command = [word.replace("{folder}", str(folder)) for word in words]
-            self._launch(command, environment | variables)
+            command = [fill_keys(word.replace("{folder}", str(folder))) for word in words]
+            self._launch(command, drop_held_keys(environment) | variables)
             self._await(listener, "startup_limit_s", "join")
             self._channel = wire.ScriptChannel(listener.accept()[0])
             self._cleanup.callback(self._channel.close)
@@ -262,6 +264,8 @@ class ScriptProcess:
             "notice_file": notice_file,
             "guarded_view": files.guarded_view,
             "spread_s": preemption.SPREAD_S,
+            "log": str(self._log),
+            "keys": self._list_keys(),
         }
         with open(self._log, "ab", opener=private) as log:
             self._log_start = log.tell()
@@ -277,6 +281,11 @@ class ScriptProcess:
         assert self._reaper.stdin is not None
         self._reaper.stdin.write(f"{json.dumps(order)}\n".encode())
         self._reaper.stdin.flush()
+
+    def _list_keys(self) -> list[str]:
+        """Return the keys that the script may print; the longest comes first, since it may contain another."""
+        keys = {*find_command_keys(self._script.command).values(), *list_distinct_keys()}
+        return sorted((key for key in keys if len(key) >= KNOWN_LENGTH_MIN), key=len, reverse=True)
 
     def _reply(self, limit: str, doing: str) -> wire.WireMessage:
         self._await(self._channel.connection, limit, doing)

@@ -9,10 +9,13 @@ If the writer is killed and the ``tracking_file`` exists, the script gets time t
 ``scratch`` is then removed too; a living writer may still look into it. Either may be "".
 
 If ``guarded_view`` has the fields of a ``ViewPlan``, this process also makes the writes of native code private.
+
+Once the script has ended, the ``keys`` that it has printed are overwritten in its ``log``, which errors then quote.
 """
 
 import ctypes
 import json
+import mmap
 import os
 import shutil
 import signal
@@ -42,6 +45,7 @@ def main() -> int:
     if sys.platform == "linux":  # orphans, such as the ranks of a killed torchrun, become children of this process
         ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
     writer = os.getppid()
+    log_start = os.fstat(sys.stdout.fileno()).st_size
     orphaned = threading.Event()
     notice_file = Path(order["notice_file"])
     # SLURM sends its notice to all processes of a job; this one must outlive those that ignore it.
@@ -62,6 +66,7 @@ def main() -> int:
     while _kill_descendants():
         with suppress(ChildProcessError):
             os.wait()
+    _hide_keys(order["log"], log_start, order["keys"])
     if order["scratch"] and (orphaned.is_set() or os.getppid() != writer):
         shutil.rmtree(order["scratch"], ignore_errors=True)
     return code if code >= 0 else SIGNALLED - code
@@ -79,6 +84,15 @@ def _start_script(order: dict[str, Any]) -> subprocess.Popen[Any]:
     from workbench_files.views import ViewPlan  # type: ignore[import-not-found]
 
     return start_supervised(start, ViewPlan(**view))
+
+
+def _hide_keys(log: str, log_start: int, keys: list[str]) -> None:
+    """Overwrite keys in place, since other processes may append to the log. An empty file cannot be mapped."""
+    with suppress(OSError, ValueError), open(log, "r+b") as file, mmap.mmap(file.fileno(), 0) as content:
+        for key in map(os.fsencode, keys):
+            start = log_start
+            while (start := content.find(key, start)) >= 0:
+                content[start : start + len(key)] = b"*" * len(key)
 
 
 def _announce(notice_file: Path) -> None:

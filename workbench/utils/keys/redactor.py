@@ -4,20 +4,16 @@ import hashlib
 import re
 import shlex
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import islice
 from typing import Any
 
+from workbench.utils.keys.command_keys import COMMAND_KEYS_MAX, find_command_keys, replace_keys
 from workbench.utils.keys.names import find_variable_keys
-from workbench.utils.keys.search import WORD_END, KeySpan, TextKind, find_keys
+from workbench.utils.keys.search import PLACEHOLDER, WORD_END, KeySpan, TextKind, find_keys, merge_spans
+from workbench.utils.keys.variables import HIDDEN, KNOWN_LENGTH_MIN, is_plain_word
 
-HIDDEN = "…"
 TAG_DIGITS = 6
 MARK = re.compile(rf"{HIDDEN}(?:#[0-9a-f]{{{TAG_DIGITS}}})?")
 """Text that stands in the place of a key."""
-KNOWN_LENGTH_MIN = 8
-"""Shortest key of a variable or a command that is looked for elsewhere; a shorter one would match by chance."""
-COMMAND_KEYS_MAX = 100
-"""Most keys of a command that are looked for elsewhere; each takes a pass over the text."""
 COMMAND_FIELDS = ("command", "script.command")
 
 _PLAIN_WORDS = re.compile(r"[a-z_]{0,18}")  # most texts of a tape
@@ -45,8 +41,7 @@ class KeyRedactor:
     """
 
     def __init__(self, secrets: Iterable[str] = (), command: Sequence[str] = (), is_tagged: bool = False) -> None:
-        line = WORD_END.join(command)
-        keys = [line[start:end] for start, end in islice(find_keys(line, TextKind.COMMAND), COMMAND_KEYS_MAX)]
+        keys = [*find_command_keys(replace_keys(command)).values()][:COMMAND_KEYS_MAX]
         keys += find_variable_keys().values()
         self._known = {*filter(None, secrets), *(key for key in keys if len(key) >= KNOWN_LENGTH_MIN)}
         self._is_tagged = is_tagged
@@ -55,14 +50,14 @@ class KeyRedactor:
         if kind is not TextKind.COMMAND and _PLAIN_WORDS.fullmatch(text):
             return text
         spans = [*find_keys(text, kind), *self._find_known(text, kind)]
+        spans += [placeholder.span() for placeholder in PLACEHOLDER.finditer(text)]  # its name may have a digest
         if not spans:
             return text
         pieces = []
         position = 0
-        for start, end in sorted(spans, key=lambda span: (span[0], -span[1])):
-            if start >= position:
-                pieces += [text[position:start], self._mark(text[start:end])]
-            position = max(position, end)
+        for start, end in merge_spans(spans):
+            pieces += [text[position:start], self._mark(text[start:end])]
+            position = end
         return "".join([*pieces, text[position:]])
 
     def command(self, words: Sequence[str]) -> list[str]:
@@ -88,7 +83,7 @@ class KeyRedactor:
     def _find_known(self, text: str, kind: TextKind) -> Iterator[KeySpan]:
         for key in self._known:
             # In data, a plain word is more likely a setting's value or a folder, which must stay readable.
-            if key in text and (kind is TextKind.COMMAND or not key.isalpha()):
+            if key in text and (kind is TextKind.COMMAND or not is_plain_word(key)):
                 yield from (match.span() for match in re.finditer(re.escape(key), text))
 
     def _mark(self, key: str) -> str:

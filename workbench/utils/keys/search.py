@@ -4,13 +4,15 @@ A command is searched as one text, with `WORD_END` between its words.
 """
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from enum import Enum, auto
 from itertools import pairwise
 
 from workbench.utils.keys.names import names_key
 
 WORD_END = "\0"
+PLACEHOLDER = re.compile(r"\{key:([A-Za-z_][A-Za-z0-9_]{2,})\}")
+"""Text that stands for a key in a stored command. The group is the key's environment variable."""
 RANDOM_CHANGES_MIN = 0.35
 """Share of neighbouring characters that differ in kind (digit, small or capital letter), from which a word is random.
 
@@ -85,6 +87,17 @@ def find_keys(text: str, kind: TextKind) -> Iterator[KeySpan]:
         yield from (match.span(1) for match in form.finditer(text))
     if kind is TextKind.COMMAND:
         yield from _find_generated(text)
+
+
+def merge_spans(spans: Iterable[KeySpan]) -> list[KeySpan]:
+    """Return spans in their order, with one for all that overlap."""
+    merged: list[KeySpan] = []
+    for start, end in sorted(spans):
+        if merged and start < merged[-1][1]:
+            start, earlier_end = merged.pop()
+            end = max(end, earlier_end)
+        merged.append((start, end))
+    return merged
 
 
 def _find_named(text: str, kind: TextKind) -> Iterator[KeySpan]:

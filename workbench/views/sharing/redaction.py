@@ -8,8 +8,9 @@ from typing import Any
 
 from markupsafe import Markup, escape
 
-from workbench.utils.keys.redactor import HIDDEN, MARK, KeyRedactor
+from workbench.utils.keys.redactor import MARK, KeyRedactor
 from workbench.utils.keys.search import TextKind, is_random
+from workbench.utils.keys.variables import HIDDEN
 
 _STOP = r"""\s"'<>,;()"""
 """Characters that end a path in a text, for use in a character class."""
