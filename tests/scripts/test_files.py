@@ -94,7 +94,7 @@ def output_of(command, files, scratch):
     if not files.guarded_view:
         return subprocess.check_output(files.guarded(command), cwd=cwd, env=files.environment, text=True)
     order = {"command": command, "cwd": cwd, "environment": files.environment, "guarded_view": files.guarded_view}
-    order |= {"scratch": "", "tracking_file": "", "notice_file": f"{scratch}/notice"}
+    order |= {"scratch": "", "tracking_file": "", "notice_file": f"{scratch}/notice", "log": "", "keys": []}
     guarded = files.guarded([sys.executable, "-P", reaper.__file__])
     with subprocess.Popen(guarded, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         print(json.dumps(order), file=process.stdin, flush=True)

@@ -14,7 +14,7 @@ from workbench.config.custom_code.imported import refuse_changed_modules
 from workbench.config.custom_code.inspection import closure_of, definition_of, innermost, not_a_function
 from workbench.config.custom_code.loading import execute, line_about
 from workbench.config.custom_code.values import SOURCE_BYTES_MAX
-from workbench.config.custom_code.variable_keys import refuse_keys
+from workbench.config.custom_code.variable_keys import refuse_keys, refuse_variable_keys
 from workbench.config.custom_code.with_objects import source_with_objects
 from workbench.errors import ConfigError
 
@@ -84,7 +84,10 @@ def _capture(part: LivePart, root: Any = None, write_as_written: Callable[[], st
         if reads_annotations(source, _list_variables(root)):
             source = _write_with_objects(part, root, with_annotations=True)
     refuse_changed_modules(part.name, source)
-    refuse_keys(part.name, source)  # one that is spelled out in the source itself
+    if root is None:  # examples, such as those of code, may have texts that look like keys
+        refuse_variable_keys(part.name, source)
+    else:
+        refuse_keys(part.name, source)
     return source
 
 

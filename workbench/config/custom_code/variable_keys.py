@@ -49,8 +49,8 @@ class TextWriter:
         return f"({' + '.join(terms)})"
 
 
-def refuse_keys(part_name: str, text: str) -> None:
-    """Raise `ConfigError` if a text that a run would store for a part has a key."""
+def refuse_variable_keys(part_name: str, text: str) -> None:
+    """Raise `ConfigError` if a text that a run would store for a part has a key of the environment."""
     for key, name in find_names_by_key().items():
         if not is_plain_word(key) and (key in text or repr(key)[1:-1] in text):
             raise ConfigError(
@@ -58,6 +58,11 @@ def refuse_keys(part_name: str, text: str) -> None:
                 f'function, as os.environ["{name}"]',
                 code="holds_key",
             )
+
+
+def refuse_keys(part_name: str, text: str) -> None:
+    """Raise `ConfigError` if the code or the options of a part have a key, also one that no variable has."""
+    refuse_variable_keys(part_name, text)
     for start, end in find_keys(text, TextKind.SOURCE):
         value = text[start:end]
         if len(value) >= KNOWN_LENGTH_MIN and _WRITTEN_KEY.fullmatch(value) and not is_file_name(value):
