@@ -82,7 +82,7 @@ def write_files_of_run(run, out):
 def write_displays(run, out, capsys):
     """Write what a notebook, `inspect` and the pages show of a run's settings."""
     tape = wb.open_tape(run)
-    config = from_toml(tape.attrs["config"]).set(preset="tiny-4")
+    config = replace(from_toml(tape.attrs["config"]), preset="tiny-4")
     displays = [repr(tape.wb.summary()), cards.tape_card(tape), config._repr_html_(), preset_words(config)]
     displays += [settings_html(Recording(run)), repr(summaries([run], 60.0))]
     for flags in ([], ["--json"]):

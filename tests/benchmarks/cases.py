@@ -6,7 +6,7 @@ All run the machines of the protocol in virtual time with real gradients, consta
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from workbench.config import PRESETS, RunConfig
+from workbench.config import RunConfig, load
 from workbench.datasets import Corpus, heldout, open_text
 from workbench.protocol.records import Kind
 from workbench.training.learner_arithmetic import LearnerArithmetic
@@ -78,7 +78,7 @@ def chosen(mode: str, label: str = "") -> Iterator[Case]:
 
 def config_of(case: Case, steps: int, seed: int) -> RunConfig:
     """Configuration of a case: as many rounds as fall due in ``steps`` global steps, the last period whole."""
-    base = RunConfig(**PRESETS["tiny-4"], preset="tiny-4", seed=seed)
+    base = load("tiny-4", seed=seed)
     fixed = {"virtual.step_model": "fixed", "inner.decay_steps": steps, "eval_every": 0, "checkpoint_every": 0}
     config = base.set({**fixed, **case.changes})
     rounds = max(1, round(steps * config.fragments / config.sync_interval))

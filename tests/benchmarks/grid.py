@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.benchmarks.cases import CASES, STEPS, WIDE_BATCHES, Case, chosen, config_of, run
-from workbench.config import PRESETS, RunConfig
+from workbench.config import PRESETS, RunConfig, load
 from workbench.datasets import heldout, open_text
 from workbench.training.devices.environment import code_version, fingerprint
 from workbench.training.learner_arithmetic import LearnerArithmetic
@@ -63,7 +63,7 @@ def train_alone(program: TrainingProgram, learner: int, steps: int, every: int) 
 
 def alone(arguments: argparse.Namespace) -> Path:
     """Each learner of the preset alone, as many own steps as asked for; written after every learner."""
-    config = RunConfig(**PRESETS[arguments.preset], preset=arguments.preset, seed=arguments.seed)
+    config = load(arguments.preset, seed=arguments.seed)
     config = replace(config, inner=replace(config.inner, decay_steps=arguments.steps, learning_rate=arguments.rate))
     program = TrainingProgram(config, open_text(config.data))
     program.warm_up()

@@ -121,11 +121,16 @@ def test_epochs_replace_the_tokens_of_a_stored_run(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("sets", "notes"),
-    [(["until.tokens=9000"], 1), (["until.tokens=9000", "inner.decay_steps=70"], 0), (["seed=1"], 0)],
+    ("sets", "decay_steps"),
+    [
+        (["until.tokens=9000", "inner.decay_steps=0"], 0),
+        (["until.tokens=9000", "inner.decay_steps=59"], 59),
+        (["seed=1"], 59),
+    ],
 )
-def test_a_stored_schedule_beside_a_budget_is_named(sets, notes, tmp_path, caplog):
+def test_a_new_budget_for_a_stored_schedule_needs_a_choice(sets, decay_steps, tmp_path):
     (tmp_path / "config.toml").write_text(to_toml(load("tiny-4", inner={"decay_steps": 59})))
-    with caplog.at_level("INFO", "workbench"):
-        load(toml=tmp_path / "config.toml", sets=sets)
-    assert sum("inner.decay_steps" in message for message in caplog.messages) == notes
+    assert load(toml=tmp_path / "config.toml", sets=sets).inner.decay_steps == decay_steps
+    with pytest.raises(ConfigError) as refusal:
+        load(toml=tmp_path / "config.toml", sets=["until.tokens=9000"])
+    assert refusal.value.key == "inner.decay_steps"

@@ -45,11 +45,15 @@ def test_a_plan_says_how_many_learners(capsys) -> None:
 
 @pytest.mark.parametrize(
     ("words", "is_ignored"),
-    [("--plan --quorum 2", True), ("--method diloco --learners 2 --quorum 2", True), ("--plan --quorum 1", False)],
+    [("--method diloco --learners 2 --quorum 2", True), ("--plan --quorum 1", False)],
 )
 def test_a_quorum_that_has_no_effect_gets_a_warning(words: str, is_ignored: bool, capsys) -> None:
     code, _, err = run_simulate(capsys, *words.split(), "--days", "1", "--seeds", "1")
     assert code == 0 and ("quorum" in err) == is_ignored
+
+
+def test_a_plan_refuses_a_quorum(capsys) -> None:
+    assert run_simulate(capsys, "--plan", "--quorum", "2")[0] == 2
 
 
 @pytest.mark.parametrize(

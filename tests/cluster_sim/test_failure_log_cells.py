@@ -1,4 +1,4 @@
-"""No cell of a failure log becomes a default without a word, and no oversized or foreign file is loaded."""
+"""No cell of a failure log is guessed or passed over, and no oversized or foreign file is loaded."""
 
 import gzip
 import json
@@ -9,6 +9,8 @@ import pandas as pd
 import pytest
 
 import workbench as wb
+from workbench.cli import options
+from workbench.cli.main import main
 from workbench.cluster_sim.failure_logs import files, sacct
 from workbench.config import ConfigError, RunConfig
 from workbench.faults import scenario
@@ -38,7 +40,7 @@ def with_durations(header, *cells, between=","):
         with_durations("duration_s", '"5,400"', '"1,209,600"', ""),
         with_durations("Downtime(hrs)", "1,5", "336", "n/a", between=";"),
         with_durations("duration_s", "5.400", "1.209.600", "-", between=";"),
-        with_durations("duration", "1h 30m", "2 weeks", ""),
+        with_durations("duration", "1h 30m", "2 weeks", "Ongoing"),
         with_durations("duration_s", "1:30:00", "14-00:00:00", "NaN"),
         "# comment\n" + with_durations("duration_min", "90 # reboot", "14d", "", between=" "),
     ],
@@ -71,7 +73,7 @@ def test_times_that_leave_nothing_open_get_no_warning(cells, read, caplog):
 
 
 def test_the_ends_show_the_order_of_day_and_month_for_the_starts(read, caplog):
-    assert read("node,start,end\na,12/03/2026,13/03/2026\nb,01/03/2026,02/03/2026\n").days == 12
+    assert read("node,start,end\na,12/03/2026,13/03/2026\nb,01/03/2026,02/03/2026\n").span_days == 12
     assert not caplog.records
 
 
@@ -90,6 +92,17 @@ def test_the_ends_show_the_order_of_day_and_month_for_the_starts(read, caplog):
         ("node,start,end\na,1772438400,1772438460\nb,0,1772438460\n", "line 3: start is 0"),
         (JOBS + "2|n1|COMPLETED|2026-03-03|soon\n", "line 4: End is 'soon'"),
         (json.dumps([{"node": "a", "start": "2026-03-01", "duration_s": True}]), "record 1: duration_s is True"),
+        (with_durations("duration_s", "300", "long"), "line 3: duration_s is 'long'"),
+        (EVENTS + "b,2026-03-03,dwon\n", "line 5: event is 'dwon'"),
+        (EVENTS + "b,,down\n", "line 5: time is missing"),
+        (EVENTS + ",2026-03-03,down\n", "line 5: node is missing"),
+        (EVENTS + "b,1970-01-01,down\n", "line 5: time is '1970-01-01'"),
+        ("node,start,end\na,,2026-03-01\nb,2026-03-01,2026-03-02\n", "line 2: start is missing"),
+        ("node,start,end\na,10:00,12:00\n", "line 2: start is '10:00'"),
+        ("node,start,end\na,2026-03-01T10:00+02:00,2026-03-01T09:00\n", "line 2: end is '2026-03-01T09:00'"),
+        (JOBS + "2|n1|NODEFAIL|2026-03-03|2026-03-04\n", "line 4: State is 'NODEFAIL'"),
+        (JOBS + "2|n1|NODE_FAIL|2026-03-03|Unknown\n", "line 4: End is missing"),
+        ('{"node": "a", "start": "2026-03-01", "end": "2026-03-02"}\n{"node": "b", "st', "line 2: "),
     ],
     ids=lambda value: "" if "\n" in value else value,
 )
@@ -100,26 +113,46 @@ def test_an_unreadable_cell_is_refused_with_its_line(text, named, read):
 
 
 @pytest.mark.parametrize(
-    ("text", "repairs_s", "named"),
+    ("text", "option", "repair_s_by_value"),
     [
-        (with_durations("duration_s", "300", '"86,400"'), [300, 86_400], "line 3: duration_s is '86,400'"),
-        (with_durations("duration_s", "300", "ongoing"), [300], "line 3: duration_s is 'ongoing'"),
-        (with_durations("finished", "2026-03-04", "2026-03-05"), [], "finished"),
-        (EVENTS + "b,2026-03-03,dwon\n", [86_400], "line 5: event is 'dwon'"),
-        (EVENTS + "b,,down\n", [86_400], "line 5: time is missing"),
-        (EVENTS + ",2026-03-03,down\n", [86_400], "line 5: node is missing"),
-        (EVENTS + "b,1970-01-01,down\n", [86_400], "line 5: time is '1970-01-01'"),
-        ("node,start,end\na,01/02/2024,01/03/2024\n", [86_400], "line 2: start is '01/02/2024'"),
-        ("node,start,end\na,2026-03-01T10:00+02:00,2026-03-01T09:00\n", [3600], "line 2: end is '2026-03-01T09:00'"),
-        (JOBS + "2|n1|NODEFAIL|2026-03-03|2026-03-04\n", [], "line 4: State is 'NODEFAIL'"),
-        ('{"node": "a", "start": "2026-03-01", "end": "2026-03-02"}\n{"node": "b", "st', [86_400], "line 2: "),
+        (with_durations("duration_s", "86.400", "1", between=";"), "decimal", {",": 86_400, ".": 86.4}),
+        (with_durations("duration_s", '"86,400"', "300"), "decimal", {",": 86.4, ".": 86_400}),
+        ("node,start,end\na,01/02/2024,01/03/2024\n", "date_order", {"mdy": 86_400, "dmy": 29 * 86_400}),
+        ("node,start,end\na,25/12/31,26/01/01\n", "date_order", {"ymd": 86_400}),
+        ("node,start,end\na,0,2\n", "unit", {"h": 7200}),
     ],
-    ids=lambda value: value if isinstance(value, str) and "\n" not in value else "",
 )
-def test_a_guess_or_a_lost_row_is_named_in_a_warning(text, repairs_s, named, read, caplog):
-    assert read(text).repairs_s.tolist() == repairs_s
+def test_a_cell_with_two_readings_is_refused_until_an_option_decides(text, option, repair_s_by_value, read):
+    with pytest.raises(ConfigError) as caught:
+        read(text)
+    assert caught.value.key == option
+    for value, repair_s in repair_s_by_value.items():
+        assert read(text, **{option: value}).repairs_s[0] == pytest.approx(repair_s)
+
+
+def test_the_commands_pass_the_options_on(tmp_path, capsys):
+    log = tmp_path / "log.csv"
+    log.write_text("node;start;duration_s\na;01/03/2026;86.400\nb;05/03/2026;172.800\n")
+    flags = ["--log-days", "8", "--decimal", ",", "--date-order", "dmy"]
+    simulate = ["simulate", "--log", str(log), "--nodes", "10", "--days", "1", "--seeds", "1", "--learners", "1"]
+    assert main([*simulate, *flags, "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["log"]["away"] == pytest.approx(3 / 80)
+
+    parser = options.Parser()
+    options.add_faults(parser)
+    plan = options.read_fault_flags(parser.parse_args(["--faults", str(log), "--faults-in", "8", *flags]), RunConfig())
+    assert [fault.at_ns for fault in plan.faults] == [0, 4e9]
+
+
+def test_a_unit_that_is_meant_for_the_durations_is_not_applied_to_times_since_1970(read):
+    with pytest.raises(ConfigError, match="line 2: start"):
+        read("node,start,duration\na,1772350000,2\n", unit="h")
+
+
+def test_a_column_that_may_hold_the_ends_is_named(read, caplog):
+    assert not len(read(with_durations("finished", "2026-03-04", "2026-03-05")).repairs_s)
     (warning,) = caplog.messages
-    assert named in warning
+    assert "finished" in warning
 
 
 def test_a_huge_log_is_refused_by_its_size(tmp_path):
@@ -199,33 +232,29 @@ def test_names_of_nodes_that_are_equal_as_numbers_stay_apart(comment, read, capl
     assert not caplog.records
 
 
-def test_two_columns_of_one_name_are_named_if_they_are_read_and_differ(read, caplog):
+def test_two_columns_of_one_name_are_refused_if_they_are_read_and_differ(read, caplog):
     text = "node,start,end,end,note,note\na,0,60,60,x,y\nb,0,60,{},x,y\n"
     read(text.format(60), unit="s")
     assert not caplog.records
-    read(text.format(90), unit="s")
-    (message,) = caplog.messages
-    assert "line 3" in message and "named end" in message
+    with pytest.raises(ConfigError, match=r"line 3.*named end"):
+        read(text.format(90), unit="s")
 
 
-def test_times_that_a_spreadsheet_rounded_are_named(read, caplog):
+def test_times_that_a_spreadsheet_rounded_are_refused(read, caplog):
     text = "node,start,duration_s\na,1772350000,8.64E+04\nb,{},60\n"
     read(text.format("1.772360001E+09"))
     assert not caplog.records
-    read(text.format("1.77236E+09"))
-    (message,) = caplog.messages
-    assert "line 3" in message and "1.77236E+09" in message
+    with pytest.raises(ConfigError, match=r"line 3.*1.77236E"):
+        read(text.format("1.77236E+09"))
 
 
 @pytest.mark.parametrize("comment", ["", "# comment\n"])
-def test_a_last_row_that_is_cut_off_is_named(comment, read, caplog):
+def test_a_last_row_that_is_cut_off_is_refused(comment, read, caplog):
     text = f"{comment}node,start,end,note\na,0,60,x\n"
     for ordinary in ("b,30\n", "b,30,", "b,30,90", "b,30\nc,40"):
         read(text + ordinary, unit="s")
     assert not caplog.records
-    read(text + "b,30", unit="s")
-    (message,) = caplog.messages
-    assert f"line {4 if comment else 3}" in message
-    caplog.clear()
-    read(f"{comment}node,start,end\na,0,\nb,30", unit="s")  # no row has an end
-    assert len(caplog.records) == 1
+    with pytest.raises(ConfigError, match=f"line {4 if comment else 3}"):
+        read(text + "b,30", unit="s")
+    with pytest.raises(ConfigError, match="cut off"):
+        read(f"{comment}node,start,end\na,0,\nb,30", unit="s")  # no row has an end

@@ -1,6 +1,7 @@
 """Failure logs in the spellings of public traces: what is read, put right and counted, and what is refused."""
 
 import json
+from contextlib import nullcontext
 from functools import partial
 
 import numpy as np
@@ -21,9 +22,8 @@ EVENTS = [
     ("b", "2026-01-03 01:00:00", "node_down"),
     ("b", "2026-01-03 04:00:00", "node_up"),
     ("b", "2026-01-03 04:00:00", "node_up"),
-    ("c", "2026-01-05 00:00:00", "rebooted"),
 ]
-"""Unsorted, with an end too many, an outage told twice, a repeated row, missing ends and another event."""
+"""Unsorted, with an end too many, an outage told twice, a repeated row and missing ends."""
 
 
 def _csv(table: pd.DataFrame, path) -> None:
@@ -48,13 +48,13 @@ def test_every_format_gives_the_same_failures(name, tmp_path) -> None:
     assert log.start_s.tolist() == [0.0, 24 * HOUR, 48 * HOUR]
     assert log.end_s.tolist() == [2 * HOUR, np.inf, 52 * HOUR]
     assert log.counts == {
-        "rows": 9,
+        "rows": 8,
         "unsorted": 1,
         "repeated": 3,
         "overlapping": 0,
         "without_end": 1,
         "without_start": 0,
-        "ignored": 1,
+        "ignored": 0,
     }
     assert log.per_node_day == pytest.approx(3 / 50)
 
@@ -74,7 +74,7 @@ def test_times_in_days_are_known_of_the_trace_that_has_them(tmp_path) -> None:
     ]
     (tmp_path / "trace.json").write_text(json.dumps(rows))
     log = wb.read_failures(tmp_path / "trace.json")
-    assert (log.days, log.repairs_s.tolist()) == (8.5, [24 * HOUR])
+    assert (log.span_days, log.repairs_s.tolist()) == (8.5, [24 * HOUR])
 
 
 @pytest.mark.parametrize(
@@ -164,7 +164,7 @@ def test_an_invalid_failure_log_is_refused_in_one_line(text, message, tmp_path) 
 
 
 @pytest.mark.parametrize(
-    ("down", "up", "warnings"),
+    ("down", "up", "is_open"),
     [
         ("02/03/2026", "03/03/2026", 1),
         ("02/03/2026", "13/03/2026", 0),
@@ -174,7 +174,7 @@ def test_an_invalid_failure_log_is_refused_in_one_line(text, message, tmp_path) 
         ("2026-03-02", "2026-03-03", 0),
     ],
 )
-def test_dates_whose_order_of_day_and_month_is_a_guess_warn(down, up, warnings, tmp_path, caplog):
+def test_dates_whose_order_of_day_and_month_is_open_are_refused(down, up, is_open, tmp_path):
     (tmp_path / "log.csv").write_text(f"node,time,event\na,{down} 01:00,down\na,{up} 02:00,up\n")
-    wb.read_failures(tmp_path / "log.csv")
-    assert len(caplog.records) == warnings
+    with pytest.raises(ConfigError, check=lambda error: error.key == "date_order") if is_open else nullcontext():
+        wb.read_failures(tmp_path / "log.csv")

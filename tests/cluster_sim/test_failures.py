@@ -89,7 +89,9 @@ def test_a_list_of_jobs_tells_which_node_failed(tmp_path: Path) -> None:
     assert (log.node.tolist(), log.start_s.tolist(), log.end_s.tolist()) == (["gpu03"], [36e3], [54e3])
     assert (log.nodes, log.days * 24, log.counts["guessed"]) == (5, 20, 1)
     named = JOBS.replace("JobID|", "FailedNode|JobID|").replace("\n1|", "\ngpu02|1|").replace("\n2|", "\n|2|")
-    (tmp_path / "named.txt").write_text(named.replace("\n3|", "\n|3|").replace("\n4|", "\n|4|"))
+    (tmp_path / "named.txt").write_text(
+        named.replace("\n3|", "\n|3|").replace("\n4|", "\n|4|").replace("\n1.", "\n|1.")
+    )
     log = wb.read_failures(tmp_path / "named.txt")
     assert (log.node.tolist(), log.end_s.tolist(), log.counts["guessed"]) == (["gpu02"], [37.8e3], 0)
 

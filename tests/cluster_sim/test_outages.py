@@ -83,4 +83,6 @@ def test_known_outages_are_read_back(style: Callable[[Outages], list[str]], seed
     log = wb.read_failures(tmp_path / "log.txt")
     first, last = (0, HOURS) if style in WHOLE_TIME else (outages[0][1], outages[-1][2])
     assert list(zip(log.node, log.start_s / 3600 + first, log.end_s / 3600 + first, strict=True)) == outages
-    assert log.days * 24 == pytest.approx(last - first)
+    assert log.span_days * 24 == pytest.approx(last - first)
+    if style not in WHOLE_TIME:
+        assert (log.nodes, log.days) == (None, None)

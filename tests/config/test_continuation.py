@@ -42,8 +42,15 @@ def test_what_the_user_has_chosen_is_not_named(corpus, tmp_path):
     assert continuation_warnings(continued(parent, tmp_path, "--set", "model.from_scratch=true")) == []
 
 
-def test_the_same_corpus_and_seed_warn_of_repeated_data_once_in_a_sweep(tmp_path):
-    (warning,) = continuation_warnings(continued(load(), tmp_path))
+def test_a_continuation_reads_the_data_in_another_order(tmp_path):
+    config = continued(load(seed=4), tmp_path)
+    assert (config.seed, load().set(model=str(tmp_path)).seed, continuation_warnings(config)) == (5, 5, [])
+    assert continued(load(seed=4), tmp_path, "--set", "model.from_scratch=true").seed == 0
+    plan = plan_sweep({"merge": ["rda", "mean"]}, seeds=2, model=str(tmp_path))
+    assert {cell.config.seed for cell in plan.released.cells} == {5, 6} and not plan.list_warnings()
+
+
+def test_the_parents_seed_given_on_purpose_warns_of_repeated_data_once_in_a_sweep(tmp_path):
+    (warning,) = continuation_warnings(continued(load(), tmp_path, "--seed", "0"))
     assert warning.endswith("--seed 1")
-    assert continuation_warnings(continued(load(), tmp_path, "--seed", "1")) == []
-    assert plan_sweep({"merge": ["rda", "mean"]}, seeds=2, model=str(tmp_path)).list_warnings() == [warning]
+    assert plan_sweep({"merge": ["rda", "mean"]}, seeds=[0, 1], model=str(tmp_path)).list_warnings() == [warning]

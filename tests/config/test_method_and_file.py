@@ -10,7 +10,7 @@ import pytest
 
 from tests.messages import assert_mentions
 from workbench.cli.main import main
-from workbench.config import RunConfig, diff, flatten, from_toml, load, preset, to_toml
+from workbench.config import ConfigError, RunConfig, diff, flatten, from_toml, load, preset, to_toml
 from workbench.config.methods import method_of
 from workbench.config.sync_interval import with_rare_hand_overs
 from workbench.config.toml_text import settings_toml
@@ -120,10 +120,12 @@ def test_a_short_file_that_fits_the_method_counts_as_typed(text, method, file):
     assert load(toml=file, method=method) == load(sets=[text.replace(" ", "")], method=method)
 
 
-def test_a_name_edited_in_the_stored_table_gets_a_note(file, capsys):
+def test_a_name_edited_in_the_stored_table_is_refused(file):
     file.write_text(to_toml(BASE).replace('name = "decoupled"', 'name = "diloco"'))
-    assert load(toml=file) == BASE
-    assert_mentions(capsys.readouterr().err, str(file), "decoupled", "--method diloco")
+    with pytest.raises(ConfigError) as refusal:
+        load(toml=file)
+    assert refusal.value.key == "method"
+    assert load(toml=file, method="diloco") == BASE.set(method="diloco")
 
 
 @pytest.mark.parametrize("stored", ["decoupled", "muloco"])

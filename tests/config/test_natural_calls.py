@@ -99,7 +99,9 @@ def test_an_option_as_a_keyword_gets_its_dotted_key():
         LAB.set(merge="trimmed_mean", quorum=3, merge_trim=0.1)
 
 
-def test_a_preset_that_only_renames_a_configuration_gets_a_warning(caplog):
-    assert LAB.set(preset="lab-4") == resolve_config("lab-4") == LAB and not caplog.records
-    assert LAB.set(preset="storm").learners == wb.RunConfig("storm").learners == 4
-    assert [record.levelname for record in caplog.records] == ["WARNING", "WARNING"]
+def test_a_preset_that_would_only_rename_a_configuration_is_refused():
+    assert LAB.set(preset="lab-4") == resolve_config("lab-4") == LAB
+    for rename in (LAB.set, wb.RunConfig, lambda preset: resolve_config("lab-4", {"preset": preset})):
+        with pytest.raises(wb.ConfigError) as refusal:
+            rename(preset="storm")
+        assert refusal.value.key == "preset"

@@ -3,6 +3,7 @@
 import json
 import shutil
 import threading
+from copy import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -100,7 +101,7 @@ def test_controls_are_disabled_when_the_run_is_over() -> None:
 
 
 def test_a_badge_says_what_was_changed_of_a_preset() -> None:
-    config = RunConfig(preset="tiny-4")
+    config = replace(RunConfig(), preset="tiny-4")
     assert preset_words(config.set({"learners": 2})).startswith("preset tiny-4, learners = 2")
     assert preset_words(RunConfig()) == ""
 

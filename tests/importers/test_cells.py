@@ -1,4 +1,4 @@
-"""Numbers, durations and dates as people write them: read right, or named with their line."""
+"""Numbers, durations and dates as people write them: read right, or refused with their line."""
 
 import gzip
 import json
@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 
 import workbench as wb
+from workbench.cli.main import main
 from workbench.importers import detect_fields, parsers, validate
 from workbench.importers.cells import CellError
 from workbench.importers.dates import DateReader
@@ -20,33 +21,46 @@ from workbench.tape import TapeError
 
 
 def read_column(texts, **options):
-    """Return the numbers of cells in lines 1, 2, …, and the lines that are named as guesses."""
+    """Return the numbers of cells in lines 1, 2, …."""
     column = NumberColumn("a number", **options)
-    numbers = column.read([parse_cell(text) for text in texts], range(1, len(texts) + 1))
-    return numbers.tolist(), [note.line for note in column.guesses()]
+    return column.read([parse_cell(text) for text in texts], range(1, len(texts) + 1)).tolist()
 
 
 @pytest.mark.parametrize(
-    ("texts", "options", "numbers", "guesses"),
+    ("texts", "options", "numbers"),
     [
-        (["2,5", "1,250", "1.234,5", "−8,64E+04"], {}, [2.5, 1.25, 1234.5, -86_400], []),
-        (["86,400", "1,209,600", "1,72,800"], {}, [86_400, 1_209_600, 172_800], []),
-        (["86.400", "1.209.600"], {}, [86_400, 1_209_600], []),
-        (["86 400", "86\u202f400,5", "86’400"], {}, [86_400, 86_400.5, 86_400], []),
-        (["3.125", "2.500"], {}, [3.125, 2.5], []),
-        (["3.125", "2.5"], {"decimal_commas_likely": True}, [3.125, 2.5], []),
-        (["300", "86.400"], {"decimal_commas_likely": True}, [300, 86.4], [2]),
-        (["2,5", "86.400"], {}, [2.5, 86.4], [2]),
-        (["300", "86,400"], {}, [300, 86_400], [2]),
-        (["1,000", "2,000"], {"is_whole": True}, [1000, 2000], []),
-        (["1.000", "1.500"], {"is_whole": True, "decimal_commas_likely": True}, [1000, 1500], []),
-        (["1.000", "2.000"], {"is_whole": True}, [1, 2], [1]),
-        (["2", "1,5 H", "1h 30m", "90 s", "2 days, 3 hours"], {"unit_s": 60}, [2, 90, 90, 1.5, 3060], []),
-        (["1:30:00", "1-00:00:30", "1 days 00:01:00", "P1DT1M"], {"unit_s": 60}, [90, 1440.5, 1441, 1441], []),
+        (["2,5", "1,250", "1.234,5", "−8,64E+04"], {}, [2.5, 1.25, 1234.5, -86_400]),
+        (["86,400", "1,209,600", "1,72,800"], {}, [86_400, 1_209_600, 172_800]),
+        (["86.400", "1.209.600"], {}, [86_400, 1_209_600]),
+        (["86 400", "86\u202f400,5", "86’400"], {}, [86_400, 86_400.5, 86_400]),
+        (["3.125", "2.500"], {}, [3.125, 2.5]),
+        (["3.125", "2.5"], {"decimal_commas_likely": True}, [3.125, 2.5]),
+        (["3.125", "2.5"], {"decimal": ","}, [3.125, 2.5]),
+        (["1,000", "2,000"], {"is_whole": True}, [1000, 2000]),
+        (["1.000", "1.500"], {"is_whole": True, "decimal_commas_likely": True}, [1000, 1500]),
+        (["2", "1,5 H", "1h 30m", "90 s", "2 days, 3 hours"], {"unit_s": 60}, [2, 90, 90, 1.5, 3060]),
+        (["1:30:00", "1-00:00:30", "1 days 00:01:00", "P1DT1M"], {"unit_s": 60}, [90, 1440.5, 1441, 1441]),
     ],
 )
-def test_a_number_is_read_as_its_cell_or_its_column_shows(texts, options, numbers, guesses):
-    assert read_column(texts, **options) == (numbers, guesses)
+def test_a_number_is_read_as_its_cell_or_its_column_shows(texts, options, numbers):
+    assert read_column(texts, **options) == numbers
+
+
+@pytest.mark.parametrize(
+    ("texts", "options", "with_point", "with_comma"),
+    [
+        (["300", "86.400"], {"decimal_commas_likely": True}, 86.4, 86_400),
+        (["2,5", "86.400"], {}, 86.4, 86_400),
+        (["300", "86,400"], {}, 86_400, 86.4),
+        (["1", "2.000"], {"is_whole": True}, 2, 2000),
+        (["1", "2,000"], {"is_whole": True, "decimal_commas_likely": True}, 2000, 2),
+    ],
+)
+def test_a_number_that_its_column_leaves_open_needs_the_decimal_mark(texts, options, with_point, with_comma):
+    with pytest.raises(CellError) as caught:
+        read_column(texts, **options)
+    assert (caught.value.note.line, caught.value.note.option) == (2, "decimal")
+    assert [read_column(texts, **options, decimal=mark)[1] for mark in ".,"] == [with_point, with_comma]
 
 
 @pytest.mark.parametrize(
@@ -66,34 +80,43 @@ def test_a_number_that_has_no_reading_or_two_is_refused(texts):
     assert caught.value.note[:2] == (len(texts), texts[-1])
 
 
-def test_a_later_block_settles_a_guess_or_refutes_it():
-    settled, refuted = (NumberColumn("a number") for _ in range(2))
-    for column in (settled, refuted):
-        assert column.read([300, "86,400"], [1, 2]).tolist() == [300, 86_400]
-    settled.read(["1,209,600"], [3])
-    assert settled.guesses() == []
+def test_a_later_block_that_refutes_the_decimal_mark_is_refused():
+    refuted = NumberColumn("a number", decimal=".")
+    assert refuted.read([300, "86,400"], [1, 2]).tolist() == [300, 86_400]
     with pytest.raises(CellError) as caught:
         refuted.read(["2,5"], [3])
     assert caught.value.note.line == 2
 
 
 @pytest.mark.parametrize(
-    ("texts", "days", "guess"),
+    ("texts", "days", "order"),
     [
-        (["01/01/2024", "01/02/2024"], ["2024-01-01", "2024-01-02"], 2),
+        (["01/01/2024", "01/02/2024"], ["2024-01-01", "2024-01-02"], "mdy"),
         (["01/02/2024", "13/02/2024"], ["2024-02-01", "2024-02-13"], None),
         (["1/2/24 1:05 PM", "13/2/24 1:05 PM"], ["2024-02-01", "2024-02-13"], None),
         (["01.02.24", "02.02.24"], ["2024-02-01", "2024-02-02"], None),
         (["2024/02/01", "2024/02/03"], ["2024-02-01", "2024-02-03"], None),
         (["2024. 2. 1. 10:00", "2024. 2. 3. 10:00"], ["2024-02-01", "2024-02-03"], None),
         (["May 31, 2024", "Jun 1, 2024"], ["2024-05-31", "2024-06-01"], None),
-        (["24/02/01", "24/02/03"], ["2001-02-24", "2003-02-24"], 1),
+        (["24/02/01", "24/02/03"], ["2024-02-01", "2024-02-03"], "ymd"),
+        (["01/01/2024", "01/02/2024"], ["2024-01-01", "2024-02-01"], "dmy"),
+        (["12/31/25", "01/01/26"], ["2025-12-31", "2026-01-01"], None),
     ],
 )
-def test_the_order_of_day_and_month_is_proven_or_named(texts, days, guess):
-    reader = DateReader()
+def test_the_order_of_dates_is_proven_or_given(texts, days, order):
+    reader = DateReader(order)
     assert reader.read(texts, [1, 2]).dt.strftime("%Y-%m-%d").tolist() == days
-    assert [note.line for note in reader.guesses()] == ([guess] if guess else [])
+    assert reader.find_open_date() is None
+    if order is not None:
+        reader = DateReader()
+        reader.read(texts, [1, 2])
+        assert reader.find_open_date().option == "date_order"
+
+
+def test_a_date_that_contradicts_the_given_order_is_refused():
+    with pytest.raises(CellError) as caught:
+        DateReader("mdy").read(["01/02/2024", "13/02/2024"], [1, 2])
+    assert caught.value.note.line == 2
 
 
 @pytest.mark.parametrize(
@@ -155,15 +178,23 @@ def test_no_cell_of_a_trainers_log_falls_back_to_a_default(text, column, values,
     ],
     ids=["date", "number", "unquoted comma", "zone"],
 )
-def test_a_guess_in_a_trainers_log_is_remarked_on(text, named, tmp_path):
-    (note,) = read_log(text, tmp_path)[1]
-    assert named in note
+def test_a_cell_of_a_trainers_log_with_two_readings_is_refused(text, named, tmp_path):
+    with pytest.raises(TapeError) as caught:
+        read_log(text, tmp_path)
+    assert named in str(caught.value)
 
 
-def test_a_script_that_ignores_the_remarks_is_warned_of_a_guess(tmp_path, caplog):
-    (tmp_path / "log").write_text("step,time\n1,01/02/2024\n2,01/03/2024\n")
-    imported = wb.import_logs([tmp_path / "log"], None, tmp_path / "run")
-    assert caplog.messages == [imported.remarks[0]]
+@pytest.mark.parametrize(
+    ("times", "flags", "gap_s"),
+    [(("01/02/2024", "02/02/2024"), ["--date-order", "dmy"], 86_400), (("900", "1.200"), ["--decimal", ","], 300)],
+)
+def test_an_import_takes_the_options_that_its_refusal_names(times, flags, gap_s, tmp_path, capsys):
+    (tmp_path / "log").write_text("step;time;loss\n1;{};2\n2;{};1\n".format(*times))
+    command = ["import", str(tmp_path / "log"), "--out", str(tmp_path / "run")]
+    assert main(command) == 2
+    assert " ".join(flags) in capsys.readouterr().err
+    assert main([*command, *flags]) == 0
+    assert np.diff(wb.open_tape(tmp_path / "run")["steps"]["end_ns"]).tolist() == [gap_s * 1e9]
 
 
 def test_the_limit_on_logs_holds_after_decompression(tmp_path, monkeypatch):
@@ -219,11 +250,11 @@ def test_names_of_workers_that_are_equal_as_numbers_stay_apart(tmp_path):
     assert columns["replica"] == [0, 1, 2, 3, 0] and not notes
 
 
-def test_two_columns_of_one_name_are_named_if_they_are_read_and_differ(tmp_path):
-    _, (note,) = read_log("step,step,loss,loss,lr,lr\n1,1,2.5,2.5,1,2\n2,2,2.4,3.1,1,2\n", tmp_path)
-    assert "line 3" in note and "named loss" in note
+def test_two_columns_of_one_name_are_refused_if_they_are_read_and_differ(tmp_path):
+    with pytest.raises(TapeError, match=r"line 3.*named loss"):
+        read_log("step,step,loss,loss,lr,lr\n1,1,2.5,2.5,1,2\n2,2,2.4,3.1,1,2\n", tmp_path)
 
 
-def test_times_that_a_spreadsheet_rounded_are_named(tmp_path):
-    _, (note,) = read_log("step,time,loss\n1,1772350000,2.5\n2,1.77236E+09,1.5E+09\n", tmp_path)
-    assert "line 3" in note and "1.77236E+09" in note
+def test_times_that_a_spreadsheet_rounded_are_refused(tmp_path):
+    with pytest.raises(TapeError, match=r"line 3.*1.77236E"):
+        read_log("step,time,loss\n1,1772350000,2.5\n2,1.77236E+09,1.5E+09\n", tmp_path)

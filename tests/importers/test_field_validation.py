@@ -98,7 +98,7 @@ def test_a_time_that_would_scramble_the_steps_is_left_out() -> None:
 
 
 @pytest.mark.parametrize(
-    "times", [("46083.5", "46083.50069444"), ("31.03.2026 23:59", "01.04.2026 00:00"), ("3/2/26 9:00", "3/2/26 9:01")]
+    "times", [("46083.5", "46083.50069444"), ("31.03.2026 23:59", "01.04.2026 00:00"), ("3/20/26 9:00", "3/20/26 9:01")]
 )
 def test_times_from_a_spreadsheet(times: tuple[str, str]) -> None:
     program = program_of(["step,time", *(f"{n},{time}" for n, time in enumerate(times))])

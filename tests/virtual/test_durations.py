@@ -83,12 +83,13 @@ def test_a_trace_is_repeated_when_it_ends(trace: Path) -> None:
     assert durations.tolist() == [0.1, 0.2, 0.3, 0.1, 0.2]
 
 
-def test_a_trace_that_may_have_decimal_commas_is_named(trace: Path, caplog) -> None:
+def test_a_trace_that_may_have_decimal_commas_is_refused(trace: Path) -> None:
     trace.write_text("0,0.25\n0,25\n")
-    assert read_trace(str(trace))[0] == [0.25, 25.0] and not caplog.records
+    assert read_trace(str(trace))[0] == [0.25, 25.0]
     trace.write_text("\n0,25\n0,5\n")
-    assert read_trace(str(trace))[0] == [25.0, 5.0]
-    assert_mentions(caplog.text, "line 2", "'0,25'", "0.25")
+    with pytest.raises(ConfigError) as refusal:
+        read_trace(str(trace))
+    assert_mentions(str(refusal.value), "line 2", "0.25", "0,25.0")
 
 
 def test_a_trace_may_name_learners_and_those_it_does_not_name_get_all(trace: Path) -> None:

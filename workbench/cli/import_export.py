@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from workbench.cli.options import Parser
 from workbench.cli.output import dim, print_result
 from workbench.errors import ConfigError
+from workbench.importers.notation import Notation
 from workbench.utils.files import typed
 from workbench.utils.formatting import plural
 from workbench.utils.progress import reporting
@@ -38,6 +39,7 @@ def add_import(parser: Parser) -> None:
     parser.flag("files FILE", "logs, in any order, or folders of them", Path, nargs="+")
     parser.flag("--map MAP.toml", "file that names the fields (default: they are recognised)", Path)
     parser.flag("--suggest-map", "print a map for the first FILE, and import nothing")
+    parser.shared("--decimal", "--date-order")
     parser.flag("--out RUN", "folder of the run; new or empty", Path)
 
 
@@ -56,7 +58,7 @@ def run_import(arguments: argparse.Namespace) -> int:
     from workbench.importers.api import import_logs
 
     if arguments.suggest_map:
-        _print_suggested_map(arguments.files[0])
+        _print_suggested_map(arguments.files[0], Notation(arguments.decimal, arguments.date_order))
         return 0
     if arguments.out is None:
         raise ConfigError("--out is missing: the folder of the run, for example --out runs/imported")
@@ -66,6 +68,8 @@ def run_import(arguments: argparse.Namespace) -> int:
             arguments.map,
             arguments.out,
             progress=lambda share, stage: report(int(100 * share), 100, f"% {stage}"),
+            decimal=arguments.decimal,
+            date_order=arguments.date_order,
         )
     print_result(arguments.json, imported._asdict(), _render_import(imported, has_map=arguments.map is not None))
     return 0
@@ -100,7 +104,7 @@ def _render_import(imported: Imported, has_map: bool) -> Iterator[Any]:
     yield f"more: workbench inspect {typed(imported.path)}"
 
 
-def _print_suggested_map(path: Path) -> None:
+def _print_suggested_map(path: Path, notation: Notation) -> None:
     """Print a map for a log, or for the first log in a folder."""
     from workbench.importers.detect_fields import suggest_map
     from workbench.importers.field_map import find_logs
@@ -109,7 +113,7 @@ def _print_suggested_map(path: Path) -> None:
 
     log = find_logs([path])[0]
     check_files([log])
-    print(suggest_map(open_log(log)))
+    print(suggest_map(open_log(log, notation)))
 
 
 def add_checkpoint(parser: Parser, prefix: str = "") -> None:

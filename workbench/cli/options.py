@@ -17,6 +17,7 @@ from workbench.config.methods import METHODS
 from workbench.config.sources import ConfigSources
 from workbench.config.typed_settings import find_group_key, parse_sets
 from workbench.errors import ConfigError
+from workbench.importers.notation import DATE_ORDERS, DECIMAL_MARKS
 from workbench.utils.paths import scheme_of, url_refusal
 
 if TYPE_CHECKING:
@@ -33,10 +34,16 @@ SHARED: dict[str, tuple[Any, ...]] = {
     ),
     "--out": ("--out FOLDER", "folder of the run (default: a new one in runs/)", Path),
     "--data": ("--data PATH", "where the run's corpus is now, or the standard library that it trained on"),
+    "--decimal": ("--decimal MARK", "decimal mark of a log that does not show it: . or ,", DECIMAL_MARKS),
+    "--date-order": ("--date-order ORDER", "order of dates in a log that does not show it: dmy, mdy, ymd", DATE_ORDERS),
+    "--log-unit": ("--log-unit UNIT", "unit of a failure log's times, if they are numbers: s, min, h, d, …"),
+    "--log-days": ("--log-days D", "days that a failure log covers, including those without a failure", float),
     "--strict": ("--strict", "exit with code 1 if a learner dropped out of the run, and name it"),
     "--trust": ("--trust", "allow code that a run or a file of settings has: custom parts, and a script's command"),
 }
 """Flags that mean the same in several verbs, as arguments of `Parser.flag`."""
+FAILURE_LOG_FLAGS = ("--log-unit", "--log-days", "--decimal", "--date-order")
+"""Flags of every verb that reads a failure log; `read_log_flags` reads them."""
 
 FOR_A_SETTING = {
     "method": "method",
@@ -239,7 +246,15 @@ def add_faults(parser: Parser) -> None:
     chaos = "random faults, as in mtbi=40s,kinds=kill,stall (each learner is hit every 40 s on average)"
     parser.flag("--faults FILE", faults, Path)
     parser.flag("--faults-in TIME", length)
+    parser.shared(*FAILURE_LOG_FLAGS)
     parser.flag("--chaos SPEC", chaos)
+
+
+def read_log_flags(arguments: argparse.Namespace) -> dict[str, Any]:
+    """Return the options of `workbench.read_failures` that the `FAILURE_LOG_FLAGS` give."""
+    return omit_none(
+        unit=arguments.log_unit, days=arguments.log_days, decimal=arguments.decimal, date_order=arguments.date_order
+    )
 
 
 def read_fault_flags(arguments: argparse.Namespace, config: RunConfig) -> FaultPlan:
@@ -252,7 +267,7 @@ def read_fault_flags(arguments: argparse.Namespace, config: RunConfig) -> FaultP
 
     plan = FaultPlan()
     if arguments.faults is not None:
-        plan += read_fault_file(arguments.faults, config, arguments.faults_in)
+        plan += read_fault_file(arguments.faults, config, arguments.faults_in, **read_log_flags(arguments))
     elif arguments.faults_in is not None:
         raise ConfigError("--faults-in needs a failure log; give one with --faults FILE")
 

@@ -1,7 +1,6 @@
 """Verb ``simulate``. Here ``numbers`` are parameters of the cluster by name, each a value or a list of values."""
 
 import argparse
-import logging
 import math
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -24,7 +23,6 @@ if TYPE_CHECKING:
     from workbench.cluster_sim.hardware import Cluster
     from workbench.cluster_sim.sweeps import Simulation
 
-logger = logging.getLogger(__name__)
 
 BAR = 20
 """Cells of a full bar."""
@@ -52,7 +50,7 @@ def add_simulate(parser: Parser) -> None:
         "--nodes N", "number of nodes of the logged cluster (needed unless the log lists healthy ones too)", int
     )
     parser.flag("--node-chips N", "number of chips in each node of the logged cluster (default: 8)", int, 8)
-    parser.flag("--log-unit UNIT", "unit of the log's times, if they are numbers: s, min, h, d, …")
+    parser.shared(*options.FAILURE_LOG_FLAGS)
     what = parser.add_mutually_exclusive_group()
     what.add_argument("--plan", action="store_true", help="recommend a number of learners")
     what.add_argument("--paper", action="store_true", help="compare the paper's tables with simulated ones")
@@ -79,7 +77,7 @@ def run_simulate(arguments: argparse.Namespace) -> int:
         from workbench.cluster_sim.failure_logs import read_failures
         from workbench.cluster_sim.summaries import summarize_log
 
-        log = read_failures(arguments.log, nodes=arguments.nodes, unit=arguments.log_unit)
+        log = read_failures(arguments.log, nodes=arguments.nodes, **options.read_log_flags(arguments))
         log_summary = summarize_log(log)
         cluster = log.cluster(cluster, node_chips=arguments.node_chips)
         if not arguments.json:
@@ -286,7 +284,8 @@ def _print_plan(cluster: Cluster, numbers: dict[str, Any], arguments: argparse.N
 
     _refuse_lists(numbers, "--plan", "; type several without --plan")
     if arguments.quorum not in (None, 1):
-        logger.warning("--plan ignores --quorum; for learners that wait for each other, use --method diloco")
+        line = "--plan takes no --quorum; for learners that wait for each other, type --method diloco"
+        raise ConfigError(line, code="conflict", key="quorum")
     advice = plan(cluster, method=arguments.method, days=arguments.days, seeds=arguments.seeds, **numbers)
 
     cells = list_cells(advice.curve)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from rich.text import Text
 
-from workbench.cli.options import Parser
+from workbench.cli.options import FAILURE_LOG_FLAGS, Parser, read_log_flags
 from workbench.cli.output import Row, dim, draw_pairs, draw_table, next_commands, print_result, render_finding
 from workbench.cli.shell import choose_exit_code, print_note
 from workbench.config import from_toml
@@ -65,6 +65,7 @@ def add_what_if(parser: Parser) -> None:
     parser.several("--without FAULT", without)
     parser.several("--move N=SECONDS", "move fault N to another time, counted from the start of training")
     parser.flag("--faults FILE", "add faults: a TOML file with [[fault]] tables, or a failure log", Path)
+    parser.shared(*FAILURE_LOG_FLAGS)
     parser.flag(
         "--pairs N", "measure the effect and its confidence interval on N pairs of runs; 0 shows the stored pairs", int
     )
@@ -119,7 +120,8 @@ def run_what_if(arguments: argparse.Namespace) -> int:
     }
     if arguments.faults is not None:
         config = from_toml(tape.attrs["config"])
-        question["added"] = build_faults(read_fault_file(arguments.faults, config), config)
+        added = read_fault_file(arguments.faults, config, **read_log_flags(arguments))
+        question["added"] = build_faults(added, config)
 
     if arguments.pairs is not None:
         from workbench.effects.api import effect

@@ -34,6 +34,8 @@ class FailureLog:
         Of the file.
     nodes : int or None
         Number of the cluster's nodes, failed or not; None if neither the caller nor the log tells it.
+    days : float or None
+        Time during which they were watched [d]; None likewise.
     start_s, end_s : ndarray (failure,)
         Seconds since the first row of the log; infinite for an unknown end.
     counts : dict of str to int
@@ -41,15 +43,22 @@ class FailureLog:
         (other events) among them; for a list of jobs, ``guessed`` counts jobs whose failed node it does not name.
     node : ndarray (failure,)
         Name of the node that failed.
+    span_days : float
+        Time from the first to the last row [d].
     """
 
     name: str
     nodes: int | None
-    days: float
+    days: float | None
     start_s: Array = field(repr=False)
     end_s: Array = field(repr=False)
     counts: dict[str, int]
     node: Array = field(repr=False, default_factory=lambda: np.array([], str))
+    span_days: float = 0.0
+
+    @property
+    def _covered_s(self) -> float:
+        return (self.days or self.span_days) * DAY_S
 
     @property
     def repairs_s(self) -> Array:
@@ -65,18 +74,23 @@ class FailureLog:
     @property
     def away(self) -> float:
         """Mean share of the nodes that was away."""
-        took = np.minimum(self.end_s, self.days * DAY_S) - self.start_s
+        took = np.minimum(self.end_s, self._covered_s) - self.start_s
         return float(took.sum() / (self._count_node_days() * DAY_S))
 
     def _count_node_days(self) -> float:
+        if self.nodes is not None and self.days is not None:
+            return self.nodes * self.days
+        questions = {}
         if self.nodes is None:
-            raise ConfigError(
-                f"{self.name} names only nodes that failed, so it gives no failure rate; give the number of all nodes "
-                "of the logged cluster, as --nodes N (in Python, nodes=N of wb.read_failures)",
-                code="conflict",
-                key="nodes",
-            )
-        return self.nodes * self.days
+            questions["nodes"] = "the number of all nodes of the logged cluster, as --nodes N"
+        if self.days is None:
+            questions["days"] = f"the days that were logged, as --log-days D, at least {math.ceil(self.span_days)}"
+        raise ConfigError(
+            f"{self.name} tells only of failures, so it gives no failure rate; give "
+            f"{', and '.join(questions.values())} (in Python, {' and '.join(questions)} of wb.read_failures)",
+            code="conflict",
+            key=next(iter(questions)),
+        )
 
     def fit(self, law: str = "weibull") -> RepairFit:
         """Fit a distribution to the repair times; open failures are censored.
@@ -86,7 +100,7 @@ class FailureLog:
         law : str
             ``exponential`` or ``weibull`` (exponentiated).
         """
-        open_s = self.days * DAY_S - self.start_s[np.isinf(self.end_s)]
+        open_s = self._covered_s - self.start_s[np.isinf(self.end_s)]
         return fit_repair(self.repairs_s, open_s, law)
 
     def faults(self, config: RunConfig, in_s: float | None = None) -> FaultPlan:
@@ -112,7 +126,7 @@ class FailureLog:
             raise ConfigError(f"a failure log cannot happen in {length_s:g} s; allowed: any time above 0")
         failed_nodes = sorted(set(self.node.tolist()))
         names = _drawn(failed_nodes, config)
-        scale = length_s / (self.days * DAY_S)
+        scale = length_s / self._covered_s
         ends_known = bool(np.isfinite(self.end_s).any())
         kills: list[dict[str, Any]] = []
         for learner, name in enumerate(names):
@@ -125,8 +139,9 @@ class FailureLog:
         played = "".join(f"# L{learner} plays node {name!a}\n" for learner, name in enumerate(names))
         note = (
             f"{self.name}: {_counted(len(self.start_s), 'failure')} of {_counted(len(failed_nodes), 'node')} in "
-            f"{self.days:.3g} days; {_counted(len(names), 'learner')} of {config.learners} play a node each, which "
-            f"makes {_counted(len(kills), 'kill')} in {length_s:.4g} s of the run (--faults-in TIME for another length)"
+            f"{self._covered_s / DAY_S:.3g} days; {_counted(len(names), 'learner')} of {config.learners} play a node "
+            f"each, which makes {_counted(len(kills), 'kill')} in {length_s:.4g} s of the run "
+            "(--faults-in TIME for another length)"
         )
         faults = parse_faults(kills, self.name, config)
         return FaultPlan(faults, scenario=played + format_scenario(kills), notes=(note,))

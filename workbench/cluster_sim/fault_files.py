@@ -1,6 +1,7 @@
 """Faults for a run from a file of either kind: a scenario, or a cluster's failure log."""
 
 from pathlib import Path
+from typing import Any
 
 from workbench.config import RunConfig
 from workbench.config.typed_numbers import seconds_of
@@ -9,7 +10,7 @@ from workbench.faults.kinds import FaultPlan
 from workbench.faults.scenario import find_fault_file, is_scenario, list_scenarios, load_faults
 
 
-def read_fault_file(path: Path, config: RunConfig, length: str | None = None) -> FaultPlan:
+def read_fault_file(path: Path, config: RunConfig, length: str | None = None, **log_options: Any) -> FaultPlan:
     """Return the faults of a scenario or of a failure log.
 
     Parameters
@@ -20,6 +21,8 @@ def read_fault_file(path: Path, config: RunConfig, length: str | None = None) ->
         Settings of the run that gets the faults.
     length
         Duration to which a failure log is scaled, such as ``10m``. The default is the expected length of the run.
+    **log_options
+        Options of `read_failures`.
     """
     path = Path(find_fault_file(path))
     if not path.exists():
@@ -37,4 +40,4 @@ def read_fault_file(path: Path, config: RunConfig, length: str | None = None) ->
         length_s = None if length is None else seconds_of(length)
     except ValueError as error:
         raise ConfigError(f"--faults-in: {error}") from error
-    return read_failures(path).faults(config, length_s)
+    return read_failures(path, **log_options).faults(config, length_s)

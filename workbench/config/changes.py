@@ -32,7 +32,7 @@ from workbench.config.methods import (
     layers_of,
 )
 from workbench.config.methods.data_parallel import DATA_PARALLEL, counts_on_each_merge
-from workbench.config.presets import warn_of_unused_preset
+from workbench.config.presets import refuse_unused_preset
 from workbench.config.schema import RunConfig
 from workbench.config.script_limits import refuse_ignored
 from workbench.config.typed_settings import convert_settings
@@ -62,7 +62,7 @@ def change_config(
     """
     changes = convert_settings(changes)
     if changes.get("preset") != config.preset and not is_whole(changes):
-        warn_of_unused_preset(changes.get("preset"))
+        refuse_unused_preset(changes.get("preset"))
     return ConfigDraft.of(config).change(changes, convert_settings(derived)).build()
 
 

@@ -144,7 +144,7 @@ def _read_inherited(current: Mapping[str, Any]) -> dict[str, Any]:
             inherited = checkpoint_settings(current["model.pretrained"])
     inherited_keys = inherited.keys() & current.keys()
     if current["model.from_scratch"]:
-        inherited_keys -= FINE_TUNING.keys()
+        inherited_keys -= {*FINE_TUNING, "seed"}
     return {key: inherited[key] for key in inherited_keys}
 
 

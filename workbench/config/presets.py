@@ -1,9 +1,8 @@
 """Presets: named starting points for a configuration."""
 
-import logging
 from typing import Any
 
-logger = logging.getLogger(__name__)
+from workbench.errors import ConfigError
 
 _LLAMA: dict[str, Any] = {"model.vocab": 49152, "model.tie_embeddings": True, "model.norm_eps": 1e-5}
 LARGE_MODEL_TIMEOUTS = {
@@ -79,7 +78,8 @@ PRESETS: dict[str, dict[str, Any]] = {
 """Keys that differ from `RunConfig`'s defaults, by preset."""
 
 
-def warn_of_unused_preset(name: object) -> None:
-    """Warn that a call records the name of a preset without taking its values. Any other name is a mere label."""
+def refuse_unused_preset(name: object) -> None:
+    """Refuse a call that would record the name of a preset without its values. Any other name is a mere label."""
     if isinstance(name, str) and name in PRESETS:
-        logger.warning("preset = %r only names this configuration; wb.preset(%r) has its settings", name, name)
+        line = f"preset = {name!r} would only rename this configuration; start from wb.preset({name!r})"
+        raise ConfigError(line, code="conflict", key="preset")

@@ -35,7 +35,7 @@ from workbench.config.groups import (
 )
 from workbench.config.keywords import RunKeywords, collect_run_settings
 from workbench.config.length import NO_LIMIT, RunLength
-from workbench.config.presets import warn_of_unused_preset
+from workbench.config.presets import refuse_unused_preset
 from workbench.config.stored_keys import accept_stored_names, with_documented_keys, with_stored_keys
 from workbench.errors import ConfigError
 
@@ -441,7 +441,7 @@ class RunConfig(GivenKeysRecord):
         if isinstance(original, RunConfig) and original._given_keys is not None:
             record_given_keys(self, list_arguments(self, [*original._given_keys, *inner_arguments], flatten(original)))
         elif self._given_keys is not None:
-            warn_of_unused_preset(self.preset)
+            refuse_unused_preset(self.preset)
             record_given_keys(self, list_arguments(self, [*self._given_keys, *inner_arguments], preset_defaults("")))
             if "rounds" not in self._given_keys and RunLength.of(self).has_budget:
                 object.__setattr__(self, "rounds", NO_LIMIT)

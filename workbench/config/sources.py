@@ -69,6 +69,7 @@ class ConfigSources:
         """Return the configuration; ``defaults`` are for the keys that neither a source nor the method sets."""
         config = self._before.change(self._changes, self._select_unnamed(defaults)).build()
         if self._toml is not None:
+            self._check_stored_file(config)
             log_notes(logger, self._list_notes(config))
         return config
 
@@ -112,20 +113,28 @@ class ConfigSources:
             if overriding:
                 yield f"{self._toml} overrides values of method {name}: {_list_values(overriding, values)}"
 
+    def _check_stored_file(self, config: RunConfig) -> None:
+        """Refuse a whole configuration whose name of a method, or whose schedule, does not follow a change."""
         if not self.is_stored:
             return
+        name = config.method
         spelled_out = method_of(self._before.values)
         if METHOD not in self._changes and spelled_out not in ("", name):
-            yield (
-                f"{self._toml} has the settings of {spelled_out}; "
-                f"the name {name} in it changes none, but --method {name} does"
+            line = (
+                f"{self._toml} names the method {name}, but has the settings of {spelled_out}; type --method {name} to "
+                f"change them, or write {spelled_out} as its method to keep them"
             )
+            raise ConfigError(line, code="conflict", key=METHOD)
+
         # Baselines and earlier releases store a derived length, and the file does not tell it from a chosen one.
-        if config.inner.decay_steps and "inner.decay_steps" not in self._changes and RunLength.of(config).has_budget:
-            yield (
-                f"the learning rate schedule keeps inner.decay_steps = {config.inner.decay_steps} of {self._toml}; "
-                "with inner.decay_steps=0 it follows the budget"
+        decay_steps = config.inner.decay_steps
+        has_new_budget = RunLength.of(config).has_budget and any(key.startswith("until.") for key in self._changes)
+        if decay_steps and has_new_budget and "inner.decay_steps" not in self._changes:
+            line = (
+                f"the learning rate schedule of {self._toml} ends after {decay_steps} steps, whatever the budget; set "
+                f"inner.decay_steps=0 to follow the new budget, or inner.decay_steps={decay_steps} to keep the schedule"
             )
+            raise ConfigError(line, code="conflict", key="inner.decay_steps")
 
 
 def _check_preset(name: str) -> None:

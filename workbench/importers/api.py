@@ -13,6 +13,7 @@ import xxhash
 from workbench.algorithms.digest import digest
 from workbench.importers.detect_fields import DetectedFields, recognise
 from workbench.importers.field_map import ISO, MEANINGS, LogMap, find_logs, load_map
+from workbench.importers.notation import NO_NOTATION, Notation
 from workbench.importers.ordering import LogHistory, LogLines, ReplicaSteps, build_history
 from workbench.importers.parsers import LogFile, open_log
 from workbench.importers.records import build_records
@@ -104,6 +105,9 @@ def import_logs(
     log_map: LogMap | str | Path | None,
     out: str | Path,
     progress: ImportProgress | None = None,
+    *,
+    decimal: str | None = None,
+    date_order: str | None = None,
 ) -> Imported:
     """Make a tape of another trainer's event logs.
 
@@ -123,6 +127,10 @@ def import_logs(
         Folder of the run; refused if it holds anything.
     progress : callable, optional
         Called repeatedly with the share of the work that is done, and the current activity.
+    decimal : str, optional
+        Decimal mark, ``.`` or ``,``, of numbers such as ``1,500`` whose column does not show it.
+    date_order : str, optional
+        ``dmy``, ``mdy`` or ``ymd``, for dates such as 02/03/2026 whose file does not show their order.
 
     Returns
     -------
@@ -133,7 +141,7 @@ def import_logs(
     Raises
     ------
     TapeError
-        A file or a line that cannot be read, with what was expected; lines that contradict each other.
+        A file or a line that cannot be read or has two readings, with what to type; contradicting lines.
     ConfigError
         A map or a folder that cannot be used.
 
@@ -146,12 +154,9 @@ def import_logs(
     and skipped, as long as they are at most one line in twenty. An invalid value, such as a step that is not a number,
     stops the import with its file and line. Hidden files and folders are skipped.
 
-    Where a log is ambiguous, the importer assumes the following:
+    Numbers can have decimal commas and thousands separators, and durations units, as in ``1m 30s``. If no time of a
+    file has a zone, they are read as UTC. The importer derives the following from the lines:
 
-    - Numbers can have decimal commas and thousands separators, and durations units, as in ``1m 30s``. The other cells
-      of its column show what ``1,500`` or ``1.500`` means. If they do not, it is refused or a remark names its line.
-    - A date such as 02/03/2026 is read with the month first, unless another line rules that out. A remark names it.
-    - A time without a zone is read as UTC. A remark names it if other times of its file have a zone.
     - If only every n-th step has a line, steps are counted from their step numbers. Each row of ``tape["steps"]`` is
       one logged line, with the tokens and time of all steps since the previous line.
     - Several lines for the same step count as one step, unless their durations and timestamps show that the step was
@@ -174,13 +179,14 @@ def import_logs(
     - If losses are NaN from some step to the end, the run diverged at that step.
     """
     report = resolve_progress(progress) or (lambda share, activity: None)
+    notation = Notation(decimal, date_order)
     paths = find_logs([local_path(file) for file in files])
     check_files(paths)
     if isinstance(log_map, str | Path):
         log_map = load_map(log_map)
 
     lines = LogLines()
-    sources = _read_logs(paths, log_map, lines, report)
+    sources = _read_logs(paths, log_map, notation, lines, report)
     lines.close()
     _warn_of_doubts(sources)
 
@@ -217,9 +223,11 @@ class _LogSource(NamedTuple):
     counts: LineCounts
 
 
-def _read_logs(paths: list[Path], log_map: LogMap | None, lines: LogLines, report: ImportProgress) -> list[_LogSource]:
+def _read_logs(
+    paths: list[Path], log_map: LogMap | None, notation: Notation, lines: LogLines, report: ImportProgress
+) -> list[_LogSource]:
     """Add the lines of all logs to ``lines``. Without a map, each log's fields are recognised first."""
-    logs = [open_log(path) for path in paths]
+    logs = [open_log(path, notation) for path in paths]
     fields = [_choose_fields(log, log_map) for log in logs]
     digests = _hash_distinct_files(paths)
 
@@ -270,10 +278,10 @@ def _warn_of_doubts(sources: list[_LogSource]) -> None:
 def _build_header(sources: list[_LogSource], history: LogHistory) -> dict[str, Any]:
     files = [_describe_file(source) for source in sources]
     maps = [_encode_map(source.detected.log_map) for source in sources]
-    if maps.count(maps[0]) == len(maps):
-        identity = digest(repr([files, maps[0]]).encode())
-    else:
-        identity = digest(repr([files, maps]).encode())
+    inputs: list[Any] = [files, maps[0] if maps.count(maps[0]) == len(maps) else maps]
+    if (notation := sources[0].log.notation) != NO_NOTATION:
+        inputs.append(notation)
+    identity = digest(repr(inputs).encode())
 
     nonfinite_since = _find_divergences(history)
     return {

@@ -1,4 +1,4 @@
-"""Cells of trainers' logs and failure logs: which are empty, and what is said about one that is in doubt."""
+"""Cells of trainers' logs and failure logs: which are empty, and what is said about one that is refused."""
 
 from typing import Any, NamedTuple
 
@@ -14,11 +14,12 @@ def is_missing(cell: Any) -> bool:
 
 
 class CellNote(NamedTuple):
-    """A cell that is refused or whose reading is a guess, and the ``advice``: what was expected, or what to write."""
+    """A cell that is refused, the ``advice`` on what to write, and the ``option`` that would settle its reading."""
 
     line: int
     cell: Any
     advice: str
+    option: str = ""
 
     def describe(self, file: object, column: str, counted_as: str = "line") -> str:
         """Return the message; ``counted_as`` is what ``line`` counts in this file, such as the records of JSON."""
@@ -29,6 +30,6 @@ class CellNote(NamedTuple):
 class CellError(ValueError):
     """A cell that cannot be read. The reader of the file adds the names of file and column to its ``note``."""
 
-    def __init__(self, line: int, cell: Any, advice: str) -> None:
-        super().__init__(line, cell, advice)
-        self.note = CellNote(line, cell, advice)
+    def __init__(self, line: int, cell: Any, advice: str, option: str = "") -> None:
+        super().__init__(line, cell, advice, option)
+        self.note = CellNote(line, cell, advice, option)

@@ -8,9 +8,8 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
+from workbench.importers.notation import COMMA, POINT
 from workbench.importers.numbers import (
-    COMMA,
-    POINT,
     UNIT_WORDS_S,
     PrintedDuration,
     keep_if_ambiguous,

@@ -7,12 +7,14 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from workbench.importers.cells import CellError, CellNote
+from workbench.importers.notation import DAY_FIRST, MONTH_FIRST, YEAR_FIRST
 
 if TYPE_CHECKING:
     import pandas as pd
 
 MONTHS = 12
 EXAMPLE = "2026-03-31 14:05:00"
+_DAY_OR_MONTH = (DAY_FIRST, MONTH_FIRST)
 _YEAR_LAST = re.compile(r"(?<![\d./:-])(\d{1,2})([./-]) ?(\d{1,2})\2 ?(\d{4}|\d{2})(?!\d)")
 """A date of three numbers that does not begin with a year of four digits."""
 _YEAR_FIRST = re.compile(r"\s*\d{4}[./-]")
@@ -35,10 +37,12 @@ def _find_year_last(text: str) -> re.Match[str] | None:
 class DateReader:
     """Reader of the dates of one file, all of whose columns and blocks have day and month in the same order.
 
-    A number above 12 shows the order. Without one the month comes first, or the day if dots separate them.
+    The user's ``order`` counts. Without one, a number above 12 shows it, and dots put the day first. A later block may
+    still show it, so `find_open_date` has the last word.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, order: str | None = None) -> None:
+        self.order = order
         self._proofs: dict[bool, CellNote] = {}  # by whether the day comes first
         self._first_ambiguous: CellNote | None = None
         self._is_dotted = False
@@ -47,12 +51,12 @@ class DateReader:
         # of dates with a year of two digits
         self._first_short: CellNote | None = None
         self._leading_numbers: set[str] = set()
-        self._short_years: set[str] = set()
+        self._short_years: set[int] = set()
 
     def observe(self, cells: Sequence[Any], lines: Sequence[int]) -> None:
         """Learn the order of day and month from some cells; `CellError` if they contradict each other."""
         for cell, line in zip(cells, lines, strict=True):
-            if not isinstance(cell, str) or not (date := _find_year_last(cell)):
+            if not isinstance(cell, str) or not (date := _find_year_last(self._expand_year(cell))):
                 continue
             first, separator, second, year = date.groups()
             note = CellNote(line, cell, "")
@@ -60,7 +64,7 @@ class DateReader:
             if len(year) == 2:
                 self._first_short = self._first_short or note
                 self._leading_numbers.add(first)
-                self._short_years.add(year)
+                self._short_years.add(int(year))
             if (int(first) > MONTHS) != (int(second) > MONTHS):
                 self._proofs.setdefault(int(first) > MONTHS, note)
             elif int(first) != int(second):
@@ -68,6 +72,15 @@ class DateReader:
         if len(self._proofs) == 2:
             earlier, later = self._proofs.values()
             raise CellError(later.line, later.cell, f"expected day and month in the order of {earlier.cell[:40]!r}")
+        if self.order in _DAY_OR_MONTH and (other := self._proofs.get(self.order != DAY_FIRST)):
+            raise CellError(other.line, other.cell, f"it is not in the order {self.order}", option="date_order")
+
+    def _expand_year(self, text: str) -> str:
+        """Return ``26/03/01`` as ``2026-03-01`` if the user has put the year first."""
+        if self.order != YEAR_FIRST or not (date := _find_year_last(text)) or len(date[4]) > 2:
+            return text
+        year, _, month, day = date.groups()
+        return text.replace(date[0], f"20{year:0>2}-{month:0>2}-{day}", 1)
 
     def observe_zone(self, text: str, line: int, has_zone: bool) -> None:
         """Remember the first time that names its zone, and the first that does not."""
@@ -80,39 +93,45 @@ class DateReader:
         for text, line in zip(texts, lines, strict=True):
             self.observe_zone(text, line, has_zone=bool(_ZONE.search(text)))
         day_first = next(iter(self._proofs), self._is_dotted)
+        if self.order in _DAY_OR_MONTH:
+            day_first = self.order == DAY_FIRST
         if self._first_ambiguous is not None:
             if self._used_day_first not in (None, day_first):
-                line, cell, _ = self._first_ambiguous
-                raise CellError(line, cell, f"expected a date that shows which number is the day, as in {EXAMPLE}")
+                raise CellError(*_ask_for_order(self._first_ambiguous, *_DAY_OR_MONTH))
             self._used_day_first = day_first
-        if (dates := _parse_dates(texts, day_first)) is not None:
+
+        expanded = list(map(self._expand_year, texts))
+        if (dates := _parse_dates(expanded, day_first)) is not None:
             return dates
-        at = _find_unreadable(texts, day_first)
-        if _parse_dates([texts[at]], day_first) is None:
+        at = _find_unreadable(expanded, day_first)
+        if _parse_dates([expanded[at]], day_first) is None:
             raise CellError(lines[at], texts[at], f"it is not a date; expected one such as {EXAMPLE}")
         raise two_spellings(lines[at], texts[at], texts[0])
 
-    def guesses(self) -> list[CellNote]:
-        """Return the first date whose order the file has left open, and the first whose zone it has left open."""
-        return [note for note in (self._guess_order(), self._guess_zone()) if note is not None]
-
-    def _guess_zone(self) -> CellNote | None:
-        """Return the first time without a zone if others have one; if none has, their differences need none."""
-        if len(self._first_times) < 2:
-            return None
-        with_zone = self._first_times[True].cell[:40]
-        advice = f"times without a zone are read as UTC; if they are local times, add their zone, as in {with_zone!r}"
-        return self._first_times[False]._replace(advice=advice)
-
-    def _guess_order(self) -> CellNote | None:
-        """Return the first date whose order of day, month and year the file has left open."""
-        if self._first_short is not None and len(self._short_years) > len(self._leading_numbers):
-            advice = f"such dates are read with the year last; if it comes first, write them as in {EXAMPLE}"
-            return self._first_short._replace(advice=advice)
-        if self._first_ambiguous is not None and not self._proofs and not self._is_dotted:
-            advice = f"such dates are read with the month first; if the day comes first, write them as in {EXAMPLE}"
-            return self._first_ambiguous._replace(advice=advice)
+    def find_open_date(self) -> CellNote | None:
+        """Return the first date whose order or zone is still open after the whole file; its reader must refuse it."""
+        if self.order is None and self._first_short is not None and self._may_begin_with_year():
+            return _ask_for_order(self._first_short, YEAR_FIRST, *_DAY_OR_MONTH)
+        knows_order = self.order in _DAY_OR_MONTH or self._proofs or self._is_dotted
+        if self._first_ambiguous is not None and not knows_order:
+            return _ask_for_order(self._first_ambiguous, *_DAY_OR_MONTH)
+        if len(self._first_times) == 2:  # if no time has a zone, their differences need none
+            with_zone = self._first_times[True].cell[:40]
+            return self._first_times[False]._replace(advice=f"expected its zone, since others have one: {with_zone!r}")
         return None
+
+    def _may_begin_with_year(self) -> bool:
+        """Return whether years of two digits at the end vary as days do: more than the first numbers, or with gaps."""
+        years = self._short_years
+        has_month_first = False in self._proofs
+        has_gaps = max(years) - min(years) >= len(years)
+        return not has_month_first and (len(years) > len(self._leading_numbers) or has_gaps)
+
+
+def _ask_for_order(date: CellNote, *orders: str) -> CellNote:
+    flags = " or ".join(f"--date-order {order}" for order in orders)
+    advice = f"the file does not show the order of its dates; type {flags} (in Python, date_order=...)"
+    return date._replace(advice=advice, option="date_order")
 
 
 def two_spellings(line: int, cell: Any, first: Any) -> CellError:

@@ -14,7 +14,8 @@ from workbench.importers.console import AFTER_LAST_STEP, parse_line
 from workbench.importers.dates import has_day
 from workbench.importers.deltas import RISES_MIN, TOTAL
 from workbench.importers.field_map import FILE, ISO, LogMap, format_map
-from workbench.importers.numbers import is_clock_reading, parse_duration, parse_number
+from workbench.importers.notation import COMMA, POINT
+from workbench.importers.numbers import AmbiguousNumber, is_clock_reading, parse_duration, parse_number
 from workbench.importers.parsers import CONSOLE, PROBE_BYTES, LogFile
 from workbench.tape.errors import TapeError
 from workbench.utils.array_type import Array
@@ -342,6 +343,8 @@ def _check_time(log: LogFile, values: dict[str, Any], fields: dict[str, str]) ->
     unit = _guess_time_unit(time, value)
     if unit != ISO and abs(_estimate_number(value)) < SINCE_1970:
         steps, times = _read_series(log, fields, time, None)  # a clock may start again anywhere
+        if not _is_clock(steps, times) and (log.decimal_commas_likely or log.notation.decimal == COMMA):
+            steps, times = _read_series(log, fields, time, None, COMMA)
         if not _is_clock(steps, times):
             return None, f"{time} does not rise with the steps, so it is not taken as the time"
         if _is_in_days(times):
@@ -367,7 +370,9 @@ def _is_unreadable_duration(log: LogFile, name: str, value: Any) -> bool:
     return log.shape == CONSOLE and isinstance(value, str) and not has_day(value)
 
 
-def _read_series(log: LogFile, fields: dict[str, str], path: str, most: int | None) -> tuple[Array, Array]:
+def _read_series(
+    log: LogFile, fields: dict[str, str], path: str, most: int | None, decimal: str = POINT
+) -> tuple[Array, Array]:
     """Return the steps of the log's first replica that have a field, and its values."""
     log.holds_names = lambda column: column == fields["replica"]
     sample = []
@@ -380,17 +385,22 @@ def _read_series(log: LogFile, fields: dict[str, str], path: str, most: int | No
                 break
 
     of_first_replica = [
-        (_estimate_number(step), _estimate_number(value)) for replica, step, value in sample if replica == sample[0][0]
+        (_estimate_number(step, decimal), _estimate_number(value, decimal))
+        for replica, step, value in sample
+        if replica == sample[0][0]
     ]
     pairs = np.array(of_first_replica).reshape(-1, 2)
     steps, numbers = pairs[np.isfinite(pairs).all(axis=1)].T
     return steps, numbers
 
 
-def _estimate_number(value: Any) -> float:
+def _estimate_number(value: Any, decimal: str = POINT) -> float:
     """Return a value as a number, NaN if it is none; a rough reading, by which a field is only recognised."""
+    if isinstance(value, AmbiguousNumber) and decimal == COMMA:
+        value = value.text
     if isinstance(value, str):
-        return next(iter((parse_number(value) or parse_duration(value)).values()), np.nan)
+        readings = parse_number(value) or parse_duration(value)
+        return readings.get(decimal, next(iter(readings.values()), np.nan))
     try:
         return float(value)
     except TypeError, ValueError, OverflowError:

@@ -1,7 +1,7 @@
 """Numbers and durations as people and spreadsheets write them, for trainers' logs and failure logs alike.
 
 A text has a reading for each decimal mark with which it is a number. Only one separator before three digits, as in
-``86,400``, gives two different readings. The other cells of its column then decide.
+``86,400``, gives two different readings. The other cells of its column then decide, or else the user.
 """
 
 import math
@@ -14,14 +14,13 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from workbench.config.typed_numbers import SECONDS
-from workbench.importers.cells import CellError, CellNote, is_missing
+from workbench.importers.cells import CellError, is_missing
+from workbench.importers.notation import COMMA, POINT
 from workbench.utils.array_type import Array
 
 type Readings = dict[str, float]
 """Value of a text by decimal mark; empty if it is no number."""
 
-POINT = "."
-COMMA = ","
 UNIT_WORDS_S = {
     **SECONDS,
     **dict.fromkeys(("nano", "nanos", "nanosecond", "nanoseconds"), 1e-9),
@@ -100,16 +99,15 @@ def parse_name(text: str) -> Any:
     return text.strip()
 
 
-def find_rounded_time(cells: Sequence[Any], lines: Sequence[int], times_s: Array) -> CellNote | None:
-    """Return the first time since 1970 that a spreadsheet has rounded; ``times_s`` (cell,) are the cells' values."""
+def check_unrounded(cells: Sequence[Any], lines: Sequence[int], times_s: Array) -> None:
+    """Raise `CellError` for a time since 1970 that a spreadsheet has rounded; ``times_s`` (cell,) are the values."""
     if {str, AmbiguousNumber}.isdisjoint(map(type, cells)):
-        return None
+        return
     for cell, line, time_s in zip(cells, lines, times_s, strict=True):
         text = getattr(cell, "text", cell)
         if time_s >= _SINCE_1970_MIN_S and isinstance(text, str) and _ROUNDED.fullmatch(text):
             advice = "a spreadsheet has rounded such times; use the original log, or export it with all their digits"
-            return CellNote(line, text, advice)
-    return None
+            raise CellError(line, text, advice)
 
 
 def _normalize(text: str) -> str:
@@ -176,18 +174,10 @@ def has_decimal_comma(text: str) -> bool:
     return COMMA in text and parse_number(text).keys() == {COMMA}
 
 
-class _Choice(NamedTuple):
-    """The decimal mark with which a column's ambiguous cells are read, None if they are refused."""
-
-    mark: str | None
-    is_guess: bool = False
-
-
 class _AmbiguousCell(NamedTuple):
     line: int
     text: str
     readings: Readings
-    is_parsed: bool
 
 
 class NumberColumn:
@@ -203,21 +193,28 @@ class NumberColumn:
         Seconds in the unit of a column of times. Its cells may then name another unit, and are converted to this one.
     decimal_commas_likely : bool
         The file seems to come from a country in which ``1.500`` is a whole number.
+    decimal : str, optional
+        The user's decimal mark, for the cells that the column leaves open.
     """
 
     def __init__(
-        self, expected: str, *, is_whole: bool = False, unit_s: float | None = None, decimal_commas_likely: bool = False
+        self,
+        expected: str,
+        *,
+        is_whole: bool = False,
+        unit_s: float | None = None,
+        decimal_commas_likely: bool = False,
+        decimal: str | None = None,
     ) -> None:
         self.expected = expected
         self.is_whole = is_whole
         self.unit_s = unit_s
         self.decimal_commas_likely = decimal_commas_likely
+        self.decimal = decimal
         # by separator: the decimal marks of the unambiguous cells that contain it
         self._proven: dict[str, set[str]] = {POINT: set(), COMMA: set()}
         self._first_ambiguous: dict[str, _AmbiguousCell] = {}
         self._used_marks: dict[str, str] = {}
-        self._has_bare_integer = False
-        self._has_trailing_zero = False
         self._has_fraction = False
 
     def read(self, cells: Sequence[Any], lines: Sequence[int]) -> Array:
@@ -225,7 +222,6 @@ class NumberColumn:
         types = set(map(type, cells))
         if float in types and any(type(cell) is float and math.isfinite(cell) for cell in cells):
             self._proven[POINT].add(POINT)
-        self._has_bare_integer |= int in types
         if types <= {int, float, type(None)}:
             with suppress(OverflowError):
                 numbers = np.array(cells, np.float64)
@@ -241,7 +237,7 @@ class NumberColumn:
             elif not is_missing(cell):
                 text, readings = self._parse(cell, line)
                 if len(readings) == 2 and abs(readings[POINT] - readings[COMMA]) > 0:
-                    separator = self._note_ambiguous(_AmbiguousCell(line, text, readings, text is not cell))
+                    separator = self._note_ambiguous(_AmbiguousCell(line, text, readings))
                     undecided.append((at, separator, readings))
                 else:
                     self._note_unambiguous(text, readings)
@@ -251,21 +247,9 @@ class NumberColumn:
             numbers[at] = readings[self._used_marks[separator]]
         return numbers
 
-    def guesses(self) -> list[CellNote]:
-        """Return the first cell of each separator whose meaning the column has left open."""
-        notes = []
-        for separator, cell in self._first_ambiguous.items():
-            if self._choose(separator).is_guess:
-                mark = self._used_marks[separator]
-                used = cell.readings[mark]
-                other = cell.readings[_OTHER_MARK[mark]]
-                advice = f"such numbers are read as {used:.10g}; if {other:.10g} is meant, write them so"
-                notes.append(CellNote(cell.line, cell.text, advice))
-        return notes
-
     def _is_point_settled(self) -> bool:
         """Return whether ``1.500`` is a fraction in this column, whatever other cells follow."""
-        return POINT in self._proven[POINT] and POINT in self._first_ambiguous
+        return POINT in self._proven[POINT] and POINT in self._first_ambiguous and self.decimal != COMMA
 
     def _parse(self, cell: Any, line: int) -> tuple[str, Readings]:
         text = getattr(cell, "text", cell)
@@ -281,55 +265,48 @@ class NumberColumn:
             for separator in self._proven:
                 if separator in text:
                     self._proven[separator].update(readings)
-        elif any(map(str.isdecimal, text)):
-            self._has_bare_integer = True
 
     def _note_ambiguous(self, cell: _AmbiguousCell) -> str:
         """Remember what an ambiguous cell tells about its column; return its separator."""
         separator = POINT if abs(cell.readings[POINT]) < abs(cell.readings[COMMA]) else COMMA
         self._first_ambiguous.setdefault(separator, cell)
         self._has_fraction |= not cell.readings[separator].is_integer()
-        self._has_trailing_zero |= separator == COMMA and bool(re.search(r",\d\d0", cell.text))
         return separator
 
     def _choose_marks(self) -> None:
         """Settle the mark for each separator; refuse its first cell if there is none, or a later block changes it."""
         for separator, cell in self._first_ambiguous.items():
-            mark = self._choose(separator).mark
+            mark = self._choose(separator)
             if mark is None or self._used_marks.setdefault(separator, mark) != mark:
-                low, high = sorted(cell.readings.values())
-                advice = f"expected {low:.10g} or {high:.10g}: write a decimal point, and no thousands separator"
-                raise CellError(cell.line, cell.text, advice)
+                advice = (
+                    f"type --decimal . if it means {cell.readings[POINT]:.10g}, or --decimal , if it means "
+                    f'{cell.readings[COMMA]:.10g} (in Python, decimal="." or ",")'
+                )
+                raise CellError(cell.line, cell.text, advice, option="decimal")
 
-    def _choose(self, separator: str) -> _Choice:
+    def _choose(self, separator: str) -> str | None:
+        """Return the decimal mark of the ambiguous cells with a separator; None if nothing decides it."""
         proven = self._proven[separator]
         if len(proven) == 1:
-            return _Choice(next(iter(proven)))
+            return next(iter(proven))
+        if self.decimal is not None:
+            return self.decimal
         if separator == POINT:
             return self._choose_for_point()
         return self._choose_for_comma()
 
-    def _choose_for_point(self) -> _Choice:
+    def _choose_for_point(self) -> str | None:
         """Choose for ``1.500``, which is a fraction unless something hints at another country's spelling."""
         if self.is_whole and self._has_fraction and self.decimal_commas_likely and not self._proven[POINT]:
-            return _Choice(COMMA)
+            return COMMA
         has_hint = self.decimal_commas_likely or COMMA in self._proven[COMMA] | self._proven[POINT]
-        return _Choice(POINT, is_guess=has_hint or self.is_whole)
+        return None if has_hint or self.is_whole else POINT
 
-    def _choose_for_comma(self) -> _Choice:
-        """Choose for ``1,500``."""
-        if self.is_whole:
-            return _Choice(POINT, is_guess=self.decimal_commas_likely and not self._has_fraction)
-        if self._first_ambiguous[COMMA].is_parsed:  # programs print thousands separators, and seldom decimal commas
-            return _Choice(POINT, is_guess=True)
-        # A format that writes 300 without decimals would write 86.4 without its zeros.
-        if (
-            self._has_bare_integer
-            and self._has_trailing_zero
-            and not (self.decimal_commas_likely or self._proven[COMMA])
-        ):
-            return _Choice(POINT, is_guess=True)
-        return _Choice(None)
+    def _choose_for_comma(self) -> str | None:
+        """Choose for ``1,500``, which is no fraction in a count; ``1,000`` may still be 1 beside decimal commas."""
+        if self.is_whole and (self._has_fraction or not self.decimal_commas_likely):
+            return POINT
+        return None
 
 
 def _to_float(number: float) -> float:

@@ -8,7 +8,7 @@ import csv
 import io
 import json
 import re
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import chain, islice
 from pathlib import Path
@@ -19,6 +19,7 @@ import msgspec
 from workbench.config.keys import quote_value
 from workbench.importers.console import AFTER_LAST_STEP, has_fields, parse_line
 from workbench.importers.event_files import is_event_file, read_events
+from workbench.importers.notation import NO_NOTATION, Notation
 from workbench.importers.numbers import has_decimal_comma, parse_cell, parse_name
 from workbench.tape.errors import TapeError
 from workbench.utils.files import READ_ERRORS, decode_text, explain_decode_error, open_bytes, unpacked_size
@@ -57,7 +58,7 @@ class LogFile:
     ``head`` is the beginning of the text. The fields ``first_…`` hold a message with the line, if there is such a line.
     ``decimal_commas_likely`` is set when a table's first rows are read. ``holds_names`` tells the columns of a table
     in which ``01`` is not ``1``. ``unended_line`` is the number of a last line without a newline, once it is read.
-    ``conflicts`` and ``cut_off`` hold messages by column, see `TableHeader`.
+    ``conflicts`` and ``cut_off`` hold messages by column, see `TableHeader`. ``notation`` is the user's.
     """
 
     path: Path
@@ -76,6 +77,7 @@ class LogFile:
     unended_line: int = field(default=0, repr=False)
     conflicts: dict[str, str] = field(default_factory=dict, repr=False)
     cut_off: dict[str, str] = field(default_factory=dict, repr=False)
+    notation: Notation = NO_NOTATION
 
     @property
     def counted_as(self) -> str:
@@ -154,6 +156,11 @@ class LogFile:
         if self.damaged == self.lines and self.position > PROBE_BYTES:
             raise TapeError(self.first_damaged)
 
+    def find_misplaced_cell(self, used_columns: Collection[str]) -> str:
+        """Return the message on a row that is too long, or on a used column that the header has twice; else ""."""
+        conflicts = (message for column, message in self.conflicts.items() if column in used_columns)
+        return self.first_long_row or next(conflicts, "")
+
     def check_width(self, number: int, cells: list[str], columns: int) -> None:
         """Note the first row that has more cells than the header, as ``86,400`` without quotes causes."""
         if len(cells) > columns and not self.first_long_row and "".join(cells[columns:]).strip():
@@ -186,15 +193,15 @@ class TableHeader:
             if number == log.unended_line:
                 for name in self.names[len(cells) :]:
                     log.cut_off[name] = (
-                        f"{log.path}, line {number}: the last row seems cut off before {name}, which is taken as "
-                        "empty; complete the row, or delete it"
+                        f"{log.path}, line {number}: the last row seems cut off before {name}; "
+                        "complete the row, or delete it"
                     )
         for earlier, last in self._twins:
             name = self.names[last]
             if name not in log.conflicts and last < len(cells) and cells[earlier].strip() != cells[last].strip():
                 log.conflicts[name] = (
                     f"{log.path}, line {number}: two columns are named {name}, with {quote_value(cells[earlier])} and "
-                    f"{quote_value(cells[last])}; only one is read, so rename the one that is not meant"
+                    f"{quote_value(cells[last])}; rename the one that is not meant"
                 )
 
     def parse(self, cells: list[str]) -> dict[str, Any]:
@@ -224,18 +231,18 @@ def _decode_beginning(path: Path, beginning: bytes) -> str:
         raise unreadable(path, error) from error
 
 
-def open_log(path: Path) -> LogFile:
+def open_log(path: Path, notation: Notation = NO_NOTATION) -> LogFile:
     """Recognise the shape of a log by its first bytes; refuse an archive, or bytes that are not UTF-8."""
     if is_event_file(path):
         return LogFile(path, EVENT_FILE)
     head = _decode_beginning(path, _read_beginning(path, HEAD)).lstrip("\ufeff \t\n")
     if head.startswith("```"):
         raise TapeError(f"{path} begins with ``` of the page that it was copied from; delete this line and the last")
-    return LogFile(path, _detect_shape(head), head=head)
+    return LogFile(path, _detect_shape(head), head=head, notation=notation)
 
 
 def _detect_shape(text: str) -> str:
-    if re.match(r'(?:(?:#|//)[^\n]*\n\s*)+\{"[^\n]*\}\n', text):  # the comments count as damaged lines
+    if re.match(r'(?:(?:#|//)[^\n]*\n\s*)+\{"[^\n]*\}\n', text):
         return JSON_LINES
     first = text.split("\n", 1)[0].strip()
     if text.startswith("{'"):  # printed by Python
@@ -294,7 +301,7 @@ def _is_number(cell: str) -> bool:
 
 def _read_json_lines(log: LogFile) -> NumberedRows:
     for number, line in enumerate(log.text_lines(), 1):
-        if line.isspace():
+        if line.isspace() or line.startswith(("#", "//")):
             continue
         log.lines += 1
         try:

@@ -17,7 +17,7 @@ from workbench.importers.cells import CellError, CellNote, is_missing
 from workbench.importers.dates import DateReader, has_day
 from workbench.importers.detect_fields import OF_VALIDATION, marked, unfold_row
 from workbench.importers.field_map import FILE, ISO, MEANINGS, UNITS_NS, LogMap
-from workbench.importers.numbers import NumberColumn, PrintedDuration, find_rounded_time
+from workbench.importers.numbers import NumberColumn, PrintedDuration, check_unrounded
 from workbench.importers.ordering import NUMBER_MAX, TIME_NS_MAX, LogLines
 from workbench.importers.parsers import CONSOLE, LogFile, unreadable
 from workbench.tape.errors import TapeError
@@ -114,6 +114,7 @@ def read_log(log: LogFile, file: int, log_map: LogMap, replica: str, lines: LogL
     taken = 0
     while block := list(islice(rows, ROWS)):
         taken += reader.take(*zip(*block, strict=True))
+    reader.check_whole_file()
     return LineCounts(
         lines=log.lines,
         skipped=log.lines - log.torn - log.damaged - taken,
@@ -160,8 +161,7 @@ class _RowReader:
         self.numbers: Sequence[int] = ()
         self.clock_ns = 0
         self.clock_step = NUMBER_MAX
-        self.dates = DateReader()
-        self.first_rounded: CellNote | None = None
+        self.dates = DateReader(log.notation.date_order)
         self.columns: dict[str, NumberColumn] = {}
         self.codes: dict[Any, int] = {}
         names = (each.name for each in fields(log_map) if isinstance(getattr(log_map, each.name), str))
@@ -247,16 +247,17 @@ class _RowReader:
         self.counted[name] += len(numbers) - numbers.count(None)
         return numbers
 
-    def notes(self) -> tuple[str, ...]:
-        """Return the cells whose reading is a guess, and a hint if the map's condition left no step, or no sync."""
-        hints = [self._describe(name, note) for name, column in self.columns.items() for note in column.guesses()]
-        hints += [self._describe("time", note) for note in self.dates.guesses()]
-        if self.first_rounded:
-            hints.append(self._describe("time", self.first_rounded))
+    def check_whole_file(self) -> None:
+        """Refuse a cell whose column or whose date is still in doubt after the last line."""
         used = [*(getattr(self.map, name) for name in MEANINGS), *self.map.step_when, *self.map.sync_when]
-        hints += [note for column, note in self.log.conflicts.items() if column in used]
-        if self.log.first_long_row:
-            hints.append(self.log.first_long_row)
+        if misplaced := self.log.find_misplaced_cell(used):
+            raise TapeError(misplaced)
+        if open_date := self.dates.find_open_date():
+            raise TapeError(self._describe("time", open_date))
+
+    def notes(self) -> tuple[str, ...]:
+        """Return a hint if the map's condition left no step, or no sync."""
+        hints = []
         for name, when in (("step", self.map.step_when), ("sync", self.map.sync_when)):
             if self.others[name] and not self.counted[name]:
                 seen = ", ".join(f"{value} ({count:,})" for value, count in self.others[name].most_common(3))
@@ -311,6 +312,7 @@ class _RowReader:
                 is_whole=is_whole,
                 unit_s=None if unit is None else UNITS_NS[unit] / 1e9,
                 decimal_commas_likely=self.log.decimal_commas_likely,
+                decimal=self.log.notation.decimal,
             )
         try:
             return self.columns[name].read(values, self.numbers)
@@ -379,7 +381,10 @@ class _RowReader:
         expected = f"a time in {unit}; the map's time_unit may name another unit"
         self._check("time", values, np.abs(in_units) < TIME_NS_MAX / UNITS_NS[unit], expected)
         times_s = in_units * (UNITS_NS[unit] / 1e9)
-        self.first_rounded = self.first_rounded or find_rounded_time(values, self.numbers, times_s)
+        try:
+            check_unrounded(values, self.numbers, times_s)
+        except CellError as error:
+            raise TapeError(self._describe("time", error.note)) from error
         return np.rint(in_units * UNITS_NS[unit]).astype(np.int64)
 
     def _read_dates_ns(self, values: Sequence[Any]) -> Array | None:

@@ -1,13 +1,10 @@
 """Reader of the file ``virtual.trace``, which has one step time on each line: ``seconds`` or ``learner,seconds``."""
 
-import logging
 import re
 from itertools import chain
 
 from workbench.errors import ConfigError
 from workbench.utils.files import read_text
-
-logger = logging.getLogger(__name__)
 
 ANY_LEARNER = -1
 """Key of the step times for the learners that a trace does not name."""
@@ -23,7 +20,7 @@ def read_trace(path: str) -> dict[int, list[float]]:
     Raises
     ------
     ConfigError
-        The file is missing or empty, a line has neither form, or a time is out of range.
+        The file is missing or empty, a line has neither form or may have a decimal comma, or a time is out of range.
     """
     lines = read_text(path, "virtual.trace =").splitlines()
     step_times_s: dict[int, list[float]] = {}
@@ -34,7 +31,7 @@ def read_trace(path: str) -> dict[int, list[float]]:
     if not step_times_s:
         raise ConfigError(f"{path} holds no durations; one number of seconds per line is expected")
 
-    _warn_of_decimal_commas(path, lines)
+    _refuse_decimal_commas(path, lines)
     if ANY_LEARNER not in step_times_s:
         step_times_s[ANY_LEARNER] = list(chain(*step_times_s.values()))
     return step_times_s
@@ -58,14 +55,16 @@ def _parse_line(line: str, place: str) -> tuple[int, float]:
     return learner, step_s
 
 
-def _warn_of_decimal_commas(path: str, lines: list[str]) -> None:
-    """Warn once if ``0,25`` may mean a quarter of a second, since no line of a trace has a decimal point."""
+def _refuse_decimal_commas(path: str, lines: list[str]) -> None:
+    """Refuse ``0,25``, which may mean a quarter of a second if no line of the trace has a decimal point."""
     if any("." in line for line in lines):
         return
     for number, line in enumerate(map(str.strip, lines), start=1):
         match = re.fullmatch(r"(\d+),(\d+)", line)
         if match:
             learner, seconds = match.groups()
-            reading = f"{line!r} is read as {int(seconds)} s of learner {learner}"
-            logger.warning("%s line %d: %s; if %s.%s s are meant, write that", path, number, reading, learner, seconds)
-            return
+            raise ConfigError(
+                f"{path} line {number}: {line!r} has two readings; write {learner}.{seconds} for a step of that many "
+                f"seconds, or {learner},{seconds}.0 for {int(seconds)} s of learner {learner}",
+                key="virtual.trace",
+            )

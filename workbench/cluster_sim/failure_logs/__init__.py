@@ -5,6 +5,7 @@ Names of columns and events are those of public traces. Rows may be unsorted, ov
 corrected and counted. One outage of a node is one failure, however many rows tell of it.
 """
 
+import math
 from pathlib import Path
 
 import numpy as np
@@ -16,11 +17,18 @@ from workbench.cluster_sim.failure_logs.sacct import failures_of_jobs, is_sacct
 from workbench.cluster_sim.failure_logs.times import UNITS_S
 from workbench.cluster_sim.failures import DAY_S, FailureLog
 from workbench.errors import ConfigError
+from workbench.importers.notation import Notation
 from workbench.utils.paths import local_path
 
 
 def read_failures(
-    path: str | Path, *, nodes: int | None = None, unit: str | None = None, days: float | None = None
+    path: str | Path,
+    *,
+    nodes: int | None = None,
+    unit: str | None = None,
+    days: float | None = None,
+    decimal: str | None = None,
+    date_order: str | None = None,
 ) -> FailureLog:
     """Read a failure log.
 
@@ -32,10 +40,14 @@ def read_failures(
         Number of nodes of the cluster; a failure rate needs it, unless the log also lists the nodes that never
         failed, as a list of jobs or of states does.
     unit : str, optional
-        Unit of numeric times: ns, us, ms, s, min, h or d. Seconds since 1970 need none. It also applies to durations
-        whose unit neither the cell nor the header names.
+        Unit of all times and durations that are plain numbers: ns, us, ms, s, min, h or d. A unit in the cell or in the
+        header of the durations comes first. Times since 1970 need none.
     days : float, optional
-        Time that the log covers [d]; from its first to its last row by default.
+        Time during which the cluster was watched [d]; a failure rate needs it wherever it needs ``nodes``.
+    decimal : str, optional
+        Decimal mark, ``.`` or ``,``, of numbers such as ``86,400`` whose column does not show it.
+    date_order : str, optional
+        ``dmy``, ``mdy`` or ``ymd``, for dates such as 02/03/2026 whose file does not show their order.
 
     Returns
     -------
@@ -46,7 +58,7 @@ def read_failures(
     Raises
     ------
     ConfigError
-        The log is too large or has no usable rows, or a column, cell or unit cannot be understood.
+        The log is too large or has no usable rows, or a column, cell or unit has no reading, or two.
 
     Notes
     -----
@@ -55,10 +67,8 @@ def read_failures(
     do. Rows that are out of order or have no end time are repaired, and the report counts them.
 
     An empty end or duration means that the failure has no end. Durations can name their unit, as in ``1.5 h``,
-    ``1h 30m`` or ``1:30:00``. Numbers can have decimal commas and thousands separators; other cells of the column show
-    what ``86,400`` means. An ambiguous date such as 02/03/2026 is read with the month first, unless another row rules
-    that out. A cell that cannot be read is refused with its line. A guess, an unknown event, and a row that is left out
-    for lack of a node or a time are logged as warnings, with the first such line.
+    ``1h 30m`` or ``1:30:00``. Numbers can have decimal commas and thousands separators. An unknown event, a
+    damaged line, and a row without a node or a time are refused with their line.
 
     In a list of jobs, only those in the state ``NODE_FAIL`` or ``BOOT_FAIL`` count as failures. In this list a failure
     is visible only if it ended a job. The node counts as repaired when the next job uses it. Without the column
@@ -70,7 +80,7 @@ def read_failures(
     file = local_path(path)
     if unit is not None and unit not in UNITS_S:
         raise ConfigError(f"unit = {unit!r} is unknown; allowed: {', '.join(UNITS_S)}")
-    table = read_table(file)
+    table = read_table(file, Notation(decimal, date_order))
     failures = failures_of_jobs(table, unit) if is_sacct(table.rows.columns) else failures_of_table(table, unit)
     return _log(file.name, joined_outages(failures), nodes, days)
 
@@ -84,12 +94,16 @@ def _log(name: str, failures: RawFailures, nodes: int | None, days: float | None
     span = (last - first) / DAY_S
     if nodes is not None and nodes < seen:
         raise ConfigError(f"nodes = {nodes} are fewer than the {seen} that {name} names; allowed: from {seen}")
-    if days is not None and days < span:
-        raise ConfigError(f"days = {days:g} are fewer than the {span:.4g} from first to last row; allowed: from that")
+    if days is not None and not span <= days < math.inf:
+        line = f"days = {days:g}, but the rows of {name} span {span:.4g}; allowed: from {math.ceil(span)}"
+        raise ConfigError(line, code="out_of_range", key="days")
     if not (days or span):
-        raise ConfigError(f"all rows of {name} are of one moment; say what time it covers, as days=30")
+        raise ConfigError(
+            f"all rows of {name} are of one moment; say what time it covers, as --log-days 30 (in Python, days=30)"
+        )
     order = np.argsort(start, kind="stable")
     times = (start - first)[order], (end - first)[order]
-    if nodes is None and failures.lists_healthy:
-        nodes = seen
-    return FailureLog(name, nodes, days or span, *times, failures.counts, failures.node[order])
+    if failures.lists_healthy:
+        nodes = nodes or seen
+        days = days or span
+    return FailureLog(name, nodes, days, *times, failures.counts, failures.node[order], span_days=span)

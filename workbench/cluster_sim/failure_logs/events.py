@@ -17,6 +17,9 @@ from workbench.utils.array_type import Array
 
 POLLS_MIN = 3
 """Repeats at one interval that show a monitor which lists only the nodes that are down."""
+BEGINNING = 0.1
+"""Share of a log's time within which a monitor of all nodes has listed most of them."""
+_GIVE_TIME = "give the row a time, or delete it"
 
 
 def _state(text: Any) -> str:
@@ -42,13 +45,12 @@ def failures_of_table(table: FailureTable, unit: str | None) -> RawFailures:
     counts = NONE | {"rows": len(nodes), "repeated": int(repeated.sum())}
     if "start" in column_of:
         times, end = _read_spans(table, column_of, unit)
-        counts["without_start"] = int(np.isnan(times).sum())
         working = np.isin(_read_states(table, state), list(WELL)) if state else np.zeros(len(nodes), bool)
         counts["ignored"] = int(working.sum())
         start = np.where(working, np.nan, times)
     else:
         (times,) = seconds(table, [column_of["time"]], unit)
-        table.warn_if_any(column_of["time"], np.isnan(times), "the row is left out; give it a time")
+        table.refuse_if_any(column_of["time"], np.isnan(times), _GIVE_TIME)
         start, end = _matched(table, column_of["event"], nodes, np.where(repeated, np.nan, times), counts)
     kept = np.isfinite(start) & ~repeated
     if not kept.any():
@@ -56,7 +58,10 @@ def failures_of_table(table: FailureTable, unit: str | None) -> RawFailures:
     counts["unsorted"] = int((np.diff(times[np.isfinite(times)]) < 0).sum())
     all_times = np.concatenate([times, end])
     covers = float(np.nanmin(times)), float(all_times[np.isfinite(all_times)].max())
-    lists_healthy = state is not None and _lists_healthy(nodes, _read_states(table, state), set(nodes[kept]))
+    is_early = times <= covers[0] + BEGINNING * (covers[1] - covers[0])
+    begins_with_most_nodes = 2 * len(set(nodes[is_early])) > len(set(nodes))
+    has_healthy_node = state is not None and _lists_healthy(nodes, _read_states(table, state), set(nodes[kept]))
+    lists_healthy = has_healthy_node and begins_with_most_nodes
     return RawFailures(nodes[kept], start[kept], end[kept], len(set(nodes)), counts, covers, lists_healthy)
 
 
@@ -86,7 +91,7 @@ def _drop_rows_without_node(table: FailureTable, column_of: dict[str, str], stat
     has_node = table.rows[column_of["node"]].notna().to_numpy()
     # Neither a line of blanks nor one of SLURM's events of the whole cluster has a state.
     tells_of_node = table.rows[state or column_of["start"]].notna().to_numpy()
-    table.warn_if_any(column_of["node"], tells_of_node & ~has_node, "the row is left out; name its node")
+    table.refuse_if_any(column_of["node"], tells_of_node & ~has_node, "name the node, or delete the row")
     return table.select(has_node)
 
 
@@ -108,7 +113,7 @@ def _read_spans(table: FailureTable, column_of: dict[str, str], unit: str | None
     else:
         (start,) = seconds(table, [column_of["start"]], unit)
         end = start + durations(table, unit)
-    table.warn_if_any(column_of["start"], np.isnan(start), "the row is left out; give it a time")
+    table.refuse_if_any(column_of["start"], np.isnan(start), _GIVE_TIME)
     return start, end
 
 
@@ -162,15 +167,14 @@ def _matched(
             f"{table.name}: no event in {column!r} says that a node went down (there are {there}); expected words as "
             "down and up, fault_start and fault_end"
         )
-    counts["ignored"] = int(unknown.sum())
-    table.warn_if_any(column, unknown, "unknown events are ignored; if a node failed or came back, write down or up")
-    if (down | unknown).all():
+    table.refuse_if_any(column, unknown, "write down if the node failed, or up if it came back; else delete the row")
+    if down.all():
         start = np.where(down, times, np.nan)
         return start, _ends_of_polls(nodes, start)
     start, end = np.full((2, len(times)), np.nan)
     open_failures = defaultdict[str, deque[int]](deque)
     order = np.lexsort((~down, times))
-    order = order[(np.isfinite(times) & ~unknown)[order]]
+    order = order[np.isfinite(times)[order]]
     has_ends = any(word.endswith("end") for word in words[order])
     states = not (has_ends or ((WELL - UP).isdisjoint(words) and _in_pairs(nodes[order], down[order])))
     for row in order.tolist():

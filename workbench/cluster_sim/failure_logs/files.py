@@ -1,10 +1,10 @@
 """The rows of a failure log, whatever its format. Its size and its columns are checked before it is loaded."""
 
 import csv
-import logging
 import re
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
+from copy import replace
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -15,13 +15,11 @@ from workbench.cluster_sim.failure_logs.table import FailureTable, check_columns
 from workbench.cluster_sim.failure_logs.times import find_durations
 from workbench.cluster_sim.failure_logs.vocabulary import COLUMNS, normalize_word
 from workbench.errors import ConfigError
+from workbench.importers.notation import Notation
 from workbench.importers.parsers import CSV, JSON_DOCUMENT, PROBE_BYTES, LogFile, TableHeader, open_log, split_rows
 from workbench.tape.errors import TapeError
 from workbench.utils.files import READ_ERRORS, unpacked_blocks
 from workbench.utils.limits import FAILURE_LOG_BYTES_MAX, FAILURE_LOG_CELLS_MAX, check_total
-from workbench.utils.logs import log_notes
-
-logger = logging.getLogger(__name__)
 
 Rows = Generator[tuple[int, dict[str, Any]]]
 """The number of each line, and its cells by column."""
@@ -30,7 +28,7 @@ _COMMENTED = re.compile(r'^((?:[^"#]|"[^"]*"|(?<=[,;\t|])#(?:VALUE!|REF!|NUM!|NA
 """A line with a comment. A spreadsheet's error, such as ``#VALUE!``, is a cell."""
 
 
-def read_table(file: Path) -> FailureTable:
+def read_table(file: Path, notation: Notation) -> FailureTable:
     """Return the rows of a log; `ConfigError` for a file that is too large, damaged, or no failure log."""
     if not file.exists():
         raise ConfigError(f"{file} does not exist; expected: a failure log (CSV, JSON, Parquet, or sacct's list)")
@@ -51,7 +49,7 @@ def read_table(file: Path) -> FailureTable:
     if not len(table.rows):
         raise ConfigError(f"{file.name} is empty; expected: a row for each failure")
     check_columns(file.name, table.rows.columns)
-    return table
+    return replace(table, notation=notation)
 
 
 def _check_bytes(file: Path, size: int, what: str = "bytes") -> None:
@@ -98,7 +96,7 @@ def _read_text(log: LogFile) -> FailureTable:
             if len(rows) * len(columns) > FAILURE_LOG_CELLS_MAX:
                 _check_cells(log.path, len(rows) * len(columns), "or more cells")
     frame = pd.DataFrame(rows, index=lines, dtype=object)
-    _warn_of_damage(log, _find_used_columns([*frame.columns, *log.cut_off]))  # no row may have filled the latter
+    _check_damage(log, _find_used_columns([*frame.columns, *log.cut_off]))  # no row may have filled the latter
     return FailureTable(log.path.name, frame, log.counted_as, log.decimal_commas_likely)
 
 
@@ -152,15 +150,16 @@ def _check_unpacked_size(file: Path, cells_per_line: int) -> None:
             _check_cells(file, (lines - 1) * cells_per_line, "or more cells")
 
 
-def _warn_of_damage(log: LogFile, used_columns: list[str]) -> None:
-    notes = [log.first_long_row]
-    notes += [note for column, note in log.conflicts.items() if column in used_columns]
-    notes += [note for column, note in log.cut_off.items() if column in used_columns][:1]
+def _check_damage(log: LogFile, used_columns: list[str]) -> None:
+    """Refuse a log from which a failure, or the end of one, would be lost."""
+    problems = [log.find_misplaced_cell(used_columns)]
+    problems += [message for column, message in log.cut_off.items() if column in used_columns]
     if log.damaged:
-        notes.append(f"{log.first_damaged}; {log.damaged:,} damaged lines are left out")
+        problems.append(f"{log.first_damaged}; correct or delete it (damaged lines: {log.damaged:,})")
     if log.torn:
-        notes.append(f"{log.first_torn}; the rest of the file is left out")
-    log_notes(logger, notes, logging.WARNING)
+        problems.append(f"{log.first_torn}; correct or delete it")
+    if problem := next(filter(None, problems), ""):
+        raise ConfigError(problem)
 
 
 def _is_fixed_width(text: str) -> bool:

@@ -30,13 +30,21 @@ OTHER_STATES = {
     "configuring": "cf",
     "deadline": "dl",
     "failed": "f",
+    "launch_failed": "lf",
     "out_of_memory": "oom",
     "pending": "pd",
     "preempted": "pr",
+    "requeue_fed": "rf",
+    "requeue_hold": "rh",
     "requeued": "rq",
     "resizing": "rs",
+    "resv_del_hold": "rd",
     "revoked": "rv",
     "running": "r",
+    "signaling": "si",
+    "special_exit": "se",
+    "stage_out": "so",
+    "stopped": "st",
     "suspended": "s",
     "timeout": "to",
 }
@@ -52,6 +60,12 @@ _WITHOUT_START = {
     "f",
     "requeued",
     "rq",
+    "requeue_hold",
+    "rh",
+    "resv_del_hold",
+    "rd",
+    "special_exit",
+    "se",
     "revoked",
     "rv",
 }
@@ -91,11 +105,11 @@ def failures_of_jobs(table: FailureTable, unit: str | None = None) -> RawFailure
 
     failed = _ended_by_node(jobs, column_of["state"])
     has_nodes = np.array(list(map(bool, nodes)), bool)
-    jobs.warn_if_any(column_of["end"], failed & ~np.isfinite(end), "the failure is left out; give the job's end")
-    jobs.warn_if_any(column_of["nodelist"], failed & ~has_nodes, "the failure is left out; name the job's nodes")
+    jobs.refuse_if_any(column_of["end"], failed & ~np.isfinite(end), "give the end of the job, or delete the row")
+    jobs.refuse_if_any(column_of["nodelist"], failed & ~has_nodes, "name the nodes of the job, or delete the row")
     failed_nodes = jobs.cells(column_of["failednode"]) if "failednode" in column_of else [None] * len(nodes)
     outages = []
-    for at in np.flatnonzero(failed & has_nodes & np.isfinite(end)).tolist():
+    for at in np.flatnonzero(failed).tolist():
         end_s = float(end[at])
         named = str(failed_nodes[at]).strip()
         unnamed = named not in nodes[at]
@@ -109,7 +123,8 @@ def failures_of_jobs(table: FailureTable, unit: str | None = None) -> RawFailure
     node_of, failed_s, until_s, guesses = map(np.array, zip(*outages, strict=True))
     counts = {"ignored": len(nodes) - len(outages), "guessed": int(guesses.sum()), "rows": len(nodes)}
     covers = float(start.min()), float(np.nanmax([start, end]))
-    return RawFailures(node_of, failed_s, until_s, len(starts), NONE | counts, covers, lists_healthy=True)
+    lists_healthy = not failed.all()  # sacct --state=NODE_FAIL shows only a part of the cluster
+    return RawFailures(node_of, failed_s, until_s, len(starts), NONE | counts, covers, lists_healthy)
 
 
 def _select_jobs(table: FailureTable, column_of: dict[str, str]) -> FailureTable:
@@ -118,7 +133,7 @@ def _select_jobs(table: FailureTable, column_of: dict[str, str]) -> FailureTable
         table = table.select(np.array(["." not in str(job) for job in table.cells(column_of["jobid"])], bool))
     began = np.array([start is not None for start in table.cells(column_of["start"])], bool)
     may_wait = np.array([_job_state(cell) in _WITHOUT_START for cell in table.cells(column_of["state"])], bool)
-    table.warn_if_any(column_of["start"], ~began & ~may_wait, "the job is left out; give its start")
+    table.refuse_if_any(column_of["start"], ~began & ~may_wait, "give the start of the job, or delete the row")
     return table.select(began)
 
 
@@ -128,13 +143,13 @@ def _job_state(cell: Any) -> str:
 
 
 def _ended_by_node(jobs: FailureTable, column: str) -> Array:
-    """Return whether the failure of a node ended each job; warn of states that SLURM does not have."""
+    """Return whether the failure of a node ended each job; refuse states that SLURM does not have."""
     states = list(map(_job_state, jobs.cells(column)))
     failed = np.array([state.upper() in FAILED for state in states], bool)
     # sacct cuts long states off
     known = [state for state in set(states) if any(other.startswith(state) for other in OTHER_STATES)]
     unknown = ~failed & ~np.isin(states, [*known, *OTHER_STATES.values()])
-    jobs.warn_if_any(column, unknown, "unknown states count as no failure; if a node failed, write NODE_FAIL")
+    jobs.refuse_if_any(column, unknown, "write NODE_FAIL if a node failed, and else another state of SLURM")
     return failed
 
 

@@ -1,6 +1,5 @@
 """The rows of a failure log with their places in the file, so that a message can name a cell."""
 
-import logging
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from copy import replace
@@ -10,12 +9,11 @@ from typing import TYPE_CHECKING, Any
 from workbench.cluster_sim.failure_logs.vocabulary import COLUMNS, normalize_word
 from workbench.errors import ConfigError
 from workbench.importers.cells import CellError, CellNote, is_missing
+from workbench.importers.notation import NO_NOTATION, Notation
 from workbench.utils.array_type import Array
 
 if TYPE_CHECKING:
     import pandas as pd
-
-logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
@@ -32,12 +30,15 @@ class FailureTable:
         What those places are: ``line``, ``record`` (of a JSON document) or ``row`` (of Parquet).
     decimal_commas_likely : bool
         As for `NumberColumn`.
+    notation : Notation
+        The user's decimal mark and order of dates.
     """
 
     name: str
     rows: pd.DataFrame
     counted_as: str = "line"
     decimal_commas_likely: bool = False
+    notation: Notation = NO_NOTATION
 
     @property
     def lines(self) -> list[int]:
@@ -54,10 +55,7 @@ class FailureTable:
 
     def refuse(self, column: str, note: CellNote) -> ConfigError:
         """Return the error for a cell."""
-        return ConfigError(note.describe(self.name, column, self.counted_as))
-
-    def warn(self, column: str, note: CellNote) -> None:
-        logger.warning("%s", note.describe(self.name, column, self.counted_as))
+        return ConfigError(note.describe(self.name, column, self.counted_as), key=note.option)
 
     def note_first(self, column: str, chosen: Array, advice: str) -> CellNote:
         """Return a note on the first of the cells that are ``chosen`` (row,), with their number."""
@@ -65,10 +63,6 @@ class FailureTable:
         count = int(chosen.sum())
         advice += f" ({count:,} such rows)" if count > 1 else ""
         return CellNote(first.lines[0], first.cells(column)[0], advice)
-
-    def warn_if_any(self, column: str, chosen: Array, advice: str) -> None:
-        if chosen.any():
-            self.warn(column, self.note_first(column, chosen, advice))
 
     def refuse_if_any(self, column: str, chosen: Array, advice: str) -> None:
         if chosen.any():

@@ -8,11 +8,11 @@ from typing import Any
 import numpy as np
 
 from workbench.cluster_sim.failure_logs.table import FailureTable, find_columns
-from workbench.cluster_sim.failure_logs.vocabulary import normalize_word
+from workbench.cluster_sim.failure_logs.vocabulary import ONGOING, normalize_word
 from workbench.config.typed_numbers import SECONDS
 from workbench.errors import ConfigError
 from workbench.importers.dates import EXAMPLE, DateReader, has_day, two_spellings
-from workbench.importers.numbers import UNIT_WORDS_S, NumberColumn, find_rounded_time, parse_duration, parse_number
+from workbench.importers.numbers import UNIT_WORDS_S, NumberColumn, check_unrounded, parse_duration, parse_number
 from workbench.utils.array_type import Array
 
 logger = logging.getLogger(__name__)
@@ -33,7 +33,7 @@ def seconds(table: FailureTable, columns: Sequence[str], unit: str | None) -> li
     Numbers are read by their unit, and texts as dates. The columns together decide whether the day comes first.
     """
     cells = {column: table.cells(column) for column in columns}
-    dates = DateReader()
+    dates = DateReader(table.notation.date_order)
     for column in columns:
         with table.reading(column):
             dates.observe(cells[column], table.lines)
@@ -41,9 +41,9 @@ def seconds(table: FailureTable, columns: Sequence[str], unit: str | None) -> li
     for column in columns:
         with table.reading(column):
             times_s.append(_read_times(table, column, cells[column], unit, dates))
-    for guess in dates.guesses():
-        row = table.lines.index(guess.line)
-        table.warn(next(column for column in columns if cells[column][row] == guess.cell), guess)
+    if open_date := dates.find_open_date():
+        row = table.lines.index(open_date.line)
+        raise table.refuse(next(column for column in columns if cells[column][row] == open_date.cell), open_date)
     return times_s
 
 
@@ -81,17 +81,17 @@ def _read_numeric_times(table: FailureTable, column: str, cells: list[Any], unit
     if column != find_columns(table.rows.columns).get("end"):
         table.refuse_if_any(column, np.isinf(values), "expected a finite time")
     times_s = values * (unit_s or _infer_unit_s(table, column, values))
-    if rounded := find_rounded_time(cells, table.lines, times_s):
-        table.warn(column, rounded)
+    is_too_late = np.isfinite(times_s) & (times_s >= 20 * _SINCE_1970["s"])
+    table.refuse_if_any(column, is_too_late, f"in {unit} that is centuries; a time since 1970 needs no unit")
+    check_unrounded(cells, table.lines, times_s)
     return times_s
 
 
 def _read_numbers(table: FailureTable, column: str, cells: list[Any], expected: str, unit_s: float | None) -> Array:
-    reader = NumberColumn(expected, unit_s=unit_s, decimal_commas_likely=table.decimal_commas_likely)
-    values = reader.read(cells, table.lines)
-    for note in reader.guesses():
-        table.warn(column, note)
-    return values
+    reader = NumberColumn(
+        expected, unit_s=unit_s, decimal_commas_likely=table.decimal_commas_likely, decimal=table.notation.decimal
+    )
+    return reader.read(cells, table.lines)
 
 
 def _infer_unit_s(table: FailureTable, column: str, values: Array) -> float:
@@ -103,8 +103,9 @@ def _infer_unit_s(table: FailureTable, column: str, values: Array) -> float:
             table.refuse_if_any(column, values < smallest, advice)
             return UNITS_S[unit]
     raise ConfigError(
-        f"{table.name}: the times in {str(column)!r} go up to {largest:g}, without a unit; say which they have: "
-        f"{', '.join(UNITS_S)}"
+        f"{table.name}: the times in {str(column)!r} go up to {largest:g}, without a unit; type --log-unit with one of "
+        f"{', '.join(UNITS_S)} (in Python, unit=...)",
+        key="unit",
     )
 
 
@@ -115,11 +116,9 @@ def _read_dates(table: FailureTable, column: str, cells: list[Any], reader: Date
             raise two_spellings(table.lines[at], cell, cells[0])
     dates = reader.read(cells, table.lines)
     without_day = np.array([not has_day(cell) for cell in cells])
-    table.warn_if_any(column, without_day, f"times without a date are taken as of today; write them as in {EXAMPLE}")
-    advice = (
-        f"its year is missing or unlikely, which may distort the time that the log covers; write it as in {EXAMPLE}"
-    )
-    table.warn_if_any(column, ~dates.dt.year.between(*_YEARS).to_numpy(), advice)
+    table.refuse_if_any(column, without_day, f"expected a time with its date, as in {EXAMPLE}")
+    lacks_year = ~dates.dt.year.between(*_YEARS).to_numpy()
+    table.refuse_if_any(column, lacks_year, f"its year is missing or unlikely; expected a date as in {EXAMPLE}")
     since_1970 = dates.dt.tz_localize(None).to_numpy() - np.datetime64(0, "s")
     return since_1970 / np.timedelta64(1, "s")
 
@@ -133,16 +132,13 @@ def durations(table: FailureTable, unit: str | None) -> Array:
     if column is None:
         _warn_of_unused_columns(table)
         return np.full(len(table.rows), np.nan)
-    cells = table.cells(column)
-    is_word = np.array([_is_word(cell) for cell in cells], bool)
-    table.warn_if_any(column, is_word, "it is taken as a failure without end; write its duration, or leave it empty")
-    cells = [None if skipped else cell for cell, skipped in zip(cells, is_word, strict=True)]
+    cells = [None if normalize_word(cell) in ONGOING else cell for cell in table.cells(column)]
     if unit_s is None:
-        is_bare = np.array([cell is not None and _is_number(cell) and not _has_unit(cell) for cell in cells], bool)
-        fix = "name the unit in the header, as in duration_s or duration_h"
         if unit is None:
-            table.refuse_if_any(column, is_bare, f"expected a unit: {fix}")
-        table.warn_if_any(column, is_bare, f"it is read in {unit}, the unit of the times; if that is wrong, {fix}")
+            is_bare = np.array([cell is not None and _is_number(cell) and not _has_unit(cell) for cell in cells], bool)
+            table.refuse_if_any(
+                column, is_bare, "expected a unit: name it in the header, as in duration_s or duration_h"
+            )
         unit_s = UNITS_S[unit or "s"]
     expected = "a duration such as 90, 1.5 h or 1:30:00, or an empty cell for a failure without end"
     with table.reading(column):
@@ -162,13 +158,6 @@ def find_durations(columns: Sequence[str]) -> tuple[str | None, float | None]:
             return column, UNIT_WORDS_S[match[1]]
     without_unit = (column for column in columns if _DURATION_WITHOUT_UNIT.fullmatch(normalize_word(column)))
     return next(without_unit, None), None
-
-
-def _is_word(cell: Any) -> bool:
-    """Return whether a cell is a remark such as ``ongoing``, and no attempt at a duration such as ``two hours``."""
-    if not isinstance(cell, str) or not re.fullmatch(r"(?:[^\W\d]|[ ./()-])+", cell) or parse_number(cell):
-        return False
-    return UNIT_WORDS_S.keys().isdisjoint(cell.lower().split())
 
 
 def _warn_of_unused_columns(table: FailureTable) -> None:

@@ -123,6 +123,11 @@ WELL = {
     "mix",
     "running",
     "completing",
+    "comp",
+    "reserved",
+    "resv",
+    "planned",
+    "plnd",
     "up",
     "online",
     "available",
@@ -130,6 +135,8 @@ WELL = {
     "ok",
 }
 """States of a working node."""
+ONGOING = {"ongoing", "open", "pending", "unresolved", "still_down", "not_fixed"}
+"""Words in the place of the duration of a failure without end."""
 JOB_STATES = {"completed", "cancelled", "timeout", "node_fail", "boot_fail", "out_of_memory", "preempted"}
 IN_DAYS = {"node_id", "event_time", "event_type", "fault_type"}
 """Columns of the InfiniteHBD trace, whose times are days."""

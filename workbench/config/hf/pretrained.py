@@ -110,6 +110,7 @@ def checkpoint_settings(name: str) -> dict[str, Any]:
             settings["data.tokenizer"] = str(Path(name, TOKENIZER))
         return settings
     settings = {key: value for key, value in parent.items() if key.startswith("model.") or key in INHERITED}
+    settings["seed"] = parent.get("seed", 0) + 1  # the parent's own would repeat its batches
     if parent.get("model.kind") == "gpt2" and not parent.get("data.tokenizer"):
         # Earlier releases did not record GPT-2's vocabulary and tokenizer.
         published = checkpoint_settings(published_origin(name))
@@ -131,7 +132,7 @@ def with_pretrained(given: Mapping[str, Any]) -> dict[str, Any]:
     defaults = checkpoint_settings(name)
     is_gpt2 = defaults.get("model.kind") == "gpt2"
     if given.get("model.from_scratch"):
-        dropped = set(FINE_TUNING)
+        dropped = {*FINE_TUNING, "seed"}
         if given.get("data.tokenizer") and not is_gpt2:
             dropped |= {"model.vocab", "data.eos_token"}  # they follow from that tokenizer
         defaults = {key: value for key, value in defaults.items() if key not in dropped}
