@@ -172,11 +172,12 @@ def test_no_cell_of_a_trainers_log_falls_back_to_a_default(text, column, values,
     ("text", "named"),
     [
         ("step,time\n1,01/02/2024 10:00\n2,01/02/2024 10:01\n", "line 2: time is '01/02/2024 10:00'"),
+        ("step,time\n1,46082.4\n2,46083.5\n", "time_unit"),
         ("step 1 | loss: 2,345\n", "line 1: loss is '2,345'"),
         ("step,tokens\n" + "1,5\n" * 30 + "2,86,400\n", "line 32: "),
         ("step,time\n1,2024-02-01T10:00+02:00\n2,2024-02-01T10:01\n", "line 3: time is '2024-02-01T10:01'"),
     ],
-    ids=["date", "number", "unquoted comma", "zone"],
+    ids=["date", "day numbers", "number", "unquoted comma", "zone"],
 )
 def test_a_cell_of_a_trainers_log_with_two_readings_is_refused(text, named, tmp_path):
     with pytest.raises(TapeError) as caught:

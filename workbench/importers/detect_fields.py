@@ -16,7 +16,7 @@ from workbench.importers.deltas import RISES_MIN, TOTAL
 from workbench.importers.field_map import FILE, ISO, LogMap, format_map
 from workbench.importers.notation import COMMA, POINT
 from workbench.importers.numbers import AmbiguousNumber, is_clock_reading, parse_duration, parse_number
-from workbench.importers.parsers import CONSOLE, PROBE_BYTES, LogFile
+from workbench.importers.parsers import CONSOLE, CSV, PROBE_BYTES, LogFile
 from workbench.tape.errors import TapeError
 from workbench.utils.array_type import Array
 
@@ -176,7 +176,24 @@ def recognise(log: LogFile) -> DetectedFields:
             f"{log.path} holds the curves of several runs ({', '.join(several[:4])}); name one in a map "
             "(--map MAP.toml; --suggest-map begins one)"
         )
-    return _check_fields(log, values, fields)
+    detected = _check_fields(log, values, fields)
+    if _may_be_day_numbers(log, values, fields, detected.log_map):
+        raise TapeError(
+            f"{log.path}: {fields['time']} may hold seconds, or a spreadsheet's day numbers; give time_unit = "
+            '"s" or "d" in a map (--map MAP.toml; --suggest-map begins one)'
+        )
+    return detected
+
+
+def _may_be_day_numbers(log: LogFile, values: dict[str, Any], fields: dict[str, str], log_map: LogMap) -> bool:
+    """Return whether a table's times, taken as seconds, all lie among the day numbers of spreadsheets."""
+    if log.shape != CSV or not log_map.time or log_map.time_unit != "s" or "elapsed" in log_map.time.lower():
+        return False
+    low, high = SPREADSHEET_DAYS
+    if not low < _estimate_number(values[log_map.time]) < high:
+        return False
+    _, times = _read_series(log, fields, log_map.time, None)
+    return len(times) > 1 and bool(low < times.min() and times.max() < high)
 
 
 def suggest_map(log: LogFile) -> str:

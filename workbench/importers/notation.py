@@ -1,4 +1,4 @@
-"""How a log writes numbers and dates, for the cells that have two readings."""
+"""The decimal mark and the order of dates of a log, for the cells that have two readings."""
 
 from dataclasses import dataclass
 
