@@ -110,7 +110,8 @@ def checkpoint_settings(name: str) -> dict[str, Any]:
             settings["data.tokenizer"] = str(Path(name, TOKENIZER))
         return settings
     settings = {key: value for key, value in parent.items() if key.startswith("model.") or key in INHERITED}
-    settings["seed"] = parent.get("seed", 0) + 1  # the parent's own would repeat its batches
+    if not parent.get("data.custom"):  # whose seed may also decide its task and its validation set
+        settings["seed"] = parent.get("seed", 0) + 1  # the parent's own would repeat its batches
     if parent.get("model.kind") == "gpt2" and not parent.get("data.tokenizer"):
         # Earlier releases did not record GPT-2's vocabulary and tokenizer.
         published = checkpoint_settings(published_origin(name))
