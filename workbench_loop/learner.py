@@ -333,6 +333,8 @@ class Learner:
         batch = operator.index(batch)
         if size < 1 or batch < 1:
             raise ValueError(f"indices needs a size and a batch of at least 1, and got {size} and {batch}")
+        if self._session is not None:
+            self._session.inputs.is_known = True
         rank, world_size = get_rank_and_world_size()
         all_indices = batch_indices(size, batch * world_size, self.n, self.index, self._learners, self._run_seed)
         return all_indices[rank * batch : (rank + 1) * batch]

@@ -9,9 +9,7 @@ These warnings come at the start of a run, and those about watched numbers at it
 
 from __future__ import annotations
 
-import inspect
 import re
-import sys
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from types import FrameType
@@ -19,7 +17,7 @@ from typing import Any
 
 from workbench_loop.local_tensors import is_check_due
 from workbench_loop.object_numbers import find_numbers, is_skipped, walk_object
-from workbench_loop.provenance import Sources, find_script_frames, has_match
+from workbench_loop.provenance import Sources, find_script_frames, has_match, read_variables
 from workbench_loop.rate_variables import RateVariables, ScriptVariable
 from workbench_loop.script_warnings import warn
 from workbench_loop.source_analysis import Assignment, VariablePath, find_assignments, find_decisions
@@ -151,7 +149,7 @@ class WatchedLoop:
         self.counters = self._find_counters(causes, carried_ids)
         self.streams = []
         self.averages = []
-        for name, value in sorted(_read_variables(frame).items()):
+        for name, value in sorted(read_variables(frame).items()):
             if id(value) in carried_ids:
                 continue
             if (name,) in causes and issubclass(type(value), Iterator):
@@ -222,7 +220,7 @@ class WatchedLoop:
     def _read_numbers(self, carried_ids: set[int], roots: set[str] | None) -> dict[tuple[str, str], str]:
         """Return the watched numbers by their variable and their name; of all variables if ``roots`` is None."""
         numbers = {}
-        for root, value in _read_variables(self._frame).items():
+        for root, value in read_variables(self._frame).items():
             if roots is not None and root not in roots:
                 continue
             for name, number in find_numbers(root, value, carried_ids).items():
@@ -260,14 +258,6 @@ def _is_reset_by(assignment: Assignment, path: VariablePath) -> bool:
     """Return whether each pass sets a variable, or its owner, without reading it."""
     target = assignment.target
     return _is_within(path, target) and not assignment.context.is_conditional and target not in assignment.operands
-
-
-def _read_variables(frame: FrameType) -> dict[str, Any]:
-    """Return the global and local variables of a frame by name, without those that begin with two underscores."""
-    variables = {**frame.f_globals, **frame.f_locals}
-    if sys.version_info < (3, 13) and frame.f_code.co_flags & inspect.CO_OPTIMIZED:
-        frame.f_locals.clear()  # before 3.13 a function's is a copy, which would keep this step's tensors alive
-    return {name: value for name, value in variables.items() if not name.startswith("__")}
 
 
 def _join_names(names: Sequence[str]) -> str:

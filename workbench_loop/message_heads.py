@@ -78,6 +78,7 @@ class ReplyKeys(TypedDict, total=False):
     loop: dict[str, int]  # fields of `plan.LoopStart`, from the third revision on
     cadences: list[int | None]
     changed: list[str]  # local tensors that the steps have changed
+    inputs: dict[str, str]  # digests of what may be the batch, by its expression in the script
     sets_rates: bool
     is_recurrent: bool
     follows_run: bool  # whether the loop can end with the run

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import inspect
 import os
 import platform
 import re
@@ -73,6 +74,14 @@ def find_script_frames(sources: Sources) -> list[tuple[FrameType, bytes]]:
         if path in sources:
             frames.append((frame, sources[path]))
     return frames
+
+
+def read_variables(frame: FrameType) -> dict[str, Any]:
+    """Return the global and local variables of a frame by name, without those that begin with two underscores."""
+    variables = {**frame.f_globals, **frame.f_locals}
+    if sys.version_info < (3, 13) and frame.f_code.co_flags & inspect.CO_OPTIMIZED:
+        frame.f_locals.clear()  # before 3.13 a function's is a copy, which would keep this step's tensors alive
+    return {name: value for name, value in variables.items() if not name.startswith("__")}
 
 
 def read_caller_source() -> bytes | None:

@@ -53,6 +53,7 @@ from workbench_loop.state import (
     split_rows,
     unpack_opt_state,
 )
+from workbench_loop.step_inputs import StepInputs
 from workbench_loop.trackers import announce_trackers, finish_outputs
 
 logger = logging.getLogger(__name__)
@@ -102,7 +103,7 @@ class RunSession:
         Whether the run has ended, and the model has the final weights.
     catch_up_backup
         The state to go back to, while the script makes its step of a missed epoch; else None.
-    state, carried, data_seeds, start_check
+    state, carried, data_seeds, start_check, inputs
         The parts that `introduce_script` sets.
     """
 
@@ -182,6 +183,7 @@ class RunSession:
         self._rates = RateVariables(sources if plan.is_trial or plan.sets_rates else {})
         self.carried = CarriedState(state, self.progress, self._rates, carry)
         self.start_check = StartCheck(plan, state, self.carried, self._ranks)
+        self.inputs = StepInputs(sources, state)
 
         # Objects that a restart does not lose: those of `carry=`, and a model and optimiser that change in place.
         travelling = list(carry)
@@ -324,6 +326,9 @@ class RunSession:
         head: MessageHead = {"kind": "stepped", "loss": loss, "tokens": tokens}
         _add_metrics(head, metrics)
         head["batch_digest"] = self._compute_batch_digest(batch)
+        if self.plan.is_trial:
+            self.inputs.is_known |= head["batch_digest"] is not None
+            self.inputs.end_step()
 
         if not progress.steps_made:
             self.carried.require_loaders_read_through_batches()
@@ -551,6 +556,7 @@ class RunSession:
             "loop": asdict(self.progress.loop),
             "follows_run": self._can_loop_end_with_run(),
             "changed": self._local_tensors.find_changed(),
+            "inputs": self.inputs.compute_digests(),
         }
 
     def _can_loop_end_with_run(self) -> bool:

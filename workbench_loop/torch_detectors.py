@@ -79,12 +79,29 @@ class RecurrenceDetector:
 
     def _on_forward(self, module: Any, inputs: Any, outputs: Any) -> None:
         """Compare a module's inputs with the last step's outputs, and keep its new outputs; a forward hook."""
-        compiler: Any = getattr(torch, "compiler", None)  # older versions lack it
-        if not module.training or (hasattr(compiler, "is_compiling") and compiler.is_compiling()):
+        if not _is_eager_training(module):
             return
         for tensor in _find_tensors(inputs):
             self.is_recurrent |= any(_is_equal_and_nonzero(tensor, output) for output in self._last_step_outputs)
         self._outputs[id(module)] = [tensor.detach() for tensor in _find_tensors(outputs) if tensor.requires_grad]
+
+
+class InputRecorder:
+    """Keeps the positional arguments of a model's last call in training, for `workbench_loop.step_inputs`."""
+
+    def __init__(self, model: Any) -> None:
+        self.inputs: Any = None
+        if not isinstance(model, torch.jit.ScriptModule):
+            model.register_forward_pre_hook(self._on_call)
+
+    def _on_call(self, module: Any, inputs: Any) -> None:
+        if _is_eager_training(module):
+            self.inputs = inputs
+
+
+def _is_eager_training(module: Any) -> bool:
+    compiler: Any = getattr(torch, "compiler", None)  # older versions lack it
+    return bool(module.training) and not (hasattr(compiler, "is_compiling") and compiler.is_compiling())
 
 
 def _find_tensors(value: Any) -> Iterator[Any]:

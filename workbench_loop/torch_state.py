@@ -25,7 +25,7 @@ from workbench_loop.state import (
     as_list,
     require_dtype,
 )
-from workbench_loop.torch_detectors import RecurrenceDetector, UnsavedBuffers, WeightCopyDetector
+from workbench_loop.torch_detectors import InputRecorder, RecurrenceDetector, UnsavedBuffers, WeightCopyDetector
 from workbench_loop.torch_optimizers import (
     TorchOptimizers,
     add_inner_optimizers,
@@ -93,6 +93,7 @@ class TorchState(ScriptState):
         self._weight_copies = WeightCopyDetector(self._all_optimizers if plan.is_trial else [])
         self._unsaved_buffers = UnsavedBuffers(model)
         self._recurrence = RecurrenceDetector(model) if plan.is_trial else None
+        self._input_recorder = InputRecorder(model) if plan.is_trial else None
         self._scaler = scaler
         self._loss_scales = deque([scaler.get_scale() if scaler else 1.0], maxlen=3)
         self._steps_without_update = 0
@@ -154,6 +155,11 @@ class TorchState(ScriptState):
     def is_recurrent(self) -> bool:
         """Whether the trial has seen the model take a state from one step to the next."""
         return self._recurrence is not None and self._recurrence.is_recurrent
+
+    @property
+    def model_input(self) -> Any:
+        """The arguments of the model's last call in a trial; else None."""
+        return None if self._input_recorder is None else self._input_recorder.inputs
 
     # Tensors
 

@@ -154,7 +154,7 @@ def test_nothing_is_said_where_it_cannot_be_known(tmp_path):
         return IDS[:4]
 
     with_replacement = wb.train_virtual(tiny(rounds=3), tmp_path / "stdlib")
-    settings = COMMON | {"data": draw, "until.epochs": 0, "until.tokens": 200}
+    settings = COMMON | {"data": draw, "data.shared": "all", "until.epochs": 0, "until.tokens": 200}
     from_function = wb.train_virtual(out=tmp_path / "function", **settings, faults=TWO_LEAVE)
     for run in (with_replacement, from_function):
         summary = run.tape.wb.summary()

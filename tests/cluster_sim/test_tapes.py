@@ -213,7 +213,7 @@ def ramps(seed, learner, step):
 def test_a_baseline_needs_trust_in_the_stored_parts_of_its_run(
     simulated: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    run = train_under(simulated, tmp_path / "run", data=ramps, rounds=6, **TINY).path
+    run = train_under(simulated, tmp_path / "run", data=ramps, data_shared="all", rounds=6, **TINY).path
     monkeypatch.setattr("workbench.config.custom_code.sources._sources", {})  # as in a new process
     discard_instances()
 

@@ -81,6 +81,7 @@ def base_config():
         {
             "model": regression,
             "data": full_batch,
+            "data.shared": "all",
             "learners": LEARNERS,
             "fragments": 2,
             "sync_interval": 4,

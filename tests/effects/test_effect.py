@@ -316,7 +316,8 @@ def one_token(seed, learner, n):
 
 @pytest.mark.parametrize(("batches", "code"), [(ramps, "same_data"), (one_token, "unlike_recording")])
 def test_custom_batches_that_misuse_the_seed_are_noticed_and_need_trust(config, tmp_path, monkeypatch, batches, code):
-    run = wb.train_virtual(config.set(rounds=16, checkpoint_every=0), tmp_path / "run", data=batches).path
+    config = config.set(rounds=16, checkpoint_every=0, data=batches, data_shared="all")
+    run = wb.train_virtual(config, tmp_path / "run").path
     monkeypatch.setattr("workbench.config.custom_code.sources._sources", {})
     with pytest.raises(wb.ConfigError, match="trust"):
         wb.effect(run, merge="mean")

@@ -123,6 +123,7 @@ def test_both_data_parallel_methods_equal_one_large_batch(tmp_path):
         ("data_parallel", 2, kinds.masked),
         ("elastic_data_parallel", 2, kinds.masked),
     ]
+    settings["data.shared"] = "validation"
     weights = []
     for method, learners, data in runs:
         run = wb.train_virtual(

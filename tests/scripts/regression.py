@@ -46,6 +46,7 @@ def parse_arguments():
     parser.add_argument("--unseeded", action="store_true", help="learners make other initial weights than the run")
     parser.add_argument("--blind", action="store_true", help="no validation loss")
     parser.add_argument("--helper", action="store_true", help="start a process in its own session, as torchrun does")
+    parser.add_argument("--no-batch", action="store_true", help="learner.step gets no batch=")
     parser.add_argument("--zeros", action="store_true", help="the first losses do not depend on the data")
     return parser.parse_args()
 
@@ -98,7 +99,7 @@ def main():
         last["step"] = step
         if args.zeros and learner.n <= 3:
             loss = 1.0
-        learner.step(loss, tokens=len(x), batch=x if flaw == "same_batches" else None, learning_rate=learning_rate)
+        learner.step(loss, tokens=len(x), batch=None if args.no_batch else x, learning_rate=learning_rate)
 
     if flaw == "raises_at_end":
         raise PermissionError("cannot save")

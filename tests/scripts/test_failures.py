@@ -83,10 +83,11 @@ def test_a_script_that_hangs_is_ended_at_its_limit(tmp_path):
     assert error.code == errors.HUNG
 
 
-@pytest.mark.parametrize("flaw", ["same_batches", "same_losses"])
-def test_learners_with_the_same_data_stop_the_run(tmp_path, flaw):
+@pytest.mark.parametrize("words", [[], ["--no-batch"]], ids=["batches", "losses"])
+def test_learners_with_the_same_data_stop_the_run(tmp_path, monkeypatch, words):
+    monkeypatch.setattr("workbench.training.programs.check_distinct_inputs", lambda program: None)
     with pytest.raises(RunFailed) as raised:
-        wb.train_virtual(out=tmp_path / "run", script=command("--flaw", flaw, "--blind"), **SMALL)
+        wb.train_virtual(out=tmp_path / "run", script=command("--flaw", "same", "--blind", *words), **SMALL)
     assert raised.value.outcome == SAME_DATA
     assert raised.value.run.merges < 5
     assert not list(tmp_path.rglob("final.npz"))

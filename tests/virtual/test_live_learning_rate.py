@@ -38,7 +38,7 @@ def ignoring(learning_rate):
 
 
 def train(folder, settings):
-    return wb.train_virtual(SETTINGS | settings, folder / "run", model=slope, data=zeros)
+    return wb.train_virtual(SETTINGS | settings, folder / "run", model=slope, data=zeros, data_shared="all")
 
 
 def first_and_last_rate(tape):
@@ -160,7 +160,14 @@ def test_a_script_refuses_a_factor_that_looks_like_a_learning_rate():
 
 @pytest.mark.usefixtures("real_processes")
 def test_a_running_run_and_its_resume_refuse_the_value_and_take_the_factor(tmp_path, capsys):
-    settings = FINISHED | {"model": slope, "data": zeros, "fragments": 1, "sync_interval": 8, "eval_every": 0}
+    settings = FINISHED | {
+        "model": slope,
+        "data": zeros,
+        "data.shared": "all",
+        "fragments": 1,
+        "sync_interval": 8,
+        "eval_every": 0,
+    }
     with wb.launch(tiny(1), tmp_path / "run", **settings) as run:
         until(lambda: run.status()["merges"] >= 1, "the first merge")
         with pytest.raises(wb.ConfigError, match=r"inner\.lr_scale") as refusal:

@@ -228,6 +228,14 @@ class DataConfig:
         1, "learners whose sequences make up one batch; above 1 for a data-parallel baseline", 1, 4096
     )
     custom: str = setting("", "custom batches, as FILE.py:NAME: a function (seed, learner, n)", slot="data")
+    shared: str = setting(
+        "none",
+        "who gets the same data from a data function or a script on purpose: learners, among each other; validation, "
+        "with training; or all",
+        choices=("none", "learners", "validation", "all"),
+        written_if_set=True,
+        unclaimed="none",
+    )
     tokenizer: str = setting(
         "", "hf:OWNER/NAME, a tokenizer.json, or a folder with one; empty: text is read as bytes", per_machine=True
     )

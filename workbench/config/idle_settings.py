@@ -15,6 +15,7 @@ from workbench.config.methods import is_joint
 from workbench.config.registry import read_part
 from workbench.config.schema import RunConfig
 from workbench.config.script_limits import why_ignored
+from workbench.config.shared_data import SHARED_KEY
 from workbench.config.validate import SYNCER_BANDWIDTH
 
 SCHEDULE_KEYS = (
@@ -59,6 +60,8 @@ def idle_beside(key: str, values: Mapping[str, Any], clock: str) -> str:
         return "a custom inner.lr_schedule"
     if key == "data.holdout_every" and names_split(values.get(SPLIT_KEY, "")):
         return "a validation split"
+    if key == SHARED_KEY and not values.get("script.command") and not _has_data_function(values):
+        return "batches that the run deals out"
     awaits_split = key == SPLIT_KEY and not values[key] and names_examples(values.get("data.custom", ""))
     if key == SPLIT_KEY and not names_split(values[key]) and not awaits_split:  # a glob
         if values["data.files"] == "pictures":
@@ -78,6 +81,11 @@ def idle_beside(key: str, values: Mapping[str, Any], clock: str) -> str:
     if isinstance(value, float):
         value = f"{value:g}"
     return f"{other_key} = {value}"
+
+
+def _has_data_function(values: Mapping[str, Any]) -> bool:
+    data = values.get("data.custom", "")
+    return bool(data) and not names_examples(data)
 
 
 def _lists_all_batch_sizes(values: Mapping[str, Any]) -> bool:

@@ -22,6 +22,7 @@ from workbench.config.placeholders import (
 )
 from workbench.config.registry import read_part
 from workbench.config.schema import RunConfig
+from workbench.config.shared_data import SHARED_KEY
 from workbench.errors import ConfigError
 
 LR_SCALE = "inner.lr_scale"
@@ -45,7 +46,7 @@ _TIMING_POLICIES = ("fixed", "pipeline")
 
 def why_ignored(key: str) -> str:
     """Return why a setting has no effect on any script; "" if it has one."""
-    if key in ("inner.learning_rate", LR_SCALE, NUMERICS):
+    if key in ("inner.learning_rate", LR_SCALE, NUMERICS, SHARED_KEY):
         return ""
     return next((reason for start, reason in OWNED_BY_SCRIPT.items() if key.startswith(start)), "")
 

@@ -67,6 +67,8 @@ class Model:
     frozen : str, NNX filter or a list of these, optional
         The tensors that are not trained: globs of names, as in ``model.frozen``, which is applied after them. A filter,
         such as ``nnx.Not(nnx.LoRAParam)``, selects among the params of an NNX module.
+    random_validation : bool, optional
+        Whether the validation loss draws random masks or noise on purpose, as a masked language model does.
 
     Examples
     --------
@@ -80,6 +82,7 @@ class Model:
     kinds: Mapping[str, str] = field(default_factory=dict)
     layers: str = ""
     frozen: Any = ""
+    random_validation: bool = False
 
 
 class CustomModel(NamedTuple):

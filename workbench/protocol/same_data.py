@@ -7,19 +7,31 @@ journal, and a driver ends the run.
 from collections import defaultdict
 from collections.abc import Iterable
 
+from workbench.config import RunConfig
+from workbench.config.capabilities import steps_in_process
+from workbench.config.shared_data import LEARNERS, SHARED_KEY, shares
 from workbench.protocol.records import Kind, Record
 
 SAME_DATA = "same_data"
 """Reason of RUN_ENDED."""
+DISTINCT_DATA_ADVICE = (
+    "read the loader through learner.batches, or draw batches with the global generators, learner.seed or "
+    "learner.indices"
+)
 SAME_DATA_ADVICE = (
-    "two learners read the same data: their first batches or losses are equal; read the loader through "
-    "learner.batches, or draw batches with the global generators, learner.seed or learner.indices"
+    f"two learners read the same data: their first batches or losses are equal; {DISTINCT_DATA_ADVICE}; if that is "
+    f"meant, set {SHARED_KEY}={LEARNERS}"
 )
 BATCH_DIGEST = "batch_digest"
 """Name of the digest of a script's batch among the measures of a step."""
 DIGESTED_STEPS = 2
 """First steps of a learner with a digest; one batch alone may have been drawn before ``join``."""
 COMPARED_STEPS = 8
+
+
+def watches_same_data(config: RunConfig) -> bool:
+    """Return whether a run needs a `SameDataDetector`. A data function is checked before it."""
+    return not steps_in_process(config) and not shares(config, LEARNERS)
 
 
 class SameDataDetector:

@@ -14,6 +14,7 @@ from workbench.training.devices.process_setup import threads_of
 from workbench.training.preflight.checks import check_mixed_layers, checked_weights
 from workbench.training.preflight.memory import traced_sizes
 from workbench.training.program import TrainingProgram
+from workbench.training.script.distinct_inputs import check_distinct_inputs
 from workbench.training.script.length import with_steps
 from workbench.training.script.program import ScriptProgram
 from workbench.training.trainer import Program
@@ -48,6 +49,7 @@ def new_program(
         )
         try:
             check_mixed_layers(config, script.fragmentation)
+            check_distinct_inputs(script)
         except ConfigError:
             script.close()
             raise

@@ -9,11 +9,12 @@ from itertools import starmap
 from typing import Any
 
 from workbench.algorithms.logged.entries import LogChecker
+from workbench.config import from_toml
 from workbench.protocol.divergence import DivergenceDetector
 from workbench.protocol.failures import FailureTally
 from workbench.protocol.learner.input_log import InputRow
 from workbench.protocol.records import Kind, Record, failure_of, learner_of
-from workbench.protocol.same_data import SameDataDetector
+from workbench.protocol.same_data import SameDataDetector, watches_same_data
 from workbench.protocol.syncer.checkpoint_notices import notice_of
 from workbench.protocol.syncer.fresh_opt_states import FreshOptStates, fresh_opt_state_line
 from workbench.tape.errors import StorageFull
@@ -37,7 +38,7 @@ class RecordMonitor:
     divergence : DivergenceDetector
         Tells whether training has diverged.
     same_data : SameDataDetector or None
-        Tells whether the copies of a script train on the same batches; None without a script.
+        Tells whether the copies of a script train on the same batches; None if that is not watched.
     failures : FailureTally
         Skipped merges, and the errors of custom parts.
     failures_since_merge : list of str
@@ -46,9 +47,9 @@ class RecordMonitor:
         Whether a checkpoint has failed.
     """
 
-    def __init__(self, has_script: bool) -> None:
+    def __init__(self, watches_data: bool) -> None:
         self.divergence = DivergenceDetector()
-        self.same_data = SameDataDetector() if has_script else None
+        self.same_data = SameDataDetector() if watches_data else None
         self.failures = FailureTally()
         self.failures_since_merge: list[str] = []
         self.has_lost_checkpoint = False
@@ -136,7 +137,7 @@ class TapeWriter:
             on_error.callback(self.recorder.release)
             self.tensorboard = TensorBoardFollower(folder, header)
             on_error.pop_all()
-        self.monitor = RecordMonitor(has_script="script" in header)
+        self.monitor = RecordMonitor(watches_data="script" in header and watches_same_data(from_toml(header["config"])))
         self.make_room: MakeRoom = lambda: False
 
         self._started_s = time.monotonic()

@@ -39,7 +39,7 @@ def net():
 
 def batches(seed, learner, n):
     meet_obstacle("data")
-    return np.random.default_rng([max(learner, 0), n]).standard_normal((2, 4), np.float32)
+    return np.random.default_rng([learner + 1, n]).standard_normal((2, 4), np.float32)
 
 
 def mean(v, w, state):

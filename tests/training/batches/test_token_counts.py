@@ -73,7 +73,7 @@ def half_of_each_sequence():
 
 
 def unequal_batches(seed, learner, n):
-    return {"x": np.ones((3 + 2 * max(learner, 0), 4), np.float32)}
+    return {"x": np.full((3 + 2 * max(learner, 0), 4), learner, np.float32)}
 
 
 class Rows:

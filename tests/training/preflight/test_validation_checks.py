@@ -103,7 +103,13 @@ def test_a_data_function_with_a_bad_later_batch_trains_with_a_warning_and_can_be
 
     with pytest.warns(wb.NonFiniteLossWarning):
         run = wb.train_virtual(
-            out=tmp_path / "run", model=classifier, data=data, eval_batches=3, eval_every=1, **SETTINGS
+            out=tmp_path / "run",
+            model=classifier,
+            data=data,
+            data_shared="all",
+            eval_batches=3,
+            eval_every=1,
+            **SETTINGS,
         )
     assert sum("batch 2 of 3" in message for message in caplog.messages) == 1
     assert np.isnan(run.tape["evals"]["loss"].values).all()

@@ -38,7 +38,7 @@ def one_code_each(seed, learner, n):
 
 
 def config_of(model=codebook, **settings):
-    return load(model=model, data=one_code_each, learners=2, **settings)
+    return load(model=model, data=one_code_each, data_shared="validation", learners=2, **settings)
 
 
 def codebook_fragments(config):

@@ -1,4 +1,4 @@
-"""The note on a random validation loss."""
+"""The refusal of, and the note on, a random validation loss."""
 
 import logging
 
@@ -42,10 +42,37 @@ def in_linen(*, passes_mode=False):
     return wb.Model(Dropping(), loss, example=dense(0, 0, 1))
 
 
-@pytest.mark.parametrize("model", [pure, in_linen])
-def test_dropout_in_validation_gets_a_note_until_the_mode_is_passed_on(model):
-    assert "deterministic" in trial_note(model, **VALIDATING)
+class DroppingByAttribute(linen.Module):
+    deterministic: bool = False
+
+    @linen.compact
+    def __call__(self, x):
+        return linen.MultiHeadAttention(1, dropout_rate=0.5, deterministic=self.deterministic)(x)
+
+
+def by_attribute(*, passes_mode=False, is_meant=False):
+    def loss(model, batch):
+        return mean_error(model(batch["x"]), batch)
+
+    return wb.Model(DroppingByAttribute(passes_mode), loss, example=dense(0, 0, 1), random_validation=is_meant)
+
+
+def noisy():
+    def loss(params, batch, key):
+        return mean_error(params * batch["x"] + jax.random.normal(key, batch["x"].shape), batch)
+
+    return lambda key: jnp.ones(4), loss
+
+
+@pytest.mark.parametrize("model", [pure, in_linen, by_attribute])
+def test_dropout_in_validation_is_refused_until_the_mode_is_passed_on(model):
+    with pytest.raises(ConfigError, match="random_validation=True"):
+        trial_note(model, **VALIDATING)
     assert trial_note(model, **VALIDATING, **{"model.custom.passes_mode": True}) is None
+
+
+def test_a_model_may_declare_its_validation_random():
+    assert trial_note(by_attribute, **VALIDATING, **{"model.custom.is_meant": True}) is None
 
 
 def test_a_key_that_only_passes_through_a_loop_gets_none():
@@ -69,11 +96,11 @@ def test_linen_without_its_key_is_advised_to_take_one(tmp_path):
     def init(key):
         return Dropping().init(key, jnp.ones((1, 4)), True)
 
-    def with_rngs(params, batch, rngs):
-        return mean_error(Dropping().apply(params, batch["x"], False, rngs=rngs), batch)
+    def with_rngs(params, batch, rngs, deterministic):
+        return mean_error(Dropping().apply(params, batch["x"], deterministic, rngs=rngs), batch)
 
-    def with_key(params, batch, key):
-        return with_rngs(params, batch, {"dropout": key})
+    def with_key(params, batch, key, deterministic):
+        return with_rngs(params, batch, {"dropout": key}, deterministic)
 
     with pytest.raises(ConfigError, match=r'rngs=\{"dropout": key\}'):
         wb.train_virtual(out=tmp_path / "refused", model=(init, with_rngs), **SHORT)
@@ -87,7 +114,7 @@ def test_a_run_logs_the_note_once_and_has_the_same_bits_and_batches_without_a_tr
         calls.append(n)
         return dense(0, 0, len(calls))
 
-    settings = SHORT | {"model": pure, "data": next_batch, "inner.gradient_accumulation_steps": 2}
+    settings = SHORT | {"model": noisy, "data": next_batch, "inner.gradient_accumulation_steps": 2}
     with caplog.at_level(logging.WARNING):
         with_trial = wb.train_virtual(out=tmp_path / "with", **settings)
     assert sum("random key" in message for message in caplog.messages) == 1

@@ -166,6 +166,7 @@ class SyncerDriver:
         origin_ns: int,
         no_room: Callable[[str], None],
         states: StateFolder,
+        watches_data: bool = False,
     ) -> None:
         self.machine = machine
         self.wire = wire
@@ -198,6 +199,7 @@ class SyncerDriver:
         self.finished = ""
         self.divergence = DivergenceDetector()
         self.same_data = SameDataDetector()
+        self._watches_data = watches_data
         self.committed: list[tuple[int, int]] = []
         self.on_journalled: Callable[[list[Record]], None] | None = None
 
@@ -475,7 +477,7 @@ class SyncerDriver:
         for record in records:
             self.failures.note(record)
         self.divergence.observe(records)
-        if self.machine.state.fixed.scripted:  # a user's training script might give all learners the same data
+        if self._watches_data:  # a user's training script might give all learners the same data
             self.same_data.observe(records)
         if self.on_journalled is not None:
             self.on_journalled(records)

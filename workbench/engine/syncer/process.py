@@ -47,6 +47,7 @@ from workbench.protocol import events as ev
 from workbench.protocol.details import CheckpointCut
 from workbench.protocol.records import Record
 from workbench.protocol.rules import NEWEST
+from workbench.protocol.same_data import watches_same_data
 from workbench.protocol.settings import (
     SECOND,
     check_live_rate,
@@ -231,6 +232,7 @@ class SyncerProcess:
             arguments["origin_ns"],
             self._no_room,
             self.states,
+            watches_data=watches_same_data(self.config),
         )
         self.telemetry = TelemetrySender(runtime, history.events)
         self.health = HealthMonitor(self.config, self.sizes, "real")

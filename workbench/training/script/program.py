@@ -60,7 +60,7 @@ from workbench.training.script.start import (
 from workbench.training.script.start_warnings import start_warnings
 from workbench.training.script.startup.workbench_files.seeding import SEED_VARIABLE
 from workbench.training.script.trainer import ScriptTrainer
-from workbench.training.script.trial import after_trial
+from workbench.training.script.trial import after_trial, read_input_digests
 from workbench.training.trainer import Trainer, ValidationScores
 from workbench_loop.local_tensors import frozen_digest
 from workbench_loop.message_heads import MessageHead
@@ -104,6 +104,7 @@ class ScriptProgram:
         self.fragmentation = self.description.cut(config.fragments, config.fragmentation)
         self.evaluates = self.description.evaluates
         self._params: dict[str, np.ndarray] = {}  # initial weights that no folder holds yet
+        self.input_digests: dict[str, str] = {}  # of the first copy of a new run
         self._processes: weakref.WeakSet[ScriptProcess] = weakref.WeakSet()
         self._evaluator: ScriptProcess | None = None
         self._placement: Placement | None = None
@@ -131,6 +132,7 @@ class ScriptProgram:
         environment = script_environment(threads) | device_variables(config, counts, learner)
         environment[SEED_VARIABLE] = str(config.seed)
         plan = CopyPlan(learners=config.learners, is_trial=True)
+        input_digests: dict[str, str] = {}
 
         def trial(protection: FileProtection) -> tuple[ScriptDescription, dict[str, np.ndarray], FileProtection]:
             place = CopyPlace("first copy", learner, source=source, protection=protection)
@@ -145,6 +147,7 @@ class ScriptProgram:
                 description = _with_unsound_values(description, process)
                 if description.revision > FIRST_REVISION:
                     description = after_trial(description, process, config)
+                    input_digests.update(read_input_digests(process))
                 for name in description.tensors:
                     if not np.isfinite(tensors[name]).all():
                         process.fail(errors.REFUSED, f"begins with NaN or infinity in {name}")
@@ -162,6 +165,7 @@ class ScriptProgram:
         )
         program = cls(config, corpus, description=description)
         program.trial_protection = protection
+        program.input_digests = input_digests
         program._params = {name: tensors[name].astype(np.float32, copy=False) for name in description.tensors}
         program.frozen = {name: tensors[name] for name in description.local}
         return program
@@ -194,16 +198,18 @@ class ScriptProgram:
         validation_set = ValidationSet(f"{digest(identity):016x}", 0, 0, 0)
         return {"script": script, "yardstick": validation_set._asdict() if self.evaluates else None}
 
-    def trial_copy(self, script: ScriptConfig, is_late: bool, protection: FileProtection) -> ScriptProcess:
+    def trial_copy(
+        self, script: ScriptConfig, is_late: bool, protection: FileProtection, learner: int = 0
+    ) -> ScriptProcess:
         """Return a copy for a further trial. One that ``is_late`` may begin at any step, as a joining learner does."""
         description = self.description
         learners = self.config.learners
         plan = CopyPlan(learners=learners, is_trial=True)
         if is_late:  # with another command, its scheduler need not begin as the first copy's did
             plan = replace(description.plan(learners), start=None)
-        devices = device_variables(self.config, description.device_counts, 0)
+        devices = device_variables(self.config, description.device_counts, learner)
         self.trial_protection = protection
-        place = CopyPlace("trial", protection=protection)
+        place = CopyPlace("trial", learner, protection=protection)
         return ScriptProcess(script, place, script_environment(description.threads) | devices, plan)
 
     def keep_start(self, run: Path) -> None:

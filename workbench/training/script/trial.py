@@ -24,7 +24,7 @@ STEPS_MAX = 40
 
 def after_trial(description: ScriptDescription, process: ScriptProcess, config: RunConfig) -> ScriptDescription:
     """Let a copy that has just joined make its trial; return the description with what that has shown."""
-    first_step = _step(process, config, 1)
+    first_step = make_trial_step(process, config, 1)
     if first_step["kind"] == "stopped":
         process.fail(errors.REFUSED, "leaves its loop before its first step; call learner.step before the break")
     report = _report(process, config)
@@ -52,14 +52,19 @@ def after_trial(description: ScriptDescription, process: ScriptProcess, config: 
     )
 
 
-def _step(process: ScriptProcess, config: RunConfig, n: int) -> MessageHead:
+def read_input_digests(process: ScriptProcess) -> dict[str, str]:
+    """Return digests of what may be the batches of a trial's steps; none if the script has said which they are."""
+    return process.ask({"kind": "report"}, limit="startup_limit_s").head.get("inputs", {})
+
+
+def make_trial_step(process: ScriptProcess, config: RunConfig, n: int) -> MessageHead:
     order = step_order(config, process.place.learner, n, n - 1, config.inner.learning_rate * config.inner.lr_scale)
     return process.ask(order, limit="startup_limit_s").head
 
 
 def _report(process: ScriptProcess, config: RunConfig) -> MessageHead:
     for n in range(2, STEPS_MAX + 1):
-        has_stopped = _step(process, config, n)["kind"] == "stopped"
+        has_stopped = make_trial_step(process, config, n)["kind"] == "stopped"
         report = process.ask({"kind": "report"}, limit="startup_limit_s").head
         if None not in report["cadences"]:
             return report

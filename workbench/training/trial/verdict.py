@@ -6,6 +6,7 @@ from typing import Any
 
 import jax
 import numpy as np
+from jax.extend.core import Jaxpr, subjaxprs
 
 from workbench.algorithms.logged.collector import LogCollector
 from workbench.config.registry import line_about
@@ -26,6 +27,8 @@ from workbench.training.trial.split_batches import check_token_count, check_trai
 from workbench.training.trial.subject import TrialFindings, TrialSubject, compile_if_fits, trial_key
 
 Check = Callable[[TrialSubject, TrialFindings], None]
+BERNOULLI = "_bernoulli"
+"""Name of the jitted function behind `jax.random.bernoulli`."""
 
 
 def make_trial(
@@ -148,7 +151,9 @@ def _check_coupled_statistics(subject: TrialSubject, findings: TrialFindings) ->
 
 
 def _check_validation_key(subject: TrialSubject, findings: TrialFindings) -> None:
-    """Note a validation loss that is random. That is meant in a diffusion loss, and a mistake with dropout."""
+    """Refuse a validation loss with a random mask, and note one with other noise, which a diffusion loss means."""
+    if subject.model.declared.random_validation:
+        return
 
     def validate(tensors: Any, batch: Any, key: jax.Array) -> Any:
         (loss, _), _ = subject.apply(tensors, batch, key, False)
@@ -163,8 +168,19 @@ def _check_validation_key(subject: TrialSubject, findings: TrialFindings) -> Non
     tensors = subject.nonzero_tensors
     compiled = compile_if_fits(loss, tensors, batch, trial_key(0))
     losses = [float(compiled(tensors, batch, trial_key(number))) for number in range(3)]
-    if max(losses) > min(losses):
-        findings.notes.append(
-            "its validation loss depends on the random key, as it does with dropout that stays on; unless it draws "
-            "noise on purpose, let the loss take train or deterministic, and pass it on to the module"
-        )
+    if not max(losses) > min(losses):
+        return
+    advice = (
+        "let the loss take train or deterministic, and pass it on to the module; if that is meant, return "
+        "wb.Model(…, random_validation=True)"
+    )
+    if _draws_mask(jax.make_jaxpr(loss)(subject.tensors, batch, trial_key(0)).jaxpr):
+        findings.problems.append(f"its validation loss has dropout or another random mask; {advice}")
+    else:
+        findings.notes.append(f"its validation loss depends on the random key; {advice}")
+
+
+def _draws_mask(jaxpr: Jaxpr) -> bool:
+    """Return whether a function calls `jax.random.bernoulli`, as the dropout layers of all libraries do."""
+    is_called_here = any(equation.params.get("name") == BERNOULLI for equation in jaxpr.eqns)
+    return is_called_here or any(map(_draws_mask, subjaxprs(jaxpr)))

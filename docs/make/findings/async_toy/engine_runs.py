@@ -20,6 +20,7 @@ SETTINGS: dict[str, Any] = {
     "outer": "heavy_ball",
     "outer_momentum": problem.OUTER_MOMENTUM,
     "eval_batches": 1,
+    "data.shared": "validation",
     "inner.learning_rate": problem.PEAK_LR,
     "inner.min_lr_ratio": problem.FINAL_LR / problem.PEAK_LR,
     "inner.warmup_steps": 0,
