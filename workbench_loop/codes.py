@@ -30,6 +30,7 @@ REFUSALS = {
     "several_hosts": "The script spans several machines. The ranks of a learner must hold one model on one machine.",
     "pipeline_stages": "The ranks hold different parts of the model, as in pipeline parallelism.",
     "tensor_parallel": "A tensor is sharded for tensor parallelism.",
+    "unequal_ranks": "The params differ between ranks, and merges would give all of them those of rank 0.",
     "fsdp1": "FSDP1 flattens its tensors; use FSDP2.",
     # The optimiser and its schedule
     "optimizer_type": "`join` did not get the model's optimiser. Or that makes an inner optimiser later, as ZeRO does "
@@ -47,6 +48,8 @@ REFUSALS = {
     "optimiser with another.",
     "scheduler_cadence": "A scheduler is stepped irregularly, so its learning rate at a global step is unknown.",
     # The loop
+    "counts_from_zero": "The script has resumed, but its loop counts from 0 again. Pass `range(done, total)`, or "
+    "`range(0, total)` if you mean that.",
     "step_missing": "A pass of the loop does not call `learner.step`.",
     "step_after_end": "The loop goes on after the run has ended.",
     "second_loop": "The script has a second training loop, or `steps` inside `epochs`. The run has one length.",
@@ -79,13 +82,10 @@ WARNINGS = {
     "rate_beside_scheduler": "The script has a scheduler, and also sets the learning rate manually. Write the whole "
     "schedule as one `LambdaLR`.",
     "unseeded_opt_state": "The opt_state at `join` differs between copies that have read the same files. Seed it.",
-    "counts_from_zero": "The script has resumed, but its loop counts from 0 again. Pass `range(done, total)`, or "
-    "`range(0, total)` if you mean that.",
     "over_not_read": "A loop calls `learner.stop`, and never reads `learner.over`. Write `while not learner.over`.",
     "stopped_in_missed_epoch": "The script stops in an epoch that its learner had missed. Use a longer patience, or "
     "`--until loss=X`.",
     "buffer_not_persistent": "A buffer with `persistent=False` changes. Make it persistent, unless it is a cache.",
-    "unequal_ranks": "The params differ between ranks, and merges give all of them those of rank 0.",
     "sequences_as_tokens": "Under Lightning, the run counts the sequences of a batch in place of its tokens.",
     "reloads_checkpoint": "The code after the loop opens a checkpoint that one learner saved inside it. Skip that if "
     "`learner.over` is true. A read without Python's `open`, as by safetensors, is not detected.",

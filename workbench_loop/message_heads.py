@@ -41,6 +41,7 @@ class OrderKeys(TypedDict, total=False):
     read: Sequence[str]  # names of the params for the reply
     read_before: Sequence[str]  # names of the params to send during the step
     reply_slot: int  # shared memory for them
+    is_new_run: bool  # whether the trial of a report decides if a run may begin
 
 
 class JoinedKeys(TypedDict, total=False):

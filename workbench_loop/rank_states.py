@@ -14,8 +14,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from workbench_loop.carried_state import extract_opt_state
-from workbench_loop.script_warnings import warn
-from workbench_loop.state import FlatState, Leaves, ScriptState, opt_state_refusal
+from workbench_loop.state import FlatState, Leaves, LoopRefusal, ScriptState, opt_state_refusal
 
 if TYPE_CHECKING:
     from workbench_loop.torch_ranks import TorchRanks
@@ -88,18 +87,17 @@ def require_rank_count(description: Any, world_size: int) -> None:
         )
 
 
-def warn_of_unequal_params(ranks: TorchRanks, state: ScriptState) -> None:
-    """Name a trained tensor that differs between the ranks, all of which must call this."""
+def require_equal_params(ranks: TorchRanks, state: ScriptState) -> None:
+    """Refuse a trained tensor that differs between the ranks, all of which must call this."""
     names = sorted(state.listing.shapes.keys() - set(state.listing.statistics))
     digests_by_rank = ranks.all_gather([compute_leaf_digest(state.read_tensor(name)) for name in names])
     for name, *digests in zip(names, *digests_by_rank):
         if len(set(digests)) > 1:
-            warn(
+            raise LoopRefusal(
                 "unequal_ranks",
                 f"the ranks have different values in {name}, but merges and restarts give all of them those of rank 0; "
                 "keep the params equal, as DDP does, or shard them with FSDP2",
             )
-            return
 
 
 def _is_by_rank(description: Any) -> bool:

@@ -37,7 +37,7 @@ from workbench_loop.lost_state import LostStateDetector
 from workbench_loop.message_heads import MessageHead
 from workbench_loop.plan import REVISION, load_plan
 from workbench_loop.progress import LoopProgress
-from workbench_loop.rank_states import gather_states, require_rank_count, select_rank_state, warn_of_unequal_params
+from workbench_loop.rank_states import gather_states, require_equal_params, require_rank_count, select_rank_state
 from workbench_loop.rate_variables import RateVariables
 from workbench_loop.sampling import sub_seed
 from workbench_loop.script_warnings import warn
@@ -496,6 +496,8 @@ class RunSession:
         elif kind == "evaluate":
             self._reply(self._run_evaluation(head["seed"]))
         elif kind == "report":  # the run asks what the trial has shown
+            if head.get("is_new_run"):
+                self._require_sound_trial()
             self._reply(self._describe_trial())
         elif kind == "finish":  # the run is over, and this copy goes on to the code after its loop
             self._local_tensors.require_unchanged()
@@ -540,10 +542,15 @@ class RunSession:
         _add_metrics(head, means)
         return head
 
+    def _require_sound_trial(self) -> None:
+        """Refuse what would make a new run wrong. A run that exists goes on as it began."""
+        if self.start_check.recount_refusal is not None:
+            raise self.start_check.recount_refusal
+        if self._ranks is not None:
+            require_equal_params(self._ranks, self.state)
+
     def _describe_trial(self) -> MessageHead:
         """Return what the steps so far have shown of the script, from which the run makes the plan of its copies."""
-        if self._ranks is not None:
-            warn_of_unequal_params(self._ranks, self.state)
         device, is_deterministic = self.state.describe_device()
         return {
             "kind": "done",

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import math
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -42,11 +43,14 @@ class StartCheck:
         The state with which this copy has joined.
     has_own_state
         False while the copy has the opt_state of a peer or of one of the run's checkpoints.
+    recount_refusal
+        The refusal for a new run, if the trial's script has resumed and counts from 0 again; else None.
     """
 
     def __init__(self, plan: CopyPlan, state: ScriptState, carried: CarriedState, ranks: TorchRanks | None) -> None:
         self._plan = plan
         self.has_own_state = True
+        self.recount_refusal: LoopRefusal | None = None
         description, leaves = state.get_opt_state()
         objects, object_leaves = carried.flatten_objects()
         rank_start = [
@@ -94,7 +98,7 @@ class StartCheck:
         """Check the argument of `Learner.steps` or `Learner.epochs`; ``unit`` is the name of that method.
 
         A count that differs from the first copy's is refused if this copy has read other checkpoint files. The trial
-        warns of a script that has resumed and passes a count, which begins at 0 again. A range is not checked.
+        notes a script that has resumed and passes a count, which begins at 0 again. A range is not checked.
         """
         if isinstance(alone, range):  # it says where the loop begins
             return
@@ -107,11 +111,12 @@ class StartCheck:
         # Some scripts step a new scheduler once before their loop.
         is_resumed = self._has_loaded_opt_state or max(self.own.schedules, default=0) > 1
         if self._plan.is_trial and is_resumed:
+            total = alone if 0 < alone < math.inf else "total"
             source = f" (it has read {format_paths(files)})" if files else ""
-            warn(
+            self.recount_refusal = LoopRefusal(
                 "counts_from_zero",
                 f"the script has resumed{source}, but learner.{unit}({alone}) counts from 0 again; to go on where it "
-                f"stopped, write learner.{unit}(range(done, {alone})), and to begin anew, range(0, {alone})",
+                f"stopped, write learner.{unit}(range(done, {total})), and to begin anew, range(0, {total})",
             )
 
     def _other_start_refusal(self, difference: str) -> LoopRefusal:

@@ -18,8 +18,8 @@ none                                                             ``joined``: the
 ``get_opt_state``                                                ``done``: opt_state
 ``set_opt_state``  opt_state; none for a fresh one               ``done``
 ``evaluate``       ``seed``                                      ``evaluated``: ``loss``, ``measures``
-``report``                                                       ``done``: ``shape``, ``cadences``, ``changed``, and
-                                                                 ``device``, ``deterministic`` after a trial's steps
+``report``         ``is_new_run``                                ``done``: ``shape``, ``cadences``, ``changed``, and
+                                                                 ``device``, ``deterministic``, ``inputs`` of a trial
 ``finish``         ``began_s``                                   ``done``; the script then leaves its loop
 =================  ============================================  =====================================================
 

@@ -414,7 +414,7 @@ def train_runs(small, names):
     published |= {"model.pretrained": "inputs/llama", "data.path": "inputs/documents.jsonl"}
     configs = {name: load(**small).set(method=name) for name in METHODS} | {
         "custom_model": load(**custom, fragmentation="strided", inner={"optimizer": "muon"}),
-        "custom_data": load(**custom, data=parts["ramps"], inner={"accumulation": 2}),
+        "custom_data": load(**custom, data=parts["ramps"], data_shared="validation", inner={"accumulation": 2}),
         "custom_rule": load(**small, merge=parts["halved"], outer="optax(name='muon')", weights="discounted"),
         "moe": load(**{**small, "fragments": 4}, model="moe", inner={"accumulation": 2}),
         "vit": load(**images, model="vit"),

@@ -70,11 +70,17 @@ def test_a_resumed_script_goes_on_as_it_does_alone():
         first_copy("steps 10")
 
 
+def test_a_resumed_script_that_counts_from_0_again_is_refused():
+    save(4)
+    with pytest.raises(ScriptError, match=r"range\(done, 10\)"):
+        first_copy("count 10")
+
+
 def test_the_runs_of_a_seed_share_their_weights_or_the_sweep_names_the_file(caplog):
     starts = SharedStarts()
 
     def check(name, **settings):
-        program = first_copy("count 10", **settings)
+        program = first_copy("steps 10", **settings)
         program.keep_start(Path(name))
         Path(name, RESULT).touch()
         starts.check(program.config, Path(name))

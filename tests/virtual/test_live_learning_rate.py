@@ -76,7 +76,13 @@ def test_a_what_if_from_a_round_refuses_the_value(learning_rate, finished, tmp_p
     assert (refusal.value.code, refusal.value.key) == ("conflict", "inner.learning_rate")
 
 
-def test_an_optimiser_that_ignores_its_argument_refuses_the_value_too(tmp_path):
+def test_an_optimiser_that_ignores_its_argument_is_refused_and_so_is_the_value_in_a_stored_run(tmp_path, monkeypatch):
+    with pytest.raises(wb.ConfigError) as refusal:
+        train(tmp_path, {"inner.optimizer": ignoring})
+    assert refusal.value.key == "inner.optimizer"
+
+    # Earlier releases trained it.
+    monkeypatch.setattr("workbench.training.preflight.checks.check_reads_learning_rate", lambda *_: None)
     run = train(tmp_path, {"inner.optimizer": ignoring})
     with pytest.raises(wb.ConfigError, match=r"inner\.lr_scale") as refusal:
         wb.what_if(run, {"inner.learning_rate": 0.001}, from_round=8, out=tmp_path / "if", trust=True)

@@ -572,6 +572,9 @@ class RunKeywords(WhatIfKeywords, LiveKeywords, total=False):
     """learners whose sequences make up one batch; above 1 for a data-parallel baseline"""
     data_custom: Any
     """custom batches, as FILE.py:NAME: a function (seed, learner, n)"""
+    data_shared: Literal["none", "learners", "validation", "all"] | str
+    """who gets the same data from a data function or a script on purpose: learners, among each other; validation,
+    with training; or all"""
     data_tokenizer: Text
     """hf:OWNER/NAME, a tokenizer.json, or a folder with one; empty: text is read as bytes"""
     data_bos_token: Text
@@ -842,6 +845,7 @@ def collect_run_settings(
     data_image_size: Any = ...,
     data_streams: Any = ...,
     data_custom: Any = ...,
+    data_shared: Any = ...,
     data_tokenizer: Any = ...,
     data_bos_token: Any = ...,
     data_eos_token: Any = ...,

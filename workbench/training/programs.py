@@ -45,7 +45,7 @@ def new_program(
         # The cores of this machine say nothing about learners that run elsewhere.
         threads = _threads_here(config) if learners else config.machine.threads
         script = ScriptProgram.first_copy(
-            with_steps(config), corpus, threads, on_this_host=learners > 0, begins_run=True
+            with_steps(config), corpus, threads, on_this_host=learners > 0, begins_run=True, is_new_run=True
         )
         try:
             check_mixed_layers(config, script.fragmentation)

@@ -166,9 +166,7 @@ def test_a_count_is_named_only_if_a_schedule_reads_it(optimizer, unfollowed):
     assert traits(config_with(optimizer)).unfollowed_counts == unfollowed
 
 
-@pytest.mark.parametrize(
-    ("optimizer", "is_recorded"), [(ignoring, False), (without_argument, False), (kinds.adam, True)]
-)
+@pytest.mark.parametrize(("optimizer", "is_recorded"), [(without_argument, False), (kinds.adam, True)])
 def test_only_a_learning_rate_that_is_used_is_recorded(optimizer, is_recorded):
     learner, _ = learner_of(config_with(optimizer))
     assert ("learning_rate" in learner.step(1, 0).measures) == is_recorded

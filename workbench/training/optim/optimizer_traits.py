@@ -255,6 +255,17 @@ def _params_copies(first_state: Any, first_params: Any, state_nodes: Any) -> lis
     return [leaf for first, leaf in pairs if skip_operations(first, _KEEPING_VALUES) in params]
 
 
+def check_reads_learning_rate(traits: OptimizerTraits, inner: InnerConfig) -> None:
+    """Refuse a function that ignores its learning rate, whose schedule and tuning would change nothing."""
+    if traits.scales_updates and not has_own_learning_rate(inner.optimizer):
+        raise ConfigError(
+            f"{optimizer_name(inner.optimizer)} ignores its argument, so inner.learning_rate and inner.lr_schedule "
+            "would have no effect; use the argument, or remove it",
+            code="conflict",
+            key="inner.optimizer",
+        )
+
+
 def check_combination(traits: OptimizerTraits, inner: InnerConfig) -> None:
     """Raise `ConfigError` if an optimiser reads something that it cannot get under some settings."""
     name = optimizer_name(inner.optimizer)

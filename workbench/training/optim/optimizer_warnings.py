@@ -2,7 +2,7 @@
 
 from workbench.algorithms.statistic_tensors import describe_bypassed_parts
 from workbench.config import RunConfig, flatten
-from workbench.config.inner_optimizers import has_own_learning_rate, optimizer_name
+from workbench.config.inner_optimizers import optimizer_name
 from workbench.models.custom import custom_model
 from workbench.models.refusals import model_name
 from workbench.training.optim.optimizer_traits import FLAT, MODEL, TREE_KEY, OptimizerTraits
@@ -39,12 +39,6 @@ def _warnings_of(config: RunConfig, traits: OptimizerTraits) -> list[str]:
         warnings.append(
             f"gets {forms[traits.chosen_tree]}, where it finds tensors by name that it misses in {forms[other]}; "
             f"{TREE_KEY}={traits.chosen_tree} confirms that"
-        )
-    if traits.scales_updates and not has_own_learning_rate(config.inner.optimizer):
-        warnings.append(
-            "ignores its argument, so inner.learning_rate and inner.lr_schedule have no effect, and tuning them "
-            "changes nothing, while a work policy's value scales its updates by the new value over the first; use "
-            "the argument, or remove it"
         )
     if traits.unfollowed_counts:
         warnings.append(

@@ -23,7 +23,7 @@ from workbench.training.checkpoints.state_layout import DTYPES
 from workbench.training.inner_step.attention import check_kernel
 from workbench.training.inner_step.stages import split_into_stages
 from workbench.training.inner_step.step import get_train_step
-from workbench.training.optim.optimizer_traits import check_combination
+from workbench.training.optim.optimizer_traits import check_combination, check_reads_learning_rate
 from workbench.training.optim.optimizers import traits_of
 from workbench.training.optim.schedules import schedule_of
 from workbench.training.preflight.custom_parts import custom_parts, naming_the_part
@@ -91,6 +91,7 @@ def check_mixed_layers(config: RunConfig, fragmentation: Fragmentation) -> None:
 def _check_step(program: TrainingProgram, batch: Any) -> None:
     schedule_of(program.config.inner, program.horizon)(0)
     traits = traits_of(program.config.model, program.config.inner, program.fragmentation.tensors)
+    check_reads_learning_rate(traits, program.config.inner)
     check_combination(traits, program.config.inner)
     # With the optimiser, wherever that runs; without the mesh, whose devices may be on another machine.
     inner = replace(program.config.inner, payload="params", mesh="")

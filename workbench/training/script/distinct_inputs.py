@@ -10,7 +10,7 @@ from workbench.config.shared_data import LEARNERS, SHARED_KEY, advise_sharing, s
 from workbench.errors import ConfigError
 from workbench.protocol.same_data import DISTINCT_DATA_ADVICE
 from workbench.training.script.program import ScriptProgram
-from workbench.training.script.trial import make_trial_step, read_input_digests
+from workbench.training.script.trial import conclude_trial, make_trial_step
 from workbench_loop.step_inputs import WATCHED_STEPS
 
 
@@ -22,7 +22,7 @@ def check_distinct_inputs(program: ScriptProgram) -> None:
     with closing(program.trial_copy(config.script, False, program.trial_protection, learner=1)) as process:
         for n in range(1, WATCHED_STEPS + 1):
             make_trial_step(process, config, n)
-        digests = read_input_digests(process)
+        digests = conclude_trial(process)
     if names := [name for name, digest in digests.items() if program.input_digests.get(name) == digest]:
         raise ConfigError(
             f"learners 0 and 1 seem to read the same data, since {min(names, key=len)} changes alike in both; "

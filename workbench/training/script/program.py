@@ -60,7 +60,7 @@ from workbench.training.script.start import (
 from workbench.training.script.start_warnings import start_warnings
 from workbench.training.script.startup.workbench_files.seeding import SEED_VARIABLE
 from workbench.training.script.trainer import ScriptTrainer
-from workbench.training.script.trial import after_trial, read_input_digests
+from workbench.training.script.trial import after_trial, conclude_trial
 from workbench.training.trainer import Trainer, ValidationScores
 from workbench_loop.local_tensors import frozen_digest
 from workbench_loop.message_heads import MessageHead
@@ -120,12 +120,13 @@ class ScriptProgram:
         on_this_host: bool = False,
         begins_run: bool = False,
         source: Path | None = None,
+        is_new_run: bool = False,
     ) -> ScriptProgram:
         """Run the script through its trial, and return the program whose start is that copy's tensors at ``join``.
 
         ``on_this_host`` says that all learners share the accelerators here. The program's config has the script's
         length, unless the run has another end. If the copy ``begins_run``, the data that it has prepared are kept. It
-        sees the files with which the copies in ``source`` began.
+        sees the files with which the copies in ``source`` began. Only if it ``is_new_run`` is the trial concluded.
         """
         counts = device_counts(config) if on_this_host else []
         place_copies(config, counts).release()  # a held chip would look like an error of the script
@@ -147,7 +148,8 @@ class ScriptProgram:
                 description = _with_unsound_values(description, process)
                 if description.revision > FIRST_REVISION:
                     description = after_trial(description, process, config)
-                    input_digests.update(read_input_digests(process))
+                    if is_new_run:
+                        input_digests.update(conclude_trial(process))
                 for name in description.tensors:
                     if not np.isfinite(tensors[name]).all():
                         process.fail(errors.REFUSED, f"begins with NaN or infinity in {name}")

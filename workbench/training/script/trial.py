@@ -52,9 +52,9 @@ def after_trial(description: ScriptDescription, process: ScriptProcess, config: 
     )
 
 
-def read_input_digests(process: ScriptProcess) -> dict[str, str]:
-    """Return digests of what may be the batches of a trial's steps; none if the script has said which they are."""
-    return process.ask({"kind": "report"}, limit="startup_limit_s").head.get("inputs", {})
+def conclude_trial(process: ScriptProcess) -> dict[str, str]:
+    """Let a copy refuse a new run; return digests of what may be its batches, unless it has said which they are."""
+    return process.ask({"kind": "report", "is_new_run": True}, limit="startup_limit_s").head.get("inputs", {})
 
 
 def make_trial_step(process: ScriptProcess, config: RunConfig, n: int) -> MessageHead:
