@@ -124,7 +124,7 @@ def test_state_without_a_clear_place_is_refused_and_the_advice_works(tree, aux, 
 
 
 def rows(seed, learner, n):
-    return np.full((2, 3), n + 0.001 + 100 * learner, np.float32)
+    return np.full((2, 3), n + 0.001, np.float32)
 
 
 def next_state(state, batch):

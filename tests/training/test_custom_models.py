@@ -59,7 +59,7 @@ def test_batch_statistics_reach_the_merged_model_and_a_run_with_a_kill_replays()
 
 
 def test_dropout_differs_by_step_and_learner_and_is_off_in_validation():
-    config = config_of("with_linen", data=same_points, data_shared="all", **{"inner.learning_rate": 0.0})
+    config = config_of("with_linen", data=same_points, **{"inner.learning_rate": 0.0})
     first, program = learner_of(config)
     second, _ = learner_of(config, 1)
     losses = [first.step(1, 1).loss, first.step(2, 2).loss, second.step(1, 1).loss]

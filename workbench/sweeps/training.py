@@ -554,7 +554,7 @@ def _trained(order: RunSpec, config: RunConfig) -> SweepRunResult:
     try:
         config, planned_faults = under_conditions(config, order.conditions)
         # Its config has the length that a script gives. `check_run` has made the trial.
-        program = prepare_program(config, has_trial=False, warns_of_statistics=False)
+        program = prepare_program(config, has_trial=False, checks_data=False, warns_of_statistics=False)
         random_faults = faults_of(program.config, order.chaos)
         run = train_program(  # without the warnings about the data, which the sweep has given once
             program,

@@ -12,6 +12,7 @@ from workbench.errors import ConfigError
 from workbench.training.devices.environment import thread_variable
 from workbench.training.devices.process_setup import threads_of
 from workbench.training.preflight.checks import check_mixed_layers, checked_weights
+from workbench.training.preflight.distinct_batches import check_distinct_batches
 from workbench.training.preflight.memory import traced_sizes
 from workbench.training.program import TrainingProgram
 from workbench.training.script.distinct_inputs import check_distinct_inputs
@@ -34,12 +35,17 @@ def open_program(
 
 
 def new_program(
-    config: RunConfig, corpus: Corpus, learners: int, in_one_process: bool = False, has_trial: bool = True
+    config: RunConfig,
+    corpus: Corpus,
+    learners: int,
+    in_one_process: bool = False,
+    has_trial: bool = True,
+    checks_data: bool = True,
 ) -> tuple[Program, list[np.ndarray]]:
     """Return the program of a new run and its initial weights by fragment.
 
-    `ConfigError` if it cannot train, or if so many ``learners`` do not fit this machine. The other arguments are those
-    of `checked_weights`.
+    `ConfigError` if it cannot train, or if so many ``learners`` do not fit this machine. If it ``checks_data``, the
+    learners and validation must have different data. The other arguments are those of `checked_weights`.
     """
     if not steps_in_process(config):
         # The cores of this machine say nothing about learners that run elsewhere.
@@ -49,14 +55,18 @@ def new_program(
         )
         try:
             check_mixed_layers(config, script.fragmentation)
-            check_distinct_inputs(script)
+            if checks_data:
+                check_distinct_inputs(script)
         except ConfigError:
             script.close()
             raise
         return script, script.initial_weights(script.config)
     program = TrainingProgram(config, corpus)
     check_mixed_layers(config, program.fragmentation)
-    return program, checked_weights(program, learners, in_one_process, has_trial)
+    weights = checked_weights(program, learners, in_one_process, has_trial)
+    if checks_data:
+        check_distinct_batches(config, in_one_process)
+    return program, weights
 
 
 def program_sizes(program: Program) -> ModelSizes:

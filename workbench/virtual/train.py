@@ -256,7 +256,11 @@ def train_config(
 
 
 def prepare_program(
-    config: RunConfig, fits_fragments: bool = False, has_trial: bool = True, warns_of_statistics: bool = True
+    config: RunConfig,
+    fits_fragments: bool = False,
+    has_trial: bool = True,
+    checks_data: bool = True,
+    warns_of_statistics: bool = True,
 ) -> Program:
     """Set this process up for a new run, and return its program: the model or script, with its corpus.
 
@@ -268,6 +272,8 @@ def prepare_program(
         Whether to fit a default of ``fragments`` to the model. A sweep has done that in its plan.
     has_trial : bool
         Whether to compare a custom model with a plain loop. A sweep may have done so before.
+    checks_data : bool
+        Whether to check that learners and validation have different data. A sweep does that once for all seeds.
     warns_of_statistics : bool
         Whether to name the parts that statistics bypass. A sweep does that once for all its runs.
 
@@ -293,7 +299,9 @@ def prepare_program(
     config = resolve_pretrained(config)
     corpus = corpus_of(config)
     config = resolve_epochs(resolve(config, corpus))
-    program, _initial_params = new_program(config, corpus, config.learners, in_one_process=True, has_trial=has_trial)
+    program, _initial_params = new_program(
+        config, corpus, config.learners, in_one_process=True, has_trial=has_trial, checks_data=checks_data
+    )
     param_count = sum(program.fragmentation.sizes)
     check_buffer_fits(config.max_staleness, config.learners, param_count)
     check_virtual_time_budget(config, param_count)

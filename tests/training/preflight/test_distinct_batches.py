@@ -1,5 +1,7 @@
 """Data functions that repeat data between learners, or in validation."""
 
+import sys
+
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -11,7 +13,7 @@ from workbench.training.batches.custom_data import CustomLoader
 from workbench.training.preflight.distinct_batches import check_distinct_batches
 
 SHARDS = np.random.default_rng(0).standard_normal((4, 100, 2), np.float32)
-SAMPLER = np.random.default_rng(0)
+CALLS = []
 
 
 def normal(*seed):
@@ -64,7 +66,8 @@ def one_batch_only(seed, learner, n):
 
 
 def next_batch(seed, learner, n):
-    return SAMPLER.random((8, 2))
+    CALLS.append(n)
+    return normal(len(CALLS))
 
 
 def global_generator(seed, learner, n):
@@ -109,22 +112,34 @@ def test_the_streams_of_a_baseline_count_as_learners_and_one_learner_has_only_va
     assert advised_value(without_learner, learners=1) == "validation"
 
 
-def test_a_seeded_generator_is_refused_where_each_process_has_its_own():
+def test_a_position_of_its_own_is_refused_where_each_process_has_its_own():
     assert advised_value(next_batch, in_one_process=True) is None
     assert advised_value(next_batch, in_one_process=False) == "all"
 
 
 def test_the_check_leaves_the_state_of_a_function_and_the_global_generator_alone():
-    config = load(data=next_batch)
+    config = load(model=line, data=next_batch)
     loader = CustomLoader(config)
     batches = [loader.batch(0, 1)]
     check_distinct_batches(config, in_one_process=True)
     batches.append(loader.batch(0, 2))
-    np.testing.assert_array_equal(batches, np.random.default_rng(0).random((2, 8, 2)))
+    np.testing.assert_array_equal(batches, [normal(1), normal(2)])
 
     before = np.random.get_state()
     assert advised_value(global_generator) is None
     np.testing.assert_equal(np.random.get_state(), before)
+
+
+def test_a_loader_in_a_module_of_the_user_is_checked_and_keeps_its_position(tmp_path, monkeypatch):
+    (tmp_path / "shared_loader.py").write_text(
+        "batches = ([position // 4 % 2, position % 4] for position in range(99))"
+    )
+    (tmp_path / "data.py").write_text(
+        "import shared_loader\ndef draw(seed, learner, n): return next(shared_loader.batches)"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    assert advised_value(f"{tmp_path}/data.py:draw", eval_batches=1) == "all"
+    assert next(sys.modules.pop("shared_loader").batches) == [0, 0]
 
 
 def line():
@@ -139,7 +154,7 @@ def test_only_a_new_run_is_refused(tmp_path, monkeypatch):
     assert not (tmp_path / "run").exists()
 
     with monkeypatch.context() as earlier_release:
-        earlier_release.setattr("workbench.training.preflight.checks.check_distinct_batches", lambda *_: None)
+        earlier_release.setattr("workbench.training.programs.check_distinct_batches", lambda *_: None)
         run = wb.train_virtual(out=tmp_path / "run", checkpoint_every=2, **settings)
     assert wb.replay(run).bit_exact
     wb.what_if(run, {"quorum": 2})

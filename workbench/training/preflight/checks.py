@@ -27,7 +27,6 @@ from workbench.training.optim.optimizer_traits import check_combination, check_r
 from workbench.training.optim.optimizers import traits_of
 from workbench.training.optim.schedules import schedule_of
 from workbench.training.preflight.custom_parts import custom_parts, naming_the_part
-from workbench.training.preflight.distinct_batches import check_distinct_batches
 from workbench.training.preflight.memory import check_memory
 from workbench.training.preflight.validation_checks import check_validation_set
 from workbench.training.program import TrainingProgram
@@ -70,7 +69,6 @@ def checked_weights(
         weights = initial_weights(config)
         if config.model.custom or config.model.pretrained or config.data.custom:  # others are finite at any size
             _check_loss(program, weights)
-        check_distinct_batches(config, in_one_process)
         if config.model.custom and has_trial:
             program.trial_note = make_trial(program, weights, first_batch, in_one_process)
     return weights

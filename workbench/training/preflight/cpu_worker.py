@@ -21,15 +21,21 @@ def compute_on_cpu[Answer](function: Callable[[RunConfig], Answer], config: RunC
     """Return the result of a module's function for a configuration; `WorkerDied` if its worker crashes."""
     if device_used() and not holds_accelerator():
         return function(config)
+    return compute_in_worker(function, config, workers)
 
+
+def compute_in_worker[Answer](
+    function: Callable[[RunConfig], Answer], config: RunConfig, workers: WorkerPool
+) -> Answer:
+    """Return what `compute_on_cpu` does, but always from another process."""
     toml = settings_toml(config)
     sources = {digest: source for digest, source in registry.trusted().items() if digest in toml}
     array_folders = registry.folders_with_arrays(sources.values())
-    answer: Answer = workers.run(_compute_in_worker, function, toml, sources, array_folders)
+    answer: Answer = workers.run(_compute_from_toml, function, toml, sources, array_folders)
     return answer
 
 
-def _compute_in_worker[Answer](
+def _compute_from_toml[Answer](
     function: Callable[[RunConfig], Answer], toml: str, trusted_sources: Mapping[str, str], array_folders: Sequence[str]
 ) -> Answer:
     registry.trust(trusted_sources)

@@ -1,10 +1,16 @@
 """The check, before training, that a data function gives other data to each learner and to validation.
 
-It calls a new instance of the function, so the variables of the run's own stay as they are.
+It calls a new instance of the function, so the variables of the run's own stay as they are. Instances share the modules
+that they import, so one that imports a module of the user's is called in a worker.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+import ast
+import site
+import sys
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import closing, suppress
 from functools import partial
+from importlib.machinery import PathFinder
 from typing import Any, NamedTuple
 
 import jax
@@ -14,11 +20,12 @@ from workbench.algorithms.digest import digest
 from workbench.algorithms.logged.collector import LogCollector, separate_call
 from workbench.config import RunConfig
 from workbench.config.custom_code.loading import new_instance
-from workbench.config.registry import function_of, read_part
+from workbench.config.registry import function_of, read_part, trusted
 from workbench.config.shared_data import LEARNERS, SHARED_KEY, VALIDATION_SET, advise_sharing, shares
 from workbench.errors import ConfigError
 from workbench.training.batches.custom_data import VALIDATION
 from workbench.training.batches.token_counts import has_data_function
+from workbench.training.preflight.cpu_worker import compute_in_worker, new_cpu_workers
 from workbench_loop.data_seeds import SharedGenerators
 
 DRAWN_BATCHES = 4
@@ -36,6 +43,13 @@ class BatchDigests(NamedTuple):
     examples: frozenset[int]
 
 
+class BatchRequest(NamedTuple):
+    """The first ``batches`` for one value of the argument ``learner``."""
+
+    learner: int
+    batches: int
+
+
 type DataFunction = Callable[[int, int, int], Any]
 type Streams = Mapping[int, list[BatchDigests]]
 """The first batches by the argument ``learner``."""
@@ -44,7 +58,7 @@ type Streams = Mapping[int, list[BatchDigests]]
 def check_distinct_batches(config: RunConfig, in_one_process: bool) -> None:
     """Refuse a data function that repeats data between learners, or in validation, unless ``data.shared`` says so.
 
-    Learners that are not ``in_one_process`` each have their own copy of a function's variables, such as a generator.
+    Learners that are not ``in_one_process`` each have their own copy of a function's variables, such as an iterator.
     """
     stream_count = config.learners * config.data.streams
     checks_learners = stream_count > 1 and not shares(config, LEARNERS)
@@ -52,8 +66,7 @@ def check_distinct_batches(config: RunConfig, in_one_process: bool) -> None:
     if not has_data_function(config) or not (checks_learners or checks_validation):
         return
 
-    with LogCollector(), SharedGenerators(seed=0).active():  # the caller's log and global generators stay as they are
-        streams, validation = _draw_streams(config, in_one_process, config.eval_batches if checks_validation else 0)
+    streams, validation = _draw_streams(config, in_one_process, config.eval_batches if checks_validation else 0)
     problems = {
         LEARNERS: _describe_equal_learners(streams) if checks_learners else None,
         VALIDATION_SET: _describe_leak(streams, validation),
@@ -65,25 +78,49 @@ def check_distinct_batches(config: RunConfig, in_one_process: bool) -> None:
 
 
 def _draw_streams(config: RunConfig, in_one_process: bool, validation_count: int) -> tuple[Streams, list[BatchDigests]]:
-    """Return the first batches of all learners, and those of validation."""
-    draw = partial(_draw_batches, seed=config.seed)
-    function = _load_function(config)
-    streams = {0: draw(function, learner=0, count=DRAWN_BATCHES)}
-    has_state_per_process = not in_one_process and draw(function, learner=0, count=1) != streams[0][:1]
-
-    for stream in range(1, config.learners * config.data.streams):
-        if has_state_per_process and not stream % config.data.streams:
-            function = _load_function(config)
-        streams[stream] = draw(function, learner=stream, count=DRAWN_BATCHES)
-    if has_state_per_process:
-        function = _load_function(config)
-    return streams, draw(function, learner=VALIDATION, count=validation_count)
+    """Return the first batches of the learners, and those of validation."""
+    training = [BatchRequest(stream, DRAWN_BATCHES) for stream in range(config.learners * config.data.streams)]
+    validating = BatchRequest(VALIDATION, validation_count)
+    *streams, validation, repeated = _draw_apart(config, [*training, validating, BatchRequest(learner=0, batches=1)])
+    has_state = repeated != streams[0][:1]
+    if has_state and not in_one_process:  # each process begins anew, which two learners are enough to show
+        per_learner = config.data.streams
+        streams[per_learner:] = _draw_apart(config, training[per_learner : 2 * per_learner])
+        (validation,) = _draw_apart(config, [validating])
+    return dict(enumerate(streams)), validation
 
 
-def _load_function(config: RunConfig) -> DataFunction:
+def _draw_apart(config: RunConfig, requests: Sequence[BatchRequest]) -> list[list[BatchDigests]]:
+    """Return the batches of a function whose state is that of a new process."""
+    draw = partial(_draw_from_new_instance, requests=requests)
+    if requests and _imports_user_module(trusted().get(read_part(config.data.custom).digest, "")):
+        with closing(new_cpu_workers()) as workers, suppress(ConfigError):  # only this process may have the module
+            return compute_in_worker(draw, config, workers)
+    return draw(config)
+
+
+def _imports_user_module(source: str) -> bool:
+    """Return whether a source imports a module that is no installed library, and so may hold a loader."""
+    names = set()
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.Import):
+            names |= {alias.name for alias in node.names}
+        elif isinstance(node, ast.ImportFrom) and node.module:
+            names.add(node.module)
+    packages = {name.partition(".")[0] for name in names} - sys.stdlib_module_names - {"workbench"}
+    return not all(map(_is_installed, packages))
+
+
+def _is_installed(package: str) -> bool:
+    spec = PathFinder.find_spec(package, [*site.getsitepackages(), site.getusersitepackages()])
+    return spec is not None
+
+
+def _draw_from_new_instance(config: RunConfig, requests: Sequence[BatchRequest]) -> list[list[BatchDigests]]:
     part = read_part(config.data.custom)
-    function = new_instance(part.name, part.digest) if part.digest else function_of("data", part)
-    return partial(function, **part.options)
+    with LogCollector(), SharedGenerators(seed=0).active():  # the caller's log and global generators stay as they are
+        function = new_instance(part.name, part.digest) if part.digest else function_of("data", part)
+        return [_draw_batches(partial(function, **part.options), config.seed, *request) for request in requests]
 
 
 def _draw_batches(function: DataFunction, seed: int, learner: int, count: int) -> list[BatchDigests]:
