@@ -1,4 +1,4 @@
-"""What a script's first steps may have read, if it passes no ``batch=``. Only a copy that makes a trial looks.
+"""The possible inputs of a script that passes no ``batch=``. Only a copy that makes a trial looks for them.
 
 Each array or random generator of the script that changes from one step to the next may be the batch or its source. So
 may the input of a PyTorch model, and the next item of an iterator. One that is equal in two learners shows that they

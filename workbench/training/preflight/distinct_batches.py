@@ -67,13 +67,13 @@ def check_distinct_batches(config: RunConfig, in_one_process: bool) -> None:
         return
 
     streams, validation = _draw_streams(config, in_one_process, config.eval_batches if checks_validation else 0)
-    problems = {
+    verdicts = {
         LEARNERS: _describe_equal_learners(streams) if checks_learners else None,
         VALIDATION_SET: _describe_leak(streams, validation),
     }
-    if found := {readers: problem for readers, problem in problems.items() if problem}:
+    if problems := {readers: problem for readers, problem in verdicts.items() if problem}:
         name = read_part(config.data.custom).name
-        line = f"{name}: {'. Also, '.join(found.values())}; {advise_sharing(config, *found)}"
+        line = f"{name}: {'. Also, '.join(problems.values())}; {advise_sharing(config, *problems)}"
         raise ConfigError(line, code="conflict", key=SHARED_KEY)
 
 
