@@ -41,6 +41,7 @@ class OrderKeys(TypedDict, total=False):
     read: Sequence[str]  # names of the params for the reply
     read_before: Sequence[str]  # names of the params to send during the step
     reply_slot: int  # shared memory for them
+    is_new_run: bool  # whether the trial of a report decides if a run may begin
 
 
 class JoinedKeys(TypedDict, total=False):
@@ -78,6 +79,7 @@ class ReplyKeys(TypedDict, total=False):
     loop: dict[str, int]  # fields of `plan.LoopStart`, from the third revision on
     cadences: list[int | None]
     changed: list[str]  # local tensors that the steps have changed
+    inputs: dict[str, str]  # digests of what may be the batch, by its expression in the script
     sets_rates: bool
     is_recurrent: bool
     follows_run: bool  # whether the loop can end with the run

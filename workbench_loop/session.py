@@ -37,7 +37,7 @@ from workbench_loop.lost_state import LostStateDetector
 from workbench_loop.message_heads import MessageHead
 from workbench_loop.plan import REVISION, load_plan
 from workbench_loop.progress import LoopProgress
-from workbench_loop.rank_states import gather_states, require_rank_count, select_rank_state, warn_of_unequal_params
+from workbench_loop.rank_states import gather_states, require_equal_params, require_rank_count, select_rank_state
 from workbench_loop.rate_variables import RateVariables
 from workbench_loop.sampling import sub_seed
 from workbench_loop.script_warnings import warn
@@ -53,6 +53,7 @@ from workbench_loop.state import (
     split_rows,
     unpack_opt_state,
 )
+from workbench_loop.step_inputs import StepInputs
 from workbench_loop.trackers import announce_trackers, finish_outputs
 
 logger = logging.getLogger(__name__)
@@ -102,7 +103,7 @@ class RunSession:
         Whether the run has ended, and the model has the final weights.
     catch_up_backup
         The state to go back to, while the script makes its step of a missed epoch; else None.
-    state, carried, data_seeds, start_check
+    state, carried, data_seeds, start_check, inputs
         The parts that `introduce_script` sets.
     """
 
@@ -182,6 +183,7 @@ class RunSession:
         self._rates = RateVariables(sources if plan.is_trial or plan.sets_rates else {})
         self.carried = CarriedState(state, self.progress, self._rates, carry)
         self.start_check = StartCheck(plan, state, self.carried, self._ranks)
+        self.inputs = StepInputs(sources, state)
 
         # Objects that a restart does not lose: those of `carry=`, and a model and optimiser that change in place.
         travelling = list(carry)
@@ -324,6 +326,9 @@ class RunSession:
         head: MessageHead = {"kind": "stepped", "loss": loss, "tokens": tokens}
         _add_metrics(head, metrics)
         head["batch_digest"] = self._compute_batch_digest(batch)
+        if self.plan.is_trial:
+            self.inputs.is_known |= head["batch_digest"] is not None
+            self.inputs.end_step()
 
         if not progress.steps_made:
             self.carried.require_loaders_read_through_batches()
@@ -491,6 +496,8 @@ class RunSession:
         elif kind == "evaluate":
             self._reply(self._run_evaluation(head["seed"]))
         elif kind == "report":  # the run asks what the trial has shown
+            if head.get("is_new_run"):
+                self._require_sound_trial()
             self._reply(self._describe_trial())
         elif kind == "finish":  # the run is over, and this copy goes on to the code after its loop
             self._local_tensors.require_unchanged()
@@ -535,10 +542,15 @@ class RunSession:
         _add_metrics(head, means)
         return head
 
+    def _require_sound_trial(self) -> None:
+        """Refuse what would make a new run wrong. A run that exists goes on as it began."""
+        if self.start_check.recount_refusal is not None:
+            raise self.start_check.recount_refusal
+        if self._ranks is not None:
+            require_equal_params(self._ranks, self.state)
+
     def _describe_trial(self) -> MessageHead:
         """Return what the steps so far have shown of the script, from which the run makes the plan of its copies."""
-        if self._ranks is not None:
-            warn_of_unequal_params(self._ranks, self.state)
         device, is_deterministic = self.state.describe_device()
         return {
             "kind": "done",
@@ -551,6 +563,7 @@ class RunSession:
             "loop": asdict(self.progress.loop),
             "follows_run": self._can_loop_end_with_run(),
             "changed": self._local_tensors.find_changed(),
+            "inputs": self.inputs.compute_digests(),
         }
 
     def _can_loop_end_with_run(self) -> bool:

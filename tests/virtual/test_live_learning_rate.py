@@ -38,7 +38,7 @@ def ignoring(learning_rate):
 
 
 def train(folder, settings):
-    return wb.train_virtual(SETTINGS | settings, folder / "run", model=slope, data=zeros)
+    return wb.train_virtual(SETTINGS | settings, folder / "run", model=slope, data=zeros, data_shared="all")
 
 
 def first_and_last_rate(tape):
@@ -76,7 +76,13 @@ def test_a_what_if_from_a_round_refuses_the_value(learning_rate, finished, tmp_p
     assert (refusal.value.code, refusal.value.key) == ("conflict", "inner.learning_rate")
 
 
-def test_an_optimiser_that_ignores_its_argument_refuses_the_value_too(tmp_path):
+def test_an_optimiser_that_ignores_its_argument_is_refused_and_so_is_the_value_in_a_stored_run(tmp_path, monkeypatch):
+    with pytest.raises(wb.ConfigError) as refusal:
+        train(tmp_path, {"inner.optimizer": ignoring})
+    assert refusal.value.key == "inner.optimizer"
+
+    # Earlier releases trained it.
+    monkeypatch.setattr("workbench.training.preflight.checks.check_reads_learning_rate", lambda *_: None)
     run = train(tmp_path, {"inner.optimizer": ignoring})
     with pytest.raises(wb.ConfigError, match=r"inner\.lr_scale") as refusal:
         wb.what_if(run, {"inner.learning_rate": 0.001}, from_round=8, out=tmp_path / "if", trust=True)
@@ -160,7 +166,14 @@ def test_a_script_refuses_a_factor_that_looks_like_a_learning_rate():
 
 @pytest.mark.usefixtures("real_processes")
 def test_a_running_run_and_its_resume_refuse_the_value_and_take_the_factor(tmp_path, capsys):
-    settings = FINISHED | {"model": slope, "data": zeros, "fragments": 1, "sync_interval": 8, "eval_every": 0}
+    settings = FINISHED | {
+        "model": slope,
+        "data": zeros,
+        "data.shared": "all",
+        "fragments": 1,
+        "sync_interval": 8,
+        "eval_every": 0,
+    }
     with wb.launch(tiny(1), tmp_path / "run", **settings) as run:
         until(lambda: run.status()["merges"] >= 1, "the first merge")
         with pytest.raises(wb.ConfigError, match=r"inner\.lr_scale") as refusal:

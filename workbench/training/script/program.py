@@ -60,7 +60,7 @@ from workbench.training.script.start import (
 from workbench.training.script.start_warnings import start_warnings
 from workbench.training.script.startup.workbench_files.seeding import SEED_VARIABLE
 from workbench.training.script.trainer import ScriptTrainer
-from workbench.training.script.trial import after_trial
+from workbench.training.script.trial import after_trial, conclude_trial
 from workbench.training.trainer import Trainer, ValidationScores
 from workbench_loop.local_tensors import frozen_digest
 from workbench_loop.message_heads import MessageHead
@@ -104,6 +104,7 @@ class ScriptProgram:
         self.fragmentation = self.description.cut(config.fragments, config.fragmentation)
         self.evaluates = self.description.evaluates
         self._params: dict[str, np.ndarray] = {}  # initial weights that no folder holds yet
+        self.input_digests: dict[str, str] = {}  # of the first copy of a new run
         self._processes: weakref.WeakSet[ScriptProcess] = weakref.WeakSet()
         self._evaluator: ScriptProcess | None = None
         self._placement: Placement | None = None
@@ -119,18 +120,20 @@ class ScriptProgram:
         on_this_host: bool = False,
         begins_run: bool = False,
         source: Path | None = None,
+        is_new_run: bool = False,
     ) -> ScriptProgram:
         """Run the script through its trial, and return the program whose start is that copy's tensors at ``join``.
 
         ``on_this_host`` says that all learners share the accelerators here. The program's config has the script's
         length, unless the run has another end. If the copy ``begins_run``, the data that it has prepared are kept. It
-        sees the files with which the copies in ``source`` began.
+        sees the files with which the copies in ``source`` began. Only if it ``is_new_run`` is the trial concluded.
         """
         counts = device_counts(config) if on_this_host else []
         place_copies(config, counts).release()  # a held chip would look like an error of the script
         environment = script_environment(threads) | device_variables(config, counts, learner)
         environment[SEED_VARIABLE] = str(config.seed)
         plan = CopyPlan(learners=config.learners, is_trial=True)
+        input_digests: dict[str, str] = {}
 
         def trial(protection: FileProtection) -> tuple[ScriptDescription, dict[str, np.ndarray], FileProtection]:
             place = CopyPlace("first copy", learner, source=source, protection=protection)
@@ -145,6 +148,8 @@ class ScriptProgram:
                 description = _with_unsound_values(description, process)
                 if description.revision > FIRST_REVISION:
                     description = after_trial(description, process, config)
+                    if is_new_run:
+                        input_digests.update(conclude_trial(process))
                 for name in description.tensors:
                     if not np.isfinite(tensors[name]).all():
                         process.fail(errors.REFUSED, f"begins with NaN or infinity in {name}")
@@ -162,6 +167,7 @@ class ScriptProgram:
         )
         program = cls(config, corpus, description=description)
         program.trial_protection = protection
+        program.input_digests = input_digests
         program._params = {name: tensors[name].astype(np.float32, copy=False) for name in description.tensors}
         program.frozen = {name: tensors[name] for name in description.local}
         return program
@@ -194,16 +200,18 @@ class ScriptProgram:
         validation_set = ValidationSet(f"{digest(identity):016x}", 0, 0, 0)
         return {"script": script, "yardstick": validation_set._asdict() if self.evaluates else None}
 
-    def trial_copy(self, script: ScriptConfig, is_late: bool, protection: FileProtection) -> ScriptProcess:
+    def trial_copy(
+        self, script: ScriptConfig, is_late: bool, protection: FileProtection, learner: int = 0
+    ) -> ScriptProcess:
         """Return a copy for a further trial. One that ``is_late`` may begin at any step, as a joining learner does."""
         description = self.description
         learners = self.config.learners
         plan = CopyPlan(learners=learners, is_trial=True)
         if is_late:  # with another command, its scheduler need not begin as the first copy's did
             plan = replace(description.plan(learners), start=None)
-        devices = device_variables(self.config, description.device_counts, 0)
+        devices = device_variables(self.config, description.device_counts, learner)
         self.trial_protection = protection
-        place = CopyPlace("trial", protection=protection)
+        place = CopyPlace("trial", learner, protection=protection)
         return ScriptProcess(script, place, script_environment(description.threads) | devices, plan)
 
     def keep_start(self, run: Path) -> None:
