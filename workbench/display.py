@@ -50,14 +50,6 @@ def incident_notes(tape: Any) -> list[str]:
     return [f"{label}: {line}" if label else line for label, line in label_surprises(unexpected_incidents(tape))]
 
 
-def unread_data_notes(tape: Any) -> list[str]:
-    """Return a warning if a run has left much of its training set unread, although its budget sufficed."""
-    from workbench.analysis.epochs import find_unread_data
-    from workbench.views.incident_text import describe_unread_data
-
-    return [f"{label}: {line}" for label, line in describe_unread_data(find_unread_data(tape))]
-
-
 @_pointing_to_doctor()
 def timeline(tape: Any, start_s: float | None = None, end_s: float | None = None, **options: Any) -> Any:
     """Return the timeline of a tape as an output that needs no kernel."""

@@ -1,28 +1,24 @@
 """Passes of a run over its training set, and the shares of it that they missed and repeated."""
 
 from functools import partial
-from typing import NamedTuple, TypedDict
+from typing import NamedTuple
 
 import numpy as np
 import xarray as xr
 
+from workbench.algorithms.sequence_ranges import as_ranges
 from workbench.analysis.metrics.ledger import ledger_of
 from workbench.analysis.tables import Tables, TableSource, tables_of
 from workbench.config import RunConfig
 from workbench.config.layouts import get_batch_size
-from workbench.config.length import RunLength
-from workbench.config.length.conversions import joint_sequences
+from workbench.config.length.epochs import deals_sequences
 from workbench.datasets.coverage import count_reads
 from workbench.datasets.prepare import count_shard_sequences, epoch_tokens
-from workbench.datasets.sampling import EpochSampler, ReadSpans, split_evenly
+from workbench.datasets.sampling import EpochSampler, ReadSpans, spans_of, split_evenly
 from workbench.protocol.records import Kind
 from workbench.tape.ledger.incremental import pairs
 from workbench.utils.array_type import Array
 
-MISSED_SHARE_MIN = 0.05
-"""Share of the training set from which it is worth a warning that a run had the steps to read it, but did not."""
-LAG_STEPS = 2
-"""Steps by which healthy learners may be apart at the end. In a small training set they exceed that share."""
 STEP_COLUMNS = ("learner", "n", "batch", "accumulation")
 """Columns of /steps that decide which sequences a step has read."""
 
@@ -39,13 +35,6 @@ class DataCoverage(NamedTuple):
     repeated_share: float
     size: int
     reads: int
-
-
-class UnreadData(TypedDict):
-    """A training set of which a run has left much unread, although its budget would have sufficed to read more."""
-
-    unread_share: float
-    repeated_share: float
 
 
 def epochs(source: TableSource) -> float | None:
@@ -92,21 +81,6 @@ def report_coverage(source: TableSource) -> dict[str, float | None]:
     return {"unread_share": coverage.unread_share, "repeated_share": coverage.repeated_share}
 
 
-def find_unread_data(source: TableSource) -> UnreadData | None:
-    """Return the shares of a run with a budget of epochs or tokens, if they are worth a warning."""
-    config = tables_of(source).config
-    if not RunLength.of(config).tokens:  # a run stores its epochs as tokens
-        return None
-    coverage = measure_coverage(source)
-    if coverage is None:
-        return None
-    out_of_reach = max(0, coverage.size - coverage.reads)
-    missed = coverage.unread_share * coverage.size - out_of_reach
-    if missed < MISSED_SHARE_MIN * coverage.size or missed <= LAG_STEPS * joint_sequences(config):
-        return None
-    return {"unread_share": coverage.unread_share, "repeated_share": coverage.repeated_share}
-
-
 def measure_coverage(source: TableSource) -> DataCoverage | None:
     """Return what a run has read of its training set, from the steps on its tape.
 
@@ -135,7 +109,10 @@ def _measure_coverage(tape: xr.DataTree) -> DataCoverage | None:
     if num_examples:  # their micro-batches keep one size, whatever a step was told
         steps["batch"] = _list_configured_rows(config, steps["learner"])
     sampler = EpochSampler(config)
-    spans_by_shard = _collect_spans(config, sampler, steps, shard_sizes)
+    if deals_sequences(config):
+        spans_by_shard = [_collect_dealt_spans(tables, sampler, is_kept, shard_sizes[0])]
+    else:
+        spans_by_shard = _collect_spans(config, sampler, steps, shard_sizes)
     counts = [
         count_reads(spans, size, partial(sampler.sequence_at, shard, size))
         for shard, (spans, size) in enumerate(zip(spans_by_shard, shard_sizes, strict=True))
@@ -160,6 +137,14 @@ def _find_kept_steps(tables: Tables) -> Array:
             last_steps[learner] = step
         is_kept &= (steps["event"] > rollback.event) | (steps["n"] <= last_steps[steps["learner"]])
     return is_kept
+
+
+def _collect_dealt_spans(tables: Tables, sampler: EpochSampler, is_kept: Array, size: int) -> ReadSpans:
+    """Return the positions that the kept steps (step,) of a budget of epochs have recorded."""
+    details = tables.details_of(Kind.STEP_ENDED)
+    events = np.asarray(tables["steps"]["event"])[is_kept]
+    step_ranges = (as_ranges(details[event]["sequences"]) for event in events.tolist())
+    return ReadSpans.join(spans_of(sampler.dealt_positions(ranges, size), size) for ranges in step_ranges)
 
 
 def _collect_spans(

@@ -2,7 +2,6 @@
 
 from typing import Any, TypedDict
 
-from workbench.analysis.epochs import UnreadData
 from workbench.analysis.metrics import incident_rows
 from workbench.analysis.metrics.exchanges import ExchangesReport
 from workbench.analysis.metrics.failures import RunFailures
@@ -54,7 +53,6 @@ class RunIncidents(UnexpectedIncidents):
     recoveries: list[incident_rows.RecoveredState]
     snapshots: incident_rows.CheckpointsTaken
     resumes: list[incident_rows.ResumedRun]
-    unread_data: UnreadData | None
 
 
 class SurprisesReport(TypedDict):

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, cast
 import numpy as np
 import xarray as xr
 
-from workbench.analysis.epochs import epochs, find_unread_data, report_coverage
+from workbench.analysis.epochs import epochs, report_coverage
 from workbench.analysis.metrics import (
     exchanges,
     goodput,
@@ -134,7 +134,6 @@ def _collect_incidents(source: TableSource, clock: str, failures: RunFailures) -
         "directions": cancelled(tables),
         "refused": incidents.refused(tables),
         "quarantines": incidents.quarantines(tables),
-        "unread_data": find_unread_data(source),
         "recoveries": incidents.recoveries(tables),
         "snapshots": incidents.checkpoints_taken(tables),
         "resumes": incidents.resumes(tables),

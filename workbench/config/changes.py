@@ -22,6 +22,7 @@ from workbench.config.derived import complete_changes
 from workbench.config.given_keys import TOKENS, given_keys, infer_given_keys
 from workbench.config.keys import COMMAND, GROUPS, METHOD, SETTINGS, flatten, resolve_options, slot_of, with_options
 from workbench.config.length import BUDGET_KEYS, NO_LIMIT
+from workbench.config.length.epochs import SEQUENCES, outdates_sequences
 from workbench.config.methods import (
     METHODS,
     apply_changes,
@@ -103,6 +104,8 @@ class ConfigDraft(NamedTuple):
         completed = complete_changes({**derived, **changes}, self.values, self.given_keys)
         if completed.get("until.epochs") and TOKENS not in given:
             completed[TOKENS] = 0  # they may stand for the epochs of a stored run
+        if outdates_sequences(self.values, completed):
+            completed[SEQUENCES] = 0
 
         values, method = apply_changes(self.values, self.method, completed)
         values = with_options(values, values.__getitem__)

@@ -10,6 +10,7 @@ from workbench.config.constructors import record_given_keys
 from workbench.config.defaults import following_defaults, preset_defaults
 from workbench.config.derived import trainer_defaults
 from workbench.config.keys import SETTINGS, flatten
+from workbench.config.length.epochs import SEQUENCES
 from workbench.config.methods import current_method, without_method
 from workbench.config.methods.data_parallel import DATA_PARALLEL
 from workbench.config.schema import RunConfig
@@ -36,7 +37,7 @@ def infer_given_keys(values: Mapping[str, Any], stored_method: ChosenMethod | No
     defaults = preset_defaults(values["preset"]) | trainer_defaults(values) | following_defaults(values)
 
     keys = {key for key in SETTINGS if user_values[key] != defaults[key]}
-    keys.discard(TOKENS)  # a run stores its epochs as tokens
+    keys -= {TOKENS, SEQUENCES}  # a run stores its epochs as these
     if method.name == DATA_PARALLEL:
         keys.discard("sync_interval")
     if method.fixed_period:

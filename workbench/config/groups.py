@@ -262,7 +262,7 @@ class DataConfig:
     sampling: str = setting(
         "auto",
         "shuffle: without replacement, disjoint between learners; random: with replacement; auto: shuffle for "
-        "data.path, random for built-in data",
+        "data.path or until.epochs, else random",
         choices=("auto", "shuffle", "random"),
         earlier=Earlier(value="random", beside="data.holdout_every", only_with=CUSTOM_DATA),
     )
@@ -487,7 +487,19 @@ class UntilConfig:
         acts_with=EVALUATED,
         in_baseline=False,
     )
-    epochs: float = setting(0.0, "passes over the training set; a run stores them as until.tokens; 0: no limit", 0, 1e6)
+    epochs: float = setting(
+        0.0, "passes over the training set; a run stores them as until.tokens and until.sequences; 0: no limit", 0, 1e6
+    )
+    sequences: int = setting(
+        0,
+        "sequences or examples in the epochs for which until.tokens stands; it is filled in",
+        0,
+        10**15,
+        acts_with=("until.tokens",),
+        in_baseline=False,
+        written_if_set=True,
+        unclaimed="0",
+    )
 
 
 @accept_stored_names("virtual")

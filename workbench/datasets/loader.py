@@ -2,11 +2,12 @@
 
 import numpy as np
 
+from workbench.algorithms.sequence_ranges import Ranges, split_ranges
 from workbench.config import RunConfig
 from workbench.config.layouts import get_batch_size
 from workbench.datasets.batches import check_text, draw_batches, heldout, tokenizes_in_step, tokens_of, window_context
 from workbench.datasets.corpus import Corpus
-from workbench.datasets.sampling import EpochSampler, FreshData, data_seed, split_evenly
+from workbench.datasets.sampling import EpochSampler, FreshData, data_seed, fresh_at, split_evenly
 
 BLOCK_TOKENS = 4096
 """Tokens that are drawn together for the next steps of a stream: a tiny batch alone costs several times as much."""
@@ -30,18 +31,21 @@ class DataLoader:
         sequences: int | None = None,
         accumulation: int | None = None,
         fresh_data: FreshData | None = None,
+        dealt: Ranges = (),
     ) -> np.ndarray:
         """Return the batch of a learner's own step ``n``, of the configured size unless another is given.
 
         The shape is (sequences, context + 1), or (accumulation, sequences, context + 1) with several micro-batches.
+        Under a budget of epochs, it holds the first of the ``dealt`` sequences.
         """
         inner = self._config.inner
         streams = self._config.data.streams
         sequences = sequences or get_batch_size(self._config, learner)
+        accumulation = accumulation or inner.gradient_accumulation_steps
+        if dealt:
+            return self._encoded(self._read_dealt(dealt, sequences, accumulation, fresh_at(fresh_data, learner, n)))
         parts = [
-            self._draw(
-                learner * streams + stream, n, rows, accumulation or inner.gradient_accumulation_steps, fresh_data
-            )
+            self._draw(learner * streams + stream, n, rows, accumulation, fresh_data)
             for stream, rows in enumerate(split_evenly(sequences, streams))
             if rows
         ]
@@ -51,6 +55,14 @@ class DataLoader:
         """Return the validation set, (eval_batches, eval_batch, context + 1)."""
         config = self._config
         return self._encoded(heldout(self._corpus, config.eval_batches, config.eval_batch, self._context))
+
+    def _read_dealt(self, dealt: Ranges, rows: int, accumulation: int, fresh_data: FreshData | None) -> np.ndarray:
+        source = self._corpus.train
+        stride = source.stride(self._context)
+        size = -(-source.choices(self._context) // stride)
+        ranges, _ = split_ranges(dealt, accumulation * rows)  # a fault may have shrunk the batch
+        windows = source.windows(self._sampler.dealt_indices(ranges, size, fresh_data) * stride, self._context + 1)
+        return windows if accumulation == 1 else windows.reshape(accumulation, rows, -1)
 
     def _draw(self, stream: int, n: int, rows: int, accumulation: int, fresh_data: FreshData | None) -> np.ndarray:
         config = self._config

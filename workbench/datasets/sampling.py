@@ -3,9 +3,11 @@
 An epoch is a pseudo-random permutation of the non-overlapping sequences of the training set. Step n of all learners
 takes the n-th slice of it, in which each data stream has its part: its planned batch.
 
-No learner knows what the others have read. So rows outside the plan (of an added learner, or of a batch that has grown)
-come from further cursors on the same permutation. These start at 1/2, 1/4, 3/4, 1/8, … of the epoch and move at the
-speed of the first, so nothing repeats until one reaches the start of another.
+Under a budget of epochs, the syncer moves sequences between these parts, and names those of each step.
+
+In other runs no learner knows what the others have read. So rows outside the plan (of an added learner, or of a batch
+that has grown) come from further cursors on the same permutation. These start at 1/2, 1/4, 3/4, 1/8, … of the epoch and
+move at the speed of the first, so nothing repeats until one reaches the start of another.
 
 With up to twice the batch size, nothing repeats for half of an epoch's steps. With three times the size this holds for
 a quarter, with four times for an eighth, and with up to twice the learners for a quarter. With ``data.shards=file``, an
@@ -15,7 +17,7 @@ added learner with the number m gets the files of learner m mod M, in another or
 import math
 import struct
 from collections.abc import Iterable, Iterator, Mapping
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -23,8 +25,10 @@ import xxhash
 
 from workbench.algorithms.batch_shares import dealt, share_at
 from workbench.algorithms.rng import sub_seed
+from workbench.algorithms.sequence_ranges import Ranges
 from workbench.config import RunConfig
 from workbench.config.layouts import get_batch_size
+from workbench.config.length.conversions import joint_micro_batches
 
 FEISTEL_ROUNDS = 6
 _pack = struct.Struct("<3Q").pack
@@ -66,6 +70,11 @@ class FreshData(NamedTuple):
         return self.first_steps.get(learner, 1)
 
 
+def fresh_at(fresh_data: FreshData | None, learner: int, n: int) -> FreshData | None:
+    """Return ``fresh_data`` if it applies to a learner's local step ``n``."""
+    return fresh_data if fresh_data is not None and n >= fresh_data.first_step(learner) else None
+
+
 def data_seed(config: RunConfig, fresh_data: FreshData | None, learner: int, n: int) -> int:
     """Return the seed of a learner's batch and dropout at local step ``n``."""
     return fresh_data.seed if fresh_data is not None and n >= fresh_data.first_step(learner) else config.seed
@@ -88,10 +97,7 @@ class EpochSampler:
     """Indices of sequences for each data stream, of which a learner has ``data.streams``."""
 
     def __init__(self, config: RunConfig) -> None:
-        inner = config.inner
-        self._micro_batches = (
-            config.global_batch // inner.batch_size or config.learners * inner.gradient_accumulation_steps
-        )
+        self._micro_batches = joint_micro_batches(config)
         self._learners = config.learners
         self._streams = config.data.streams
         self._rows = [  # of a micro-batch, by learner and stream
@@ -132,6 +138,44 @@ class EpochSampler:
                 lengths = np.minimum(phase_rows - excess * planned, planned)
                 spans = _split_at_epochs(firsts[lengths > 0], lengths[lengths > 0], size)
                 yield _rotate_spans(spans, _cursor_start(cohort, excess, size), size)
+
+    def dealt_indices(self, ranges: Ranges, size: int, fresh_data: FreshData | None = None) -> np.ndarray:
+        """Return the sequences, int64 (sequence,), in some ranges of the parts of a budget of epochs."""
+        positions = self.dealt_positions(ranges, size, fresh_data).tolist()
+        return np.array([self.sequence_at(0, size, *divmod(position, size)) for position in positions], np.int64)
+
+    def dealt_positions(self, ranges: Ranges, size: int, fresh_data: FreshData | None = None) -> np.ndarray:
+        """Return the positions of `dealt_indices`, counted through all epochs, int64 (sequence,)."""
+        turn_rows = sum(map(len, self._turn_positions))
+        positions = []
+        for part, start, stop in ranges:
+            turn_positions = self._turn_positions[part]
+            turns, places = np.divmod(np.arange(start, stop), len(turn_positions))
+            if fresh_data is not None:
+                turns = np.array([self._reshuffle_turn(part, turn, size, fresh_data) for turn in turns.tolist()])
+            positions.append(turns * turn_rows + turn_positions[places])
+        return np.concatenate(positions)
+
+    def _reshuffle_turn(self, part: int, turn: int, size: int, fresh_data: FreshData) -> int:
+        first_step = turn * self._turn_steps + 1
+        stream = part * self._streams
+        step = self.reshuffled_step(stream, first_step, size, fresh_data.first_step(part), fresh_data.seed)
+        return (step - 1) // self._turn_steps
+
+    @cached_property
+    def _turn_positions(self) -> list[np.ndarray]:
+        """For each learner, the positions of its planned rows in the first turn, in the order of its batches."""
+        batches: list[list[np.ndarray]] = [[] for _ in self._rows]
+        position = 0
+        for step in range(self._turn_steps):
+            for learner, stream_rows in enumerate(self._rows):
+                share = share_at(self._micro_batches, self._learners, learner, step)
+                streams = []
+                for rows in stream_rows:
+                    streams.append(position + np.arange(share * rows).reshape(share, rows))
+                    position += share * rows
+                batches[learner].append(np.concatenate(streams, axis=1).ravel())
+        return [np.concatenate(learner_batches) for learner_batches in batches]
 
     def shard_of(self, stream: int) -> int:
         """Return the number of the part of the training set that a stream reads; without file shards all read one."""
@@ -176,6 +220,12 @@ class EpochSampler:
         for share, learner_rows in zip(shares, self._rows, strict=True):
             plan += [max(1, share * stream_rows) for stream_rows in learner_rows]
         return plan
+
+
+def spans_of(positions: np.ndarray, size: int) -> ReadSpans:
+    """Return positions that are counted through all epochs, int64 (position,), as spans."""
+    starts = np.flatnonzero(np.diff(positions, prepend=positions[0]) != 1)
+    return _split_at_epochs(positions[starts], np.diff(starts, append=len(positions)), size)
 
 
 def _split_at_epochs(firsts: np.ndarray, lengths: np.ndarray, size: int) -> ReadSpans:

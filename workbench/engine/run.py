@@ -16,7 +16,6 @@ from workbench.config.arguments import join_changes
 from workbench.config.completion import offer_keywords_of
 from workbench.config.keys import flatten, resolve_options
 from workbench.config.keywords import LiveKeywords, collect_live_settings
-from workbench.config.length import RunLength
 from workbench.config.toml_text import from_toml
 from workbench.config.typed_settings import read_settings
 from workbench.engine import control
@@ -24,7 +23,7 @@ from workbench.engine.control_messages import ControlAnswer, ControlRequest
 from workbench.engine.fault_actions import FaultActions, ProcessTarget, number_of
 from workbench.engine.part_warnings import variable_warnings
 from workbench.engine.processes import child
-from workbench.engine.run_files import CONTROL_FILE, read_config, save
+from workbench.engine.run_files import CONTROL_FILE, save
 from workbench.errors import NO_SYNCER, ConfigError, TapeError
 from workbench.health.failure_warnings import FailureWarner
 from workbench.health.text import describe_short_start
@@ -116,7 +115,6 @@ class Run(FaultActions, ShortListing):
         self._printed_model_note = ""
         self._printed_refusals: set[str] = set()
         self._has_warned_of_script = False
-        self._has_checked_epochs = False
         self._has_warned_of_start = False
         self._failure_warner = FailureWarner()
         self._has_checked_failures = False
@@ -421,7 +419,6 @@ class Run(FaultActions, ShortListing):
             time.sleep(POLL_EVERY_S)
         self._reap()
         self._warn_of_script()
-        self._warn_of_unread_data()
         self._warn_of_refusals(variable_warnings(self.path))
         log_notes(logger, [read_checkpoint_failure(self.path)], logging.WARNING)
         code, line = self.outcome()
@@ -456,14 +453,6 @@ class Run(FaultActions, ShortListing):
             self._has_warned_of_script = True
             for line in final_warnings(self.path, self.tape) + other_script_warnings(self.tape):
                 logger.warning("%s", line)
-
-    def _warn_of_unread_data(self) -> None:
-        """Log, once, if a run with a budget of epochs or tokens has left much of its training set unread."""
-        if self._has_checked_epochs or self.outcome()[0] != 0:
-            return
-        self._has_checked_epochs = True
-        if RunLength.of(read_config(self.path)).tokens:  # the others need not open their tape
-            log_notes(logger, display.unread_data_notes(self.tape), logging.WARNING)
 
     def _progress(self) -> tuple[int, str]:
         """Return merges done (-1 while the supervisor does not answer) and the model's note; warn of what is new."""

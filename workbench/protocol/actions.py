@@ -4,6 +4,7 @@ from typing import Any
 
 import msgspec
 
+from workbench.algorithms.sequence_ranges import Ranges
 from workbench.protocol.messages import Message
 from workbench.protocol.records import Record
 
@@ -75,6 +76,7 @@ class StartStep(msgspec.Struct, tag="start_step", gc=False):
     time_s: float | None = None  # the run's time, for custom parts
     decay_steps: float = 0.0  # length of the learning rate schedule, if a budget gives it; 0: the configuration does
     elapsed: float | None = None  # the spent share of a budget, for a custom trigger
+    dealt: Ranges | msgspec.UnsetType = msgspec.UNSET  # its sequences, in a budget of epochs; else ``step`` tells them
 
     def progress(self, whole_ns: float) -> float:
         """Return the share of the step that is done by the deadline, if all of it takes ``whole_ns``."""

@@ -24,6 +24,7 @@ class StepDetail(TypedDict, total=False):
     time_factor: float  # by which the work policy's slowdown and deadline changed its time, if it is not 1
     schedule_offset: int  # steps by which a schedule by tokens was ahead of the global step, if not 0
     decay_steps: float  # length of the learning rate schedule at this step, if a budget gives it
+    sequences: list[list[int]]  # under a budget of epochs, those that it has read: part, start and stop of each range
 
 
 class FoldDetail(TypedDict, total=False):

@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from workbench.algorithms.sequence_ranges import Ranges
 from workbench.protocol.details import Detail
 from workbench.protocol.records import Record
 from workbench.utils.unvalidated import Unvalidated
@@ -63,6 +64,7 @@ class FromSyncer(msgspec.Struct, kw_only=True, omit_defaults=True, gc=False):
     serial: int = 0  # number in the journal, from the driver
     began_ns: int | None = None  # start of training, once it has started
     budget: BudgetNews | None = None  # only on the control channel, where it cannot wait behind a payload
+    dealt: Ranges | None = None  # likewise; under a budget of epochs, the sequences that the addressee is to read
 
 
 class Join(FromLearner, tag="join", gc=False):

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from workbench.algorithms.batch_shares import dealt
 from workbench.algorithms.fragments import due_fragment, next_due, offsets
 from workbench.config import RunConfig, flatten
 from workbench.config.capabilities import plans_tokens, sets_lr_schedule, steps_in_process
@@ -22,8 +23,10 @@ from workbench.config.keys import (
 )
 from workbench.config.keys import live_value as live_value
 from workbench.config.keys import require_live as require_live
+from workbench.config.layouts import get_batch_size
 from workbench.config.length import NO_LIMIT, RunLength
-from workbench.config.length.conversions import joint_sequences, steps_of_rounds
+from workbench.config.length.conversions import joint_micro_batches, joint_sequences, steps_of_rounds
+from workbench.config.length.epochs import deals_sequences
 from workbench.config.methods import merges_per_fragment
 from workbench.config.registry import read_part, without_options
 from workbench.config.script_limits import LR_SCALE, check_script_rate, refuse_ignored
@@ -104,6 +107,13 @@ class BudgetSettings(msgspec.Struct, gc=False, frozen=True):
         return 1 if self.counts_steps else batch * accumulation
 
 
+class EpochSettings(msgspec.Struct, gc=False, frozen=True):
+    """The sequences of a budget of epochs (`workbench.algorithms.sequence_ranges`)."""
+
+    part_sizes: tuple[int, ...]  # sequences in the part of each of the first learners
+    kept_batch_size: int  # ``inner.batch_size`` if no change of it reaches the data, as with examples in memory; else 0
+
+
 class FixedSettings(msgspec.Struct, gc=False, frozen=True):
     """Settings that cannot change during a run; times in nanoseconds."""
 
@@ -144,6 +154,13 @@ class FixedSettings(msgspec.Struct, gc=False, frozen=True):
     budget: BudgetSettings | msgspec.UnsetType = msgspec.UNSET  # unset without a budget of tokens or time
     has_own_rate: bool | msgspec.UnsetType = msgspec.UNSET  # whether a part has the learning rate; unset for false
     batch_sizes: tuple[int, ...] | msgspec.UnsetType = msgspec.UNSET  # ``inner.batch_sizes``; unset without any
+    epochs: EpochSettings | msgspec.UnsetType = msgspec.UNSET  # unset without a budget of epochs
+
+    def count_step_sequences(self, learner: int, batch: int, accumulation: int) -> int:
+        """Return the sequences that a step of a budget of epochs reads, if it is told these sizes."""
+        if isinstance(self.epochs, EpochSettings) and self.epochs.kept_batch_size:
+            batch = self.get_batch_size(learner, self.epochs.kept_batch_size)
+        return batch * accumulation
 
     def get_batch_size(self, learner: int, default: int) -> int:
         """Return a learner's sequences in a micro-batch: those listed for it, or else the live ``default``."""
@@ -252,6 +269,19 @@ def budget_settings_of(config: RunConfig) -> BudgetSettings | None:
     )
 
 
+def epoch_settings_of(config: RunConfig) -> EpochSettings | None:
+    """Return the parts of a budget of epochs, which is rounded up to whole joint steps; None without one."""
+    if not deals_sequences(config):
+        return None
+    steps = math.ceil(config.until.sequences / joint_sequences(config))
+    micro_batches = joint_micro_batches(config)
+    part_sizes = tuple(
+        dealt(micro_batches, config.learners, learner, steps) * get_batch_size(config, learner)
+        for learner in range(config.learners)
+    )
+    return EpochSettings(part_sizes=part_sizes, kept_batch_size=config.inner.batch_size if config.data.custom else 0)
+
+
 def fixed_settings_of(config: RunConfig) -> FixedSettings:
     """Return the fixed settings of a configuration, with the due offsets of its fragments."""
     same = ("learners", "rounds", "sync_interval", "overlap", "fold_at", "anchor", "anchors_kept", "recovery")
@@ -285,6 +315,7 @@ def fixed_settings_of(config: RunConfig) -> FixedSettings:
         budget=budget_settings_of(config) or msgspec.UNSET,
         has_own_rate=replaces_learning_rate(config.inner.optimizer, config.inner.lr_schedule) or msgspec.UNSET,
         batch_sizes=config.inner.batch_sizes or msgspec.UNSET,
+        epochs=epoch_settings_of(config) or msgspec.UNSET,
     )
 
 

@@ -10,10 +10,12 @@ from copy import deepcopy, replace
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+import msgspec
 import numpy as np
 
 from workbench.algorithms.corruption import AFTER_CODEC
 from workbench.algorithms.logged.entries import LogEntry, get_entries, without_entries
+from workbench.algorithms.sequence_ranges import as_ranges
 from workbench.algorithms.trigger import HAS_VARIABLES, SUMMARY, SUMMARY_ERROR, SUMMARY_OF
 from workbench.config import RunConfig
 from workbench.config.capabilities import builds_model, steps_in_process
@@ -149,6 +151,7 @@ def build_start_step(step_ended: Record, rate_scale: float) -> StartStep:
         time_s=metrics.get(PART_TIME),
         decay_steps=detail.get("decay_steps", 0.0),
         elapsed=metrics.get(PART_ELAPSED),
+        dealt=as_ranges(detail.get("sequences", ())) or msgspec.UNSET,
     )
 
 

@@ -206,6 +206,8 @@ def _budget(config: RunConfig, conditions: Conditions, counter: TokenCounter) ->
     unlimited = {"rounds": NO_LIMIT, "until.tokens": 0, "until.seconds": 0.0}
     if conditions.budget == TIME:
         return unlimited | {"until.seconds": steps * config.virtual.step_s}
+    if config.until.sequences and steps == _planned_steps(config, counter):  # other tokens would not be its epochs
+        return {}
     if step_tokens := counter.count_step(config):
         return unlimited | {"until.tokens": max(1, round(steps * step_tokens))}
     if config.pace != "steps" or conditions.cluster or conditions.scavenged:  # merges do not count tokens then

@@ -23,6 +23,7 @@ from workbench.algorithms.logged.collector import LogCollector
 from workbench.algorithms.logged.entries import LogEntry, average_entries, with_entries
 from workbench.algorithms.logged.traced import split_outputs
 from workbench.algorithms.row_blocks import cut_blocks, join_blocks, whole_name
+from workbench.algorithms.sequence_ranges import Ranges, count_sequences
 from workbench.algorithms.syncer_arithmetic import is_sound
 from workbench.config import InnerConfig
 from workbench.datasets.sampling import data_seed
@@ -43,11 +44,11 @@ if TYPE_CHECKING:
     from workbench.training.program import TrainingProgram
 
 
-type _BatchKey = tuple[int, int, int]
-"""The local step, the sequences in a micro-batch and the number of micro-batches, which determine a batch."""
+type _BatchKey = tuple[int, int, int, Ranges]
+"""What determines a batch: the local step, the size and number of its micro-batches, and any dealt sequences."""
 type _LoadedBatch = tuple[Any, int, list[LogEntry]]
 """A batch on its way to the device, its number of tokens, and the values that its source logged."""
-type _StepArguments = tuple[int, int, float, int, int, float | None, float]
+type _StepArguments = tuple[int, int, float, int, int, float | None, float, Ranges]
 """The arguments of `JaxTrainer.begin_step`."""
 
 
@@ -58,6 +59,14 @@ class DispatchedStep(NamedTuple):
     tokens: int  # in its batch
     outputs: StepOutput | PackedOutput
     logged: list[LogEntry]  # by the data source and the schedule
+
+
+def _guess_next_sequences(dealt: Ranges) -> Ranges:
+    """Return as many sequences as a step was dealt, from where those end."""
+    if not dealt:
+        return ()
+    part, _, stop = dealt[-1]
+    return ((part, stop, stop + count_sequences(dealt)),)
 
 
 class JaxTrainer:
@@ -121,18 +130,19 @@ class JaxTrainer:
         accumulation: int,
         time_s: float | None = None,
         decay_steps: float = 0.0,
+        dealt: Ranges = (),
     ) -> None:
         """Let the device start on a step, without waiting. A donated opt_state is gone until `step` has ended it.
 
         Parameters
         ----------
-        n, g, rate_scale, sequences, accumulation, time_s, decay_steps
+        n, g, rate_scale, sequences, accumulation, time_s, decay_steps, dealt
             The arguments with which `step` will be called next; ``n`` is the local step, and ``g`` the global one.
         """
         if self._gradient_faults:  # injected faults corrupt the grads on the host, so such a step cannot run ahead
             return
 
-        arguments = (n, g, rate_scale, sequences, accumulation, time_s, decay_steps)
+        arguments = (n, g, rate_scale, sequences, accumulation, time_s, decay_steps, dealt)
         try:
             self._begun = {arguments: self._dispatch(*arguments)}
         except Exception as error:
@@ -149,6 +159,7 @@ class JaxTrainer:
         meanwhile: Callable[[], object],
         time_s: float | None = None,
         decay_steps: float = 0.0,
+        dealt: Ranges = (),
     ) -> StepResult:
         """Make one inner step, or end the one that `begin_step` has started, and replace params and opt_state.
 
@@ -172,13 +183,15 @@ class JaxTrainer:
             The run's time, for a custom optimiser that reads it [s].
         decay_steps
             Length of the learning rate schedule, if a budget gives it; 0 for that of the configuration.
+        dealt
+            Under a budget of epochs, the sequences to read in place of those of step ``n``.
 
         Returns
         -------
         StepResult
             The loss before the step, the size of the batch, and the metrics.
         """
-        arguments = (n, g, rate_scale, sequences, accumulation, time_s, decay_steps)
+        arguments = (n, g, rate_scale, sequences, accumulation, time_s, decay_steps, dealt)
         dispatched = self._begun.get(arguments)
         if dispatched is None:
             dispatched = self._dispatch(*arguments)
@@ -188,7 +201,7 @@ class JaxTrainer:
 
         # The host works ahead while the device computes.
         meanwhile()
-        next_batch_key = (n + 1, sequences, accumulation)
+        next_batch_key = (n + 1, sequences, accumulation, _guess_next_sequences(dealt))
         with suppress(Exception):  # the data may end with this step; if another follows, that one raises
             self._prefetched = {next_batch_key: self._load_batch(*next_batch_key)}
 
@@ -232,9 +245,10 @@ class JaxTrainer:
         accumulation: int,
         time_s: float | None,
         decay_steps: float,
+        dealt: Ranges,
     ) -> DispatchedStep:
         """Gather the batch and the learning rate of a step, and start it on the device."""
-        batch_key = (local_step, sequences, accumulation)
+        batch_key = (local_step, sequences, accumulation, dealt)
         loaded_batch = self._prefetched.get(batch_key)
         if loaded_batch is None:
             loaded_batch = self._load_batch(*batch_key)
@@ -274,10 +288,10 @@ class JaxTrainer:
         seed = data_seed(self._program.config, self._program.fresh_data, self._learner, seed_step)
         return position_of(seed, self._learner, local_step, global_step, time_s)
 
-    def _load_batch(self, local_step: int, sequences: int, accumulation: int) -> _LoadedBatch:
+    def _load_batch(self, local_step: int, sequences: int, accumulation: int, dealt: Ranges) -> _LoadedBatch:
         """Return a step's batch on its way to the device, its number of tokens, and what its source logged."""
         with LogCollector() as collector:
-            batch = self._program.batch(self._learner, local_step, sequences, accumulation)
+            batch = self._program.batch(self._learner, local_step, sequences, accumulation, dealt)
         tokens = self._program.count_tokens(batch, sequences, accumulation)
         device_batch = self._devices.put_batch(batch)
         return device_batch, tokens, average_entries(collector.entries)

@@ -115,7 +115,8 @@ class LearnerArithmetic:
             The trainer's result. Its ``measures`` also hold what folds and the trigger reported since the last step.
         """
         time_s = order.time_s if self._optimizer_takes_context else None
-        result = self.trainer.step(*self._make_trainer_arguments(order), meanwhile, time_s, order.decay_steps)
+        arguments = self._make_trainer_arguments(order)
+        result = self.trainer.step(*arguments, meanwhile, time_s, order.decay_steps, order.dealt or ())
         if time_s is not None:
             result.measures[PART_TIME] = time_s  # so that a replay tells a custom optimiser the same time
         self.params.local_step = order.step
@@ -143,7 +144,7 @@ class LearnerArithmetic:
     def dispatch_step(self, order: StartStep) -> None:
         """Let the device start on the next `make_step`; until that call the step counts as in progress."""
         time_s = order.time_s if self._optimizer_takes_context else None
-        self.trainer.begin_step(*self._make_trainer_arguments(order), time_s, order.decay_steps)
+        self.trainer.begin_step(*self._make_trainer_arguments(order), time_s, order.decay_steps, order.dealt or ())
 
     def step(
         self,

@@ -21,6 +21,7 @@ from workbench.algorithms.flat_tensors import tensors_by_name
 from workbench.algorithms.logged.collector import LogCollector
 from workbench.algorithms.logged.entries import LogEntry, average_validation_entries
 from workbench.algorithms.rng import sub_seed
+from workbench.algorithms.sequence_ranges import Ranges
 from workbench.config import InnerConfig, RunConfig, to_toml
 from workbench.config.examples import count_examples, names_split
 from workbench.config.inner_optimizers import has_own_learning_rate
@@ -280,10 +281,12 @@ class TrainingProgram:
         is_overwritten = self.train_step.donates and work_platform() == "cpu"
         return np.array(array) if is_overwritten else np.asarray(array)
 
-    def batch(self, learner: int, n: int, sequences: int | None = None, accumulation: int | None = None) -> Any:
-        """Return the batch of a learner's local step n, of the configured size unless one is given."""
+    def batch(
+        self, learner: int, n: int, sequences: int | None = None, accumulation: int | None = None, dealt: Ranges = ()
+    ) -> Any:
+        """Return the batch of a learner's local step n or of ``dealt``, of the configured size unless one is given."""
         with work_marks.loading_data():
-            data = self._loader.batch(learner, n, sequences, accumulation, self.fresh_data)
+            data = self._loader.batch(learner, n, sequences, accumulation, self.fresh_data, dealt)
         return step_input(
             self.config,
             data,

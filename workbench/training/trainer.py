@@ -9,6 +9,7 @@ import numpy as np
 from workbench.algorithms.corruption import Corruption
 from workbench.algorithms.fragments import Fragmentation, FragmentLayout
 from workbench.algorithms.logged.entries import LogEntry
+from workbench.algorithms.sequence_ranges import Ranges
 from workbench.config import InnerConfig, RunConfig
 from workbench.datasets import Corpus
 from workbench.datasets.sampling import FreshData
@@ -79,6 +80,7 @@ class Trainer(Protocol):
         accumulation: int,
         time_s: float | None = None,
         decay_steps: float = 0.0,
+        dealt: Ranges = (),
     ) -> None:
         """Let the device start on what `step` will be asked for next, without waiting for it.
 
@@ -95,11 +97,12 @@ class Trainer(Protocol):
         meanwhile: Callable[[], object],
         time_s: float | None = None,
         decay_steps: float = 0.0,
+        dealt: Ranges = (),
     ) -> StepResult:
         """Make local step ``n`` at global step ``g``; call ``meanwhile`` once the device has begun.
 
         ``time_s`` is the run's time, for an optimiser that reads it. ``decay_steps`` is the length of the learning rate
-        schedule, if a budget gives it.
+        schedule, if a budget gives it. ``dealt`` are the sequences to read, under a budget of epochs.
         """
 
     def drain(self) -> None:

@@ -14,13 +14,12 @@ from workbench.health.failure_text import describe_nonfinite_losses, describe_sk
 from workbench.health.text import HealthNote, describe_short_start, health_notes, learners_text
 from workbench.protocol.records import DIRECT, EVALUATOR, RELAY, RENEWED, label_of
 from workbench.protocol.syncer.checkpoint_notices import checkpoint_name
-from workbench.utils.formatting import at, byte_size, moment, percent, plural, seconds, some
+from workbench.utils.formatting import at, byte_size, moment, plural, seconds, some
 from workbench.views import markup, outage_text
 from workbench.views.palette import VERMILLION
 from workbench.views.tape_text import LabelledLine, describe_change, explain_cause, join_first, label, word
 
 if TYPE_CHECKING:
-    from workbench.analysis.epochs import UnreadData
     from workbench.analysis.metrics.failures import RunFailures
     from workbench.analysis.metrics.faults import FaultOutcome, UninjectedFault
     from workbench.analysis.metrics.incident_rows import (
@@ -217,7 +216,6 @@ def label_incidents(incidents: RunIncidents, rest: str = "") -> Iterator[Labelle
     """
     yield from _limit_lines(outage_text.label_lines(incidents.get("outages", ())), rest)
     yield from _label_lost_work(incidents, rest)
-    yield from describe_unread_data(incidents.get("unread_data"))
     yield from _label_missing_learners(incidents)
     yield from _label_syncer_pauses(incidents)
     yield from label_recoveries(incidents, rest)
@@ -277,16 +275,6 @@ def list_lost_work_notes(incidents: UnexpectedIncidents) -> list[tuple[str, Heal
 
 def _label_lost_work(incidents: UnexpectedIncidents, rest: str = "") -> Iterator[LabelledLine]:
     return _limit_lines([(kind, note.line) for kind, note in list_lost_work_notes(incidents)], rest)
-
-
-def describe_unread_data(shares: UnreadData | None) -> Iterator[LabelledLine]:
-    """Yield a line on a training set that was read unevenly; nothing for None."""
-    if shares is None:
-        return
-    unread = percent(shares["unread_share"])
-    repeated = percent(shares["repeated_share"])
-    cause = "learners that join, leave or lag do not take over each other's part of an epoch"
-    yield "unread data", f"{unread} of the training set was never read, and {repeated} more than once: {cause}"
 
 
 def _label_missing_learners(incidents: RunIncidents) -> Iterator[LabelledLine]:

@@ -214,7 +214,6 @@ def report_incidents(run: TrainedRun) -> None:
     """Log the unexpected incidents of a finished run, such as lost work, and warn of its failures."""
     tape = run.tape
     log_notes(logger, display.incident_notes(tape))
-    log_notes(logger, display.unread_data_notes(tape), logging.WARNING)
     FailureWarner().warn_of_tape(tape, run.path, since_resume=True)
 
 

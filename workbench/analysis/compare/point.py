@@ -29,7 +29,7 @@ from workbench.analysis.run_sets.sweep_files import FINISHED
 from workbench.config.length import BUDGET_KEYS
 
 TOKENS = "tokens_processed"
-LENGTHS = {"rounds", "until.loss", *BUDGET_KEYS}
+LENGTHS = {"rounds", "until.loss", "until.sequences", *BUDGET_KEYS}
 """Settings that end a run."""
 
 type RunsBySide = Sequence[Sequence[SideRun]]

@@ -18,6 +18,12 @@ def joint_sequences(config: RunConfig) -> int:
     return micro_batch_sequences * config.inner.gradient_accumulation_steps
 
 
+def joint_micro_batches(config: RunConfig) -> int:
+    """Return the micro-batches in one step of all learners together."""
+    inner = config.inner
+    return config.global_batch // inner.batch_size or config.learners * inner.gradient_accumulation_steps
+
+
 def step_tokens(config: RunConfig) -> int:
     """Return the tokens of one step of all learners together, if each sequence has ``model.seq_len`` tokens.
 

@@ -13,7 +13,7 @@ from workbench.algorithms.batch_shares import share_at
 from workbench.protocol.actions import Adopt, Leave, Publish, StartStep
 from workbench.protocol.details import Detail
 from workbench.protocol.events import StepEnded
-from workbench.protocol.learner import budget, due_copies, folding, host_copies, pulls, state_copy
+from workbench.protocol.learner import budget, due_copies, folding, host_copies, pulls, reading, state_copy
 from workbench.protocol.learner.state import LearnerCore, LearnerState, PendingLeave, SchedulePlace, publish_counters
 from workbench.protocol.records import LOOP_END, RENEWED, UNSET, Kind
 
@@ -99,6 +99,8 @@ def _record_step(core: LearnerCore, event: StepEnded) -> None:
         detail["schedule_offset"] = schedule_offset
     if decay_steps:
         detail["decay_steps"] = decay_steps
+    if sequences := reading.end_step(state, event):
+        detail["sequences"] = [list(each) for each in sequences]
 
     core.record(
         Kind.STEP_ENDED,
@@ -263,11 +265,12 @@ def _start_step(core: LearnerCore) -> None:
     state.schedule_place = budget.find_schedule_place(core) or msgspec.UNSET
     schedule_offset, decay_steps = _read_schedule_place(state, global_step=state.g)
     settings = state.settings
+    accumulation = _count_micro_batches(state)
     order = StartStep(
         step=state.n + 1,
         global_step=state.g,
         batch=settings.batch,
-        accumulation=_count_micro_batches(state),
+        accumulation=accumulation,
         rate_scale=settings.rate_scale,  # factor on the learning rate
         deadline_ns=settings.deadline_ns,
         slowdown=settings.slowdown,
@@ -275,6 +278,7 @@ def _start_step(core: LearnerCore) -> None:
         time_s=core.time_s(),
         decay_steps=decay_steps,
         elapsed=budget.spent_share(core),
+        dealt=reading.begin_step(state, settings.batch, accumulation),
     )
     core.out.append(order)
 

@@ -7,6 +7,7 @@ from copy import replace
 
 from workbench.config.length import NO_LIMIT, is_limit
 from workbench.protocol.events import StepEnded
+from workbench.protocol.learner import reading
 from workbench.protocol.learner.state import LearnerCore, LearnerState, SchedulePlace
 from workbench.protocol.messages import BudgetNews, SyncerMessage, Welcome
 from workbench.protocol.settings import SECOND, BudgetSettings
@@ -15,6 +16,7 @@ from workbench.protocol.settings import SECOND, BudgetSettings
 def note_news(core: LearnerCore, message: SyncerMessage) -> None:
     """Take what a message's header tells about the budget. An idle learner confirms at once that it has stopped."""
     state = core.state
+    reading.note_dealt(state, message)
     news = message.budget
     if news is None:
         return
@@ -55,13 +57,15 @@ def is_used_up(core: LearnerCore) -> bool:
     news = state.budget_news
     if not isinstance(news, BudgetNews):
         return False
-    if news.is_spent:
+    if news.is_spent or reading.has_run_out(state):
         return True
     if not state.healed:  # a quorum may depend on its first step
         return False
 
     if _time_share(core) >= 1.0:
         return True
+    if state.reading:  # epochs end with their sequences, however many tokens those have
+        return False
     return _count_joint_steps(state, news) >= state.fixed.steps_allowed(news.step_tokens)
 
 

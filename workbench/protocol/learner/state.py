@@ -10,6 +10,7 @@ from typing import Any, Unpack
 
 import msgspec
 
+from workbench.algorithms.sequence_ranges import Ranges
 from workbench.config.registry import read_part
 from workbench.protocol.actions import Action, Adopt, Send
 from workbench.protocol.details import Detail
@@ -130,6 +131,14 @@ class SchedulePlace(msgspec.Struct, gc=False, frozen=True):
 
     step: int
     decay_steps: float = 0.0  # length of the schedule; 0 if the configuration gives it
+
+
+class Reading(msgspec.Struct, gc=False):
+    """A learner's sequences in a run with a budget of epochs."""
+
+    dealt: Ranges = ()  # as the syncer last told them, which includes those of steps that it did not know of
+    read: Ranges = ()  # by this process
+    in_step: Ranges = ()  # of the step under way
 
 
 class PublishedCounters(msgspec.Struct, gc=False):
@@ -273,6 +282,7 @@ class LearnerState(msgspec.Struct):
     began_ns: int | msgspec.UnsetType = msgspec.UNSET  # start of training; unset until the syncer has told it
     budget_news: BudgetNews | msgspec.UnsetType = msgspec.UNSET  # the latest; unset in a run without a budget
     schedule_place: SchedulePlace | msgspec.UnsetType = msgspec.UNSET  # of the latest step that began, likewise
+    reading: Reading | msgspec.UnsetType = msgspec.UNSET  # unset in a run without a budget of epochs
 
     @property
     def is_budget_spent(self) -> bool:

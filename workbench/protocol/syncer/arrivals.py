@@ -15,6 +15,7 @@ from workbench.protocol.syncer import (
     any_step_pace,
     budget,
     checkpoints,
+    dealing,
     guards,
     late_contributions,
     link_flow,
@@ -233,6 +234,7 @@ def note_step(state: SyncerState, member: Member, record: Record) -> None:
     trigger.note_step(member, record)
     work.note_step(state, member, record)
     spending.note_step(state, member, record)
+    dealing.note_step(state, member, record)
 
 
 def note_fold(member: Member, record: Record) -> None:

@@ -4,7 +4,7 @@ import math
 from collections.abc import Iterable
 
 from workbench.protocol.records import EVALUATOR, UNSET, Kind, Record
-from workbench.protocol.syncer import last_rounds, loop_end, spending
+from workbench.protocol.syncer import dealing, last_rounds, loop_end, spending
 from workbench.protocol.syncer.state import Closing, SyncerCore, SyncerState
 
 REACHED = ("rounds", "tokens", "seconds", "loss", "script")
@@ -31,13 +31,18 @@ def reached(state: SyncerState, now: int) -> str:
 def _find_spent_budget(state: SyncerState, now: int) -> str:
     """Return ``tokens`` or ``seconds`` if that budget is spent; else an empty text."""
     fixed = state.fixed
-    if fixed.until_tokens and state.tokens_made >= fixed.until_tokens:
-        return "tokens"
-    if spending.are_tokens_committed(state):
+    if _are_tokens_spent(state):
         return "tokens"
     if fixed.until_ns and state.began_at != UNSET and now - state.began_at >= fixed.until_ns:
         return "seconds"
     return ""
+
+
+def _are_tokens_spent(state: SyncerState) -> bool:
+    fixed = state.fixed
+    if fixed.epochs:  # the tokens stand for their sequences
+        return dealing.is_all_read(state)
+    return 0 < fixed.until_tokens <= state.tokens_made or spending.are_tokens_committed(state)
 
 
 def advance(core: SyncerCore) -> None:

@@ -26,6 +26,7 @@ from workbench.protocol.syncer import (
     arrivals,
     budget,
     checkpoints,
+    dealing,
     early_pulls,
     ending,
     guards,
@@ -141,6 +142,7 @@ class SyncerMachine:
             if cut is None:
                 state.resumed_from = -1  # no checkpoint
         state.checkpoint_at = now  # the interval to the next checkpoint starts again
+        dealing.begin(state)
 
         if cut is not None:
             _record_rollback(core, cut, aborted)

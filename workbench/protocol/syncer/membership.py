@@ -9,6 +9,7 @@ from workbench.protocol.records import UNSET, Kind, label_of, process_of
 from workbench.protocol.syncer import (
     any_step_pace,
     checkpoints,
+    dealing,
     guards,
     late_contributions,
     rounds,
@@ -48,6 +49,7 @@ def on_join(core: SyncerCore, connection: int, message: Join) -> None:
         core.record(Kind.LEARNER_HEALED, peer=process_of(member.learner), step=message.n)
     updates.on_bases_reported(core, member, message.held)
     start_rounds(core)
+    dealing.top_up(core, member)
 
 
 def _take_in(core: SyncerCore, connection: int, member: Member, message: Join) -> None:
@@ -202,6 +204,8 @@ def on_metadata(core: SyncerCore, member: Member, message: Metadata) -> None:
         )
     updates.on_bases_reported(core, member, message.held)
     guards.release_if_recovered(core, member)
+    if not message.leaving:
+        dealing.top_up(core, member)
     if message.awaiting:
         state_transfers.still_waits(core, member)
     if message.revision < core.state.book.revision:  # the CHANGE may be lost; a learner ignores a second one

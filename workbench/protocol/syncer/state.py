@@ -20,6 +20,7 @@ import msgspec
 from workbench.algorithms.assignments import Assignment
 from workbench.algorithms.fragments import FragmentLayout
 from workbench.algorithms.logged.entries import LogEntry
+from workbench.algorithms.sequence_ranges import Ranges
 from workbench.config.registry import read_part
 from workbench.protocol.actions import Action, Append, Send
 from workbench.protocol.details import Detail
@@ -184,6 +185,7 @@ class LastStep(msgspec.Struct, gc=False, frozen=True):
     decay_steps: float = 0.0  # length of that schedule; 0 if the configuration gives it
     total_tokens: int = 0  # of all its steps so far, like the next
     total_sequences: int = 0
+    read: Ranges | msgspec.UnsetType = msgspec.UNSET  # under a budget of epochs, the sequences of all its steps
 
 
 class Spending(msgspec.Struct, gc=False):
@@ -438,6 +440,7 @@ class SyncerState(msgspec.Struct, rename=_STORED_NAMES):
     spending: Spending | msgspec.UnsetType = msgspec.UNSET  # in a run with a budget, from its first step on
     closing: Closing | msgspec.UnsetType = msgspec.UNSET  # once the budget is spent
     loading: dict[int, LoadingLearner] | msgspec.UnsetType = msgspec.UNSET  # by learner, until rounds begin
+    dealt: dict[int, Ranges] | msgspec.UnsetType = msgspec.UNSET  # by learner, the unread sequences of the epochs
 
     @property
     def budget(self) -> BudgetSettings | None:
@@ -697,6 +700,8 @@ class SyncerCore:
             common["began_ns"] = state.began_at
         if state.budget is not None and not bulk:
             common["budget"] = state.budget_news_for(member)
+        if state.dealt and not bulk:
+            common["dealt"] = state.dealt.get(member.learner, ())
         message = kind(incarnation=member.incarnation, **common, **fields)
         self.out.append(Send(member.connection, BULK if bulk else CONTROL, message))
 

@@ -9,6 +9,7 @@ import numpy as np
 
 from workbench.algorithms.digest import digest
 from workbench.algorithms.logged.collector import separate_call
+from workbench.algorithms.sequence_ranges import Ranges
 from workbench.config import RunConfig
 from workbench.config.capabilities import follows_batch_size
 from workbench.config.examples import names_examples, names_split
@@ -47,6 +48,7 @@ class CustomLoader:
         sequences: int | None = None,
         accumulation: int | None = None,
         fresh_data: FreshData | None = None,
+        dealt: Ranges = (),
     ) -> Any:
         """Return the batch of local step n; several micro-batches are stacked on a new leading axis.
 
@@ -55,7 +57,7 @@ class CustomLoader:
         config = self._config
         if self.examples is not None:
             batch = self.examples.batch(
-                learner, n, accumulation or config.inner.gradient_accumulation_steps, fresh_data
+                learner, n, accumulation or config.inner.gradient_accumulation_steps, fresh_data, dealt
             )
             return self._checked_rows(batch, learner, n)
         seed = data_seed(config, fresh_data, learner, n)

@@ -6,10 +6,11 @@ from typing import Any
 import jax
 import numpy as np
 
+from workbench.algorithms.sequence_ranges import Ranges
 from workbench.config import RunConfig
 from workbench.config.examples import SPLIT_KEY, TUPLE_ADVICE, batch_of, count_examples
 from workbench.config.layouts import get_batch_size
-from workbench.datasets.sampling import EpochSampler, FreshData, permute, split_evenly
+from workbench.datasets.sampling import EpochSampler, FreshData, fresh_at, permute, split_evenly
 from workbench.errors import ConfigError
 
 HOLDOUT_KEY = 0
@@ -49,17 +50,21 @@ class ExampleBatches:
             batch_places = places[start : start + rows]
             yield self._at(batch_places), len(batch_places)
 
-    def batch(self, learner: int, n: int, accumulation: int, fresh_data: FreshData | None) -> Any:
+    def batch(self, learner: int, n: int, accumulation: int, fresh_data: FreshData | None, dealt: Ranges = ()) -> Any:
         """Return the batch of local step n: arrays (batch, …), or (accumulation, batch, …) for several."""
         config = self._config
         streams = config.data.streams
         batch_size = get_batch_size(config, learner)
-        places = [
-            self._places(learner * streams + stream, n, accumulation * rows, fresh_data).reshape(accumulation, rows)
-            for stream, rows in enumerate(split_evenly(batch_size, streams))
-            if rows
-        ]
-        batch = self._at(self._held_out + np.concatenate(places, axis=1).ravel())
+        if dealt:
+            places = self._sampler.dealt_indices(dealt, self.num_training_examples, fresh_at(fresh_data, learner, n))
+        else:
+            stream_places = [
+                self._places(learner * streams + stream, n, accumulation * rows, fresh_data).reshape(accumulation, rows)
+                for stream, rows in enumerate(split_evenly(batch_size, streams))
+                if rows
+            ]
+            places = np.concatenate(stream_places, axis=1).ravel()
+        batch = self._at(self._held_out + places)
         if accumulation == 1:
             return batch
         return jax.tree.map(lambda leaf: leaf.reshape(accumulation, batch_size, *leaf.shape[1:]), batch)

@@ -10,13 +10,14 @@ import math
 from collections.abc import Hashable, Iterator
 from contextlib import closing, contextmanager
 from copy import replace
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from workbench.config import RunConfig
 from workbench.config.capabilities import is_built_in_model, makes_batches, plans_tokens
 from workbench.config.changes import change_config
 from workbench.config.examples import names_examples
 from workbench.config.length.conversions import joint_sequences
+from workbench.config.length.epochs import SEQUENCES
 from workbench.datasets.corpus import open_text
 from workbench.datasets.prepare import epoch_tokens, resolve
 from workbench.errors import ConfigError
@@ -63,16 +64,24 @@ class TokenCounter:
         return joint_sequences(config) * mean_tokens
 
     def resolve_epochs(self, config: RunConfig) -> RunConfig:
-        """Return a configuration with ``until.epochs`` as tokens; `ConfigError` if its data has no length."""
+        """Return a configuration with ``until.epochs`` as tokens and sequences; `ConfigError` if its data has none."""
         if not config.until.epochs:
             return config
         if not config.data.custom:
             config = resolve(config, open_text(config.data))
-        tokens = round(config.until.epochs * self._count_epoch(config), 3)  # a mean times its count is not exact
-        tokens = min(tokens, config.until.tokens or math.inf)
-        return change_config(config, derived={"until.epochs": 0.0, "until.tokens": max(1, math.ceil(tokens))})
+        sequences = config.until.epochs * self._count_epoch(config)
+        tokens = _round_up(sequences * self._sample(config).mean_tokens)
+        if 0 < config.until.tokens < tokens:
+            return change_config(config, derived={"until.epochs": 0.0, SEQUENCES: 0})
+
+        _check_passes(config, tokens)
+        derived: dict[str, Any] = {"until.epochs": 0.0, "until.tokens": tokens, SEQUENCES: _round_up(sequences)}
+        if not config.data.custom and not config.data.shuffled:
+            derived["data.sampling"] = "shuffle"
+        return change_config(config, derived=derived)
 
     def _count_epoch(self, config: RunConfig) -> float:
+        """Return the sequences or examples in the training set."""
         if has_data_function(config):
             raise ConfigError(
                 "until.epochs needs data with a length, and a function that makes batches has none; give until.tokens "
@@ -83,14 +92,13 @@ class TokenCounter:
         if config.data.custom:
             sample = self._sample(config)
             assert sample.num_examples is not None
-            return sample.num_examples * sample.mean_tokens
+            return sample.num_examples
 
         corpus_tokens = epoch_tokens(config, open_text(config.data).manifest)
         if corpus_tokens is None:
             line = "until.epochs needs the size of the training set, which is unknown here; type --until tokens=N"
             raise ConfigError(line, code="conflict", key="until.epochs")
-        counted_share = self._sample(config).mean_tokens / config.model.seq_len  # a custom loss may leave some out
-        return corpus_tokens * counted_share
+        return corpus_tokens / config.model.seq_len
 
     def _sample(self, config: RunConfig) -> TokenSample:
         if has_nominal_tokens(config):
@@ -105,6 +113,28 @@ class TokenCounter:
             return compute_on_cpu(_sample_tokens, config, self.workers)
         except WorkerDied as error:
             raise ConfigError(f"the tokens in the batches of this run cannot be counted: {error}") from error
+
+
+def _round_up(count: float) -> int:
+    return max(1, math.ceil(round(count, 3)))  # a mean times its count is not exact
+
+
+def _check_passes(config: RunConfig, tokens: int) -> None:
+    """Refuse a way to draw batches by which epochs of so many ``tokens`` would not read everything once."""
+    if config.data.custom:  # examples in memory have a refusal of their own
+        return
+    if config.data.sampling == "random":
+        key, problem, other_value = "data.sampling", "draws with replacement", "shuffle"
+    elif config.data.shards == "file":
+        key, problem, other_value = "data.shards", "lets no learner read the files of a slower one", "iid"
+    else:
+        return
+    raise ConfigError(
+        f"until.epochs cannot read everything once, since {key} {problem}; type --set {key}={other_value}, "
+        f"or --until tokens={tokens} in place of the epochs",
+        code="conflict",
+        key=key,
+    )
 
 
 def _sample_tokens(config: RunConfig) -> TokenSample:
@@ -142,7 +172,7 @@ def resolve_epochs(config: RunConfig) -> RunConfig:
     with counting_tokens() as counter:
         resolved = counter.resolve_epochs(config)
     until = config.until
-    if until.epochs and resolved.until.tokens == until.tokens:
+    if until.epochs and not resolved.until.sequences:
         logger.warning(
             "until.epochs = %g has no effect, since until.tokens = %d ends the run; until.tokens=0 lifts that limit",
             until.epochs,

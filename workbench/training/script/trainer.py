@@ -15,6 +15,7 @@ from workbench.algorithms.digest import digest
 from workbench.algorithms.fragments import Fragmentation, FragmentLayout, due_fragment, offsets
 from workbench.algorithms.logged.entries import with_entries
 from workbench.algorithms.rng import sub_seed
+from workbench.algorithms.sequence_ranges import Ranges
 from workbench.config import InnerConfig, RunConfig
 from workbench.datasets.sampling import FreshData, data_seed
 from workbench.errors import ConfigError
@@ -177,6 +178,7 @@ class ScriptTrainer:
         accumulation: int,
         time_s: float | None = None,
         decay_steps: float = 0.0,
+        dealt: Ranges = (),
     ) -> None:
         """Do nothing: a script changes its params in place, and they must be readable until `step`."""
 
@@ -190,6 +192,7 @@ class ScriptTrainer:
         meanwhile: Callable[[], object],
         time_s: float | None = None,
         decay_steps: float = 0.0,
+        dealt: Ranges = (),
     ) -> StepResult:
         rate_scale *= self._inner.learning_rate  # with a script, that setting is a factor
         order = step_order(self._config, self._learner, n, g, rate_scale, self._fresh_data())
