@@ -1,7 +1,6 @@
-"""The unread and repeated shares of a training set equal what a model that counts its examples has seen."""
+"""An epoch is one pass, and the unread and repeated shares are true, by a model that counts what it has seen."""
 
 import json
-import logging
 
 import jax
 import jax.numpy as jnp
@@ -11,7 +10,6 @@ import pytest
 import workbench as wb
 from tests.engine.real_runs import tiny
 from workbench.analysis.epochs import measure_coverage
-from workbench.analysis.reports import overview
 from workbench.analysis.tables import config_of
 from workbench.cli.main import main
 from workbench.datasets import open_text
@@ -34,6 +32,7 @@ def counter():
 
 COMMON = {"model": counter, "learners": 4, "fragments": 1, "sync_interval": 4, "until.epochs": 1, "eval_every": 0}
 EXAMPLES = {**COMMON, "data": IDS, "validation": IDS[:4], "inner.batch_size": 4}
+BY_TOKENS = {"until.epochs": 0, "until.tokens": SIZE}
 TWO_LEAVE = [{"kind": "remove", "learner": learner, "at_s": 0.8} for learner in (2, 3)]
 TWO_JOIN = [{"kind": "add", "at_s": 0.8}] * 2
 
@@ -53,34 +52,75 @@ def assert_shares_are_those_seen(tape, size=SIZE, seen=None):
     return summary
 
 
-def list_warnings(caplog):
-    return [record for record in caplog.records if "unread data" in record.getMessage()]
+def assert_each_is_seen(tape, times=1, size=SIZE, seen=None):
+    assert np.bincount((count_seen(tape) if seen is None else seen).sum(0).astype(int))[times] == size
+    summary = assert_shares_are_those_seen(tape, size, seen)
+    assert summary["epochs"] == times
 
 
+def assert_replays(run):
+    assert main(["replay", str(run.path)]) == 0
+
+
+SYNCER_DIES = [{"kind": "kill_syncer", "at_s": 0.5}, {"kind": "kill_syncer", "at_s": 3.2}]
 CASES = {
-    "healthy": ({}, False),
-    "healthy, half an epoch": ({"until.epochs": 0.5}, False),
-    "healthy, three epochs": ({"until.epochs": 3}, False),
-    "two leave": ({"faults": TWO_LEAVE}, True),
-    "two join": ({"learners": 2, "faults": TWO_JOIN}, True),
-    "kill": ({"faults": [{"kind": "kill", "learner": 1, "at_s": 0.5, "down_s": 1.5}]}, True),
-    "slow": ({"faults": [{"kind": "slow", "learner": 1, "at_s": 0.5, "factor": 4, "for_s": 0}]}, True),
-    "unequal speeds": ({"virtual.slow": (1, 1, 2, 3), "quorum": 1}, True),
-    "two leave, two epochs": ({"until.epochs": 2, "faults": TWO_LEAVE}, False),  # it misses under two steps
-    "accumulation": ({"inner.gradient_accumulation_steps": 2, "faults": TWO_LEAVE}, True),
-    "global batch": ({"global_batch": 20, "faults": TWO_LEAVE}, True),
-    "data parallel": ({"method": "data_parallel", "sync_interval": 1}, False),
+    "healthy": {},
+    "healthy, three epochs": {"until.epochs": 3},
+    "two leave": {"faults": TWO_LEAVE},
+    "two join": {"learners": 2, "faults": TWO_JOIN},
+    "kill": {"faults": [{"kind": "kill", "learner": 1, "at_s": 0.5, "down_s": 1.5}]},
+    "unequal speeds": {"virtual.slow": (1, 1, 2, 3), "quorum": 1},
+    "two leave, two epochs": {"until.epochs": 2, "faults": TWO_LEAVE},
+    "accumulation": {"inner.gradient_accumulation_steps": 2, "faults": TWO_LEAVE},
+    "data parallel": {"method": "data_parallel", "sync_interval": 1},
 }
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_examples_in_memory(case, tmp_path, caplog):
-    settings, is_warned_of = CASES[case]
-    with caplog.at_level(logging.WARNING):
-        tape = wb.train_virtual(out=tmp_path / "run", **(EXAMPLES | settings)).tape
-    assert_shares_are_those_seen(tape)
-    assert len(list_warnings(caplog)) == is_warned_of
-    assert (overview(tape)["incidents"]["unread_data"] is not None) == is_warned_of
+def test_an_epoch_reads_each_example_once(case, tmp_path):
+    settings = EXAMPLES | CASES[case]
+    assert_each_is_seen(wb.train_virtual(out=tmp_path / "run", **settings).tape, times=settings["until.epochs"])
+
+
+def test_half_an_epoch_reads_half_of_the_examples(tmp_path):
+    tape = wb.train_virtual(out=tmp_path / "run", **EXAMPLES | {"until.epochs": 0.5}, faults=TWO_LEAVE).tape
+    assert np.bincount(count_seen(tape).sum(0).astype(int)).tolist() == [SIZE // 2, SIZE // 2]
+
+
+@pytest.mark.parametrize("change", [{}, {"global_batch": 20}], ids=str)
+def test_a_budget_of_tokens_leaves_each_learner_its_part(change, tmp_path):
+    tape = wb.train_virtual(out=tmp_path / "run", **EXAMPLES | BY_TOKENS | change, faults=TWO_LEAVE).tape
+    assert assert_shares_are_those_seen(tape)["unread_share"] > 0.05
+    assert not any("sequences" in record.detail for record in tape.wb.records())
+
+
+def test_learners_in_lock_step_read_what_they_read_under_a_budget_of_tokens(tmp_path):
+    settings = EXAMPLES | {
+        "method": "elastic_data_parallel",
+        "sync_interval": 1,
+        "global_batch": 20,
+        "virtual.slow": (1, 3),
+    }
+    seen = []
+    for name, length in {"epochs": {}, "tokens": BY_TOKENS}.items():
+        tape = wb.train_virtual(out=tmp_path / name, **settings | length).tape
+        seen.append(count_seen(tape)[np.lexsort([tape["steps"]["n"], tape["steps"]["learner"]])])
+    np.testing.assert_array_equal(*seen)
+
+
+def test_an_epoch_outlasts_restarts_of_the_syncer_and_replays(tmp_path):
+    run = wb.train_virtual(out=tmp_path / "run", **EXAMPLES, slow=(1, 1, 1, 4), faults=SYNCER_DIES)
+    assert assert_shares_are_those_seen(run.tape)["unread_share"] == 0
+    assert_replays(run)
+
+
+def test_an_epoch_on_real_processes(real_processes, tmp_path):
+    faults = [{"kind": "kill", "learner": 1, "at_s": 0.3, "down_s": 60}]
+    settings = EXAMPLES | {"learners": 2, "quorum": 1, "until.epochs": 0.5}
+    with wb.launch(out=tmp_path / "run", **settings, faults=faults) as run:
+        run.wait()
+    assert np.bincount(count_seen(run.tape).sum(0).astype(int)).tolist() == [SIZE // 2, SIZE // 2]
+    assert_replays(run)
 
 
 def test_steps_that_a_resume_has_rolled_back_do_not_count(tmp_path):
@@ -90,8 +130,7 @@ def test_steps_that_a_resume_has_rolled_back_do_not_count(tmp_path):
     first_repeated = steps[steps["epoch"] == 1].groupby("learner")["n"].min()
     is_undone = (steps["epoch"] == 0) & (steps["n"] >= steps["learner"].map(first_repeated))
     assert is_undone.sum() > 4
-    summary = assert_shares_are_those_seen(tape, seen=count_seen(tape)[~is_undone.to_numpy()])
-    assert measure_coverage(tape).reads / SIZE == pytest.approx(summary["epochs"])
+    assert_each_is_seen(tape, seen=count_seen(tape)[~is_undone.to_numpy()])
 
 
 @pytest.fixture
@@ -108,7 +147,7 @@ def corpus_settings(tmp_path):
 CORPUS_CASES = {
     "two leave": {"faults": TWO_LEAVE},
     "shrinking batch": {"faults": [{"kind": "shrink", "learner": 1, "at_s": 0.5, "share": 0.5, "for_s": 0}]},
-    "file shards, two join": {"data.shards": "file", "learners": 2, "faults": TWO_JOIN},
+    "file shards, two join": {**BY_TOKENS, "data.shards": "file", "learners": 2, "faults": TWO_JOIN},
     "data parallel": {"method": "data_parallel", "sync_interval": 1},
 }
 
@@ -120,14 +159,15 @@ def test_a_corpus(case, corpus_settings, tmp_path):
     corpus = open_text(config.data)
     shards = [corpus.shard(learner, 2) for learner in (0, 1)] if config.data.shards == "file" else [corpus.train]
     size = sum(len(range(0, shard.choices(SEQ_LEN), SEQ_LEN)) for shard in shards)
-    assert_shares_are_those_seen(tape, size)
+    summary = assert_shares_are_those_seen(tape, size)
+    assert (summary["unread_share"] == 0) == (config.data.shards == "iid")
 
 
-@pytest.mark.parametrize("change", [{"global_batch": 12}, {"learners": 3}], ids=str)
+@pytest.mark.parametrize("change", [{"global_batch": 12}, {"learners": 3}, {"quorum": 1}], ids=str)
 def test_the_answer_to_a_what_if(change, corpus_settings, tmp_path):
-    run = wb.train_virtual(out=tmp_path / "run", **corpus_settings)
+    run = wb.train_virtual(out=tmp_path / "run", **corpus_settings, slow=(1, 3))
     answer = wb.what_if(run.path, change, out=tmp_path / "answer")
-    assert_shares_are_those_seen(answer.tape, size=(SIZE - 1) // SEQ_LEN)
+    assert assert_shares_are_those_seen(answer.tape, size=(SIZE - 1) // SEQ_LEN)["unread_share"] == 0
 
 
 def test_the_size_of_a_set_of_images_is_their_number():
@@ -137,13 +177,13 @@ def test_the_size_of_a_set_of_images_is_their_number():
 
 
 def test_the_commands_report_the_shares(tmp_path, capsys):
-    run = wb.train_virtual(out=tmp_path / "run", **EXAMPLES, faults=TWO_LEAVE)
+    run = wb.train_virtual(out=tmp_path / "run", **EXAMPLES | BY_TOKENS, faults=TWO_LEAVE)
     summary = run.tape.wb.summary()
     capsys.readouterr()
     assert main(["inspect", str(run.path), "--json"]) == 0
     report = json.loads(capsys.readouterr().out)
     shares = {key: summary[key] for key in ("unread_share", "repeated_share")}
-    assert {key: report[key] for key in shares} == report["incidents"]["unread_data"] == shares
+    assert {key: report[key] for key in shares} == shares
     for command in (["inspect", str(run.path)], ["compare", str(run.path), str(run.path)]):
         assert main(command) == 0
         assert f"{100 * summary['unread_share']:.1f}" in capsys.readouterr().out

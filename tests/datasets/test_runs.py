@@ -12,7 +12,7 @@ import pytest
 import workbench as wb
 from tests.datasets.corpora import DOCUMENTS, JSONL, VOCAB, config_of, encode, write
 from workbench.cli.main import main
-from workbench.config import ConfigError, load
+from workbench.config import ConfigError, UntilConfig, from_toml, load, to_toml
 from workbench.config.derived import loss_unit
 from workbench.datasets import open_text
 from workbench.datasets.prepare import prepare_data
@@ -64,6 +64,26 @@ def test_shards_resolve_epochs_and_the_unit(tmp_path: Path) -> None:
     assert prepare_data(config)[0] == config
     assert resolve_epochs(config_of(tmp_path).ending_at(epochs=2.5, tokens=999)).until.tokens == 999
     assert resolve_epochs(load(model="vit").ending_at(epochs=1)).until.tokens == 1438 * 16
+
+
+def test_epochs_of_built_in_data_are_drawn_without_replacement() -> None:
+    config = resolve_epochs(load(model="vit").ending_at(epochs=2))
+    assert (config.data.shuffled, config.until.sequences) == (True, 2 * 1438)
+
+
+@pytest.mark.parametrize(("key", "value"), [("data.sampling", "random"), ("data.shards", "file")])
+def test_epochs_are_refused_where_they_would_be_no_passes(key: str, value: str) -> None:
+    with pytest.raises(ConfigError) as refusal:
+        resolve_epochs(load(data="workbench_manual", **{key: value}).ending_at(epochs=1))
+    assert (refusal.value.code, refusal.value.key) == ("conflict", key)
+
+
+def test_other_tokens_replace_the_sequences_of_stored_epochs() -> None:
+    config = resolve_epochs(load(model="vit").ending_at(epochs=1))
+    assert resolve_epochs(from_toml(to_toml(config)).set(seed=1)).until == config.until
+    assert config.set(until_tokens=5000).until == UntilConfig(tokens=5000)
+    edited = to_toml(config).replace(f"tokens = {config.until.tokens}", "tokens = 5000")
+    assert resolve_epochs(from_toml(edited)).until == UntilConfig(tokens=5000)
 
 
 def test_the_example_tape_needs_only_the_text_in_the_package() -> None:

@@ -184,7 +184,7 @@ def convert_epochs(config: RunConfig) -> RunConfig:
 
     The module for that is imported only then.
     """
-    if not config.until.epochs:
+    if not config.until.epochs and not config.until.sequences:
         return config
     from workbench.training.batches.token_counts import resolve_epochs
 

@@ -474,27 +474,38 @@ class UntilConfig:
     """Budgets that end a run; the first one reached counts."""
 
     tokens: int = setting(
-        0, "end after this many tokens, processed by all learners; 0: no limit", 0, 10**18, in_baseline=False
+        0,
+        "end after this many tokens, processed by all learners; 0: no limit",
+        0,
+        10**18,
+        what_if="start",
+        in_baseline=False,
     )
     seconds: float = setting(
-        0.0, "end this long after the start of training [s]; 0: no limit", 0, 1e9, in_baseline=False
+        0.0, "end this long after the start of training [s]; 0: no limit", 0, 1e9, what_if="start", in_baseline=False
     )
     loss: float = setting(
         0.0,
         "end at this validation loss, which may be negative [nats]; 0: no limit",
         -1e3,
         1e3,
+        what_if="start",
         acts_with=EVALUATED,
         in_baseline=False,
     )
     epochs: float = setting(
-        0.0, "passes over the training set; a run stores them as until.tokens and until.sequences; 0: no limit", 0, 1e6
+        0.0,
+        "passes over the training set; a run stores them as until.tokens and until.sequences; 0: no limit",
+        0,
+        1e6,
+        what_if="start",
     )
     sequences: int = setting(
         0,
         "sequences or examples in the epochs for which until.tokens stands; it is filled in",
         0,
         10**15,
+        why_not="it follows from until.epochs",
         acts_with=("until.tokens",),
         in_baseline=False,
         written_if_set=True,

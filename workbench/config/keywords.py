@@ -279,7 +279,7 @@ class WhatIfKeywords(TypedDict, total=False):
     until_loss: SupportsFloat
     """end at this validation loss, which may be negative [nats]; 0: no limit"""
     until_epochs: SupportsFloat
-    """passes over the training set; a run stores them as until.tokens; 0: no limit"""
+    """passes over the training set; a run stores them as until.tokens and until.sequences; 0: no limit"""
     virtual_syncer_bandwidth: SupportsFloat
     """bytes per second of the syncer's link in each direction, which all learners share; 0: unlimited"""
     max_staleness: SupportsFloat
@@ -588,7 +588,7 @@ class RunKeywords(WhatIfKeywords, LiveKeywords, total=False):
     shards without a header; raw: nothing is detected or decoded"""
     data_sampling: Literal["auto", "shuffle", "random"] | str
     """shuffle: without replacement, disjoint between learners; random: with replacement; auto: shuffle for
-    data.path, random for built-in data"""
+    data.path or until.epochs, else random"""
     data_revision: SupportsFloat
     """revision of the rules that find a corpus's files and splits; a stored run keeps its own"""
     inner_min_lr_ratio: SupportsFloat
@@ -632,6 +632,8 @@ class RunKeywords(WhatIfKeywords, LiveKeywords, total=False):
     """a mesh for each learner, as in 'data=1 data=2 data=2,model=2'; inner.mesh for learners not listed"""
     inner_batch_sizes: Iterable[SupportsFloat] | str
     """sequences per micro-batch for each learner, as in 8,16,32; inner.batch_size for learners not listed"""
+    until_sequences: SupportsFloat
+    """sequences or examples in the epochs for which until.tokens stands; it is filled in"""
     virtual_step_s: Duration
     """mean duration of an inner step [s]"""
     virtual_step_model: Literal["fixed", "jitter", "heavy", "trace"] | str
@@ -880,6 +882,7 @@ def collect_run_settings(
     until_seconds: Any = ...,
     until_loss: Any = ...,
     until_epochs: Any = ...,
+    until_sequences: Any = ...,
     virtual_step_s: Any = ...,
     virtual_step_model: Any = ...,
     virtual_jitter: Any = ...,

@@ -302,7 +302,7 @@ class RunConfig(GivenKeysRecord):
     model: ModelConfig = field(default_factory=ModelConfig, metadata=shared(why_not="the weights would be others"))
     data: DataConfig = field(default_factory=DataConfig, metadata=shared(why_not="the batches would be others"))
     inner: InnerConfig = field(default_factory=InnerConfig, metadata=shared(why_not="the steps would be others"))
-    until: UntilConfig = field(default_factory=UntilConfig, metadata=shared(what_if="start"))
+    until: UntilConfig = field(default_factory=UntilConfig, metadata=shared())
     virtual: VirtualConfig = field(
         default_factory=VirtualConfig,
         metadata=shared(why_not="durations come from the tape", clock="virtual", per_machine=True),

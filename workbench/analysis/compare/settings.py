@@ -15,6 +15,7 @@ from workbench.config import RunConfig
 from workbench.config.combinations import FIXED
 from workbench.config.derived import SCRIPT_CHECKPOINTS
 from workbench.config.keys import COMMAND, flatten
+from workbench.config.length.epochs import SEQUENCES
 from workbench.config.methods import METHODS, method_of
 from workbench.config.placeholders import PLACEHOLDERS, placeholder_keys
 from workbench.config.script_limits import NUMERICS, why_ignored
@@ -90,6 +91,8 @@ def drop_keys(settings: Mapping[str, Any], keys: Collection[str]) -> Settings:
 def _flatten_config(config: RunConfig) -> Settings:
     """Return a configuration by key, without secrets and unused keys of scripts, and with a command as text."""
     settings = KeyRedactor(is_tagged=True).data(flatten(config))  # they become labels, and are saved with a study
+    if not config.until.sequences:  # stored records lack the key
+        del settings[SEQUENCES]
     if not config.script.command:  # stored records of such runs lack these keys too
         return {key: value for key, value in settings.items() if not key.startswith("script.")}
     unused_keys = PLACEHOLDERS.keys() - placeholder_keys(config.script.command)

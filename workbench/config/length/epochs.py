@@ -21,6 +21,6 @@ def deals_sequences(config: RunConfig) -> bool:
 
 def outdates_sequences(values: Mapping[str, Any], changes: Mapping[str, Any]) -> bool:
     """Return whether ``until.sequences`` no longer stand for the tokens after some changes, both by dotted key."""
-    if not values[SEQUENCES] or SEQUENCES in changes:
+    if not values[SEQUENCES] or changes.get(SEQUENCES, values[SEQUENCES]) != values[SEQUENCES]:
         return False
     return any(key in changes and changes[key] != values[key] for key in _COUNTED_WITH)

@@ -6,12 +6,18 @@ read is on record, so a restarted syncer returns the unread sequences to their p
 
 import math
 
-from workbench.algorithms.sequence_ranges import Ranges, as_ranges, count_sequences, split_ranges, subtract_ranges
+from workbench.algorithms.sequence_ranges import (
+    as_ranges,
+    count_sequences,
+    split_ranges,
+    subtract_ranges,
+    unite_ranges,
+)
 from workbench.protocol.messages import Beat
 from workbench.protocol.records import NEVER, Record
 from workbench.protocol.settings import EpochSettings
 from workbench.protocol.syncer.learner_settings import values_for
-from workbench.protocol.syncer.state import LastStep, Member, SyncerCore, SyncerState
+from workbench.protocol.syncer.state import Member, SyncerCore, SyncerState
 
 RESERVE_STEPS = 2
 """Steps that a near learner needs sequences for: the one under way, and one that may begin before a message arrives."""
@@ -22,16 +28,19 @@ def begin(state: SyncerState) -> None:
     epochs = state.fixed.epochs
     if not isinstance(epochs, EpochSettings):
         return
-    last_steps = [member.counted_step for member in state.members.values()]
-    read = tuple(each for last in last_steps if isinstance(last, LastStep) for each in last.read or ())
+    read = tuple(each for member in state.members.values() for each in member.read or ())
     state.dealt = {part: subtract_ranges(((part, 0, size),), read) for part, size in enumerate(epochs.part_sizes)}
 
 
 def note_step(state: SyncerState, member: Member, record: Record) -> None:
-    """Take the sequences of a step that enters the journal from those who hold them."""
-    if not isinstance(state.dealt, dict):
+    """Count the sequences of a step that enters the journal as read, and take them from those who hold them."""
+    if not state.fixed.epochs:
         return
     read = as_ranges(record.detail["sequences"])
+    member.read = unite_ranges(member.read or (), read)
+    if not isinstance(state.dealt, dict):  # a restart is reading the journal
+        return
+
     held = state.dealt.get(member.learner, ())
     were_its_own = not subtract_ranges(read, held)
     holders = [member.learner] if were_its_own else list(state.dealt)
@@ -50,28 +59,36 @@ def top_up(core: SyncerCore, member: Member) -> None:
     if not isinstance(dealt, dict) or not state.began or state.closing or state.ending:
         return
     held = dealt.get(member.learner, ())
-    held_count = count_sequences(held)
-    if held_count >= _count_reserve(state, member):
+    if count_sequences(held) >= _count_reserve(state, member):
         return
 
-    spare_counts = {
-        learner: count_sequences(ranges) - _count_kept(core, learner, taker=member)
+    offers = {
+        learner: _count_offer(core, learner, taker=member)
         for learner, ranges in dealt.items()
         if ranges and learner != member.learner
     }
-    giver = max(spare_counts, key=spare_counts.__getitem__, default=None)
-    if giver is None or spare_counts[giver] <= 0:
+    giver = max(offers, key=offers.__getitem__, default=None)
+    if giver is None or offers[giver] <= 0:
         return
-
-    _, step_sequences = _bound_step_sequences(state, member)
-    whole_steps = math.ceil((held_count + spare_counts[giver] / 2) / step_sequences)
-    count = min(whole_steps * step_sequences - held_count, spare_counts[giver])
-    dealt[giver], taken = split_ranges(dealt[giver], count_sequences(dealt[giver]) - count)
+    dealt[giver], taken = split_ranges(dealt[giver], count_sequences(dealt[giver]) - offers[giver])
     dealt[member.learner] = held + taken
 
     core.send(member, Beat)
     if giver in state.members and state.members[giver].connected:
         core.send(state.members[giver], Beat)
+
+
+def _count_offer(core: SyncerCore, learner: int, taker: Member) -> int:
+    """Return half of the sequences that a learner can spare, rounded so that the ``taker`` has whole batches."""
+    state = core.state
+    kept = _count_kept(core, learner, taker)
+    spare = _count_held(state, learner) - kept
+    held = _count_held(state, taker.learner)
+    _, step_sequences = _bound_step_sequences(state, taker)
+    offer = math.ceil((held + spare / 2) / step_sequences) * step_sequences - held
+    if offer <= spare:
+        return offer
+    return offer - step_sequences if kept else spare  # a learner that keeps none would not read the rest
 
 
 def _count_kept(core: SyncerCore, learner: int, taker: Member) -> int:
@@ -81,7 +98,7 @@ def _count_kept(core: SyncerCore, learner: int, taker: Member) -> int:
     if giver is None:
         return 0
     if _may_still_report(core, giver):
-        return count_sequences(_get_held(state, giver))
+        return _count_held(state, learner)
     is_joining = not giver.healed and taker.healed and state.merges > 0
     if not giver.connected or giver.stalled or is_joining:
         return 0
@@ -95,7 +112,7 @@ def _count_kept(core: SyncerCore, learner: int, taker: Member) -> int:
 
     # In lock step the taker would wait for a slower learner anyway, so their speeds must not decide what they read.
     taker_sequences, _ = _bound_step_sequences(state, taker)
-    taker_last_step = taker.g + math.ceil(count_sequences(_get_held(state, taker)) / taker_sequences)
+    taker_last_step = taker.g + math.ceil(_count_held(state, taker.learner) / taker_sequences)
     _, giver_sequences = _bound_step_sequences(state, giver)
     return max(reserve, (taker_last_step - giver.g) * giver_sequences)
 
@@ -107,8 +124,8 @@ def _may_still_report(core: SyncerCore, member: Member) -> bool:
     return member.last_heard == NEVER and core.now < started_at + fixed.heartbeat_limit_ns
 
 
-def _get_held(state: SyncerState, member: Member) -> Ranges:
-    return (state.dealt or {}).get(member.learner, ())
+def _count_held(state: SyncerState, learner: int) -> int:
+    return count_sequences((state.dealt or {}).get(learner, ()))
 
 
 def _count_reserve(state: SyncerState, member: Member) -> int:

@@ -229,6 +229,7 @@ def _go_back(restoring: RecoveryState, cut: CheckpointCut, epoch: int) -> None:
         for name in RESTORED_OF_MEMBERS:
             setattr(member, name, getattr(then, name))
         member.last_step = steps.get(learner, 0)
+        member.read = then.read_by_part if str(learner) in cut["parts"] else then.read
     state.resumed_from = cut["snapshot"]
     checkpoints.make_newest(state, cut["snapshot"], cut["parts"])
     state.checkpoint_merges = state.rounds_done
@@ -338,7 +339,10 @@ def _apply_learner_part(restoring: RecoveryState, record: Record) -> None:
     if checkpoint not in restoring.kept:
         return
     kept_state, fragments = restoring.at_checkpoint(checkpoint)
-    spending.add_steps_before_part(kept_state, restoring.state.member(learner_of(record.process)))
+    member = restoring.state.member(learner_of(record.process))
+    spending.add_steps_before_part(kept_state, member)
+    if member.read:
+        kept_state.member(member.learner).read_by_part = member.read
     restoring.kept[checkpoint] = msgspec.msgpack.encode((kept_state, fragments))
 
 

@@ -7,9 +7,6 @@ Learners read their learning rate schedule by that count, and begin no step beyo
 
 from collections.abc import Iterator
 
-import msgspec
-
-from workbench.algorithms.sequence_ranges import as_ranges, unite_ranges
 from workbench.protocol.messages import Beat
 from workbench.protocol.records import Record
 from workbench.protocol.syncer.state import LastStep, Member, Spending, SyncerCore, SyncerState
@@ -34,7 +31,6 @@ def note_step(state: SyncerState, member: Member, record: Record) -> None:
     state.spending = spending
 
     before = member.counted_step or LastStep()
-    read = unite_ranges(before.read or (), as_ranges(detail.get("sequences", ())))
     member.counted_step = LastStep(
         tokens=record.tokens,
         global_step=record.global_step + 1,
@@ -42,7 +38,6 @@ def note_step(state: SyncerState, member: Member, record: Record) -> None:
         decay_steps=detail.get("decay_steps", 0.0),
         total_tokens=before.total_tokens + record.tokens,
         total_sequences=before.total_sequences + sequences,
-        read=read or msgspec.UNSET,
     )
 
 

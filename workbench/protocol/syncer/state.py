@@ -185,7 +185,6 @@ class LastStep(msgspec.Struct, gc=False, frozen=True):
     decay_steps: float = 0.0  # length of that schedule; 0 if the configuration gives it
     total_tokens: int = 0  # of all its steps so far, like the next
     total_sequences: int = 0
-    read: Ranges | msgspec.UnsetType = msgspec.UNSET  # under a budget of epochs, the sequences of all its steps
 
 
 class Spending(msgspec.Struct, gc=False):
@@ -279,6 +278,8 @@ class Member(msgspec.Struct):
     progress: float = 1.0  # share of its last step that was done by the deadline
     unusable_parts: list[int] = []  # checkpoints whose part its present process could not use
     reached_round: int | msgspec.UnsetType = msgspec.UNSET  # with pace = any_step: for which its last step counts
+    read: Ranges | msgspec.UnsetType = msgspec.UNSET  # under a budget of epochs, the sequences of all its steps
+    read_by_part: Ranges | msgspec.UnsetType = msgspec.UNSET  # in the state at a checkpoint: those up to its own part
     flow: LinkFlow | msgspec.UnsetType = msgspec.UNSET  # unset, it leaves stored states as they were
     in_hand_since: int | msgspec.UnsetType = msgspec.UNSET  # when the transport got the UPDATE ``in_hand``
     hand_off_ema: float | msgspec.UnsetType = msgspec.UNSET  # moving average of an UPDATE's time at the transport [ns]

@@ -11,6 +11,7 @@ from workbench.config.capabilities import steps_in_process
 from workbench.config.combinations import WHOLE, needs_simulation
 from workbench.config.keys import METHOD, SETTINGS, live_keys, setting_of, slot_of
 from workbench.config.length.conversions import horizon_of
+from workbench.config.length.epochs import SEQUENCES
 from workbench.config.methods import method_name
 from workbench.config.placeholders import BATCH_SCALE
 from workbench.config.registry import sources_in
@@ -123,7 +124,7 @@ def resolve_changes(parent: RunConfig, requested: Mapping[str, Any]) -> Changes:
         _check_key(name, is_twin)
 
     config = apply_changes(parent, requested)
-    values = {key: new for key, (_old, new) in diff(parent, config).items()}
+    values = {key: new for key, (_old, new) in diff(parent, config).items() if key != SEQUENCES}
     if config.until.epochs:
         raise ConfigError("what-if cannot change until.epochs: a run stores them as tokens; allowed: until.tokens")
     if is_twin and values.keys() & {"inner.batch_size", BATCH_SCALE}:

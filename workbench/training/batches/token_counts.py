@@ -17,7 +17,7 @@ from workbench.config.capabilities import is_built_in_model, makes_batches, plan
 from workbench.config.changes import change_config
 from workbench.config.examples import names_examples
 from workbench.config.length.conversions import joint_sequences
-from workbench.config.length.epochs import SEQUENCES
+from workbench.config.length.epochs import SEQUENCES, deals_sequences
 from workbench.datasets.corpus import open_text
 from workbench.datasets.prepare import epoch_tokens, resolve
 from workbench.errors import ConfigError
@@ -66,7 +66,7 @@ class TokenCounter:
     def resolve_epochs(self, config: RunConfig) -> RunConfig:
         """Return a configuration with ``until.epochs`` as tokens and sequences; `ConfigError` if its data has none."""
         if not config.until.epochs:
-            return config
+            return self._drop_stale_sequences(config)
         if not config.data.custom:
             config = resolve(config, open_text(config.data))
         sequences = config.until.epochs * self._count_epoch(config)
@@ -79,6 +79,15 @@ class TokenCounter:
         if not config.data.custom and not config.data.shuffled:
             derived["data.sampling"] = "shuffle"
         return change_config(config, derived=derived)
+
+    def _drop_stale_sequences(self, config: RunConfig) -> RunConfig:
+        """Let the tokens end a run if they are not those of its sequences, as after an edit of a stored file."""
+        if not deals_sequences(config):
+            return config
+        mean_tokens = self._sample(config).mean_tokens
+        if abs(config.until.tokens - config.until.sequences * mean_tokens) <= mean_tokens + 1:  # both are rounded up
+            return config
+        return change_config(config, derived={SEQUENCES: 0})
 
     def _count_epoch(self, config: RunConfig) -> float:
         """Return the sequences or examples in the training set."""
