@@ -53,29 +53,27 @@ def is_all_read(state: SyncerState) -> bool:
 
 
 def top_up(core: SyncerCore, member: Member) -> None:
-    """Deal more sequences to a learner that is about to run out, from the end of another's; tell both."""
+    """Deal more sequences to a learner that is about to run out, from the end of those of others; tell all of them."""
     state = core.state
     dealt = state.dealt
     if not isinstance(dealt, dict) or not state.began or state.closing or state.ending:
         return
-    held = dealt.get(member.learner, ())
-    if count_sequences(held) >= _count_reserve(state, member):
-        return
 
-    offers = {
-        learner: _count_offer(core, learner, taker=member)
-        for learner, ranges in dealt.items()
-        if ranges and learner != member.learner
-    }
-    giver = max(offers, key=offers.__getitem__, default=None)
-    if giver is None or offers[giver] <= 0:
-        return
-    dealt[giver], taken = split_ranges(dealt[giver], count_sequences(dealt[giver]) - offers[giver])
-    dealt[member.learner] = held + taken
+    givers = set()
+    while _count_held(state, member.learner) < _count_reserve(state, member):
+        holders = [learner for learner, ranges in dealt.items() if ranges and learner != member.learner]
+        offers = {learner: _count_offer(core, learner, taker=member) for learner in holders}
+        giver = max(offers, key=offers.__getitem__, default=None)
+        if giver is None or offers[giver] <= 0:
+            break
+        dealt[giver], taken = split_ranges(dealt[giver], _count_held(state, giver) - offers[giver])
+        dealt[member.learner] = dealt.get(member.learner, ()) + taken
+        givers.add(giver)
 
-    core.send(member, Beat)
-    if giver in state.members and state.members[giver].connected:
-        core.send(state.members[giver], Beat)
+    if givers:
+        for learner in sorted({member.learner, *givers}):
+            if learner in state.members and state.members[learner].connected:
+                core.send(state.members[learner], Beat)
 
 
 def _count_offer(core: SyncerCore, learner: int, taker: Member) -> int:
