@@ -9,7 +9,7 @@ from tests.datasets.corpora import config_of, opened, tokens_in, write
 from tests.datasets.word_corpora import saved_dataset, texts, word_ids
 from tests.reference_libraries import PYTHON, needs_reference
 from workbench.config import ConfigError
-from workbench.datasets.prepare import source_files
+from workbench.datasets.prepare import prepare_data, source_files
 
 DOCUMENTS = texts(word_ids(60))
 SAVE_AND_LOAD = """
@@ -71,9 +71,12 @@ def test_a_node_gets_the_listed_shards(twice, tmp_path):
     assert opened(write(tmp_path / "node", files)).manifest == opened(twice).manifest
 
 
-def test_two_totals_without_a_manifest_give_a_note(twice):
-    (note,) = opened(twice / "*.arrow").notes
-    assert "-of-00002" in note and "-of-00003" in note
+def test_two_totals_without_a_manifest_are_refused_for_a_new_run(twice):
+    assert opened(twice / "*.arrow").train.size  # as a stored run opens them
+    with pytest.raises(ConfigError, match=r"-of-00002.*-of-00003") as refusal:
+        prepare_data(config_of(twice / "*.arrow"))
+    assert (refusal.value.code, refusal.value.key) == ("conflict", "data.path")
+    assert prepare_data(config_of(twice / "*-of-00003*"))
 
 
 @pytest.mark.parametrize(

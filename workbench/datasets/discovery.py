@@ -36,7 +36,7 @@ from workbench.datasets.formats import (
     is_text_with_nul,
     suffix_of,
 )
-from workbench.datasets.saved import mixed_shard_notes, without_stale_files
+from workbench.datasets.saved import without_stale_files
 from workbench.datasets.shards import HEADERLESS, LAYOUTS, index_of
 from workbench.datasets.sources import KEPT_BYTES_MAX, SourceFile, no_text, probe, walk
 from workbench.datasets.split_layout import NamedSplits, splits_by_last_word, splits_by_layout
@@ -109,7 +109,7 @@ def find_corpus(config: DataConfig) -> CorpusFiles:
             "--set data.validation=none to train on these"
         )
     read = [file for file in selected if file.name not in test]
-    return CorpusFiles(read, frozenset(validation), warnings, (*notes, *mixed_shard_notes(file.name for file in read)))
+    return CorpusFiles(read, frozenset(validation), warnings, tuple(notes))
 
 
 def check_exists(path: str) -> None:

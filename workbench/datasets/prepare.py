@@ -15,6 +15,7 @@ from workbench.datasets.discovery import find_corpus, list_files
 from workbench.datasets.images import RECORD
 from workbench.datasets.leaks import leak_note
 from workbench.datasets.padding import padding_note
+from workbench.datasets.saved import check_shard_totals
 from workbench.datasets.stdlib import STDLIB_FILE, link_or_copy, store_stdlib
 from workbench.errors import ConfigError
 from workbench.utils.files import write_private
@@ -58,8 +59,13 @@ def data_warnings(config: DataConfig, corpus: Corpus | None = None) -> list[str]
 
 
 def resolve(config: RunConfig, corpus: Corpus) -> RunConfig:
-    """Return the configuration with what only the data can tell: whether it is tokenized, and by what."""
+    """Return the configuration with what only the data can tell: whether it is tokenized, and by what.
+
+    Only new runs come here, so a corpus that is refused can still be replayed.
+    """
     data = config.data
+    if data.source == "path" and not data.custom and data.files != "pictures":
+        check_shard_totals([*corpus.train.files.names, *corpus.heldout.files.names])
     if data.tokenizer:
         bos_id(data)  # refuses an unknown token, also where the corpus is token ids already
         data = replace(data, tokenizer=pinned_tokenizer(data.tokenizer), eos_token=eos_token(data))

@@ -67,15 +67,19 @@ def _read_manifest(location: str) -> Any:
         raise ConfigError(f"{location} is truncated or damaged: {error}; copy or save the dataset again") from error
 
 
-def mixed_shard_notes(names: Iterable[str]) -> list[str]:
-    """Return a line for each series of shards that has two totals, such as ``-of-00002`` and ``-of-00003``."""
+def check_shard_totals(names: Iterable[str]) -> None:
+    """Refuse a series of shards that has two totals, such as ``-of-00002`` and ``-of-00003``."""
     series = defaultdict[str, dict[int, str]](dict)
     for name in names:
         if "-of-" in name and (match := SHARD_NAME.match(name)):
             series[match["prefix"]].setdefault(int(match["total"]), name)
-    return [
-        f"{' and '.join(list(by_total.values())[:2])} are shards of two versions of a dataset, and both are read; "
-        "delete the older ones, or name one version with a glob (--data GLOB)"
-        for by_total in series.values()
-        if len(by_total) > 1
-    ]
+    for by_total in series.values():
+        if len(by_total) > 1:
+            first, second, *_ = by_total.values()
+            digits = re.findall(r"-of-(\d+)", first)[-1]
+            raise ConfigError(
+                f"{first} and {second} are shards of two versions of a dataset; delete the older ones, or name one "
+                f"version with a glob, as in --data 'FOLDER/*-of-{digits}*'",
+                code="conflict",
+                key="data.path",
+            )

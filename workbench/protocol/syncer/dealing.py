@@ -117,6 +117,8 @@ def _count_kept(core: SyncerCore, learner: int, taker: Member) -> int:
 
 def _may_still_report(core: SyncerCore, member: Member) -> bool:
     """Return whether a learner may yet bring steps that it has made while the syncer restarted."""
+    if member.ended >= member.process_number:  # its process is known to be gone
+        return False
     fixed = core.state.fixed
     started_at = core.state.start_until - fixed.start_limit_ns
     return member.last_heard == NEVER and core.now < started_at + fixed.heartbeat_limit_ns
