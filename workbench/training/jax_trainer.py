@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 
 
 type _BatchKey = tuple[int, int, int, Ranges]
-"""What determines a batch: the local step, the size and number of its micro-batches, and any dealt sequences."""
+"""The local step, the size and number of its micro-batches, and any dealt sequences, which determine a batch."""
 type _LoadedBatch = tuple[Any, int, list[LogEntry]]
 """A batch on its way to the device, its number of tokens, and the values that its source logged."""
 type _StepArguments = tuple[int, int, float, int, int, float | None, float, Ranges]

@@ -1,4 +1,4 @@
-"""Who reads which sequences under a budget of epochs (docs/design/protocol.md, "Epochs").
+"""The dealing of the sequences in a budget of epochs (docs/design/protocol.md, "Epochs").
 
 Each learner begins with its own part. One that is about to run out gets half of what another can spare. Only what was
 read is on record, so a restarted syncer returns the unread sequences to their parts, and deals them again.
