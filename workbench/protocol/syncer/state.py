@@ -20,6 +20,7 @@ import msgspec
 from workbench.algorithms.assignments import Assignment
 from workbench.algorithms.fragments import FragmentLayout
 from workbench.algorithms.logged.entries import LogEntry
+from workbench.algorithms.sequence_ranges import Ranges
 from workbench.config.registry import read_part
 from workbench.protocol.actions import Action, Append, Send
 from workbench.protocol.details import Detail
@@ -277,6 +278,8 @@ class Member(msgspec.Struct):
     progress: float = 1.0  # share of its last step that was done by the deadline
     unusable_parts: list[int] = []  # checkpoints whose part its present process could not use
     reached_round: int | msgspec.UnsetType = msgspec.UNSET  # with pace = any_step: for which its last step counts
+    read: Ranges | msgspec.UnsetType = msgspec.UNSET  # under a budget of epochs, the sequences of all its steps
+    read_by_part: Ranges | msgspec.UnsetType = msgspec.UNSET  # in the state at a checkpoint: those up to its own part
     flow: LinkFlow | msgspec.UnsetType = msgspec.UNSET  # unset, it leaves stored states as they were
     in_hand_since: int | msgspec.UnsetType = msgspec.UNSET  # when the transport got the UPDATE ``in_hand``
     hand_off_ema: float | msgspec.UnsetType = msgspec.UNSET  # moving average of an UPDATE's time at the transport [ns]
@@ -438,6 +441,7 @@ class SyncerState(msgspec.Struct, rename=_STORED_NAMES):
     spending: Spending | msgspec.UnsetType = msgspec.UNSET  # in a run with a budget, from its first step on
     closing: Closing | msgspec.UnsetType = msgspec.UNSET  # once the budget is spent
     loading: dict[int, LoadingLearner] | msgspec.UnsetType = msgspec.UNSET  # by learner, until rounds begin
+    dealt: dict[int, Ranges] | msgspec.UnsetType = msgspec.UNSET  # by learner, the unread sequences of the epochs
 
     @property
     def budget(self) -> BudgetSettings | None:
@@ -697,6 +701,8 @@ class SyncerCore:
             common["began_ns"] = state.began_at
         if state.budget is not None and not bulk:
             common["budget"] = state.budget_news_for(member)
+        if state.dealt and not bulk:
+            common["dealt"] = state.dealt.get(member.learner, ())
         message = kind(incarnation=member.incarnation, **common, **fields)
         self.out.append(Send(member.connection, BULK if bulk else CONTROL, message))
 
