@@ -7,6 +7,12 @@ from typing import Any, NamedTuple
 import numpy as np
 import xarray as xr
 
+from workbench.analysis.compare.caveats import select_caveats
+from workbench.analysis.compare.fairness import differ_in_planned_tokens, judge_fairness
+from workbench.analysis.compare.held_fixed import check_held_fixed
+from workbench.analysis.compare.judge import LAST_LOSS
+from workbench.analysis.compare.point import TOKENS
+from workbench.analysis.compare.sides import Side, SideRun
 from workbench.analysis.reach_costs import ReachCosts, TokenCurve, read_costs
 from workbench.analysis.run_sets.dataset import open_runs
 from workbench.analysis.run_sets.figures import RUN_RECORD
@@ -15,6 +21,7 @@ from workbench.analysis.run_sets.run_entries import decode_entry
 from workbench.analysis.run_sets.sweep_files import FINISHED
 from workbench.analysis.statistics import widened_level
 from workbench.errors import ConfigError
+from workbench.utils.formatting import plural
 
 LEVEL = 0.95
 GOODPUT_MIN = 1e-9
@@ -36,7 +43,7 @@ class LearnerTrend(NamedTuple):
 def read_learner_trend(source: Any) -> LearnerTrend:
     """Return the curves of what `workbench.open_runs` opens. An arm ``data_parallel`` counts as one learner.
 
-    Raises ConfigError: the runs do not lie along ``learners``, or do not compare.
+    Raises ConfigError: the runs do not lie along ``learners``, do not compare, or were trained unequally.
     """
     runs = open_runs(source)
     if "learners" not in runs.dims:
@@ -62,11 +69,34 @@ def read_learner_trend(source: Any) -> LearnerTrend:
     validation_sets = {record.validation_set for records in records_by_learners.values() for record in records}
     if len(validation_sets) > 1:
         raise ConfigError("the runs of the trend were evaluated on different validation sets", key="trend")
+    _check_fairness([_build_side(learners, records) for learners, records in records_by_learners.items()])
     curves = {
         learners: [TokenCurve.of(record.curve) for record in records]
         for learners, records in records_by_learners.items()
     }
     return LearnerTrend(curves=curves, is_tuned=is_tuned)
+
+
+def _build_side(learners: int, records: Sequence[RunRecord]) -> Side:
+    runs = [SideRun(seed=seed, value=record.curve["loss"][-1], record=record) for seed, record in enumerate(records)]
+    columns = {LAST_LOSS: [run.value for run in runs], "tokens": [record.curve[TOKENS][-1] for record in records]}
+    table = xr.Dataset({name: ("seed", column) for name, column in columns.items()})
+    return Side(label=learners, name=plural(learners, "learner"), table=table, runs=runs)
+
+
+def _check_fairness(sides: Sequence[Side]) -> None:
+    """Refuse an unfair trend. Equal steps are no excuse for unequal tokens here, since tokens are what is compared."""
+    if len(sides) < 2:
+        return
+    fairness = judge_fairness(sides, LAST_LOSS, is_cut=False)
+    flaws = select_caveats(fairness.caveats, *fairness.accidents)
+    if differ_in_planned_tokens(sides):
+        flaws += select_caveats(fairness.caveats, "unequal_tokens")
+    if confounder := check_held_fixed({side.label: side for side in sides}, arm_name="it", axis_name="learners"):
+        flaws.append(confounder)
+    if flaws:
+        text = f"the trend is unfair, since {flaws[0].clauses[0]}; train all points alike, as in {_EXAMPLE}"
+        raise ConfigError(text, code="conflict", key="trend")
 
 
 def _has_result(record: RunRecord) -> bool:

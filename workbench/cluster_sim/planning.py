@@ -204,7 +204,7 @@ def plan(
     Raises
     ------
     ConfigError
-        A number is impossible, ``learners`` is given, or the method is data parallel.
+        A number is impossible, ``learners`` is given, the method is data parallel, or the trend is unfair.
 
     Examples
     --------

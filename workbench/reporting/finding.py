@@ -15,7 +15,6 @@ PROVISOS = {
     "at_chance": "with scores no better than chance",
     "confounded": "other settings differ too",
     "schedule_stages": "at different stages of the learning rate schedule",
-    "unmerged_work": "with unequal work left unmerged",
     "uncut": "at unequal token counts",
     "too_short": "in runs too short to decide",
     "within_tuning_error": "within the error of tuning",
@@ -102,7 +101,7 @@ class Finding(NamedTuple):
     table: its ``rows`` have the ``name``, ``outcome``, ``difference``, ``low`` and ``high`` of each side
     notes: sentences on what the table has no column for
     unfair: codes of the caveats in which the sides were [trained unequally](../analyse/sweeps.md#a-fair-comparison)
-        by accident; they are shown before the claim
+        by accident; they are shown before the claim, and there is no winner
     """
 
     claim: str

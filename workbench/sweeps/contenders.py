@@ -52,7 +52,7 @@ def _read_side_runs(table: xr.Dataset, variable: str, sources: Mapping[str, RunS
     """
     column = table.variables[variable].transpose(SEED, ...)
     runs = [SideRun(seed=index[0], value=float(value)) for index, value in np.ndenumerate(column.values)]
-    needs_settings = variable in (*OF_BYTES, *OF_TIME) or is_task_score(table, variable)
+    needs_settings = variable in (*OF_BYTES, *OF_TIME) or is_task_score(table, variable) or LOGGED_AS in column.attrs
     if not _needs_records(table, variable) and not needs_settings:
         return runs
 
@@ -65,7 +65,7 @@ def _read_side_runs(table: xr.Dataset, variable: str, sources: Mapping[str, RunS
             source = sources.get(run_name, Path(run_name))
         entry, source = update_entry(decode_entry(encoded_entry), source)
         record = entry.record
-        if LOGGED_AS in column.attrs:
+        if LOGGED_AS in column.attrs and _needs_records(table, variable):
             record = _use_metric_as_loss(record, column.attrs[LOGGED_AS])
 
         # A folder may hold another run by now, and a caller may have changed the Dataset's losses.

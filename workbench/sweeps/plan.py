@@ -23,6 +23,7 @@ from workbench.analysis.run_sets.sweep_files import (
     write_place,
 )
 from workbench.config import flatten, from_toml
+from workbench.config.keys import value_of
 from workbench.config.script_trust import require_trusted
 from workbench.errors import ConfigError
 from workbench.health.failure_warnings import FailureWarner
@@ -51,6 +52,7 @@ from workbench.sweeps.tuning import (
 )
 from workbench.tape.run_files import describe_changed_parts
 from workbench.tape.run_folder import free_name
+from workbench.tape.validity import CONFIG
 from workbench.utils.files import typed, write_private
 from workbench.utils.formatting import plural
 from workbench.utils.logs import NO_PREFIX, log_notes
@@ -87,6 +89,8 @@ class SweepPlan(NamedTuple):
         Name of one of the paper's studies, such as ``paper/failures``; empty for any other sweep.
     released : SweepPlan or None
         The plan that earlier releases made for the same spec. It serves only to read what those have stored.
+    unequal : SweepPlan or None
+        The plan before its runs got one length and one clipping, as later releases made it; None if it is the same.
     """
 
     axes: list[SweepAxis]
@@ -96,6 +100,7 @@ class SweepPlan(NamedTuple):
     spec: SweepSpec = SweepSpec(settings={}, fixed={})
     study: str = ""
     released: SweepPlan | None = None
+    unequal: SweepPlan | None = None
 
     @property
     def first_trials(self) -> list[SweepCell]:
@@ -138,6 +143,7 @@ class SweepPlan(NamedTuple):
             out = Path(FOLDER).with_name(self.study.replace("/", "-"))
         folder = local_path(out, "out")
         _refuse_run_folder(folder)
+        self._log_equal_training()
         self._log_remaining_work(folder, on)
         if self.study:
             self._write_study_file(folder)
@@ -173,11 +179,11 @@ class SweepPlan(NamedTuple):
         Nothing is trained. If inputs of the stored runs have changed, the attribute `OUTDATED_BY` names them.
         """
         runs, tuned = self._read_runs(out)
-        if released := self._differing_released_plan():
-            released_runs, released_tuned = released._read_runs(out)
-            if _count_ended(released_runs) > _count_ended(runs):
-                runs = released_runs
-                tuned = released_tuned
+        for earlier in self._list_earlier_plans():
+            earlier_runs, earlier_tuned = earlier._read_runs(out)
+            if _rate_match(earlier_runs) > _rate_match(runs):
+                runs = earlier_runs
+                tuned = earlier_tuned
 
         changed_names = outdated_by(runs)
         results = self._build_dataset(runs, tuned)
@@ -187,11 +193,11 @@ class SweepPlan(NamedTuple):
 
     def check_cells(self) -> None:
         """Raise `ConfigError` for invalid faults, or if runs would ignore what the sweep varies or keeps fixed."""
-        check_cells(self.cells, self.axes, self.spec.arms.values())
+        check_cells(self.cells, self.axes, self.spec)
 
     def list_warnings(self) -> list[str]:
         """Return the warnings that are known before training. Corpora that are not cached are tokenized for this."""
-        setting_warnings = list_setting_warnings(self.cells, self.axes, self.spec.tune)
+        setting_warnings = list_setting_warnings(self.cells, self.axes)
         return setting_warnings + list_corpus_warnings(self.cells)
 
     def prepare_corpus(self) -> None:
@@ -200,19 +206,18 @@ class SweepPlan(NamedTuple):
         if any(cell.config.data.path == str(folder) for cell in self.cells):
             write_corpus(DICTIONARY, folder)
 
-    def _differing_released_plan(self) -> SweepPlan | None:
-        released = self.released
-        if released is None or (released.cells, released.searches) == (self.cells, self.searches):
-            return None
-        return released
+    def _list_earlier_plans(self) -> list[SweepPlan]:
+        """Return the other plans that earlier releases made for this sweep."""
+        plans = [plan for plan in (self.unequal, self.released) if plan is not None]
+        return [plan for plan in plans if (plan.cells, plan.searches) != (self.cells, self.searches)]
 
     def _find_replaced_cells(self, out: Path) -> list[SweepCell]:
         """Return the runs that an earlier release has stored in ``out`` for this sweep, if it planned other ones."""
-        released = self._differing_released_plan()
-        if released is None:
-            return []
-        runs, _tuned = released._read_runs(out)
-        return [cell for cell, (_run_spec, result) in runs.items() if result is not None]
+        cells = []
+        for earlier in self._list_earlier_plans():
+            runs, _tuned = earlier._read_runs(out)
+            cells += [cell for cell, (_run_spec, result) in runs.items() if result is not None]
+        return cells
 
     def _read_runs(self, out: Path) -> tuple[TrainedCells, dict[Side, TuningResult] | None]:
         """Return the stored runs with the values that the searches found, and those; None until they have ended."""
@@ -230,6 +235,18 @@ class SweepPlan(NamedTuple):
         for cell in self.cells:
             require_trusted(cell.config.script)
         self.check_cells()
+
+    def _log_equal_training(self) -> None:
+        """Log each value that the sweep has given its runs so that they compare."""
+        if self.unequal is None:
+            return
+        notes = []
+        for cell, unequal_cell in zip(self.cells, self.unequal.cells, strict=True):
+            for key in ("until.tokens", "until.seconds", "inner.max_grad_norm"):
+                value = value_of(cell.config, key)
+                if value != value_of(unequal_cell.config, key):
+                    notes.append(f"to be trained alike, the runs have {key} = {value}")
+        log_notes(logger, dict.fromkeys(notes), logging.INFO)
 
     def _log_remaining_work(self, out: Path, on: str) -> None:
         """Log the number of runs and tuning trials that are left to train, and their expected time."""
@@ -300,8 +317,10 @@ class SweepPlan(NamedTuple):
         return SweepPoint(key=along.key, positions=positions, parameter_count=cell.parameter_count)
 
 
-def _count_ended(runs: TrainedCells) -> int:
-    return sum(result is not None for _run_spec, result in runs.values())
+def _rate_match(runs: TrainedCells) -> tuple[int, bool]:
+    """Return how well a plan fits a folder: the number of its ended runs, and whether these have its settings."""
+    ended_count = sum(result is not None for _run_spec, result in runs.values())
+    return ended_count, bool(ended_count) and CONFIG not in outdated_by(runs)
 
 
 def _refuse_run_folder(out: Path) -> None:

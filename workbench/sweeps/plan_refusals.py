@@ -1,23 +1,27 @@
-"""Refusals of sweeps that vary what a custom model or custom data cannot follow.
+"""Refusals of sweeps whose runs would not compare, or that vary what a custom model or custom data cannot follow.
 
 They come before training, and not while planning, because a page plans a stored sweep again to read its results.
 """
 
 import math
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from workbench.config import RunConfig, flatten
-from workbench.config.capabilities import follows_batch_size
+from workbench.config.capabilities import follows_batch_size, plans_tokens
 from workbench.config.custom_limits import CUSTOM_MODEL, DATA_FUNCTION, EXAMPLES, find_ignoring_part
 from workbench.config.keys import SETTINGS, value_of
+from workbench.config.learning_rates import has_unknown_outer_learning_rate
+from workbench.config.length import RunLength
 from workbench.errors import ConfigError
 from workbench.faults.chaos import parse_chaos_spec
 from workbench.faults.kinds import Fault
 from workbench.faults.scenario import build_fault_plan
 from workbench.faults.tables import check_injectable
-from workbench.sweeps.arms import SweepArm
+from workbench.sweeps.conditions import LENGTH_KEYS
+from workbench.sweeps.equal_lengths import list_varied_keys, plan_unequal_work
+from workbench.sweeps.spec import SweepSpec
 from workbench.sweeps.training import SweepAxis, SweepCell
 
 _ADVICE = {
@@ -27,8 +31,8 @@ _ADVICE = {
 }
 
 
-def check_cells(cells: Sequence[SweepCell], axes: Sequence[SweepAxis], arms: Iterable[SweepArm]) -> None:
-    """Raise `ConfigError` if runs would ignore what the sweep varies or keeps fixed, or one of their faults.
+def check_cells(cells: Sequence[SweepCell], axes: Sequence[SweepAxis], spec: SweepSpec) -> None:
+    """Raise `ConfigError` if runs would not compare, or would ignore a fault or what the sweep varies or keeps fixed.
 
     Parameters
     ----------
@@ -36,13 +40,20 @@ def check_cells(cells: Sequence[SweepCell], axes: Sequence[SweepAxis], arms: Ite
         All runs of the sweep.
     axes : sequence of SweepAxis
         The swept settings, and any points.
-    arms : iterable of SweepArm
-        The arms that are trained.
+    spec : SweepSpec
+        All that was asked for.
     """
     combinations = [cell for cell in cells if cell.has_first_seed]
     _check_global_batch([cell.config for cell in combinations if cell.conditions.keep_global_batch])
-    for key in _list_varied_keys(axes, arms):
-        _check_varied_key(key, [cell.config for cell in combinations])
+    varied_keys = list_varied_keys(axes, spec.arms)
+    for key in varied_keys:
+        if key in SETTINGS:  # and no option of a part
+            _check_varied_key(key, [cell.config for cell in combinations])
+    if set(varied_keys).isdisjoint(LENGTH_KEYS):
+        _check_rounds_beside_tokens(combinations)
+    _check_fragments(combinations, axes)
+    if spec.tune is True:
+        _check_outer_learning_rates([cell.config for cell in combinations])
     for cell in combinations:
         _check_faults(cell)
 
@@ -62,11 +73,51 @@ def _check_global_batch(configs: Sequence[RunConfig]) -> None:
     )
 
 
-def _list_varied_keys(axes: Sequence[SweepAxis], arms: Iterable[SweepArm]) -> list[str]:
-    """Return the settings that an axis, a point or an arm gives, without the options of parts."""
-    tables = [*arms, *(point for axis in axes for point in axis.points)]
-    keys = [axis.key for axis in axes] + [key for table in tables for key in table.settings]
-    return [key for key in dict.fromkeys(keys) if key in SETTINGS]
+def _check_rounds_beside_tokens(cells: Sequence[SweepCell]) -> None:
+    """Refuse ``rounds`` that would end some runs before a budget of tokens which all have."""
+    lengths = [RunLength.of(cell.config) for cell in cells]
+    budgets = {length.tokens for length in lengths}
+    have_both_limits = all(length.rounds and length.tokens and not length.seconds for length in lengths)
+    are_planned = all(plans_tokens(cell.config) for cell in cells)
+    if have_both_limits and len(budgets) == 1 and are_planned and plan_unequal_work(cells):
+        raise ConfigError(
+            f"rounds would end some runs before their {lengths[0].tokens:,} tokens, so they would not compare; "
+            "set rounds=none",
+            code="conflict",
+            key="rounds",
+        )
+
+
+def _check_fragments(cells: Sequence[SweepCell], axes: Sequence[SweepAxis]) -> None:
+    """Refuse runs whose number of fragments changes with a swept sync interval."""
+    keys = [axis.key for axis in axes]
+    if "sync_interval" not in keys:
+        return
+
+    position = keys.index("sync_interval")
+    fragments_by_line = defaultdict[tuple[int, ...], set[int]](set)
+    for cell in cells:
+        other_indices = (*cell.place[:position], *cell.place[position + 1 :])
+        if cell.config.pace != "any_step":  # that pace needs a fragment for each step
+            fragments_by_line[other_indices].add(cell.config.fragments)
+    if counts := [min(counts) for counts in fragments_by_line.values() if len(counts) > 1]:
+        raise ConfigError(
+            f"fragments shrinks with sync_interval, so the runs would differ in both; set fragments={min(counts)}",
+            code="conflict",
+            key="fragments",
+        )
+
+
+def _check_outer_learning_rates(configs: Sequence[RunConfig]) -> None:
+    """Refuse to tune the learning rates of some runs, and not the outer one of others."""
+    if any(map(has_unknown_outer_learning_rate, configs)):
+        raise ConfigError(
+            "an outer optimiser cannot be tuned, because it has no float option named learning_rate, lr or rate; "
+            'name the keys to tune, as in tune=["inner.learning_rate", "outer.step_size"]. '
+            "Wrap an optax object in a function that takes learning_rate, and give a schedule an option named peak",
+            code="conflict",
+            key="tune",
+        )
 
 
 def _check_varied_key(key: str, configs: Sequence[RunConfig]) -> None:

@@ -25,6 +25,8 @@ from workbench.errors import ConfigError
 from workbench.sweeps.along import MODEL_SIZE, AlongSpec, read_points
 from workbench.sweeps.arms import ArmsSpec, chosen_arms, split_conditions
 from workbench.sweeps.baselines import with_all_reduce
+from workbench.sweeps.equal_clipping import with_equal_clipping
+from workbench.sweeps.equal_lengths import with_equal_lengths
 from workbench.sweeps.evaluation_points import align_evaluations
 from workbench.sweeps.paper.catalog import adapt_study, is_study, study_spec
 from workbench.sweeps.parity import check_margin
@@ -121,7 +123,11 @@ def plan_sweep(
     with suppress(ConfigError):  # then no earlier release has stored this sweep
         released = _complete_plan(SweepPlan(axes, seed_list, cells, spec=spec, study=study), as_released=True)
     cells = with_all_reduce(cells)
-    return _complete_plan(SweepPlan(axes, seed_list, cells, spec=spec, study=study, released=released))
+    plan = SweepPlan(axes, seed_list, cells, spec=spec, study=study, released=released)
+    equal_cells = with_equal_clipping(with_equal_lengths(cells, base, axes, spec))
+    if equal_cells != cells:
+        plan = plan._replace(cells=equal_cells, unequal=_complete_plan(plan))
+    return _complete_plan(plan)
 
 
 def _complete_plan(plan: SweepPlan, as_released: bool = False) -> SweepPlan:

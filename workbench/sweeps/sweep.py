@@ -103,6 +103,9 @@ def sweep(
     ``inner.decay_steps`` apply only if you give them too. The time of a script, a custom model or custom data cannot be
     estimated in advance, but the progress report soon has it.
 
+    ``rounds`` are merges of the configuration that all runs share. Where the runs may differ in the tokens of a merge,
+    all get the tokens of that configuration (`docs/reference/comparisons.md`).
+
     ``eval_every`` is converted for each configuration, so that all plan the same tokens between two evaluations. The
     shortest such interval counts, rounded to whole merges of all. Faults, slow learners and ``pace=any_step`` move the
     tokens of a merge, and a cached run keeps its evaluations; verdicts allow for that. Nothing is converted if you
@@ -124,7 +127,7 @@ def sweep(
     Tuning trains in ``out/tuning``, and extends or moves its grid up to 8 times. A point with a failed seed is ruled
     out. A configuration skips hyperparameters that it does not use, such as the outer learning rate of plain averaging.
     ``tune=True`` leaves out a learning rate that is swept. In a custom outer optimiser it tunes a float option named
-    ``learning_rate``, ``lr`` or ``rate``, and warns you if there is none; the verdict then has the caveat ``untuned``.
+    ``learning_rate``, ``lr`` or ``rate``, and is refused if there is none; name the keys then.
     With a training script whose command has ``{batch:N}``, it tunes a factor on the script's learning rate, and so do
     the paper's studies. With any other script it is refused; write ``tune=["outer_learning_rate"]`` there.
 

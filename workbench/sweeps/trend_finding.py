@@ -50,7 +50,8 @@ class JudgedAxis(NamedTuple):
 
     def is_confounded(self, between: tuple[Any, Any]) -> bool:
         """Return whether the gap between two arms may change for another reason than the axis."""
-        return any(arm in self.confounders for arm in between)
+        has_unfair_point = any(finding.unfair for finding in self.findings.values())
+        return has_unfair_point or any(arm in self.confounders for arm in between)
 
     def name_arm(self, label: Any) -> str:
         """Return a value of the compared setting in words, after the name of the setting if it needs that."""
@@ -143,7 +144,10 @@ def _gather_point_caveats(axis: JudgedAxis) -> tuple[Caveat, ...]:
     regimes = []
     for label, finding in axis.findings.items():
         caveats = [caveat for caveat in finding.caveats if caveat.code != "coarse_curves"]
-        if finding.not_comparable:  # the point's own claim has the reason in place of a caveat
+        if finding.not_comparable not in (
+            "",
+            *finding.unfair,
+        ):  # the point's own claim has the reason in place of a caveat
             caveats += _list_refusals(axis.judges[label])
         name = f"{axis.name} {number(label)}"
         regimes.append(Regime(label=label, name=name, finding=finding._replace(caveats=tuple(caveats)), cells=[]))

@@ -6,13 +6,13 @@ from typing import Any
 
 import xarray as xr
 
+from workbench.analysis.compare.held_fixed import check_held_fixed
 from workbench.analysis.compare.judge import Criterion
 from workbench.analysis.compare.side_tables import count_failed_seeds
 from workbench.analysis.compare.task_scores import RESCORE, describe_mixed_setups
 from workbench.analysis.run_sets.labels import are_numbers
 from workbench.errors import ConfigError
 from workbench.reporting.caveat import Caveat
-from workbench.sweeps.held_fixed import check_held_fixed
 from workbench.sweeps.judged_setting import JudgedSetting
 from workbench.sweeps.trend_finding import JudgedAxis, word_trends
 from workbench.sweeps.trends import PairedGaps, Trend, explain_no_trend, pair_gaps
@@ -72,8 +72,11 @@ def judge_along(
 
     arm_failures = count_failed_seeds(runs.sel({key: arms[0]}), inputs.variable)
     reference_failures = count_failed_seeds(runs.sel({key: reference}), inputs.variable)
+    mean_verdict = _average_points(points, arm_gaps[0], along)
+    if finding.unfair:
+        mean_verdict = replace(mean_verdict, better=None, parity=None)
     return replace(
-        _average_points(points, arm_gaps[0], along),
+        mean_verdict,
         caveats=finding.caveats,
         failed=(arm_failures, reference_failures),
         finding=finding,

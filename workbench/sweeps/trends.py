@@ -56,7 +56,7 @@ class Trend:
         ``grows`` or ``shrinks``, which refer to the size of the gap; ``changes sign``; or ``inconclusive``.
     per_doubling, low, high : float
         The change of the gap for each doubling of the axis, and its interval; NaN if under three points are fitted,
-        or with the caveat ``not_held_fixed``.
+        or if the comparison is unfair.
     seeds : int
         Number of seeds that all fitted points have.
     is_curved : bool

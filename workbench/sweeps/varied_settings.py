@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 import numpy as np
 import xarray as xr
 
-from workbench.analysis.compare.injected_faults import ADDED
+from workbench.analysis.compare.held_fixed import FAULT_KEYS, SAME_AMOUNT
 from workbench.analysis.compare.settings import NAMES_ONLY, SEEDS, find_differing_settings
 from workbench.analysis.run_sets.figures import RUN_RECORD, number
 from workbench.analysis.run_sets.grid import SEED
@@ -20,9 +20,6 @@ from workbench.utils import formatting
 
 VALUE_LETTERS_MAX = 16
 """Longest value that a sentence quotes."""
-SAME_AMOUNT = 0.1
-"""Share by which measured tokens may differ and count as equal, since a run ends within a few steps of its budget."""
-FAULT_KEYS = ("faults.scenario", ADDED)
 
 
 class VariedSetting(NamedTuple):

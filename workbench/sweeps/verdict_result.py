@@ -20,8 +20,8 @@ class Verdict:
     Attributes
     ----------
     better : object
-        The better value, None if the data do not decide, if the runs are not comparable, or if the leading value
-        failed in some seeds.
+        The better value, None if the data do not decide, if the runs are not comparable or were trained unequally, or
+        if the leading value failed in some seeds.
     between : tuple
         Both values.
     variable, unit : str

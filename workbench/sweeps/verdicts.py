@@ -93,8 +93,8 @@ def verdict(
     The table compares each value with the best one. It shows the share of merged tokens if that differs by 5 points or
     more, and the training time if that differs by 5 %. If a caveat such as ``too_short`` or ``confounded`` concerns the
     best two values, ``finding.proviso`` has its code, but ``Verdict.better`` still names the value that is ahead.
-    The same holds for ``finding.unfair``, which has the codes of what the values received unequally by accident:
-    tokens, the learning rate schedule, or their last merges.
+    ``finding.unfair`` has the codes of what the values received unequally by accident: tokens, the learning rate
+    schedule, or their last merges. Then there is no winner, no difference and no trend.
 
     The column "tokens to target" is the ratio of the tokens that two values need to first reach a loss, as a geometric
     mean over several targets, with its interval. It counts the tokens that the learners processed, and needs two seeds.

@@ -10,7 +10,10 @@ from itertools import combinations, permutations
 from statistics import fmean
 from typing import Any, NamedTuple
 
+import xarray as xr
+
 from workbench.analysis.compare.caveats import has_caveat
+from workbench.analysis.compare.costs import OF_BYTES
 from workbench.analysis.compare.point import (
     LENGTHS,
     TOKENS,
@@ -23,7 +26,7 @@ from workbench.analysis.compare.settings import SCRIPT_FILES, WITHIN
 from workbench.analysis.compare.side_tables import AT_EQUAL_PLACES, mark_compared_runs, measures_quality
 from workbench.analysis.compare.sides import Side, SideRun
 from workbench.analysis.run_sets.figures import number
-from workbench.analysis.run_sets.logged import SUFFIXES
+from workbench.analysis.run_sets.logged import LOGGED_AS, SUFFIXES
 from workbench.analysis.run_sets.received import SAME_RATE, SPARE_STEPS, ReceivedTraining
 from workbench.analysis.run_sets.sweep_files import FINISHED
 from workbench.config.keys import COMMAND
@@ -63,7 +66,7 @@ class Fairness(NamedTuple):
     """The differences in what some sides received.
 
     caveats: all differences
-    accidents: codes of those that nobody asked for, which make the comparison unfair
+    accidents: codes of those that nobody asked for, which make the comparison unfair and leave it no winner
     """
 
     caveats: tuple[Caveat, ...] = ()
@@ -109,28 +112,36 @@ def judge_fairness(sides: Sequence[Side], variable: str, is_cut: bool) -> Fairne
     is_cut : bool
         Whether the losses are taken where the shortest run ends.
     """
+    table = sides[0].table
     depends_on_length = _depends_on_length(variable)
     token_caveats: list[Caveat] = []
     if depends_on_length:
         token_caveats += _check_tokens(sides)
-    if not measures_quality(sides[0].table, variable):
+    is_quality = measures_quality(table, variable)
+    if not is_quality and not _grows_with_length(table, variable):
         return Fairness(caveats=tuple(token_caveats))
 
     arms = [_FinishedArm.from_side(side) for side in sides if _has_finished(side)]
+    pairs = list(combinations(arms, 2))
+    accidental_pairs = [pair for pair in pairs if _differ_in_tokens_by_accident(*pair)]
+    accidents = list(token_caveats) if accidental_pairs else []
+    if not is_quality:
+        return Fairness(caveats=tuple(token_caveats), accidents=tuple(caveat.code for caveat in accidents))
+
     ending_caveats = list(_check_schedules(arms))
     if depends_on_length:
         ending_caveats += _check_unmerged_work(arms)
     caveats = [*token_caveats, *ending_caveats]
-    accidents = list(ending_caveats)  # their checks pass over what the user asked for
+    accidents += ending_caveats  # their checks pass over what the user asked for
 
-    pairs = list(combinations(arms, 2))
-    for first, second in pairs:
-        cut_caveats: list[Caveat] = []
-        if is_cut:
-            cut_caveats += _check_schedules_at_cut(first, second)
-        caveats += cut_caveats
-        if token_caveats and _differ_in_tokens_by_accident(first, second):
-            accidents += [*token_caveats, *cut_caveats]
+    if is_cut or not depends_on_length:  # the curves are read before their ends
+        for first, second in pairs:
+            stage_caveats = list(_check_schedules_at_cut(first, second))
+            has_other_schedule = _differ_in_tokens(first, second) and not _end_by("until.loss", first, second)
+            if is_cut or (has_other_schedule and not _differ_only_in_length(first, second)):
+                caveats += stage_caveats
+            if has_other_schedule:
+                accidents += stage_caveats
     if any(_may_have_unfitted_script_schedule(first, second) for first, second in pairs):
         caveats.append(Caveat.from_clauses("schedule_stages", *UNFITTED_SCHEDULE_CLAUSES))
 
@@ -140,10 +151,29 @@ def judge_fairness(sides: Sequence[Side], variable: str, is_cut: bool) -> Fairne
     )
 
 
+def differ_in_planned_tokens(sides: Sequence[Side]) -> bool:
+    """Return whether some finished sides differ in their tokens, and these are no result of equal time or loss."""
+    arms = [_FinishedArm.from_side(side) for side in sides if _has_finished(side)]
+    return any(_differ_in_tokens(*pair) and not _are_tokens_a_result(*pair) for pair in combinations(arms, 2))
+
+
 def _depends_on_length(variable: str) -> bool:
     """Return whether unequal tokens can bias a variable: it is not read at equal places, nor the token count itself."""
     is_logged_curve = variable.endswith(tuple(SUFFIXES.values()))
     return not is_logged_curve and variable not in ("tokens", *AT_EQUAL_PLACES)
+
+
+def _grows_with_length(table: xr.Dataset, variable: str) -> bool:
+    """Return whether a variable is a total of a run, or a logged mean over all of it."""
+    return variable in ("time", *OF_BYTES) or LOGGED_AS in table[variable].attrs
+
+
+def _end_by(key: str, *arms: _FinishedArm) -> bool:
+    return all(arm.settings.get(key) for arm in arms)
+
+
+def _are_tokens_a_result(first: _FinishedArm, second: _FinishedArm) -> bool:
+    return _end_by("until.seconds", first, second) or _end_by("until.loss", first, second)
 
 
 def _has_finished(side: Side) -> bool:
@@ -220,9 +250,8 @@ def _differ_in_tokens_by_accident(first: _FinishedArm, second: _FinishedArm) -> 
         return False
     if differ_only_in_faults(first.runs, second.runs) or are_of_one_parent([first.runs, second.runs]):
         return False
-    for key in ("until.seconds", "until.loss"):  # under these, the token count is a result
-        if first.settings.get(key) and second.settings.get(key):
-            return False
+    if _are_tokens_a_result(first, second):
+        return False
     first_budgets = [first.settings.get(key) or 0 for key in BUDGET_KEYS]
     second_budgets = [second.settings.get(key) or 0 for key in BUDGET_KEYS]
     have_different_budgets = any(first_budgets) and any(second_budgets) and first_budgets != second_budgets
@@ -235,8 +264,7 @@ def _check_schedules_at_cut(first: _FinishedArm, second: _FinishedArm) -> Iterat
         return
     if are_ends_comparable([first.runs, second.runs]):  # only a third side has caused the cut
         return
-    varied_keys = find_varied_keys([first.runs, second.runs])
-    if varied_keys and varied_keys <= _LENGTH_KEYS:
+    if _differ_only_in_length(first, second):
         yield Caveat("other_lengths", "the runs differ only in their length, and so in their learning rate schedules")
     else:
         text = "the runs are compared at different stages of their learning rate schedules, which can bias the ranking"

@@ -43,6 +43,7 @@ ONE_SEED = "One seed gives no confidence interval, so a small difference may be 
 CUT_SHORT = "All runs are compared at the end of the shortest."
 OTHER_STAGES = "The learning rate of the longer runs may have decayed less by then."
 LOST_TOKENS = "The difference includes the effect of tokens lost to faults."
+NO_WINNER = "No winner: the configurations were trained unequally."
 NO_DIRECTION = "No winner is named, since it is unknown whether lower or higher is better."
 
 
@@ -62,8 +63,7 @@ def report_ranking(judge: Judge, wording: Wording, labels: Sequence[Any] = (), m
     """
     standings = rank_sides(judge, labels, margin)
     measured = _list_measured_rulings(standings)
-    compared_labels = [side.label for side in _list_sides(standings)]
-    finding = _begin_finding(judge, standings, wording, unfair=judge.check_fairness(compared_labels).accidents)
+    finding = _begin_finding(judge, standings, wording)
 
     if measured and not judge.criterion.better:
         significant = [ruling for ruling in measured if ruling.gap.is_won("higher")]
@@ -93,7 +93,7 @@ def report_against_reference(judge: Judge, wording: Wording, reference: Any) -> 
     standings = rank_against_reference(judge, reference)
     measured = _list_measured_rulings(standings)
     against_best = report_ranking(judge, wording)
-    finding = _begin_finding(judge, standings, wording, unfair=against_best.unfair)
+    finding = _begin_finding(judge, standings, wording)
 
     claim = state_against_reference(judge, standings, wording)
     if claim is None:
@@ -130,7 +130,6 @@ def report_change(judge: Judge, conditions: tuple[str, str], unit: str) -> Findi
     finding = Finding(
         claim=state_change(judge, change, conditions, wording),
         caveats=collect_caveats(judge, [ruling]),
-        unfair=judge.check_fairness([WHAT_IF, PARENT]).accidents,
     )
     if change:
         causes = name_side_effects(read_side_effects(judge.sides[WHAT_IF]), "the change")
@@ -169,16 +168,13 @@ def _list_measured_rulings(standings: Sequence[Standing]) -> list[Ruling]:
     return [standing.ruling for standing in standings if standing.gap.seeds]
 
 
-def _begin_finding(judge: Judge, standings: Sequence[Standing], wording: Wording, unfair: tuple[str, ...]) -> Finding:
-    """Return a finding without claim or table, with the basis and the caveats that hold whichever side leads.
-
-    ``unfair`` has the `Fairness.accidents`: codes of the differences in training that nobody asked for.
-    """
+def _begin_finding(judge: Judge, standings: Sequence[Standing], wording: Wording) -> Finding:
+    """Return a finding without claim or table, with the basis and the caveats that hold whichever side leads."""
     return Finding(
         claim="",
         basis=_state_basis(judge, _list_measured_rulings(standings), wording),
         caveats=collect_caveats(judge, [standing.ruling for standing in standings]),
-        unfair=unfair,
+        unfair=judge.fairness.accidents,
     )
 
 
@@ -228,6 +224,9 @@ def _explain_no_outcome(
     """
     for standing in standings:
         refusal = standing.ruling.refusal
+        if refusal is not None and refusal.code in finding.unfair:  # its caveats stand before the claim
+            caveats = drop_stated_caveats(finding.caveats)
+            return Finding(claim=NO_WINNER, caveats=caveats, not_comparable=refusal.code, unfair=finding.unfair)
         if refusal is not None:
             return Finding(
                 claim=f"Not comparable: {refusal.text}.",

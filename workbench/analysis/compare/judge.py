@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import cached_property
 from statistics import fmean
 from typing import Any, NamedTuple
 
@@ -72,7 +73,8 @@ class Ruling(NamedTuple):
 
     gap: their difference
     caveats: its limits, the gravest first
-    refusal: the caveat for which the sides do not compare, if any; the gap then has no seeds and no difference
+    refusal: the caveat for which the sides do not compare, or the comparison is unfair; the gap then has no seeds and
+        no difference
     """
 
     gap: Gap
@@ -133,6 +135,13 @@ class Judge:
             self._rulings[first, second] = self._make_ruling(self.sides[first], self.sides[second])
         return self._rulings[first, second]
 
+    @cached_property
+    def fairness(self) -> Fairness:
+        """The differences in training between all sides. If any is an accident, no ruling has a difference."""
+        if len(self.sides) < 2:
+            return Fairness()
+        return self.check_fairness(list(self.sides))
+
     def check_fairness(self, labels: Sequence[Any]) -> Fairness:
         """Return in what two or more sides were trained unequally, given their labels."""
         sides = [self.sides[label] for label in labels]
@@ -178,9 +187,11 @@ class Judge:
                 caveats += self._check_readability(first, second, gap, error)
             gap = gap._replace(difference=gap.difference.widen(error.size), reading_error=error.size)
 
-        if refusals := select_caveats(sort_caveats(*caveats), *NOT_COMPARABLE):
+        accidents = self.fairness.accidents
+        caveats = [*drop_caveats(caveats, *accidents), *select_caveats(self.fairness.caveats, *accidents)]
+        if refusal := self._find_refusal(caveats):
             empty_gap = Gap(first=gap.first, second=gap.second, level=gap.level)
-            return Ruling(gap=empty_gap, caveats=sort_caveats(*caveats), refusal=refusals[0])
+            return Ruling(gap=empty_gap, caveats=sort_caveats(*caveats), refusal=refusal)
 
         if gap.is_coarse:
             text = "evaluations are too sparse to estimate tokens to target"
@@ -189,6 +200,14 @@ class Judge:
             caveats += check_seed_noise(self.criterion.variable, gap.difference, gap.seeds)
             caveats += self._check_tuning_error(first, second, gap)
         return Ruling(gap=gap, caveats=sort_caveats(*caveats))
+
+    def _find_refusal(self, caveats: Sequence[Caveat]) -> Caveat | None:
+        """Return the first of a pair's caveats that leaves it no difference; None if it has one."""
+        codes = [*NOT_COMPARABLE, *self.fairness.accidents]
+        if self.judged_as == LAST_LOSS:  # without their records, nothing tells that unequal tokens were asked for
+            codes.append("uncut")
+        refusals = [caveat for code in codes for caveat in select_caveats(caveats, code)]
+        return next(iter(refusals), None)
 
     def _check_tuning_error(self, first: Side, second: Side, gap: Gap) -> Iterator[Caveat]:
         """Yield a caveat if better tuning of the side that is behind might make up a difference in validation loss."""

@@ -4,6 +4,7 @@ The ends are compared in these cases:
 
 - The configurations processed the same tokens, within 2 %. If only their length differs, the tokens must be equal.
 - All runs finished the same budget of ``until.tokens``, ``until.seconds`` or ``until.epochs``.
+- Each finished its own budget after the same time, as under the ``total_steps`` of a sweep.
 - They are a run and its what-ifs, trained to the same length, or the arms of an effect. Tokens that a fault costs are
   then part of its effect. An effect that changes ``rounds`` ends both arms with the shorter one.
 - They finished, and differ in their faults where they differ in tokens. This is the question of a what-if.
@@ -83,9 +84,10 @@ def are_ends_comparable(sides: RunsBySide) -> bool:
 
     if _do_faults_explain_lengths(sides):
         return True
+    have_spent_budgets = all(_has_spent_budget(run) for run in runs)
     if varied_keys & LENGTHS:
-        return False
-    return are_what_ifs or all(_has_spent_budget(run) for run in runs)
+        return have_spent_budgets and _end_together(sides, "time_s")
+    return are_what_ifs or have_spent_budgets
 
 
 def _average_end(runs: Sequence[SideRun], axis: str) -> float:

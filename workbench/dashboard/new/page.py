@@ -136,7 +136,8 @@ class _NewExperimentView:
             self.faults = conditions_of(asked.conditions).fault_tables
             # Not with a swept method, whose settings would then be fixed for the other methods too.
             settings = {key: values for key, values in asked.settings.items() if key != "method"}
-            return plan_sweep(settings, seeds=1, **asked.fixed).cells[0].config
+            plan = plan_sweep(settings, seeds=1, **asked.fixed)
+            return (plan.unequal or plan).cells[0].config  # the length that the sweep chose is no setting of the form
         if name:
             return read_config_file(RunFolder(site.folders.path(name)))
         self.question = next(iter(QUESTIONS.values()))

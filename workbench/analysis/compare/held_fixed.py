@@ -10,6 +10,7 @@ from itertools import permutations
 from statistics import fmean
 from typing import Any, NamedTuple
 
+from workbench.analysis.compare.injected_faults import ADDED
 from workbench.analysis.compare.settings import SCRIPT_FILES, WITHIN
 from workbench.analysis.compare.sides import Side
 from workbench.analysis.run_sets.figures import number
@@ -19,9 +20,11 @@ from workbench.config.combinations import FIXED
 from workbench.config.keys import COMMAND
 from workbench.config.placeholders import BATCH_SCALE
 from workbench.reporting.caveat import Caveat
-from workbench.sweeps.varied_settings import FAULT_KEYS, SAME_AMOUNT
 from workbench.utils import formatting
 
+SAME_AMOUNT = 0.1
+"""Share by which measured tokens may differ and count as equal, since a run ends within a few steps of its budget."""
+FAULT_KEYS = ("faults.scenario", ADDED)
 _DIVISION_KEYS = (
     "learners",
     "data.streams",
