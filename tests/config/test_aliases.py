@@ -26,7 +26,8 @@ def by_every_route(values: dict[str, Any], folder: Path) -> wb.RunConfig:
     assert wb.RunConfig().set(values) == config
     assert load(sets=[f"{name}={value}" for name, value in values.items()]) == config
     assert load(toml=file) == config
-    assert plan_sweep({name: [value] for name, value in values.items()}, seeds=1).cells[0].config == config
+    plan = plan_sweep({name: [value] for name, value in values.items()}, seeds=1)
+    assert (plan.unequal or plan).cells[0].config == config  # before the sweep gives its runs equal tokens
     return config
 
 

@@ -12,7 +12,6 @@ from workbench.config.continuation import restoring_flags
 from workbench.config.differences import diff, starting_point
 from workbench.config.typed_settings import parse_sets
 from workbench.dashboard.new import experiment
-from workbench.sweeps.plan_warnings import UNEQUAL_CLIPPING
 from workbench.sweeps.planning import plan_sweep
 
 OPTIMIZER = "inner.optimizer"
@@ -91,8 +90,8 @@ def test_a_run_that_was_stored_with_clipping_keeps_it():
     assert diff(starting_point(stored), stored)["inner.max_grad_norm"] == (0, 1)
 
 
-@pytest.mark.parametrize(("fixed", "expected"), [({}, [1, 0]), ({NORM: 1}, [1, 1])])
-def test_each_cell_of_a_sweep_has_the_default_of_its_optimiser(fixed, expected):
+@pytest.mark.parametrize(("fixed", "expected"), [({}, [1, 1]), ({NORM: 0}, [0, 0])])
+def test_a_sweep_and_the_form_clip_all_optimisers_alike(fixed, expected):
     cells = plan_sweep({OPTIMIZER: ["adamw", "lion"]}, seeds=1, **fixed).cells
     assert [norm_of(cell.config) for cell in cells] == expected
     form = experiment.Experiment(load(**fixed), varied={OPTIMIZER: ["adamw", "lion"]})
@@ -100,19 +99,16 @@ def test_each_cell_of_a_sweep_has_the_default_of_its_optimiser(fixed, expected):
 
 
 @pytest.mark.parametrize(
-    ("swept", "fixed", "count"),
+    ("swept", "fixed", "norms"),
     [
-        ({OPTIMIZER: ["adamw", "lion"]}, {}, 1),
-        ({"method": ["diloco", "muloco"]}, {OPTIMIZER: "lion"}, 1),
-        ({"method": ["diloco", "muloco", "demo"]}, {}, 0),
-        ({OPTIMIZER: ["adamw", "lion"]}, {NORM: 1}, 0),
-        ({OPTIMIZER: ["adamw", "lion"]}, {NORM: 0}, 0),
-        ({OPTIMIZER: ["adam", "lion"]}, {}, 0),
-        ({NORM: [0, 1]}, {}, 0),
+        ({"method": ["diloco", "muloco"]}, {OPTIMIZER: "lion"}, [1, 1]),
+        ({"method": ["diloco", "muloco", "demo"]}, {}, [1, 1, 1]),
+        ({OPTIMIZER: ["adam", "lion"]}, {}, [0, 0]),
+        ({NORM: [0, 1]}, {}, [0, 1]),
     ],
 )
-def test_a_sweep_warns_if_only_some_of_its_runs_are_clipped_unasked(swept, fixed, count):
-    assert plan_sweep(swept, seeds=1, **fixed).list_warnings().count(UNEQUAL_CLIPPING) == count
+def test_a_sweep_changes_only_defaults_that_differ(swept, fixed, norms):
+    assert [norm_of(cell.config) for cell in plan_sweep(swept, seeds=1, **fixed).cells] == norms
 
 
 def test_the_form_says_that_its_field_is_replaced_and_takes_a_typed_number():

@@ -108,7 +108,8 @@ def by_sweep_file(file, change):
 
 
 def by_sweep_arm(file, change):
-    return plan_sweep({"eval_every": [8]}, arms={"changed": change}, seeds=1, config=file).cells[0].config
+    plan = plan_sweep({"eval_every": [8]}, arms={"changed": change}, seeds=1, config=file)
+    return (plan.unequal or plan).cells[0].config  # before the sweep gives its runs equal tokens
 
 
 def by_form(file, change):

@@ -41,13 +41,13 @@ def describe_runs(cells):
         (LEARNERS, {"until_tokens": 50_000, "global_batch": 32}, {"learners": 8}),
         (LEARNERS, {"total_steps": 48, "keep_global_batch": True}, {"learners": 8, "batch_size": 2}),
         (LEARNERS, {"total_steps": 48, "cluster": "paper"}, {"learners": 8}),
-        (LEARNERS, {"arms": {"a": {}}, "method": "diloco"}, {"learners": 8}),
+        (LEARNERS, {"arms": {"a": {}}, "method": "diloco", "until_tokens": 50_000}, {"learners": 8}),
         ({"sync_interval": [8, 16]}, {"arms": {"a": {}}, "total_steps": 48}, {"sync_interval": 16}),
         ({"total_steps": np.array([24, 48, 96])}, {}, {"total_steps": 96}),
         ({"until_tokens": [10_000, 20_000]}, {}, {"until_tokens": 20_000}),
         ({"model.width": [16, 64]}, {}, {"model.width": 64}),
         ({"model_size": SIZES}, {"tokens_per_parameter": 2}, SIZES[-1]),
-        ({"regime": {"even": {}, "slow": SLOW}}, {"arms": {"a": {}, "b": {"merge": "mean"}}}, SLOW),
+        ({"regime": {"even": {}, "slow": SLOW}}, {"arms": {"a": {}, "b": {"merge": "mean"}}, "total_steps": 48}, SLOW),
     ],
 )
 def test_a_point_has_the_runs_of_a_plain_sweep_and_survives_its_file(along, shared, last_point, tmp_path):

@@ -5,6 +5,7 @@ import math
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 import xarray as xr
 
@@ -82,12 +83,9 @@ def test_swept_budgets_replace_the_rounds_and_given_values_stay() -> None:
     assert {(cell.config.rounds, horizon_of(cell.config)) for cell in cells} == {(50, 70)}
 
 
-@pytest.mark.parametrize(
-    ("key", "values", "code"), [("sync_interval", [12, 24], "unequal_tokens"), ("grace_s", [0.1, 0.5], "no_effect")]
-)
-def test_an_unfair_sweep_is_flagged_before_and_after(trained: Any, key: str, values: list[Any], code: str) -> None:
-    assert len(plan_sweep({key: values}).list_warnings()) == 1
-    assert code in codes(wb.sweep({key: values}, seeds=2), *values)
+def test_a_setting_without_effect_is_flagged_before_and_after(trained: Any) -> None:
+    assert len(plan_sweep({"grace_s": [0.1, 0.5]}).list_warnings()) == 1
+    assert "no_effect" in codes(wb.sweep({"grace_s": [0.1, 0.5]}, seeds=2), 0.1, 0.5)
 
 
 def test_no_token_budget_is_advised_to_a_sweep_that_has_one(trained: Any) -> None:
@@ -147,9 +145,9 @@ def test_a_best_rate_at_the_edge_is_a_caveat(trained: Any) -> None:
     ("key", "values"), [("inner.batch_size", [4, 16]), ("global_batch", [40, 64]), ("learners", [2, 8])]
 )
 def test_a_swept_batch_of_data_parallel_is_that_of_the_command_line(key: str, values: list[int]) -> None:
-    cells = plan_sweep({key: values}, seeds=1, method="data_parallel").cells
+    cells = plan_sweep({key: values}, seeds=1, method="data_parallel", until_tokens=50_000).cells
     assert [cell.config for cell in cells] == [
-        load(sets=["method=data_parallel", f"{key}={value}"]) for value in values
+        load(sets=["method=data_parallel", "until.tokens=50000", f"{key}={value}"]) for value in values
     ]
 
 
@@ -206,21 +204,23 @@ def test_a_verdict_names_the_untuned_learning_rate_of_a_custom_outer_optimiser(t
     assert "untuned" in codes(results, "rda", "mean")
 
 
-def test_a_verdict_says_if_tuning_found_no_learning_rate_in_an_outer_optimiser(trained: Any) -> None:
-    results = wb.sweep({"merge": ["rda", "mean"]}, seeds=2, outer=with_step_size, tune=True)
+def test_a_verdict_names_an_outer_optimiser_without_a_learning_rate_as_untuned(trained: Any) -> None:
+    results = wb.sweep({"merge": ["rda", "mean"]}, seeds=2, outer=with_step_size, tune=["inner.learning_rate"])
     assert set(results["untuned"].values.ravel()) == {"outer"}
     assert "untuned" in codes(results, "rda", "mean")
 
 
 @pytest.mark.parametrize("outer", [with_step_size, with_whole_lr])
-def test_tuning_warns_if_it_finds_no_learning_rate_in_an_outer_optimiser(outer: Any) -> None:
+def test_tuning_is_refused_if_it_finds_no_learning_rate_in_an_outer_optimiser(outer: Any) -> None:
     plan = plan_sweep({"outer": ["nesterov", outer]}, tune=True)
     assert [list(search.grids) for search in plan.searches.values()] == [
         ["inner.learning_rate", "outer_learning_rate"],
         ["inner.learning_rate"],
     ]
-    assert len(plan.list_warnings()) == 1
-    assert plan_sweep({"outer": ["nesterov", outer]}, tune=["inner.learning_rate"]).list_warnings() == []
+    with pytest.raises(ConfigError) as refusal:
+        plan.check_cells()
+    assert refusal.value.key == "tune"
+    plan_sweep({"outer": ["nesterov", outer]}, tune=["inner.learning_rate"]).check_cells()
 
 
 def test_no_method_has_an_unknown_outer_learning_rate() -> None:
@@ -268,7 +268,10 @@ def test_the_command_checks_its_question_first(trained: list[RunConfig], capsys:
 
 @pytest.mark.parametrize(
     ("key", "name", "values", "code"),
-    [("sync_interval", "H", [12, 24], "unequal_tokens"), ("inner.learning_rate", "lr", [0.003, 0.006], "grid_edge")],
+    [
+        ("rounds", "merges_in_all", [12, 24], "unequal_tokens"),
+        ("inner.learning_rate", "lr", [0.003, 0.006], "grid_edge"),
+    ],
 )
 def test_renamed_results_get_the_same_verdict(trained: Any, key: str, name: str, values: list[Any], code: str) -> None:
     results = wb.sweep({key: values}, seeds=2)
@@ -277,4 +280,5 @@ def test_renamed_results_get_the_same_verdict(trained: Any, key: str, name: str,
     renamed = results.rename({key: name})
     for runs in (renamed, wb.open_runs(renamed)):
         answer = wb.verdict(runs, key=name)
-        assert (answer.key, answer.difference, answer.caveats) == (name, expected.difference, expected.caveats)
+        assert (answer.key, answer.caveats) == (name, expected.caveats)
+        np.testing.assert_equal(answer.difference, expected.difference)

@@ -113,7 +113,8 @@ def routes(key: str, value: Any, beside: dict[str, Any], file: Path) -> Iterator
             ("swept", plan_sweep({key: [value]}, seeds=1, **beside)),
             ("file", plan_sweep(file, seeds=1)),
         ):
-            yield route, from_toml(order_of(plan.cells[0], file.parent, "").toml)
+            as_typed = plan.unequal or plan  # before the sweep gives its runs equal tokens
+            yield route, from_toml(order_of(as_typed.cells[0], file.parent, "").toml)
     base = load(**beside)
     fields = form_of(base)[1]
     typed = {key: text} if key in fields else {slot_of(key): value_in(from_python, slot_of(key))}

@@ -44,15 +44,17 @@ OF_COMPARISONS = {
     "confounded": "The runs of a `verdict` differ in further settings, apart from learning rates and what a sweep, "
     "method or budget sets.",
     "not_held_fixed": "Along the axis of a [trend](../analyse/sweeps.md#trends), the runs differ in a global batch "
-    "that their settings keep fixed, or only some reached their budget of tokens, or a task's setup changes. No trend "
-    "is fitted.",
+    "that their settings keep fixed, or only some reached their budget of tokens, or a task's setup changes. There is "
+    "no trend and no winner.",
     "schedule_stages": "The [learning rate schedule](../analyse/sweeps.md#a-fair-comparison) of some runs ended long "
     "before they did, or was cut off. Or finished runs were cut at one point, so their learning rates may have decayed "
-    "unequally.",
+    "unequally. If that is [unfair](comparisons.md#unfair-comparisons), there is no winner.",
     "unmerged_work": "Some configurations ended with more of their [work unmerged]"
-    "(../analyse/sweeps.md#a-fair-comparison) than others, so their last weights lack tokens that were counted.",
+    "(../analyse/sweeps.md#a-fair-comparison) than others, so their last weights lack tokens that were counted. "
+    "There is no winner.",
     "uncut": "The runs have unequal tokens, and cannot be cut at one point because their folders are not found, "
-    "because a logged value is a mean over each whole run, or because a task score is of the last weights.",
+    "because a logged value is a mean over each whole run, or because a task score is of the last weights. In the "
+    "first case there is no winner.",
     "missing_data": "A [saved study](../analyse/sweeps.md#saving-a-study) lacks something that a verdict reads, and "
     "the runs' folders do not supply it. The verdict may differ from that of the whole study.",
     "custom_fold": "The merged share of a configuration is a lower bound, since it lacks what its "
@@ -67,7 +69,8 @@ OF_COMPARISONS = {
     "within_tuning_error": "The configuration that is behind might catch up with better hyperparameters, judging by "
     "its [tuning trials](../analyse/sweeps.md#a-fair-comparison). Or a trend might be levelled in that way.",
     "unequal_tokens": "The configurations' token counts differ by more than 2 %, or those of an effect's arms "
-    "by more than 10 % after a change of settings.",
+    "by more than 10 % after a change of settings. If that is [unfair](comparisons.md#unfair-comparisons), there is "
+    "no winner.",
     "coarse_curves": "The evaluations lie too far apart for a [token ratio](../analyse/sweeps.md#sample-efficiency). "
     "The final losses still compare.",
     "not_data_parallel": "`compare` met a run with one learner, which is no "

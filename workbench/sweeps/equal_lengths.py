@@ -44,7 +44,7 @@ def with_equal_lengths(
         return list(cells)
 
     has_budgets = any(cell.conditions.total_steps for cell in followers)  # a condition has made them of the rounds
-    may_differ = "rounds" not in given_keys(base) and any(map(_may_change_pace, list_varied_keys(axes, spec.arms)))
+    may_differ = "rounds" not in given_keys(base) and any(map(may_change_pace, list_varied_keys(axes, spec.arms)))
     if not (has_budgets or may_differ or plan_unequal_work(followers)):
         return list(cells)
 
@@ -81,7 +81,7 @@ def _plan_merge_steps(config: RunConfig) -> float:
     return config.sync_interval / merges_per_sync_interval(vars(config))
 
 
-def _may_change_pace(key: str) -> bool:
+def may_change_pace(key: str) -> bool:
     """Return whether a setting or an option may change the tokens of a merge. One that is only arithmetic does not."""
     setting = SETTINGS.get(slot_of(key) or key)
     is_arithmetic = setting is not None and setting.what_if == "exact"

@@ -30,14 +30,15 @@ FITTED = ReceivedTraining(
 )
 
 
-def side(name, settings=None, tokens=1000, outcome="finished", received=FITTED, **facts):
+def side(name, settings=None, tokens=1000, outcome="finished", received=FITTED, seconds=None, **facts):
     """Return two seeds that follow one curve."""
     places = [tokens * tenth / 10 for tenth in range(11)]
+    times = [(seconds or tokens) * tenth / 10 for tenth in range(11)]
     figures = {"tokens": tokens, **received._replace(**facts).to_figures()}
     runs = []
     for seed in range(2):
         loss = [seed + 0.1 * len(name) + 300 / (100 + place) for place in places]
-        curve = {"tokens_processed": places, "time_s": places, "loss": loss}
+        curve = {"tokens_processed": places, "time_s": times, "loss": loss}
         record = RunRecord(outcome, settings={"merge": name} | (settings or {}), figures=figures, curve=curve)
         runs.append(SideRun(seed, loss[-1], record))
     table = xr.Dataset({"val_loss": ("seed", [run.value for run in runs]), "tokens": ("seed", [tokens] * 2)})
@@ -51,6 +52,8 @@ def finding_of(*sides):
 SAME = {"merge": "a"}
 SCHEDULE = ("schedule_stages",)
 CONSTANT = {"end_rate": 1.0, "late_rate": 1.0}
+ONE_BUDGET = {"settings": {"until.tokens": 1000}}
+TWO_BUDGETS = {"settings": {"until.tokens": 2000}, "tokens": 2000}
 CASES = {
     "ended early": ({}, {"final_rate_share": 0.5}, SCHEDULE),
     "ended in the last tenth": ({}, {"final_rate_share": 0.09}, ()),
@@ -74,7 +77,9 @@ CASES = {
     "more tokens at a constant rate": (CONSTANT, {"tokens": 2000, **CONSTANT}, ("unequal_tokens",)),
     "two steps more": ({"step_share": 0.05}, {"tokens": 1100}, ()),
     "swept length": ({}, {"settings": SAME | {"rounds": 9}, "tokens": 200, "unmerged_share": 0.25}, ()),
-    "two budgets": ({"settings": {"until.tokens": 1000}}, {"settings": {"until.tokens": 2000}, "tokens": 2000}, ()),
+    "two budgets": (ONE_BUDGET, TWO_BUDGETS, SCHEDULE),
+    "two budgets at a constant rate": (ONE_BUDGET | CONSTANT, TWO_BUDGETS | CONSTANT, ()),
+    "equal steps": (ONE_BUDGET, TWO_BUDGETS | {"seconds": 1000}, ()),
     "equal time": ({"settings": {"until.seconds": 9}}, {"settings": {"until.seconds": 9}, "tokens": 2000}, ()),
     "tokens lost to a fault": ({}, {"settings": SAME | {"faults.scenario": "kill"}, "tokens": 800}, ()),
 }
@@ -88,6 +93,23 @@ def test_only_accidents_are_unfair(case):
     assert (
         str(finding).startswith(finding.claim) == finding.qualified_claim.startswith(finding.claim[:9]) == (not codes)
     )
+    if codes:
+        assert (finding.leading, finding.behind, finding.table.rows, finding.tokens_saved) == ((), (), (), ())
+    elif case != "swept length":  # only the schedule would decide that
+        assert finding.behind
+
+
+@pytest.mark.parametrize("variable", ["time", "bytes_total", "tokens_to_loss", "loss_by_tokens", "goodput"])
+def test_unequal_tokens_decide_no_variable_that_they_bias(variable):
+    sides = [side("a"), side("bb", tokens=2000)]
+    sides = [each._replace(table=each.table.assign({variable: each.table["val_loss"]})) for each in sides]
+    assert bool(Judge(sides, Criterion(variable)).fairness.accidents) == (variable != "goodput")
+
+
+def test_one_unequal_side_leaves_no_winner_among_the_others():
+    judge = Judge([side("a"), side("bb"), side("ccc", tokens=2000)], Criterion())
+    assert judge.rule("a", "bb").refusal.code == "unequal_tokens"
+    assert finding_of(side("a"), side("bb")).behind == ("bb",)
 
 
 def test_imports_are_checked_for_their_tokens_and_get_no_setting_as_advice():
@@ -193,4 +215,4 @@ def test_stored_results_without_the_facts_fall_back_on_their_tapes(runs, tmp_pat
         shutil.rmtree(path / "tape")
     assert wb.verdict(study).finding.unfair == ("schedule_stages",)
     assert wb.verdict(stored).finding.unfair == ()
-    assert math.isclose(wb.verdict(stored).difference, wb.verdict(study).difference)
+    assert math.isnan(wb.verdict(study).difference) and math.isfinite(wb.verdict(stored).difference)

@@ -124,7 +124,7 @@ def test_all_entries_agree_and_swapping_the_arms_flips_the_sign(runs, first, sec
     assert effect.interval[0] == pytest.approx(answer.difference, rel=0.1)
 
 
-def test_a_decaying_learning_rate_wins_nothing_for_a_length_and_is_named_at_any_other_cut(parts, tmp_path, monkeypatch):
+def test_a_decaying_learning_rate_wins_nothing_for_a_length_or_at_any_other_cut(parts, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     config = load(**SMALL | {"model.custom": f"{parts}:linear", "data": f"{parts}:batches", "eval_every": 1})
     config = config.set({"inner.lr_schedule": "cosine", "inner.warmup_steps": 1, "inner.learning_rate": 0.05})
@@ -133,10 +133,11 @@ def test_a_decaying_learning_rate_wins_nothing_for_a_length_and_is_named_at_any_
     assert wb.verdict(["base", "longer"]).finding.not_comparable == "other_lengths"
     assert wb.compare("base", "longer").contest is None
     dataset = wb.open_runs(["base", "rarer"])
-    assert wb.verdict(dataset).finding.proviso == "schedule_stages"
+    assert wb.verdict(dataset).finding.unfair == ("unequal_tokens", "schedule_stages")
+    assert wb.compare("base", "rarer").contest is None
     monkeypatch.chdir(parts.parent)
-    assert wb.verdict(dataset).finding.proviso == "schedule_stages"
-    assert wb.verdict(dataset.drop_vars("run_record")).finding.proviso == "uncut"
+    assert wb.verdict(dataset).finding.unfair == ("unequal_tokens", "schedule_stages")
+    assert wb.verdict(dataset.drop_vars("run_record")).finding.not_comparable == "uncut"
 
 
 @pytest.mark.parametrize("arm", ["validation_size", "shifted"])

@@ -17,7 +17,6 @@ from workbench.config.given_keys import given_keys
 from workbench.config.length.conversions import steps_of_rounds
 from workbench.engine.remote import standalone_learner
 from workbench.models.building import manifest
-from workbench.sweeps.plan_warnings import FRAGMENTS_FOLLOW_SYNC_INTERVAL
 from workbench.sweeps.planning import plan_sweep
 from workbench.tape.outages import as_long
 from workbench.training.tensors.default_fragments import fit_fragments
@@ -138,17 +137,18 @@ def test_the_advice_of_the_note_keeps_the_steps_of_chosen_rounds_in_another_meth
     assert steps_of_rounds(switched) == steps_of_rounds(fitted) == 240
 
 
-def test_a_sweep_warns_of_fragments_that_follow_its_sync_interval():
+def test_a_sweep_refuses_fragments_that_follow_its_sync_interval():
     def plan(intervals, **fixed):
         fixed |= {"model": model, "overlap": 1, "until_tokens": 50_000, **DATA}
         return plan_sweep({"sync_interval": intervals}, seeds=1, **fixed)
 
     varying = plan([2, 12])
     assert [cell.config.fragments for cell in varying.cells] == [2, 3]
-    assert FRAGMENTS_FOLLOW_SYNC_INTERVAL.format(2) in varying.list_warnings()
+    with pytest.raises(wb.ConfigError, match="fragments=2"):
+        varying.check_cells()
     for even in (plan([2, 12], fragments=2), plan([4, 12])):
         assert len({cell.config.fragments for cell in even.cells}) == 1
-        assert not [warning for warning in even.list_warnings() if "fragments" in warning]
+        even.check_cells()
 
 
 def test_python_and_the_command_train_what_the_stored_fragments_train(tmp_path, capsys):

@@ -22,6 +22,7 @@ from workbench.config.keys import (
     split_values,
 )
 from workbench.config.length import BUDGET_KEYS, NO_LIMIT, RunLength
+from workbench.config.length.conversions import step_tokens, steps_of_rounds
 from workbench.config.methods import METHODS, method_of
 from workbench.config.placeholders import takes_batch
 from workbench.config.script_limits import takes_script, why_ignored
@@ -31,8 +32,10 @@ from workbench.dashboard.jobs import page_words
 from workbench.errors import ConfigError
 from workbench.faults.kinds import FaultPlan
 from workbench.faults.scenario import build_fault_plan, format_scenario
+from workbench.sweeps.equal_lengths import may_change_pace
 from workbench.sweeps.planning import plan_sweep
 from workbench.sweeps.training import CHAOS, axis_of, check_chaos
+from workbench.training.batches.token_counts import has_nominal_tokens
 from workbench.utils.files import read_toml, value_text
 from workbench.utils.limits import FORM_SEEDS_MAX, RUNS_MAX
 
@@ -162,7 +165,16 @@ class Experiment(NamedTuple):
             values.pop("rounds", None)  # a budget replaces them, unless they are given beside it
             if length.rounds and (length.has_budget or "rounds" in given):
                 values["rounds"] = length.rounds
+        elif "rounds" in values and "rounds" not in given and self._needs_equal_tokens:
+            del values["rounds"]  # they are those of a question or a method, and a sweep would take them as asked for
+            values[TOKENS] = steps_of_rounds(self.config) * step_tokens(self.config)
         return all_as_typed(values)
+
+    @property
+    def _needs_equal_tokens(self) -> bool:
+        """Whether a varied setting may change the tokens of a merge, and the settings tell these."""
+        has_planned_tokens = bool(RunLength.of(self.config).rounds) and has_nominal_tokens(self.config)
+        return has_planned_tokens and "rounds" not in self.varied and any(map(may_change_pace, self.varied))
 
     @property
     def _axes(self) -> dict[str, list[Any]]:
