@@ -12,6 +12,8 @@ from workbench.protocol.records import Kind, Record
 MERGES_APART = 10
 """Merges between two evaluations; each takes one step of 10 tokens."""
 LONG_ENOUGH = CONFIG.set({"fragments": 1, "inner.warmup_steps": 0})
+UNTIL_A_LOSS = LONG_ENOUGH.set({"until.loss": 1e-3})
+"""Under a target loss the tokens are a result, so runs of unequal length are cut and compared."""
 
 
 def made(

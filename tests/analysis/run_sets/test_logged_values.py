@@ -115,9 +115,12 @@ def test_a_sweep_names_a_winner_only_with_a_direction(tmp_path, one_worker):
 
 
 def test_a_longer_run_is_cut_as_for_the_loss(parent, tmp_path):
-    changes = {"rounds": 12, "outer_learning_rate": 0.05}
-    shorter = wb.train_virtual(out=tmp_path / "shorter", **SETTINGS | changes)
-    runs = xr.Dataset({"run": (("arm", "seed"), [[str(parent.path)], [str(shorter.path)]])}, {"arm": ["a", "b"]})
+    until_a_loss = SETTINGS | {"until.loss": 1e-9}  # the tokens are a result then, and so no accident
+    longer = wb.train_virtual(out=tmp_path / "longer", **until_a_loss)
+    shorter = wb.train_virtual(out=tmp_path / "shorter", **until_a_loss | {"rounds": 12, "outer_learning_rate": 0.05})
+    unfair = wb.open_runs([parent.path, shorter.path])
+    assert all(wb.verdict(unfair, name).finding.unfair for name in ("val_loss", "validation_total", "total"))
+    runs = xr.Dataset({"run": (("arm", "seed"), [[str(longer.path)], [str(shorter.path)]])}, {"arm": ["a", "b"]})
     runs = wb.open_runs(runs)
     of_loss = wb.verdict(runs, between=("a", "b"))
     of_metric = wb.verdict(runs, "validation_total", between=("a", "b"))

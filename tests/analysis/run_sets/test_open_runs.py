@@ -14,7 +14,7 @@ import xarray as xr
 
 import workbench as wb
 from tests.analysis.cubics import cubic_loss, cubic_reach
-from tests.analysis.run_sets.made_runs import LONG_ENOUGH, made, manifest
+from tests.analysis.run_sets.made_runs import LONG_ENOUGH, UNTIL_A_LOSS, made, manifest
 from tests.tapes import DEMO
 from workbench.analysis.run_sets import reading
 from workbench.analysis.run_sets.grid import layout_of
@@ -40,7 +40,8 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     root = tmp_path_factory.mktemp("runs")
     for (merge, seed), losses in LOSSES.items():
         rate = {"rda": 0.5, "mean": 0.9}[merge]
-        made(root / f"{merge}-{seed}", losses, step_s=STEP_S[merge], merge=merge, seed=seed, outer_learning_rate=rate)
+        config = UNTIL_A_LOSS.set(merge=merge, seed=seed, outer_learning_rate=rate)
+        made(root / f"{merge}-{seed}", losses, step_s=STEP_S[merge], config=config)
     return root
 
 
@@ -96,7 +97,7 @@ def test_tables_of_runs_of_unequal_length_equal_their_raw_rows(folder: Path, tab
 
 
 def test_missing_and_diverged_runs_are_nan_with_their_reason(folder: Path, tmp_path: Path) -> None:
-    risen = made(tmp_path / "risen", [6.0, 2.0, 40.0], merge="rda", seed=2, outer_learning_rate=0.5)
+    risen = made(tmp_path / "risen", [6.0, 2.0, 40.0], config=UNTIL_A_LOSS.set(seed=2, outer_learning_rate=0.5))
     runs = wb.open_runs([folder, risen])
     third = runs.sel(seed=2)
     assert third["outcome"].to_series().to_dict() == {"mean": "missing", "rda": "diverged"}
@@ -117,7 +118,7 @@ def test_a_damaged_or_absent_run_is_named_beside_the_others(folder: Path, tmp_pa
 
 
 def test_runs_without_a_grid_lie_along_run_and_a_selection_has_a_verdict(folder: Path, tmp_path: Path) -> None:
-    other = made(tmp_path / "other", [6.0, 5.0], seed=7, quorum=2, end="stopped")
+    other = made(tmp_path / "other", [6.0, 5.0], config=UNTIL_A_LOSS.set(seed=7, quorum=2), end="stopped")
     runs = wb.open_runs([folder, other])
     assert runs["val_loss"].dims == ("run",)
     assert runs["quorum"].values.tolist() == [1, 1, 1, 1, 2] and runs["seed"].values.tolist() == [0, 1, 0, 1, 7]
@@ -231,7 +232,7 @@ def test_a_setting_that_changed_during_a_run_is_labelled_with_its_history(tmp_pa
         archive.extractall(tmp_path, members, filter="data")
     runs = wb.open_runs([tmp_path / "plain", tmp_path / "child"])
     assert runs["merge"].values.tolist() == ["rda", "rda, mean from round 20"]
-    assert wb.verdict(runs).pairs == 1
+    assert wb.verdict(runs, "goodput").pairs == 1
 
 
 def test_a_run_and_the_tape_inside_it_are_one_run() -> None:

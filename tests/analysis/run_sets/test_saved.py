@@ -9,7 +9,7 @@ import pytest
 import xarray as xr
 
 import workbench as wb
-from tests.analysis.run_sets.made_runs import made
+from tests.analysis.run_sets.made_runs import UNTIL_A_LOSS, made
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*(Zarr V3 specification|Consolidated metadata)")
 
@@ -30,7 +30,8 @@ def study(tmp_path_factory):
     for merge, losses in LOSSES.items():
         for seed in (0, 1):
             scaled = [loss * (1 + seed / 100) for loss in losses]
-            made(root / f"{merge}-{seed}", scaled, header={"initial_digest": f"{seed}"}, merge=merge, seed=seed)
+            config = UNTIL_A_LOSS.set(merge=merge, seed=seed)
+            made(root / f"{merge}-{seed}", scaled, header={"initial_digest": f"{seed}"}, config=config)
     runs = wb.open_runs(root, reach=3.3)
     verdicts = [wb.verdict(runs.drop_vars("run_record"), variable) for variable in ("val_loss", "tokens_to_loss")]
     shutil.rmtree(root)
