@@ -19,7 +19,7 @@ from workbench.sweeps.planning import plan_sweep
 from workbench.tape.validity import ARITHMETIC
 
 BASE_TOKENS = 245_760
-"""Those of ``lab-4``: 160 merges are 480 steps of 512 tokens."""
+"""Tokens of ``lab-4``: 160 merges are 480 steps of 512 tokens."""
 STUDY = Path(__file__).parents[2] / "data/maps/learners.nc"
 
 

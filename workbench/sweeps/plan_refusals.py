@@ -100,9 +100,9 @@ def _check_fragments(cells: Sequence[SweepCell], axes: Sequence[SweepAxis]) -> N
         other_indices = (*cell.place[:position], *cell.place[position + 1 :])
         if cell.config.pace != "any_step":  # that pace needs a fragment for each step
             fragments_by_line[other_indices].add(cell.config.fragments)
-    if counts := [min(counts) for counts in fragments_by_line.values() if len(counts) > 1]:
+    if fewest := [min(counts) for counts in fragments_by_line.values() if len(counts) > 1]:
         raise ConfigError(
-            f"fragments shrinks with sync_interval, so the runs would differ in both; set fragments={min(counts)}",
+            f"fragments shrinks with sync_interval, so the runs would differ in both; set fragments={min(fewest)}",
             code="conflict",
             key="fragments",
         )
