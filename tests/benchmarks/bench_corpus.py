@@ -28,7 +28,7 @@ MEASURE = """
 import json, sys, time
 from workbench.config import load
 from workbench.datasets import DataLoader, open_text
-from workbench.datasets.prepare import data_warnings
+from workbench.datasets.leaks import find_leak
 
 config = load(data={"path": sys.argv[1], "tokenizer": sys.argv[2]}, model={"seq_len": 1024})
 began, began_cpu = time.perf_counter(), time.process_time()
@@ -41,7 +41,7 @@ for step in range(int(sys.argv[3])):
 status = dict(line.split(":", 1) for line in open("/proc/self/status"))
 megabytes = [int(status[key].split()[0]) * 1024 / 1e6 for key in ("VmHWM", "RssAnon")]
 began_cpu = time.process_time()
-data_warnings(config.data, text)
+find_leak(text, config.data)
 leak_cpu = time.process_time() - began_cpu
 print(json.dumps([seconds, opening_cpu, leak_cpu, *megabytes]))
 """

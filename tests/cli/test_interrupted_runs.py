@@ -43,7 +43,7 @@ def test_a_full_disk_loses_the_run_and_no_record(
     capsys.readouterr()
     with files_up_to(200_000):
         assert main(["train", *small_words, "--set", "rounds=100000", "--out", str(run)]) == 3
-    _corpus, _leak, *lines = [line for line in capsys.readouterr().err.splitlines() if line.startswith("workbench: ")]
+    _corpus, *lines = [line for line in capsys.readouterr().err.splitlines() if line.startswith("workbench: ")]
     assert len(lines) == 1 and "no room" in lines[0]
     journal = read_journal(run / "journal")
     assert journal.dropped_bytes == 0 and journal.offset == (run / "journal").stat().st_size
@@ -89,7 +89,7 @@ def test_ctrl_c_or_sigterm_saves_and_closes_the_tape(number, small_words, tmp_pa
         pressed = pool.submit(when_begun, run, lambda: os.kill(os.getpid(), number))
         assert main(["train", *small_words, *ENDLESS, "--out", str(run)]) == 130
         pressed.result()
-    _corpus, _leak, *lines = [line for line in capsys.readouterr().err.splitlines() if line.startswith("workbench: ")]
+    _corpus, *lines = [line for line in capsys.readouterr().err.splitlines() if line.startswith("workbench: ")]
     assert len(lines) == 1
     assert_mentions(lines[0], "interrupted", f"workbench inspect {run}")
     assert signal.getsignal(signal.SIGINT) is signal.default_int_handler

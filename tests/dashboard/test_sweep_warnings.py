@@ -7,7 +7,7 @@ import pytest
 
 from tests.dashboard.coroutines import run_coroutine
 from tests.datasets.corpora import write
-from tests.datasets.word_corpora import jsonl, texts, word_ids
+from tests.datasets.word_corpora import jsonl, word_ids
 from workbench.dashboard.new.page import make
 from workbench.dashboard.notebook import _session
 from workbench.dashboard.site import SWEEP
@@ -19,9 +19,9 @@ from workbench.sweeps.plan_warnings import list_corpus_warnings
 from workbench.sweeps.planning import plan_sweep
 
 
-def test_a_leak_is_shown_once_training_has_begun(tmp_path):
-    documents = texts(word_ids(100))
-    corpus = write(tmp_path / "corpus", {"train.jsonl": jsonl(documents), "valid.jsonl": jsonl(documents[80:])})
+def test_padding_is_shown_once_training_has_begun(tmp_path):
+    rows = [[*row, *[3] * len(row)] for row in word_ids(100).tolist()]
+    corpus = write(tmp_path / "corpus", {"train.jsonl": jsonl(rows, "input_ids")})
     folder = write(tmp_path / "sweep", {SWEEP: f'data = "{corpus}"\n[sweep]\nmerge = ["rda", "mean"]\n'.encode()})
     (warning,) = list_corpus_warnings(plan_sweep(folder / SWEEP).cells)
     session = _session("new", folder, tmp_path)
@@ -30,10 +30,10 @@ def test_a_leak_is_shown_once_training_has_begun(tmp_path):
     view = StudyView(session, study_named(session.site, session.site.folders.name(folder)))
     try:
         run_coroutine(view.refresh())
-        assert "valid.jsonl" not in view.answers.object
+        assert "attention_mask" not in view.answers.object
         job.progress = "1 of 8 merges"
         run_coroutine(view.refresh())
-        assert "valid.jsonl" in warning and warning in unescape(view.answers.object)
+        assert "attention_mask" in warning and warning in unescape(view.answers.object)
     finally:
         session.site.close()
 

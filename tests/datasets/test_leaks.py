@@ -1,4 +1,4 @@
-"""Validation text that is also trained on is found and reported before training."""
+"""Validation text that is also trained on is found and refused before training."""
 
 import lzma
 
@@ -66,7 +66,9 @@ def test_padding_is_no_leak(tmp_path):
 @pytest.mark.parametrize("tokenized", [True, False])
 def test_clean_english_gives_no_warning(tokenized, tmp_path, tokenizer):
     write(tmp_path, {"manual.txt": lzma.decompress(MANUAL.read_bytes())})
-    assert data_warnings(config_of(tmp_path, tokenizer=tokenizer if tokenized else "").data) == []
+    config = config_of(tmp_path, tokenizer=tokenizer if tokenized else "").data
+    assert data_warnings(config) == []
+    assert leaks.find_leak(open_text(config), config).share < leaks.SHARE_MIN
 
 
 @pytest.mark.parametrize("size", [1, 15, 40])
@@ -82,23 +84,31 @@ def overlap(tmp_path):
     return write(tmp_path / "corpus", {"train.jsonl": jsonl(documents), "valid.jsonl": jsonl(documents[80:])})
 
 
-def test_a_second_start_warns_without_searching_until_the_corpus_changes(overlap, monkeypatch):
-    config = config_of(overlap).data
-    (warning,) = data_warnings(config)
-    with monkeypatch.context() as patch:
+def check(config):
+    leaks.check_leak(open_text(config.data), config)
+
+
+def test_a_second_start_is_refused_without_searching_until_the_corpus_changes(overlap, monkeypatch):
+    config = config_of(overlap)
+    with pytest.raises(wb.ConfigError):
+        check(config)
+    with monkeypatch.context() as patch, pytest.raises(wb.ConfigError):
         patch.setattr(leaks, "_search", None)
-        assert data_warnings(config) == [warning]
+        check(config)
+    check(config.set({"data.shared": "validation"}))
     write(overlap, {"valid.jsonl": jsonl(texts(word_ids(20, seed=1)))})
-    assert data_warnings(config) == []
+    check(config)
 
 
-def leak_lines(output):
-    return [line for line in output.splitlines() if all(part in line for part in ("100%", "valid.", "train."))]
+def test_text_that_only_repeats_itself_passes(tmp_path):
+    assert leak_in(tmp_path, {"text.txt": b"one two three four five six seven " * 900}).share > 0.9
+    check(config_of(tmp_path))
 
 
-@pytest.mark.usefixtures("real_processes")
-def test_a_launch_on_real_processes_warns_once(tmp_path, capfd):
-    text = texts(word_ids(1, 2000))[0].encode()
-    corpus = write(tmp_path / "corpus", {"train.txt": text, "valid.txt": text[:1000]})
-    with wb.launch(out=tmp_path / "run", sets=[TINY, SIZES, f"data={corpus}"]):
-        assert len(leak_lines(capfd.readouterr().err)) == 1
+@pytest.mark.parametrize("start", [wb.launch, wb.train_virtual])
+def test_a_run_is_refused_before_it_has_a_folder(start, overlap, tmp_path):
+    with pytest.raises(wb.ConfigError) as refusal:
+        start(out=tmp_path / "run", sets=[TINY, SIZES, f"data={overlap}"])
+    assert (refusal.value.code, refusal.value.key) == ("conflict", "data.shared")
+    assert all(part in str(refusal.value) for part in ("100%", "valid.jsonl", "train.jsonl", "data.shared=validation"))
+    assert not (tmp_path / "run").exists()

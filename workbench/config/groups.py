@@ -230,8 +230,8 @@ class DataConfig:
     custom: str = setting("", "custom batches, as FILE.py:NAME: a function (seed, learner, n)", slot="data")
     shared: str = setting(
         "none",
-        "who gets the same data from a data function or a script on purpose: learners, among each other; validation, "
-        "with training; or all",
+        "who gets the same data on purpose: learners, from a data function or a script; validation, with training; "
+        "or all",
         choices=("none", "learners", "validation", "all"),
         written_if_set=True,
         unclaimed="none",

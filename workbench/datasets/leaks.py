@@ -19,16 +19,18 @@ from typing import NamedTuple
 
 import numpy as np
 
-from workbench.config import DataConfig
+from workbench.config import DataConfig, RunConfig
 from workbench.config.hf.tokenizer import eos_id, load_tokenizer, tokenizer_file
+from workbench.config.shared_data import SHARED_KEY, VALIDATION_SET, advise_sharing, shares
 from workbench.datasets.cache import cache_path, read_json, write_entry
 from workbench.datasets.corpus import Corpus
 from workbench.datasets.streams import TokenStream
+from workbench.errors import ConfigError
 
 REVISION = 1
 """Part of the key of a cached result; it goes up with every change to the search."""
 SHARE_MIN = 0.05
-"""Share from which a leak is reported. Clean text repeats some of its phrases, headers and licences."""
+"""Share from which a leak is refused. Clean text repeats some of its phrases, headers and licences."""
 PLACES = 1024
 """Number of sampled places: the standard error of a share is at most 0.016."""
 WINDOWS = ((7.0, 32), (5.5, 64), (0.0, 128))
@@ -38,6 +40,9 @@ DOCUMENT_WINDOWS_MIN = 0.375
 """Shortest document or line that is searched whole [windows]; shorter ones repeat in any text."""
 DOCUMENT_WINDOWS_MAX = 4
 """Longest document or line that is searched whole [windows]."""
+PERIODIC_WINDOWS = 1 << 14
+DISTINCT_SHARE_MIN = 0.25
+"""Share of the first windows of the validation set that differ from each other, unless it is periodic."""
 BATCH_TOKENS = 1 << 17
 FILTER_BITS = 22
 BASE = 0x9E3779B97F4A7C15
@@ -52,17 +57,29 @@ class Leak(NamedTuple):
     training_files: list[str]
 
 
-def leak_note(corpus: Corpus, config: DataConfig) -> str:
-    """Return a warning about validation text that is also trained on; "" if there is little or none."""
-    leak = find_leak(corpus, config)
-    if leak.share < SHARE_MIN:
-        return ""
+def check_leak(corpus: Corpus, config: RunConfig) -> None:
+    """Refuse a new run on the user's text if it would train on its validation set, unless ``data.shared`` says so."""
+    data = config.data
+    if data.source != "path" or data.custom or data.files == "pictures" or shares(config, VALIDATION_SET):
+        return
+    leak = find_leak(corpus, data)
+    if leak.share < SHARE_MIN or _is_periodic(corpus.heldout):
+        return
     ends = "the end of " if corpus.heldout.files.starts.any() else ""
-    return (
+    raise ConfigError(
         f"{leak.share:.0%} of the validation set ({ends}{_listed(leak.validation_files)}) is also in the training set "
-        f"({_listed(leak.training_files)}), so the validation loss will be too low; remove the duplicates, or hold out "
-        "other files (--set data.validation=GLOB)"
+        f"({_listed(leak.training_files)}), so the validation loss would be too low; remove the duplicates, or hold "
+        f"out other files (--set data.validation=GLOB); {advise_sharing(config, VALIDATION_SET)}",
+        code="conflict",
+        key=SHARED_KEY,
     )
+
+
+def _is_periodic(validation: TokenStream) -> bool:
+    """Return whether a text mostly repeats itself. No part of such made-up text is new, so none could be held out."""
+    starts = np.arange(min(validation.size - WINDOW_MIN, PERIODIC_WINDOWS))
+    windows = validation.windows(starts, WINDOW_MIN)
+    return len(np.unique(windows, axis=0)) < DISTINCT_SHARE_MIN * len(windows)
 
 
 def _listed(names: Sequence[str]) -> str:

@@ -13,7 +13,7 @@ from workbench.datasets.batches import check_text, tokenizes_in_step
 from workbench.datasets.corpus import Corpus, assign_files, open_text
 from workbench.datasets.discovery import find_corpus, list_files
 from workbench.datasets.images import RECORD
-from workbench.datasets.leaks import leak_note
+from workbench.datasets.leaks import check_leak
 from workbench.datasets.padding import padding_note
 from workbench.datasets.saved import check_shard_totals
 from workbench.datasets.stdlib import STDLIB_FILE, link_or_copy, store_stdlib
@@ -41,11 +41,12 @@ def prepare_data(config: RunConfig) -> tuple[RunConfig, str]:
     if data.custom:
         return config, ""
     check_text(corpus, config)
+    check_leak(corpus, config)
     return config, "\n".join([corpus.describe(), *data_warnings(config.data, corpus)])
 
 
 def data_warnings(config: DataConfig, corpus: Corpus | None = None) -> list[str]:
-    """Return what the user must know about their corpus before training: doubtful files, padding, and leaks.
+    """Return what the user must know about their corpus before training: doubtful files, and padding.
 
     Without ``corpus`` it is opened here. One that cannot be read has no warnings, since the run's start refuses it.
     """
@@ -53,7 +54,7 @@ def data_warnings(config: DataConfig, corpus: Corpus | None = None) -> list[str]
         return []
     try:
         corpus = open_text(config) if corpus is None else corpus
-        return [note for note in (*corpus.notes, padding_note(corpus.train), leak_note(corpus, config)) if note]
+        return [note for note in (*corpus.notes, padding_note(corpus.train)) if note]
     except ConfigError:
         return []
 

@@ -37,7 +37,7 @@ def list_setting_warnings(cells: Sequence[SweepCell], axes: list[SweepAxis]) -> 
 
 
 def list_corpus_warnings(cells: Sequence[SweepCell]) -> list[str]:
-    """Return the warnings about the runs' corpora, such as leaked validation data. Uncached ones are tokenized."""
+    """Return the warnings about the runs' corpora, such as padding. Uncached ones are tokenized."""
     distinct_corpora = dict.fromkeys(cell.config.data for cell in cells if cell.has_first_seed)
     return _join_distinct(data_warnings(data) for data in distinct_corpora)
 

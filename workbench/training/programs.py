@@ -5,9 +5,10 @@ from pathlib import Path
 import numpy as np
 
 from workbench.config import RunConfig
-from workbench.config.capabilities import steps_in_process
+from workbench.config.capabilities import opens_corpus, steps_in_process
 from workbench.config.sizes import ModelSizes
 from workbench.datasets import Corpus
+from workbench.datasets.leaks import check_leak
 from workbench.errors import ConfigError
 from workbench.training.devices.environment import thread_variable
 from workbench.training.devices.process_setup import threads_of
@@ -47,6 +48,8 @@ def new_program(
     `ConfigError` if it cannot train, or if so many ``learners`` do not fit this machine. If it ``checks_data``, the
     learners and validation must have different data. The other arguments are those of `checked_weights`.
     """
+    if checks_data and opens_corpus(config):
+        check_leak(corpus, config)
     if not steps_in_process(config):
         # The cores of this machine say nothing about learners that run elsewhere.
         threads = _threads_here(config) if learners else config.machine.threads

@@ -328,7 +328,7 @@ def _log_corpus_files(config: RunConfig, program: Program) -> None:
 
 
 def _log_start_warnings(program: Program, fault_plan: FaultPlan) -> None:
-    """Log the warnings about the data, the continued training of a model, the faults, and links that are too slow."""
+    """Log the warnings about the data, the continued training of a model, and links that are too slow."""
     config = program.config
     log_notes(logger, data_warnings(config.data, program.corpus), logging.WARNING)
     log_notes(logger, continuation_warnings(config), logging.WARNING)

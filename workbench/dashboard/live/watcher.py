@@ -49,7 +49,7 @@ class RunWatcher:
     outcome: exit code and last line of a run that has ended; None while it runs
     final_results: results of a run that has ended, from its tape; None until they have been read
     alerts: present ones
-    data_warnings: what the start of the run found in its corpus, such as a leak
+    data_warnings: what the start of the run found in its corpus, such as padding
     """
 
     def __init__(self, run: Run, on_alert: Callable[[Path, Alert], None] = lambda path, alert: None) -> None:
