@@ -8,7 +8,11 @@ from workbench.algorithms.context import EncodeContext, TensorContext
 from workbench.algorithms.custom_parts import RuleFailed
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
 from workbench.algorithms.merging import MergeRow, MergeSettings
-from workbench.algorithms.statistic_tensors import describe_bypassed_parts, find_statistic_spans
+from workbench.algorithms.statistic_tensors import (
+    describe_bypassed_parts,
+    find_statistic_spans,
+    undo_negative_variances,
+)
 from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.config import from_toml, load, to_toml
 from workbench.config.registry import complete, members
@@ -77,13 +81,14 @@ def descend(theta, gradient, *_):
 descend.takes_context = False
 
 
-def merge_variances(rule, variances, **options):
+def merge_variances(rule, variances, is_guarded=True, **options):
     """Return the variance after a merge from 1, to which learners contribute these variances."""
     fragmentation = Fragmentation((KERNEL, VARIANCE), (0, 0), 1)
     arithmetic = SyncerArithmetic(fragmentation, [np.ones(69, np.float32)], **options)
     origin = 1.0 if options.get("inner_step") else 0.0  # with gradients, a learner sends the change
     rows = [MergeRow(m, np.full(69, variance - origin, np.float32), 1.0, 0) for m, variance in enumerate(variances)]
-    settings = MergeSettings(merge=complete("aggregators", "merge", rule), progress=[(0, 0.0), (1, 0.0)])
+    merge = load(merge=rule, quorum=3).merge if callable(rule) else complete("aggregators", "merge", rule)
+    settings = MergeSettings(merge=merge, progress=[(0, 0.0), (1, 0.0)], guards_statistics=is_guarded)
     arithmetic.merge(0, 1, rows, settings)
     arithmetic.commit(0, 1)
     return float(arithmetic.theta(0)[-1])
@@ -93,8 +98,42 @@ def merge_variances(rule, variances, **options):
 @pytest.mark.parametrize("rule", sorted(members("aggregators")))
 def test_a_rule_gives_the_mean_and_a_robust_one_the_median(rule, inner_step):
     is_robust = rule in ("median", "trimmed_mean", "geometric_median")
-    merged = merge_variances(rule, [0.125, 0.25, 0.375, 0.5, -5.0], inner_step=inner_step)
-    assert merged == pytest.approx(0.25 if is_robust else -0.75)
+    merged = merge_variances(rule, [0.125, 0.25, 0.375, 0.5, 5.0], inner_step=inner_step)
+    assert merged == pytest.approx(0.375 if is_robust else 1.25)
+
+
+def undeclared(v, w):
+    return np.median(v, axis=0)
+
+
+def averaging(v, w, *, averages_statistics=True):
+    return w @ v
+
+
+@pytest.mark.parametrize("inner_step", [None, descend], ids=["params", "gradients"])
+@pytest.mark.parametrize(
+    ("rule", "variances", "guarded", "as_stored"),
+    [
+        (undeclared, [0.25, 0.5, 8.25], 0.5, 3.0),
+        (undeclared, [0.5, 8.5], 4.5, 4.5),
+        (averaging, [0.25, 0.5, 8.25], 3.0, 3.0),
+        ("mean", [0.5, -5.0], 0.75, -2.25),
+        ("median", [0.5, -5.0, -4.0], 1.0, -4.0),
+        (undeclared, [-5.0], 1.0, -5.0),
+    ],
+)
+def test_a_custom_rule_gives_the_median_and_no_variance_is_negative(rule, variances, guarded, as_stored, inner_step):
+    merged = [merge_variances(rule, variances, is_guarded, inner_step=inner_step) for is_guarded in (True, False)]
+    assert merged == pytest.approx([guarded, as_stored])
+
+
+@pytest.mark.parametrize(
+    ("name", "value"), [("norm.running_var", 1), ("norm.mean", -1), ("log_var", -1), ("write:norm.var", -1)]
+)
+def test_only_a_variance_is_kept_from_being_negative(name, value):
+    layout = Fragmentation((VARIANCE._replace(name=name),), (0,), 1).layout(0)
+    ones = np.ones(5, np.float32)
+    assert undo_negative_variances(layout, -ones, ones, is_change=False).tolist() == [value] * 5
 
 
 def test_an_older_run_keeps_the_mean_under_a_robust_rule():
@@ -107,7 +146,7 @@ def test_an_older_run_keeps_the_mean_under_a_robust_rule():
         ({"merge": "rda", "correct": "mixing", "codec": "f32"}, []),
         ({"merge": "median"}, [5]),
         ({"codec": "int4"}, [5]),
-        ({"merge": CUSTOM}, [5, 6]),
+        ({"merge": CUSTOM}, [5]),
         ({"correct": CUSTOM}, [5, 6]),
         ({"codec": CUSTOM}, [5, 6]),
     ],

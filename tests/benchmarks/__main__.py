@@ -55,6 +55,7 @@ ASKED_FOR = (
     "loop_wait",
     "mirror",
     "orders",
+    "outlier",
     "pages",
     "peer",
     "questions",

@@ -30,7 +30,7 @@ from workbench.protocol import rules
 from workbench.replay.machines import rerun_machines
 from workbench.replay.report import ReplayReport
 from workbench.reporting.finding import SavingCurve
-from workbench.tape.checkpoints.history_file import read_history
+from workbench.tape.checkpoints import history_file
 from workbench.tape.rule_revision import list_tape_rules, read_tape_rules
 from workbench.tape.run_folder import RunFolder
 from workbench.virtual.resume import resume_virtual
@@ -79,8 +79,11 @@ def test_a_repeated_run_opens_whole_and_machines_of_its_rules_decide_as_recorded
 
 
 @pytest.mark.parametrize("commit", ["86eb2162"])
-def test_a_stored_history_of_todays_rules_is_used(commit):
-    assert read_history(RunFolder(Path("faults"))).checkpoint > 0
+def test_a_stored_history_is_used_only_under_its_own_rules(commit, monkeypatch):
+    folder = RunFolder(Path("faults"))
+    assert history_file.read_history(folder).checkpoint == 0
+    monkeypatch.setattr(history_file, "NEWEST", read_tape_rules(wb.open_tape("faults")))
+    assert history_file.read_history(folder).checkpoint > 0
 
 
 @pytest.fixture

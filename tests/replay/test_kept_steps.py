@@ -44,7 +44,6 @@ def blend(local, update):
         ({"fold": by_hand}, (True, True), 0),
         ({"fold": by_hand, "fold.share": 0.5}, (False, False), 0),
         ({"fold": only_after_merges}, (True, False), 1),
-        ({"fold": by_name}, (False, False), 1),
         ({"fold": declared}, (True, True), 0),
         ({"fold": blend}, (False, False), 0),
     ],
@@ -54,6 +53,14 @@ def test_what_a_fold_keeps_is_declared_or_found(settings, kept, warnings, caplog
     load_parts({"fold": value})
     assert find_kept_steps(value)[:2] == kept
     assert len(caplog.records) == warnings
+
+
+def test_a_fold_that_no_trial_can_judge_is_refused():
+    value = RunConfig().set(fold=by_name).fold
+    with pytest.raises(wb.ConfigError, match="keeps_steps") as refusal:
+        load_parts({"fold": value})
+    assert refusal.value.key == "fold"
+    assert find_kept_steps(value)[:2] == (False, False), "as in a stored run"
 
 
 def test_no_outer_step_is_applied_twice(corpus_path):

@@ -11,10 +11,11 @@ from tests.replay.runs import SECOND, config_of, live, replayed
 from workbench.algorithms.codecs import load_codec
 from workbench.algorithms.context import trial_context
 from workbench.algorithms.custom_parts import RuleFailed
+from workbench.algorithms.part_loading import load_parts
 from workbench.algorithms.trigger import SUMMARY, SUMMARY_OF, DriftContext, decision_of, lost_variable
 from workbench.analysis.metrics.incidents import functions_failed
 from workbench.analysis.tables import tables_of
-from workbench.config import RunConfig
+from workbench.config import RunConfig, flatten
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind, failure_of, process_of
 from workbench.replay.machines import Rerun
@@ -154,13 +155,15 @@ def test_a_longer_run_tells_its_parts_another_progress_from_the_start(config):
     assert [resolve_changes(parent, {"rounds": 2 * ROUNDS}).from_start for parent in parents] == [False, True]
 
 
-def test_a_codec_that_changes_its_factory_is_named(caplog):
+def test_a_codec_that_changes_its_factory_is_refused():
     def tallying():
         sizes = []
         return (lambda v: sizes.append(v.size) or v.tobytes()), (lambda data, n: data.view(np.float32))
 
-    load_codec(RunConfig(codec=tallying).codec)
-    assert [record.args for record in caplog.records] == [("tallying", "sizes")]
+    codec = RunConfig(codec=tallying).codec
+    with pytest.raises(wb.ConfigError, match="sizes"):
+        load_parts({"codec": codec})
+    load_codec(codec, is_stored=True)
 
 
 def test_a_variable_that_no_state_can_hold_is_named():
@@ -171,6 +174,8 @@ def test_a_variable_that_no_state_can_hold_is_named():
     ctx = DriftContext(**vars(trial_context(4)), last_update=None)
     lost = [lost_variable(RunConfig(trigger=part).trigger, np.ones(4), ctx, ctx) for part in (every_third, by_set)]
     assert lost == ["", "seen"]
+    with pytest.raises(wb.ConfigError, match="seen"):
+        load_parts(flatten(RunConfig(trigger=by_set)))
 
 
 def test_a_state_on_the_tape_is_small():
@@ -201,7 +206,7 @@ def test_a_custom_fold_is_switched_live_and_its_tokens_are_blended(config):
 
 
 def test_a_failed_fold_overwrites_and_a_what_if_mends_it(config, tmp_path):
-    def too_short(local, update):
+    def too_short(local, update, *, keeps_steps=False):
         return update[1:]
 
     short = config.set(rounds=8)

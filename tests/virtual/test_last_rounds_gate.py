@@ -5,7 +5,7 @@ import numpy as np
 import pytest
 
 import workbench as wb
-from workbench.algorithms.dry_run import part_notes
+from workbench.algorithms.dry_run import try_coordination
 from workbench.config import ConfigError, flatten
 from workbench.health.failure_text import SKIP_REASONS
 from workbench.protocol.records import TOO_FEW, Kind
@@ -98,9 +98,11 @@ def test_a_run_that_stalls_at_the_gate_names_it(tmp_path):
         wb.train_virtual(config, tmp_path / "run", faults=[{"kind": "nan", "learner": 0, "at_s": 0, "count": 10_000}])
 
 
-def test_a_need_that_is_no_option_gets_a_note():
+def test_a_need_that_is_no_option_is_refused():
     def unstarred(v, w, state, min_contributions=3):
         return np.median(v, axis=0), state
 
-    notes = [part_notes(flatten(budget_config().set(merge=rule)), "virtual") for rule in (unstarred, custom_median)]
-    assert [sum("min_contributions" in note for note in lines) for lines in notes] == [1, 0]
+    try_coordination(flatten(budget_config().set(merge=custom_median)))
+    with pytest.raises(ConfigError, match="min_contributions") as refusal:
+        try_coordination(flatten(budget_config().set(merge=unstarred)))
+    assert refusal.value.key == "merge"

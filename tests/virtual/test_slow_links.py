@@ -73,7 +73,7 @@ def test_the_participation_table_proposes_settings_that_help() -> None:
 def test_a_bound_with_room_to_spare_is_not_raised_further() -> None:
     remedy = run(config_of(max_staleness=8), "800 ms").starved[-1].detail["remedy"]
     assert "max_staleness" not in remedy
-    assert "period" in remedy
+    assert "sync interval" in remedy
 
 
 def test_the_queue_of_a_link_that_narrows_in_mid_run_drains() -> None:

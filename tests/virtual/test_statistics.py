@@ -84,12 +84,29 @@ def test_the_method_that_resizes_batches_is_refused_with_a_data_function(tmp_pat
 FIVE = {"method": "local_sgd", "learners": 5, "sync_interval": 8, "rounds": 12}
 
 
+def custom_median(v, w):
+    return np.median(v, axis=0)
+
+
 def test_a_robust_rule_keeps_a_corrupt_learner_out_of_the_statistics(tmp_path):
     healthy = train(tmp_path / "healthy", FIVE | {"merge": "median"})
     corrupt = train(tmp_path / "corrupt", FIVE | {"merge": "median"}, CORRUPT)
+    twin = train(tmp_path / "twin", FIVE | {"merge": custom_median}, CORRUPT)
 
     assert validation_loss(corrupt) == pytest.approx(validation_loss(healthy), rel=0.1)
     assert np.abs(variance_errors(corrupt)).max() < 0.5
+    np.testing.assert_allclose(variance_errors(twin), variance_errors(corrupt), atol=1e-4)
+    assert wb.replay(twin, trust=True).report.bit_exact
+
+
+@pytest.mark.parametrize("method", ["demo", "noloco"])
+def test_a_mean_publishes_no_negative_variance(method, tmp_path):
+    fault = CORRUPT[0] | {"learner": 1, "factor": 200}
+    run = train(tmp_path / "run", {"method": method, "rounds": 3, "guard_norm": 0}, [fault])
+
+    assert read_variables(run)["batch_stats"]["var"].min() >= 0
+    assert any(record.detail.get("guarded_statistics") for record in run.tape.wb.records())
+    assert wb.replay(run, trust=True).report.bit_exact
 
 
 @pytest.mark.parametrize(("method", "numerics"), [("sparseloco", 5), ("demo", 6)])
@@ -106,16 +123,16 @@ def clip(v):
     return v / max(1.0, np.linalg.norm(v))
 
 
-def first_row(v, w):
-    return v[0]
+def halve(v):
+    return v / 2
 
 
 def test_a_run_and_a_what_if_say_once_that_statistics_bypass_a_custom_part(tmp_path, caplog):
     run = train(tmp_path / "run", {"method": "local_sgd", "sync_interval": 4, "rounds": 3, "correct": clip})
-    wb.what_if(run, merge=first_row, out=tmp_path / "if", trust=True)
+    wb.what_if(run, correct=halve, out=tmp_path / "if", trust=True)
 
     warnings = [message for message in caplog.messages if "batch_stats.mean" in message]
-    assert [("correction clip" in warning, "first_row" in warning) for warning in warnings] == [
+    assert [("correction clip" in warning, "halve" in warning) for warning in warnings] == [
         (True, False),
         (False, True),
     ]

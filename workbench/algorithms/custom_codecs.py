@@ -25,7 +25,6 @@ holds earlier residuals.
 """
 
 import functools
-import logging
 import struct
 from collections.abc import Callable
 from typing import Any, NamedTuple
@@ -50,9 +49,6 @@ from workbench.algorithms.statistic_tensors import drop_statistics, mask_statist
 from workbench.config.calling import STATE, Arguments, binding_of, call
 from workbench.config.registry import function_of, members, read_part, where
 from workbench.errors import ConfigError
-
-logger = logging.getLogger(__name__)
-
 
 FOLDER = "codecs"
 TEXT_MAX = 256
@@ -257,10 +253,10 @@ def find_block_codec(codec: str) -> BlockCodec | None:
     return None
 
 
-def load_custom(codec: str, key: str = "codec") -> None:
+def load_custom(codec: str, key: str = "codec", is_stored: bool = False) -> None:
     """Load and try the codec in the setting ``key``, so that an unusable one raises `ConfigError` before the run.
 
-    It warns if a custom ``encode`` changes a variable outside its state.
+    A custom ``encode`` that changes a variable outside its state is refused too, except if it ``is_stored`` in a run.
     """
     part = read_part(codec)
     if len(codec) > TEXT_MAX:
@@ -275,17 +271,16 @@ def load_custom(codec: str, key: str = "codec") -> None:
     variables = FactoryVariables(functions.encode)  # remembers their values before the trial
     _check_accepts_floats(codec, key)
     is_built_in = not part.digest
-    if is_built_in:
+    if is_built_in or is_stored:
         return
 
     packed_changes = variables.changed()
     if packed_changes:
         first_variable = next(iter(unpack(packed_changes)))
-        logger.warning(
-            "%s changes %s, a variable outside its state; learners in virtual time share that and restarts lose it, "
-            "so keep it in the state unless it is only a cache",
-            part.name,
-            first_variable,
+        raise ConfigError(
+            f"{part.name} changes {first_variable}, a variable outside its state, which learners in virtual time would "
+            "share and restarts would lose; keep it in the state of encode(v, state), or cache with functools.cache",
+            key=key,
         )
 
 

@@ -3,7 +3,7 @@
 import logging
 import math
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from copy import replace
 from typing import Any
 
@@ -14,6 +14,7 @@ from workbench.algorithms.context import NotLogged, SteeringContext, TensorConte
 from workbench.algorithms.custom_parts import RuleFailed
 from workbench.algorithms.kept_steps import find_kept_steps
 from workbench.algorithms.outer_schedule import fragment_schedule_note, scheduled_rate
+from workbench.algorithms.statistic_tensors import AVERAGES_STATISTICS
 from workbench.algorithms.topology import TopologyContext, plan_exchange
 from workbench.algorithms.trigger import DriftContext, decision_of, lost_variable, reads_drift, summary_of
 from workbench.config.combinations import allows_deadlines, batch_unit
@@ -39,6 +40,7 @@ def try_coordination(settings: Mapping[str, Any]) -> None:
         "work": try_work,
         "outer_learning_rate": _try_schedule,
         "fold": _try_fold,
+        "merge": _refuse_unread_needs,
     }
     for key, trial in trials.items():
         if settings.get(key, SETTINGS[key].default) != SETTINGS[key].default:
@@ -59,18 +61,19 @@ def part_notes(settings: Mapping[str, Any], clock: str) -> list[str]:
     """Return notes on the parts of a new run that will not act as they seem to; its parts have passed their trials."""
     steered = try_work(settings)
     notes = [f"the work policy's {note}" for note in idle_notes({**settings, **steered}, steered, clock)]
-    return [*notes, *filter(None, [fragment_schedule_note(settings)]), *_describe_unread_needs(settings["merge"])]
+    return [*notes, *filter(None, [fragment_schedule_note(settings)])]
 
 
-def _describe_unread_needs(merge: str) -> Iterator[str]:
-    """Yield a note on each need that a custom merge rule declares as an ordinary parameter, which is no option."""
-    rule = read_part(merge)
+def _refuse_unread_needs(settings: Mapping[str, Any]) -> None:
+    """Refuse a custom merge rule that declares a need as an ordinary parameter, which is no option."""
+    rule = read_part(settings["merge"])
     if not rule.digest:
         return
     parameters = signature_of(instance_of(rule.name, rule.digest)).parameters
-    for need in ("min_contributions", "accepts_stale"):
+    for need in ("min_contributions", "accepts_stale", AVERAGES_STATISTICS):
         if need in parameters and need not in rule.options:
-            yield f"{rule.name}: {need} has no effect on the run, since it is no option; write * before it"
+            line = f"{rule.name}: {need} would have no effect on the run, since it is no option; write * before it"
+            raise ConfigError(line, key="merge")
 
 
 def _try_fold(settings: Mapping[str, Any]) -> None:
@@ -85,12 +88,12 @@ def _try_fold(settings: Mapping[str, Any]) -> None:
             part.name,
         )
     elif kept.trial_error is not None:
-        logger.warning(
-            "%s failed on made-up params (%s), so steps that it keeps do not count toward a contribution; give it the "
-            "option keeps_steps=True if it keeps them as delay_corrected does, and else keeps_steps=False",
-            part.name,
-            kept.trial_error,
-        )
+        raise ConfigError(
+            f"{part.name} failed on made-up params ({kept.trial_error}), so it is unknown whether it keeps a learner's "
+            "steps; give it the option `*, keeps_steps=True` if it does so as delay_corrected does, and else "
+            "`*, keeps_steps=False`",
+            key="fold",
+        ) from RuleFailed(kept.trial_error)
 
 
 def _try_schedule(settings: Mapping[str, Any]) -> None:
@@ -125,11 +128,10 @@ def _try_trigger(settings: Mapping[str, Any]) -> None:
         _, of_syncer = decision_of(value, [summary] * 2, steering, of_syncer)
     part = read_part(value)
     if part.digest and (variable := lost_variable(value, drift, ctx, steering)):
-        logger.warning(
-            "%s changes %s, which begins anew at each call because no state can hold it; keep numbers, arrays, lists "
-            "or dicts, and draw random numbers from ctx.key",
-            part.name,
-            variable,
+        raise ConfigError(
+            f"{part.name} changes {variable}, which would begin anew at each call because no state can hold it; keep "
+            "numbers, arrays, lists or dicts, and draw random numbers from ctx.key",
+            key="trigger",
         )
 
 

@@ -5,7 +5,7 @@ factory is called anew, and the variables that have changed are kept beside the 
 
 If one of a trigger's two functions changes a variable of their factory, such as a ``nonlocal`` counter, that becomes
 part of this function's state. So each fragment has its own, and the other function does not see it. A codec's factory
-has no such rule, and the run warns if ``encode`` changes its variables in the trial call.
+has no such rule, and is refused if ``encode`` changes its variables in the trial call.
 """
 
 from collections.abc import Callable, Iterator, Mapping

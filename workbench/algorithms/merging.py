@@ -32,7 +32,12 @@ from workbench.algorithms.packed_states import WITH_CORRECTION, join_states, pac
 from workbench.algorithms.pages import make_writable
 from workbench.algorithms.rng import sub_seed
 from workbench.algorithms.rule_weights import WeightCollector
-from workbench.algorithms.statistic_tensors import find_statistic_spans, is_robust_rule, merge_statistics
+from workbench.algorithms.statistic_tensors import (
+    find_statistic_spans,
+    is_presumed_robust,
+    is_robust_rule,
+    merge_statistics,
+)
 from workbench.config.registry import read_part, without_options
 
 PIECE = 131072
@@ -122,6 +127,8 @@ class MergeSettings(NamedTuple):
     tells_row_learner: bool = True  # whether an outer optimiser gets ``ctx.learner`` under gossip; likewise
     schedule_step: int | None = None  # at which an `InnerStep` reads its schedule, if not at the round's step
     decay_steps: float = 0.0  # length of that schedule, if a budget gives it
+    # Whether negative variances are left out, and a custom rule's statistics get the median; false only in a replay.
+    guards_statistics: bool = True
 
 
 class MergeInfo(NamedTuple):
@@ -169,6 +176,16 @@ class MergeJob(NamedTuple):
         if self.settings.time_s is None or self.inner_step is None:
             return False
         return self.inner_step.takes_context
+
+    @property
+    def guards_custom_rule(self) -> bool:
+        """Whether the merge has statistics that get the median because its rule is a custom one."""
+        is_guarded = self.protects_statistics and self.settings.guards_statistics and STATISTIC in self.layout.kinds
+        return is_guarded and is_presumed_robust(self.settings.merge, len(self.learners))
+
+    @property
+    def takes_median_of_statistics(self) -> bool:
+        return self.guards_custom_rule or (self.protects_statistics and is_robust_rule(self.settings.merge))
 
 
 def select_rows_to_merge(fragment: int, rows: Sequence[MergeRow]) -> list[MergeRow]:
@@ -518,7 +535,7 @@ def _write_merged_statistics(job: MergeJob, shares: np.ndarray, low: int, high: 
     if STATISTIC not in job.layout.kinds or job.inner_step is not None:
         return
 
-    is_robust = job.protects_statistics and is_robust_rule(job.settings.merge)
+    is_robust = job.takes_median_of_statistics
     for span in find_statistic_spans(job.layout):
         if span.start < high and low < span.stop:
             overlap = slice(max(span.start, low), min(span.stop, high))
@@ -534,7 +551,7 @@ def _with_merged_statistic_changes(job: MergeJob, shares: np.ndarray, delta: np.
     if not spans:
         return delta
 
-    is_robust = is_robust_rule(job.settings.merge)
+    is_robust = job.takes_median_of_statistics
     delta = delta.copy()  # a custom rule may have returned a part of its state
     for span in spans:
         changes = [anchor[span] - values[span] for anchor, values in zip(job.anchors, job.values, strict=True)]

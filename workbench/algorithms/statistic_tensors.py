@@ -18,7 +18,14 @@ from workbench.algorithms.fragments import STATISTIC, FragmentLayout, TensorSpec
 from workbench.config.groups import CUSTOM_NUMERICS, NUMERICS_WITH_SOUND_STATISTICS
 from workbench.config.registry import min_contributions, read_part
 
-_ROLES = {"merge": "merge rule", "correct": "correction", "codec": "codec"}
+AVERAGES_STATISTICS = "averages_statistics"
+"""Option by which a custom merge rule asks for the mean of the statistics."""
+MEDIAN_ROWS_MIN = 3
+"""Fewest contributions of which a median outvotes one."""
+VARIANCE_NAMES = ("var", "variance", "running_var", "moving_variance")
+"""Last parts of the names that Flax, PyTorch and Keras give a running variance."""
+
+_ROLES = {"correct": "correction", "codec": "codec"}
 """Settings whose custom parts cannot act on statistics, and what a note calls those parts."""
 
 
@@ -59,6 +66,43 @@ def is_robust_rule(merge: str) -> bool:
     return not rule.digest and min_contributions(merge) > 1
 
 
+def is_presumed_robust(merge: str, num_rows: int) -> bool:
+    """Return whether a value of ``merge`` is a custom rule that may outvote one of so many contributions."""
+    rule = read_part(merge)
+    return bool(rule.digest) and num_rows >= MEDIAN_ROWS_MIN and not rule.options.get(AVERAGES_STATISTICS)
+
+
+def undo_negative_variances(
+    layout: FragmentLayout, values: np.ndarray, base: np.ndarray, is_change: bool
+) -> np.ndarray:
+    """Return a contribution (size,) in which each negative variance is as in its base; ``values`` itself without any.
+
+    No learner computes one, so it comes from a fault. The mean and the median of the rest are never negative.
+
+    Parameters
+    ----------
+    layout : FragmentLayout
+        The fragment's tensors.
+    values : ndarray, float32 (size,)
+        The learner's params, or their change if ``is_change``.
+    base : ndarray, float32 (size,)
+        The params from which the learner trained.
+    is_change : bool
+        Whether the learners send gradients.
+    """
+    sound_values = values
+    for index, (name, kind) in enumerate(zip(layout.names, layout.kinds, strict=True)):
+        if kind != STATISTIC or is_companion(name) or name.rpartition(".")[2] not in VARIANCE_NAMES:
+            continue
+        span = slice(layout.offsets[index], layout.offsets[index + 1])
+        variances = base[span] + values[span] if is_change else values[span]
+        is_negative = variances < 0
+        if is_negative.any():
+            sound_values = sound_values.copy()
+            sound_values[span] = np.where(is_negative, 0 if is_change else base[span], values[span])
+    return sound_values
+
+
 def merge_statistics(rows: Sequence[np.ndarray], shares: np.ndarray, is_robust: bool) -> np.ndarray:
     """Return the learners' weighted mean (n,), or their median under a robust rule.
 
@@ -96,7 +140,7 @@ def describe_bypassed_parts(values: Mapping[str, Any], tensors: Iterable[TensorS
         return None
     example = min(names, key=is_companion)  # one that the user knows, if there is any
     subject = f"the model's statistics, such as {example},"
-    parts = {key: read_part(values[key]) for key in _ROLES if key in values}
+    parts = {key: read_part(values[key]) for key in ("merge", *_ROLES) if key in values}
 
     if numerics < NUMERICS_WITH_SOUND_STATISTICS:
         is_coded = "codec" in parts and parts["codec"].name != "f32"
@@ -108,10 +152,10 @@ def describe_bypassed_parts(values: Mapping[str, Any], tensors: Iterable[TensorS
             )
         return None
 
-    custom_parts = [f"the {_ROLES[key]} {part.name}" for key, part in parts.items() if part.digest]
+    custom_parts = [f"the {_ROLES[key]} {part.name}" for key, part in parts.items() if key in _ROLES and part.digest]
     if not custom_parts:
         return None
     return (
-        f"{subject} bypass {' and '.join(custom_parts)}: they are sent exactly and averaged, so no custom defence, "
-        "clipping or noise covers them; a built-in robust rule, such as merge=median, takes their median"
+        f"{subject} bypass {' and '.join(custom_parts)}: they are sent and merged as they are, so no clipping or "
+        "noise covers them; a robust rule, such as merge=median, takes their median"
     )

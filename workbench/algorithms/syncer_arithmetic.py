@@ -42,7 +42,7 @@ from workbench.algorithms.fragment_slots import (
     read_eval_params,
     rule_tag,
 )
-from workbench.algorithms.fragments import Fragmentation, TensorSpec
+from workbench.algorithms.fragments import STATISTIC, Fragmentation, TensorSpec
 from workbench.algorithms.gathered_updates import ReceivedPayload, gather_contributions
 from workbench.algorithms.gossip import merge_rows, unpack_rows
 from workbench.algorithms.jit import aligned
@@ -71,6 +71,7 @@ from workbench.algorithms.merging import (
 from workbench.algorithms.outer import OUTER_OPTIMIZERS, count_state_vectors
 from workbench.algorithms.packed_states import read_state_owner, split_states
 from workbench.algorithms.rule_weights import RULE_WEIGHTS
+from workbench.algorithms.statistic_tensors import undo_negative_variances
 from workbench.algorithms.topology import Mixing
 from workbench.algorithms.update_coding import CodingBuffer, compress_update, read_newest_difference, split_memory
 from workbench.config.registry import read_part, without_options
@@ -380,6 +381,10 @@ class SyncerArithmetic:
         free_slot = slots.choose_free(self._get_current_slot(fragment))
         part_states, codec_state = split_memory(self._view_training_memory(fragment, current_version))
         job = self._build_job(fragment, new_version, rows, settings, free_slot, part_states)
+        sound_job = _leave_out_negative_variances(job)
+        if sound_job is not None:
+            job = sound_job
+            payloads = None  # a learner could not repeat the merge from them
         if self.before_job is not None:
             self.before_job(job)
 
@@ -392,6 +397,8 @@ class SyncerArithmetic:
             info, difference = gather_contributions(job, info, payloads or {})
             self._gathered.put(fragment, new_version, difference)
         info = self._add_replay_metrics(job, info)
+        if sound_job is not None or job.guards_custom_rule:
+            info = info._replace(measures={**info.measures, "guarded_statistics": True})
         info = _add_rule_weights(info, listed_learners)
 
         self._publish_slot(free_slot, job, info)
@@ -820,6 +827,20 @@ def _add_rule_weights(info: MergeInfo, learners: Sequence[int]) -> MergeInfo:
     weight_by_learner = dict(zip(info.used, info.rule_weights, strict=True))
     rule_weights = [weight_by_learner.get(learner, 0.0) for learner in learners]
     return info._replace(measures={**info.measures, RULE_WEIGHTS: rule_weights})
+
+
+def _leave_out_negative_variances(job: MergeJob) -> MergeJob | None:
+    """Return a job whose contributions have their bases in place of negative variances; None if they have none."""
+    if not (job.protects_statistics and job.settings.guards_statistics and STATISTIC in job.layout.kinds):
+        return None
+    is_change = job.inner_step is not None
+    sound_values = tuple(
+        undo_negative_variances(job.layout, values, job.theta if is_change else anchor, is_change)
+        for values, anchor in zip(job.values, job.anchors, strict=True)
+    )
+    if all(sound is sent for sound, sent in zip(sound_values, job.values, strict=True)):
+        return None
+    return job._replace(values=sound_values)
 
 
 def _read_merge_settings(order: MergeOrder) -> MergeSettings:

@@ -365,7 +365,7 @@ def _write_statistics(layout: FragmentLayout, statistics: np.ndarray, out: np.nd
 
 def warm_up(codec: str) -> None:
     """Load the functions or kernels that decode a difference: doing so at the first one would delay heartbeats."""
-    codecs.load_codec(codec, key="update_codec")
+    codecs.load_codec(codec, key="update_codec", is_stored=True)
     is_compiled = codec in codecs.CODECS
     if not is_compiled:
         return

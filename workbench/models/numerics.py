@@ -89,7 +89,7 @@ class NumericsFlags:
         """Validation batches are weighted by another count in the loss, if only that gives the loss of the whole."""
 
         self.protects_statistics: Final = revision >= NUMERICS_WITH_SOUND_STATISTICS
-        """Statistics bypass lossy codecs and ``delay_corrected``, and a built-in robust rule takes their median."""
+        """Statistics bypass lossy codecs and ``delay_corrected``, and a robust rule takes their median."""
 
 
 _flags_of = functools.cache(NumericsFlags)

@@ -58,7 +58,7 @@ class GuardDetail(TypedDict, total=False):
 
     guard: str  # norm or cosine
     norm: float
-    others: float  # median norm of the round's other contributions; for a lone one, of the others' last merged ones
+    others: float  # median norm of the round's other contributions; for a lone one, the largest of their last ones
     own: float  # median norm of the learner's earlier ones, if it has any
     cosine: float  # to the mean of the others, if the round had enough of them
     rounds: int  # in a row in which it was against the others
@@ -103,6 +103,8 @@ class _MergeKeys(TypedDict, total=False):
     rule_weights: list[float]  # that the merge rule has reported, for each contribution; with sum 1, or all 0
     anchor: str  # base, if a contribution is stale
     correct: str  # correction
+    sent_norms: list[float]  # with it: of each outer gradient before the correction
+    guarded_statistics: bool  # a custom rule's statistics got the median, or a negative variance was left out
     scale: float  # factor of a staleness discount on the outer gradient
     rate_scale: float  # factor of a live change on the inner learning rate, if gradients are merged
     schedule_step: int  # at which the inner learning rate was read, if gradients are merged under a budget

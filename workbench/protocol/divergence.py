@@ -31,6 +31,7 @@ RESETS_PER_QUARANTINE = 10
 # Rounds in a row skipped for their numbers that count as divergence.
 SKIPS_MIN = 10
 SKIPS_PER_FRAGMENT = 3
+SKIPS_PER_LEARNER = 2  # the guard refuses a jump of all norms until most learners have shown it
 
 
 class DivergenceDetector:
@@ -61,7 +62,10 @@ class DivergenceDetector:
         """Return whether the run should be ended as diverged; never once it is ending."""
         if state.ending:
             return False
-        if self._skipped_rounds >= max(SKIPS_MIN, SKIPS_PER_FRAGMENT * state.fixed.fragments):
+        fixed = state.fixed
+        if self._skipped_rounds >= max(
+            SKIPS_MIN, SKIPS_PER_FRAGMENT * fixed.fragments, SKIPS_PER_LEARNER * fixed.learners
+        ):
             return True
         if not self._resets or max(self._resets.values()) < RESETS_MAX:
             return False

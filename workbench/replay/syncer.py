@@ -479,4 +479,5 @@ def _read_merge_settings(record: Record, config: RunConfig) -> MergeSettings:
         tells_row_learner="time_s" in detail,  # one revision of the rules brought both
         schedule_step=detail.get("schedule_step"),
         decay_steps=detail.get("decay_steps", 0.0),
+        guards_statistics=detail.get("guarded_statistics", False),
     )

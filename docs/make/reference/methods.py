@@ -192,6 +192,7 @@ Its fold, counters, weights, RDA and outer step follow the paper. It does not se
   part of an outer step.
 - A large embedding or head is [split over fragments](../train/models.md). The paper keeps it in one.
 - NaN and infinity are refused, and their learner [replaces its state](../design/protocol.md#a-corrupt-state).
+- A norm far above the others is [refused](../design/protocol.md#guards). The paper merges it, as `guard_norm=0` does.
 - A returning learner takes every fragment from the syncer, and only the opt_state from a peer, so that no work
   counts twice.
 - The [system around it](../start/paper.md#where-the-system-differs) differs too."""

@@ -17,6 +17,9 @@ def rule_revisions() -> Iterator[str]:
 [The protocol](../design/protocol.md) has one set of rules, which is revision {NEWEST}. A tape records the revision that
 made it. [Compatibility](compatibility.md#runs-of-earlier-rules) says what holds for a run of an earlier one.
 
+Unlike revision 31, which 0.23.0 to 0.26.0 have, it [guards](../design/protocol.md#guards) every lone contribution, and
+judges norms before a correction. Its merges [protect statistics](custom-code.md#statistics) under a custom rule too.
+
 ## The inner step
 
 The setting `model.numerics` keeps the arithmetic of a stored run, in replay and resume."""

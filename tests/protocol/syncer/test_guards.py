@@ -177,18 +177,6 @@ def test_the_factor_is_a_live_setting_of_rounds_that_wait_too() -> None:
     assert refusals(talk) == [(3, "norm")]
 
 
-def test_a_single_learner_is_never_refused_for_its_norm() -> None:
-    talk = begun(learners=1, quorum=1)
-    for _ in range(4):
-        (t,) = talk.state.rounds
-        talk.step(0, g=t)
-        talk.answer(0, t, norm=10.0**t)
-        talk.finish_round()
-        talk.fold(0)
-        talk.step(0)
-    assert not talk.of(Kind.FRAGMENT_DROPPED)
-
-
 # cosines
 
 

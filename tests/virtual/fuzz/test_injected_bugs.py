@@ -14,6 +14,7 @@ from workbench.protocol.syncer import (
     checkpoints,
     guards,
     merging,
+    norm_outliers,
     restart,
     rounds,
     updates,
@@ -200,11 +201,11 @@ def test_planted_bug_is_found(name: str) -> None:
     ("module", "condition", "seed", "invariant"),
     [
         (merging, "not gate.has_enough_contributions(state, round_, weights)", 4, 23),
-        (guards, "len(contributions) == 1 and gate.guards_by_history(core.state, round_)", 198, 24),
+        (norm_outliers, "len(norms) == 1", 198, 24),
     ],
     ids=["too few for the rule", "a lone norm passes"],
 )
 def test_a_hole_in_the_gate_breaks_its_invariant(module, condition, seed, invariant):
-    with planted(module, f"    if {condition}:\n", "    if False:\n"):
+    with planted(module, f" if {condition}:\n", " if False:\n"):
         assert fuzzer.run_seed(seed).failure.startswith(f"InvariantBroken: {invariant}:")
     assert fuzzer.run_seed(seed).failure == ""

@@ -32,11 +32,11 @@ CODECS: dict[str, Codec] = {"f32": F32, "bf16": BF16}
 __all__ = ["CODECS", "EncodedContribution", "bytes_per_param", "decode", "encode", "encode_contribution", "load_codec"]
 
 
-def load_codec(value: Any, key: str = "codec") -> None:
+def load_codec(value: Any, key: str = "codec", is_stored: bool = False) -> None:
     """Load the codec that is the ``value`` of the setting ``key``, so that a wrong one raises `ConfigError` early."""
     codec = complete("codecs", key, value)
     if codec not in CODECS:  # those need no loading
-        load_custom(codec, key)
+        load_custom(codec, key, is_stored)
 
 
 def bytes_per_param(codec: str) -> float | None:

@@ -37,10 +37,6 @@ def is_in_last_rounds(state: SyncerState) -> bool:
     return bool(state.closing) or isinstance(state.loop_end, int)
 
 
-def guards_by_history(state: SyncerState, round_: Round) -> bool:
-    """Return whether guards judge by earlier merges where a round has too few contributions to compare.
-
-    That holds if refusals or the end of the run have thinned the round out. It does not in a run that merges single
-    contributions by design: after a jump of all norms, such a run would refuse each of them.
-    """
+def is_thinned_out(state: SyncerState, round_: Round) -> bool:
+    """Return whether refusals or the end of the run may have left a round with fewer contributions than usual."""
     return is_in_last_rounds(state) or bool(round_.guarded)

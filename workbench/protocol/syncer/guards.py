@@ -7,8 +7,8 @@ than K learners, the report of a missing quorum is here too.
 
 import math
 from collections.abc import Sequence
-from statistics import median
-from typing import NamedTuple
+
+import msgspec
 
 from workbench.protocol.actions import Release
 from workbench.protocol.details import Detail
@@ -16,9 +16,8 @@ from workbench.protocol.events import MergeDone, QuarantineRequested
 from workbench.protocol.messages import Join, Message, Metadata
 from workbench.protocol.records import CODEC, UNSET, Kind, label_of, process_of
 from workbench.protocol.settings import SECOND
-from workbench.protocol.syncer import gate, updates
+from workbench.protocol.syncer import gate, norm_outliers, updates
 from workbench.protocol.syncer.state import (
-    Contribution,
     Member,
     PullState,
     Round,
@@ -50,13 +49,6 @@ HEALED = "it has replaced its state"
 """Reason for which the guard releases a learner."""
 WRONG_FRAGMENT_COUNT = "fragments"
 """Reason of the END for a process that has another number of fragments than the run."""
-
-
-class _Norm(NamedTuple):
-    """The norm of a contribution, and the local steps in it."""
-
-    norm: float
-    steps: int
 
 
 def on_fragment_dropped(core: SyncerCore, member: Member, round_: Round | None, fragment: int, reason: str) -> None:
@@ -103,79 +95,15 @@ def _require_new_fold(state: SyncerState, member: Member, fragment: int) -> None
 
 
 def refuse_large_norms(core: SyncerCore, round_: Round) -> None:
-    """Remove the contributions from a round whose norms are more than ``guard_norm`` times the usual ones.
-
-    A norm is that of the contribution's difference to the current version.
-    """
-    factor = core.state.book.policy.guard_norm
-    if not factor or not round_.contributions:  # the guard is off, or has nothing to judge
-        return
-
-    # These are taken first, so that a refusal does not change what the remaining contributions are compared with.
-    contributions = dict(sorted(round_.contributions.items()))
-    references = {learner: _Norm(c.norm, c.steps) for learner, c in contributions.items()}
-    if len(contributions) == 1 and gate.guards_by_history(core.state, round_):
-        references = _find_last_merged_norms(core.state, round_.p) | references
-
-    smallest_norm = min(reference.norm for reference in references.values())
-    for learner, contribution in contributions.items():
-        if contribution.norm <= factor * smallest_norm:  # a shortcut, with which a healthy round computes no medians
-            continue
-        others = [reference for sender, reference in references.items() if sender != learner]
-        evidence = _detect_norm_outlier(core.state, round_.p, learner, contribution, others)
-        if evidence is not None:
-            _refuse_contribution(core, round_, learner, evidence)
+    """Remove the contributions from a round whose norms are more than ``guard_norm`` times the usual ones."""
+    for learner, evidence in norm_outliers.find_outliers(core.state, round_).items():
+        _note_growth(core.state.members[learner], evidence)
+        _refuse_contribution(core, round_, learner, evidence)
 
 
-def _find_last_merged_norms(state: SyncerState, fragment: int) -> dict[int, _Norm]:
-    """Return the norm of each learner's last merged contribution to a fragment, if it has one."""
-    last_norms = {}
-    for learner, member in state.members.items():
-        if member.norms.get(fragment):
-            last_norms[learner] = _Norm(member.norms[fragment][-1], member.norm_steps[fragment][-1])
-    return last_norms
-
-
-def _detect_norm_outlier(
-    state: SyncerState, fragment: int, learner: int, contribution: Contribution, others: Sequence[_Norm]
-) -> Detail | None:
-    """Return the norms that show a learner's contribution to be far too large, or None if it passes.
-
-    It must exceed ``guard_norm`` times both the median of the learner's earlier norms, if it has any, and the median of
-    the other learners' norms, ``others``. So a learner whose norms are always larger passes, as does a jump of all.
-    """
-    factor = state.book.policy.guard_norm
-    member = state.members[learner]
-
-    earlier_norms = member.norms.get(fragment, [])
-    if earlier_norms:
-        earlier_steps = median(member.norm_steps[fragment])
-        if not _exceeds_norm_limit(contribution, factor * median(earlier_norms), earlier_steps):
-            return None
-
-    if not earlier_norms:
-        # A norm of 0, as from a learner whose first gradients are still delayed, is no scale to judge by alone.
-        others = [other for other in others if other.norm > 0.0]
-    if not others:
-        return None
-    others_norm = median(other.norm for other in others)
-    others_steps = median(other.steps for other in others)
-    if not _exceeds_norm_limit(contribution, factor * others_norm, others_steps):
-        return None
-
-    evidence: Detail = {"guard": "norm", "norm": contribution.norm, "others": others_norm}
-    if earlier_norms:
-        evidence["own"] = median(earlier_norms)
-    return evidence
-
-
-def _exceeds_norm_limit(contribution: Contribution, norm_limit: float, usual_steps: float) -> bool:
-    """Return whether a contribution's norm is above a limit that is meant for ``usual_steps`` local steps.
-
-    With more steps the limit rises in proportion: a learner that was suspended or cut off has trained for longer.
-    """
-    allowance = max(1.0, contribution.steps / usual_steps)
-    return contribution.norm > norm_limit * allowance
+def _note_growth(member: Member, evidence: Detail) -> None:
+    """Remember how far a refused norm was above the usual ones, since other learners may confirm that level."""
+    member.refused_growth = norm_outliers.measure_growth(evidence)
 
 
 def refuse_most_opposed(core: SyncerCore, round_: Round, result: MergeDone) -> bool:
@@ -214,7 +142,7 @@ def refuse_flagged(core: SyncerCore, round_: Round) -> None:
     """Remove the contributions of flagged learners from a round that has too few to judge their cosines again."""
     state = core.state
     can_judge_cosines = len(round_.contributions) > OTHERS_NEEDED
-    if not state.book.policy.guard_cosine or can_judge_cosines or not gate.guards_by_history(state, round_):
+    if not state.book.policy.guard_cosine or can_judge_cosines or not gate.is_thinned_out(state, round_):
         return
 
     for learner in sorted(round_.contributions):
@@ -235,6 +163,7 @@ def _find_opposed(learners: Sequence[int], cosines: Sequence[float]) -> dict[int
 def _refuse_contribution(core: SyncerCore, round_: Round, learner: int, evidence: Detail) -> None:
     """Take a contribution out of its round, record what the guard has measured, and free the payload."""
     contribution = round_.contributions.pop(learner)
+    round_.left_out[learner] = "guard"  # also if it came from the buffer, without a PULL of this round
     core.record(
         Kind.FRAGMENT_DROPPED,
         peer=process_of(learner),
@@ -269,7 +198,7 @@ def count_merge(
     learners
         Ids of the contributors.
     steps, norms, cosines
-        For each of these: its local steps, the norm of its outer gradient, and the cosine to the mean of the others.
+        For each of these: its local steps, its norm from `read_sent_norms`, and the cosine to the mean of the others.
 
     Returns
     -------
@@ -284,6 +213,7 @@ def count_merge(
         member.poisonings = 0  # refusals in a row
         member.relapses = 0  # quarantines by a guard since its last merge
         member.suspect = False  # peers may get its state again
+        member.refused_growth = msgspec.UNSET
 
         if 0.0 < norm < math.inf:
             norm_history = [*member.norms.get(fragment, []), norm]
@@ -300,11 +230,18 @@ def count_merge(
     return flagged_learners
 
 
+def read_sent_norms(detail: Detail) -> Sequence[float]:
+    """Return the norms of a merge's contributions before any correction, from the detail of its record."""
+    return detail.get("sent_norms", detail["norms"])
+
+
 def count_refusal(member: Member, reason: str, detail: Detail) -> None:
     """Restore a learner's counts of refusals from the ``reason`` and ``detail`` of a journalled FRAGMENT_DROPPED."""
     if reason in BAD_CONTENT_REASONS:
         member.poisonings += 1  # refusals in a row, which lead to a quarantine
         member.suspect = True  # it may still be merged, but until then no peer gets its state
+    if detail.get("guard") == "norm":
+        _note_growth(member, detail)
     if detail.get("guard") == "cosine":
         member.opposed += 1  # rounds in a row in which it pointed against the others
 

@@ -328,7 +328,7 @@ def _record_merge(core: SyncerCore, round_: Round, result: MergeDone) -> None:
         fragment=round_.p,
         learners=round_.merging,
         steps=detail["c_steps"],
-        norms=result.norms,
+        norms=guards.read_sent_norms(detail),
         cosines=result.cosines,
     )
     if flagged_learners:  # merged, although they have opposed the others in several rounds in a row
@@ -391,6 +391,8 @@ def _build_merge_detail(core: SyncerCore, round_: Round, result: MergeDone) -> D
         "pull_ns": round_.merge_at,
         "merge_ns": core.now,
     }
+    if settings.correct != "none":  # ``norms`` are then those after it, which the guard cannot compare with an arrival
+        detail["sent_norms"] = [contribution.norm for contribution in contributions]
     if result.resultant is not None:
         detail["resultant"] = result.resultant
     return detail

@@ -422,4 +422,5 @@ def _apply_merge(state: SyncerState, record: Record) -> None:
         member = state.member(learner)
         member.last_merged[p] = record.version
         member.last_merged_step[p] = step
-    guards.count_merge(state.members, p, detail["learners"], detail["c_steps"], detail["norms"], detail["cosines"])
+    norms = guards.read_sent_norms(detail)
+    guards.count_merge(state.members, p, detail["learners"], detail["c_steps"], norms, detail["cosines"])

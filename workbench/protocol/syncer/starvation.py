@@ -1,7 +1,7 @@
 """Reports of learners that miss round after round, with a remedy (docs/design/protocol.md, "Starved learners").
 
 A remedy is part of a record, which a rerun of the machine must repeat. So other words need another revision of the
-rules, and it calls the sync interval by its stored name, ``period``.
+rules.
 """
 
 import math
@@ -25,8 +25,8 @@ CAUSES = {
 REMEDIES = {
     "not_ready": "eligibility = paced",
     "not_fresh": "eligibility = paced, or a larger grace_cap_steps",
-    "no_steps": "a larger period, or a smaller batch",
-    "base_behind": "a larger max_staleness with early_pull = true, or a larger period",
+    "no_steps": "a larger sync interval, or a smaller batch",
+    "base_behind": "a larger max_staleness with early_pull = true, or a larger sync interval",
     "pull_limit": "a larger overlap, or a smaller fragment or codec",
 }
 """Remedy for each cause."""
@@ -124,12 +124,12 @@ def propose_remedy(cause: str, policy: Policy, lead: int | None) -> tuple[str, d
     if cause != "base_behind":
         return REMEDIES.get(cause, NO_REMEDY), {}
     if lead is not None:  # then nothing is merged late
-        return "a larger period", {}
+        return "a larger sync interval", {}
 
     # Over a narrow link, late merges reach fewer contributions with anchor = base.
     values = {"max_staleness": policy.max_staleness + 1, "anchor": "current"}
     if policy.early_pull:
-        return "a larger max_staleness, or a larger period", values
+        return "a larger max_staleness, or a larger sync interval", values
     return REMEDIES[cause], {**values, "early_pull": True}
 
 
@@ -160,7 +160,7 @@ def _propose_staleness_bound(state: SyncerState, round_trip_steps: float) -> str
     max_staleness = state.book.policy.max_staleness
     expected_staleness = math.ceil(round_trip_steps / state.fixed.sync_interval)
     if max_staleness > expected_staleness:
-        return "a larger period, or a smaller codec"
+        return "a larger sync interval, or a smaller codec"
 
     proposed_staleness = max(expected_staleness, max_staleness + 1)
     return f"max_staleness = {proposed_staleness}"
@@ -180,7 +180,7 @@ def _propose_longer_rounds(state: SyncerState, round_trip_steps: float) -> list[
     if overlap > state.fixed.overlap:
         changes.append(f"overlap = {overlap}")
     if sync_interval > state.fixed.sync_interval:
-        changes.append(f"period = {sync_interval}")
+        changes.append(f"sync_interval = {sync_interval}")
     if policy.grace not in ("adaptive", "all"):
         changes.append("grace = adaptive")
     return changes

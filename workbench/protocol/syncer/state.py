@@ -282,6 +282,8 @@ class Member(msgspec.Struct):
     hand_off_ema: float | msgspec.UnsetType = msgspec.UNSET  # moving average of an UPDATE's time at the transport [ns]
     counted_step: LastStep | msgspec.UnsetType = msgspec.UNSET  # only in a run with a budget, like the next
     has_stopped: bool | msgspec.UnsetType = msgspec.UNSET  # as its latest METADATA reported; unset for false
+    # Its last refused norm over the usual ones; unset once it is merged again.
+    refused_growth: float | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def uploaded_at(self) -> int:

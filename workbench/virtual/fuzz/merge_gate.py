@@ -3,7 +3,7 @@
 from collections import defaultdict
 
 from workbench.config.registry import min_contributions
-from workbench.protocol.records import Kind, Record
+from workbench.protocol.records import Kind, Record, learner_of
 from workbench.protocol.syncer.guards import OTHERS_NEEDED
 from workbench.virtual.fuzz.journal_checks import raise_broken
 from workbench.virtual.world import World
@@ -20,6 +20,7 @@ class GateChecker:
 
     def __init__(self) -> None:
         self._merged_norms: defaultdict[int, set[tuple[int, float]]] = defaultdict(set)  # (learner, norm) by fragment
+        self._outliers: set[int] = set()  # learners whose norm was refused since their last merge
         self._flagged: set[int] = set()  # learners that the guard on cosines has flagged
         self._thinned_rounds: set[int] = set()  # last rounds, and those in which a guard has refused a contribution
         self._last_round_quorums: dict[int, int] = {}  # by last round, unless it has dropped a contribution
@@ -35,6 +36,8 @@ class GateChecker:
             self._last_round_quorums.pop(record.round, None)
             if "guard" in record.detail:  # a guard has refused it
                 self._thinned_rounds.add(record.round)
+            if record.detail.get("guard") == "norm":
+                self._outliers.add(learner_of(record.peer))
         elif record.kind == Kind.MERGED:
             self._check_merge(world, record)
             self._note_merge(record)
@@ -61,19 +64,24 @@ class GateChecker:
         if num_needed > 1 and len(learners) < quorum:
             raise_broken("23: a last round of a robust rule lacks its quorum", (quorum, learners))
 
-        # A contribution that is alone in an ordinary round may pass the guards.
-        is_thinned = record.round in self._thinned_rounds
-        if policy.guard_norm and (is_thinned or len(learners) > 1):
+        if policy.guard_norm and (len(learners) > 1 or not self._may_be_new_level(learners[0])):
             self._check_norms(record, policy.guard_norm)
+        is_thinned = record.round in self._thinned_rounds
         has_too_few_for_cosines = is_thinned and len(learners) <= OTHERS_NEEDED
         if policy.guard_cosine and has_too_few_for_cosines and self._flagged.intersection(learners):
             raise_broken("24: a flagged learner is merged", (learners, sorted(self._flagged)))
+
+    def _may_be_new_level(self, learner: int) -> bool:
+        """Return whether another learner has shown a large norm too, so that a lone one of ``learner`` may pass."""
+        merged_norms = (norm for norms in self._merged_norms.values() for _, norm in norms)
+        return bool(self._outliers - {learner}) or any(norm > HEALTHY_NORM for norm in merged_norms)
 
     def _check_norms(self, record: Record, guard_norm: float) -> None:
         """Check that no norm far above the healthy one is merged (24).
 
         A contribution is judged only if the fragment's earlier norms and those of the other learners are all healthy.
-        Its limit is ``guard_norm`` times the healthy norm for each of its local steps.
+        Its limit is ``guard_norm`` times the healthy norm for each of its local steps, or for their square if it is
+        alone in a fragment's second merge.
         """
         detail = record.detail
         norms = list(zip(detail["learners"], detail["norms"], strict=True))
@@ -81,14 +89,16 @@ class GateChecker:
         if {norm for _, norm in earlier_norms} != {HEALTHY_NORM}:
             return
 
+        power = 2 if len(norms) == 1 and record.base_version == 1 else 1
         for (learner, norm), steps in zip(norms, detail["c_steps"], strict=True):
             other_norms = {other_norm for other, other_norm in (*earlier_norms, *norms) if other != learner}
-            if other_norms == {HEALTHY_NORM} and norm > guard_norm * steps * HEALTHY_NORM:
+            if other_norms == {HEALTHY_NORM} and norm > guard_norm * steps**power * HEALTHY_NORM:
                 raise_broken("24: a norm above the guard's limit is merged", (learner, norm, detail["learners"]))
 
     def _note_merge(self, record: Record) -> None:
         detail = record.detail
         self._merged_norms[record.fragment].update(zip(detail["learners"], detail["norms"], strict=True))
+        self._outliers.difference_update(detail["learners"])
         if len(detail["learners"]) > OTHERS_NEEDED:  # their cosines were judged anew
             self._flagged.difference_update(detail["learners"])
         self._flagged.update(detail.get("flagged", ()))
