@@ -35,10 +35,10 @@ def test_a_check_adds_squares_in_512_lanes_and_hashes_every_piece() -> None:
     check = arithmetic.check_payload(0, values, "f32", 0, sent)
     assert check.fits and check.norm == math.sqrt(lanes.cumsum()[-1])
     assert check.arrived is not None and check.arrived.digest == sent
-    assert arithmetic.check_payload(0, values, "f32", 7, sent) == (True, True, 0.0, None, ""), "its base is gone"
+    assert arithmetic.check_payload(0, values, "f32", 7, sent) == (True, True, 0.0, None, "", False), "its base is gone"
     values[-1] += 1
     for base_version in (0, 7):
-        assert arithmetic.check_payload(0, values, "f32", base_version, sent) == (True, False, 0.0, None, "")
+        assert arithmetic.check_payload(0, values, "f32", base_version, sent) == (True, False, 0.0, None, "", False)
 
 
 @pytest.mark.parametrize("settings", [MergeSettings(), MergeSettings("mean", "sgd"), MergeSettings(scale=0.5)])

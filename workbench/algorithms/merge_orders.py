@@ -8,6 +8,11 @@ import numpy as np
 from workbench.algorithms.gathered_updates import ReceivedPayload
 from workbench.algorithms.logged.entries import LogEntry, with_entries
 
+FAR_OUT_SHARE = 0.5
+"""Share of the params' norm above which a contribution could ruin them."""
+FAR_OUT_VERSIONS = 3
+"""Last version whose norm is measured for that. The first merges of a warm-up may have only norms of 0."""
+
 
 class ContributionCheck(NamedTuple):
     """Result of checking a decoded contribution."""
@@ -25,6 +30,10 @@ class DecodedContribution(NamedTuple):
     payload: ReceivedPayload | None = None  # its encoded form, which an all-gather passes on to the learners
 
 
+type PayloadFindings = tuple[bool, bool, float, str, bool]
+"""The fields of a `PayloadCheck` that the event `Received` has, in its order."""
+
+
 class PayloadCheck(NamedTuple):
     """Result of decoding and checking a contribution's payload."""
 
@@ -33,6 +42,11 @@ class PayloadCheck(NamedTuple):
     norm: float  # as in `ContributionCheck`; 0 if it was not decoded
     arrived: DecodedContribution | None  # None if it is unfit, or its base is gone
     trouble: str = ""  # error of a custom codec; empty without one, as in the event `Received`
+    is_far_out: bool = False  # whether ``norm`` is large compared with that of the params, in their first versions
+
+    @property
+    def findings(self) -> PayloadFindings:
+        return self.finite, self.fits, self.norm, self.trouble, self.is_far_out
 
     @classmethod
     def unfit(cls, reason: str = "") -> PayloadCheck:

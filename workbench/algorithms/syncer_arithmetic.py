@@ -49,6 +49,8 @@ from workbench.algorithms.jit import aligned
 from workbench.algorithms.logged.collector import LogCollector
 from workbench.algorithms.logged.entries import with_entries
 from workbench.algorithms.merge_orders import (
+    FAR_OUT_SHARE,
+    FAR_OUT_VERSIONS,
     ContributionCheck,
     DecodedContribution,
     MergeOrder,
@@ -68,6 +70,7 @@ from workbench.algorithms.merging import (
     scratch_size,
     select_rows_to_merge,
 )
+from workbench.algorithms.norms import norm
 from workbench.algorithms.outer import OUTER_OPTIMIZERS, count_state_vectors
 from workbench.algorithms.packed_states import read_state_owner, split_states
 from workbench.algorithms.rule_weights import RULE_WEIGHTS
@@ -232,7 +235,9 @@ class SyncerArithmetic:
             payload_to_gather = ReceivedPayload(codec=codec, data=data, digest=sent_digest)
         contribution = DecodedContribution(values, check.digest, payload_to_gather)
         is_finite = check.finite and check.norm < LARGEST
-        return PayloadCheck(finite=is_finite, fits=True, norm=check.norm, arrived=contribution)
+        is_early = self.version(fragment) <= FAR_OUT_VERSIONS
+        is_far_out = is_early and check.norm > FAR_OUT_SHARE * norm(self.theta(fragment))
+        return PayloadCheck(finite=is_finite, fits=True, norm=check.norm, arrived=contribution, is_far_out=is_far_out)
 
     def decode(self, fragment: int, payload: Any, codec: str, base_version: int) -> np.ndarray:
         """Decode a contribution's payload into the learner's values, float32 (size,).
@@ -286,8 +291,8 @@ class SyncerArithmetic:
 
         values = self._require_vector(fragment, values)
         squared_norm, values_digest = square_and_digest(self.origin(base), values)
-        norm = math.sqrt(squared_norm) if squared_norm >= 0 else squared_norm  # NaN is passed on unchanged
-        return ContributionCheck(finite=math.isfinite(squared_norm), digest=values_digest, norm=norm)
+        distance = math.sqrt(squared_norm) if squared_norm >= 0 else squared_norm  # NaN is passed on unchanged
+        return ContributionCheck(finite=math.isfinite(squared_norm), digest=values_digest, norm=distance)
 
     def carry_out(self, order: MergeOrder, contributions: Sequence[DecodedContribution]) -> MergeOutcome:
         """Carry out the state machine's order to merge ``contributions``, one for each of ``order.learners``.

@@ -23,7 +23,7 @@ class Disconnected(msgspec.Struct, tag="disconnected", gc=False):
     connection: int
 
 
-class Received(msgspec.Struct, tag="received", gc=False):
+class Received(msgspec.Struct, tag="received", gc=False, omit_defaults=True):
     """A message has arrived; ``finite`` and ``fits`` are the driver's findings about its payload."""
 
     connection: int
@@ -32,6 +32,7 @@ class Received(msgspec.Struct, tag="received", gc=False):
     fits: bool = True  # whether it decodes to the fragment's shape
     norm: float = 0.0  # of a contribution's difference to the current version
     trouble: str = ""  # error of a custom codec that could not decode it; "" for none
+    is_far_out: bool = False  # whether ``norm`` is large compared with that of the params, in their first versions
 
 
 class BytesArrived(msgspec.Struct, tag="bytes_arrived", gc=False):

@@ -13,6 +13,7 @@ import msgspec
 
 from workbench.algorithms.corruption import AFTER_CODEC, NOT_FINITE, Corruption
 from workbench.algorithms.fragments import FragmentLayout
+from workbench.algorithms.merge_orders import PayloadFindings
 from workbench.faults.active import GRADIENT, OPT_STATE, WEIGHTS
 from workbench.protocol.actions import Adopt, CopyState, Fold, Merge, StartStep, WriteCheckpoint
 from workbench.protocol.events import MergeDone
@@ -130,12 +131,8 @@ class Backend(Protocol):
     def decode_update(self, learner: int, message: Update) -> bool:
         """Replace the differences under an UPDATE's handle by the new version. Return whether the learner could."""
 
-    def check_payload(self, handle: int) -> tuple[bool, bool, float, str]:
-        """Check the contribution under a handle.
-
-        Return whether it is finite, whether it fits its fragment's shape, its norm, and the error message of a custom
-        codec that could not decode it, which is empty otherwise.
-        """
+    def check_payload(self, handle: int) -> PayloadFindings:
+        """Check the contribution under a handle."""
 
     def share(self, handle: int) -> int:
         """Return another handle for the same payload, which outlives the first."""
@@ -468,11 +465,11 @@ class SymbolicBackend(PayloadStore):
         """Return whether the learner has a state, and a base within the versions that the differences span."""
         return learner in self.work and message.base_version <= self.base[learner][message.fragment] <= message.version
 
-    def check_payload(self, handle: int) -> tuple[bool, bool, float, str]:
+    def check_payload(self, handle: int) -> PayloadFindings:
         payload = self.payloads[handle]
         if isinstance(payload, SymbolicContribution):
-            return payload.finite, payload.fits, payload.norm, ""
-        return True, True, 1.0, ""
+            return payload.finite, payload.fits, payload.norm, "", payload.norm > 1.0
+        return True, True, 1.0, "", False
 
     # The syncer
 

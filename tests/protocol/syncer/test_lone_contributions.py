@@ -106,3 +106,14 @@ def test_norms_are_compared_before_their_correction():
     talk = start(correct="heloco")
     assert all(send(talk, learner, 1.0, corrected_norm=0.01) for learner in [0, 1, 2, 3] * 2)
     assert talk.restarted().member(0).norms == talk.member(0).norms == {0: [1.0, 1.0]}
+
+
+@pytest.mark.parametrize("is_far_out", [False, True])
+def test_a_first_contribution_that_could_ruin_the_params_waits_while_a_witness_can_come(is_far_out):
+    talk = start(2)
+    (t,) = talk.state.rounds
+    talk.step(0, g=t)
+    talk.answer(0, t, norm=1e3, is_far_out=is_far_out)
+    assert talk.state_of(t) == ("READY" if is_far_out else "MERGING")
+    talk.exits(1)
+    assert talk.state_of(t) == "MERGING"

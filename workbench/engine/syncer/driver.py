@@ -343,7 +343,7 @@ class SyncerDriver:
         if message is None:
             self.give(ev.Disconnected(connection))
         else:
-            self.give(ev.Received(connection, message, check.finite, check.fits, check.norm, check.trouble))
+            self.give(ev.Received(connection, message, *check.findings))
 
     def _execute_actions(self, actions: list[act.Action]) -> None:
         """Carry out actions in order, after one write of all their records."""

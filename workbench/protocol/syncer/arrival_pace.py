@@ -57,20 +57,9 @@ def advance(core: SyncerCore, round_: Round) -> bool:
     if loop_end.is_round_needless(core.state, round_):
         merging.decline_round(core, round_)
         return True
-    quorum = loop_end.required_quorum(core.state, round_)
-    if quorum == 1 and _awaits_second_norm(core.state, round_):
+    if gate.awaits_witness(core.state, round_):
         return False
-    return merge_arrivals(core, round_, quorum)
-
-
-def _awaits_second_norm(state: SyncerState, round_: Round) -> bool:
-    """Return whether a fragment's first arrival waits for another, since the guard has nothing else to judge it by."""
-    if state.versions[round_.p] or not state.book.policy.guard_norm or gate.is_in_last_rounds(state):
-        return False
-    buffered = late_contributions.list_buffered_members(state, round_.p)
-    if len(buffered) != 1:
-        return False
-    return any(member is not buffered[0] and early_pulls.is_active(member) for member in state.members.values())
+    return merge_arrivals(core, round_, loop_end.required_quorum(core.state, round_))
 
 
 def merge_arrivals(core: SyncerCore, round_: Round, quorum: int) -> bool:

@@ -5,6 +5,8 @@ queued ahead of those that the message causes, so no other process sees an effec
 (docs/design/protocol.md, "Log before effect"). Start reading at `on_message`.
 """
 
+import msgspec
+
 from workbench.protocol import messages as msg
 from workbench.protocol.actions import Release
 from workbench.protocol.details import Detail
@@ -306,7 +308,7 @@ def _on_fragment(core: SyncerCore, member: Member, message: msg.Fragment, event:
 
     assert round_ is not None  # otherwise the fragment was dropped above
     _record_fragment(core, message, Kind.FRAGMENT_ARRIVED, reason=message.codec)
-    contribution = _build_contribution(message, event.norm)
+    contribution = _build_contribution(message, event)
     rounds.add_contribution(core, round_, member.learner, contribution)
 
 
@@ -370,7 +372,7 @@ def _buffer_fragment(
         return
 
     reservation.arrived_seq = _record_fragment(core, message, Kind.FRAGMENT_BUFFERED, reason=message.codec)
-    reservation.contribution = _build_contribution(message, event.norm)
+    reservation.contribution = _build_contribution(message, event)
     reservation.cause = (process_of(member.learner), message.origin)  # the learner's record of the capture
     reservation.detail = _build_arrival_detail(message)
     reservation.detail["buffered_ns"] = core.now
@@ -391,8 +393,8 @@ def _find_buffer_drop_reason(
     return None
 
 
-def _build_contribution(message: msg.Fragment, norm: float) -> Contribution:
-    """Return what the syncer keeps of a FRAGMENT, with the ``norm`` of its difference to the current version."""
+def _build_contribution(message: msg.Fragment, event: Received) -> Contribution:
+    """Return what the syncer keeps of a FRAGMENT, with the driver's findings in the ``event`` that brought it."""
     return Contribution(
         base_version=message.base_version,
         step=message.step,  # local step after which it was captured
@@ -400,8 +402,9 @@ def _build_contribution(message: msg.Fragment, norm: float) -> Contribution:
         tokens=message.tokens,
         digest=message.digest,
         handle=message.handle,  # the driver's number for the payload
-        norm=norm,
+        norm=event.norm,
         nbytes=message.nbytes,
+        is_far_out=event.is_far_out or msgspec.UNSET,
     )
 
 

@@ -6,8 +6,9 @@ a weight can be 0, and the last rounds of a run need no quorum. What a merge nee
 
 from collections.abc import Sequence
 
+from workbench.algorithms.merge_orders import FAR_OUT_VERSIONS
 from workbench.config.registry import min_contributions
-from workbench.protocol.syncer.state import Round, SyncerState
+from workbench.protocol.syncer.state import Member, Round, SyncerState
 
 
 def required_arrivals(state: SyncerState, merge: str) -> int:
@@ -40,3 +41,29 @@ def is_in_last_rounds(state: SyncerState) -> bool:
 def is_thinned_out(state: SyncerState, round_: Round) -> bool:
     """Return whether refusals or the end of the run may have left a round with fewer contributions than usual."""
     return is_in_last_rounds(state) or bool(round_.guarded)
+
+
+def awaits_witness(state: SyncerState, round_: Round) -> bool:
+    """Return whether a fragment's first contribution waits for a second, by which the guard on norms can judge it.
+
+    It does so only if it could ruin the params, and while another learner is training.
+    """
+    if state.versions[round_.p] > FAR_OUT_VERSIONS or not state.book.policy.guard_norm or is_in_last_rounds(state):
+        return False
+    if any(member.norms.get(round_.p) for member in state.members.values()):
+        return False
+
+    arrived = dict(round_.contributions)
+    for learner, member in state.members.items():
+        reservation = member.reserved.get(round_.p)
+        if reservation is not None and reservation.contribution is not None:
+            arrived[learner] = reservation.contribution
+    if len(arrived) != 1 or not any(contribution.is_far_out for contribution in arrived.values()):
+        return False
+    return any(_can_witness(state, member) for learner, member in state.members.items() if learner not in arrived)
+
+
+def _can_witness(state: SyncerState, member: Member) -> bool:
+    # A learner that hangs in its first steps never counts as stalled, so the wait for it needs another limit.
+    is_starting = member.last_heard <= state.began_at + state.fixed.heartbeat_limit_ns
+    return member.connected and (member.healed or is_starting) and not (member.stalled or member.quarantined)

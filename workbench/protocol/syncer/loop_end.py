@@ -42,9 +42,11 @@ def has_no_work_left(state: SyncerState, member: Member, p: int) -> bool:
 def required_quorum(state: SyncerState, round_: Round) -> int:
     """Return the contributions that a round needs: K, less the learners with no work left, and at least one.
 
-    It still waits for as many as its merge rule needs, if so many can come.
+    It still waits for as many as its merge rule needs, if so many can come, and for the guard's witness.
     """
     if not isinstance(state.loop_end, int):
+        if state.book.policy.quorum == 1 and round_.contributions and gate.awaits_witness(state, round_):
+            return 2
         return state.book.policy.quorum
 
     arrived = {*round_.contributions, *round_.guarded}

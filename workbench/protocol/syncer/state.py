@@ -89,6 +89,7 @@ class Contribution(msgspec.Struct, gc=False):
     handle: int  # number under which the driver keeps the payload; -1 without one
     norm: float = 0.0  # of its difference to the current version, measured by the receiver
     nbytes: int = 0  # size of the encoded payload
+    is_far_out: bool | msgspec.UnsetType = msgspec.UNSET  # as in the event `Received`; unset for false
 
 
 def contribution_columns(contribution: Any) -> dict[str, Any]:
