@@ -30,10 +30,6 @@ class DecodedContribution(NamedTuple):
     payload: ReceivedPayload | None = None  # its encoded form, which an all-gather passes on to the learners
 
 
-type PayloadFindings = tuple[bool, bool, float, str, bool]
-"""The fields of a `PayloadCheck` that the event `Received` has, in its order."""
-
-
 class PayloadCheck(NamedTuple):
     """Result of decoding and checking a contribution's payload."""
 
@@ -45,7 +41,8 @@ class PayloadCheck(NamedTuple):
     is_far_out: bool = False  # whether ``norm`` is large compared with that of the params, in their first versions
 
     @property
-    def findings(self) -> PayloadFindings:
+    def findings(self) -> tuple[bool, bool, float, str, bool]:
+        """The fields that the event `Received` has too, in its order."""
         return self.finite, self.fits, self.norm, self.trouble, self.is_far_out
 
     @classmethod

@@ -13,7 +13,6 @@ import msgspec
 
 from workbench.algorithms.corruption import AFTER_CODEC, NOT_FINITE, Corruption
 from workbench.algorithms.fragments import FragmentLayout
-from workbench.algorithms.merge_orders import PayloadFindings
 from workbench.faults.active import GRADIENT, OPT_STATE, WEIGHTS
 from workbench.protocol.actions import Adopt, CopyState, Fold, Merge, StartStep, WriteCheckpoint
 from workbench.protocol.events import MergeDone
@@ -131,8 +130,8 @@ class Backend(Protocol):
     def decode_update(self, learner: int, message: Update) -> bool:
         """Replace the differences under an UPDATE's handle by the new version. Return whether the learner could."""
 
-    def check_payload(self, handle: int) -> PayloadFindings:
-        """Check the contribution under a handle."""
+    def check_payload(self, handle: int) -> tuple[bool, bool, float, str, bool]:
+        """Check the contribution under a handle; return the fields of the event `Received` that follow its message."""
 
     def share(self, handle: int) -> int:
         """Return another handle for the same payload, which outlives the first."""
@@ -465,7 +464,7 @@ class SymbolicBackend(PayloadStore):
         """Return whether the learner has a state, and a base within the versions that the differences span."""
         return learner in self.work and message.base_version <= self.base[learner][message.fragment] <= message.version
 
-    def check_payload(self, handle: int) -> PayloadFindings:
+    def check_payload(self, handle: int) -> tuple[bool, bool, float, str, bool]:
         payload = self.payloads[handle]
         if isinstance(payload, SymbolicContribution):
             return payload.finite, payload.fits, payload.norm, "", payload.norm > 1.0

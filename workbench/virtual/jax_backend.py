@@ -17,7 +17,7 @@ from workbench.algorithms.fragment_slots import RuleMemory, map_slots, slots_nee
 from workbench.algorithms.fragments import FragmentLayout
 from workbench.algorithms.gathered_updates import build_update_payload
 from workbench.algorithms.jit import aligned
-from workbench.algorithms.merge_orders import DecodedContribution, PayloadFindings
+from workbench.algorithms.merge_orders import DecodedContribution
 from workbench.algorithms.pages import trim_heap
 from workbench.algorithms.recent_differences import RecentDifferences
 from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, SyncerArithmetic
@@ -331,7 +331,7 @@ class JaxBackend(PayloadStore):
         self.payloads[message.handle] = decoded.theta
         return True
 
-    def check_payload(self, handle: int) -> PayloadFindings:
+    def check_payload(self, handle: int) -> tuple[bool, bool, float, str, bool]:
         """Decode and check a contribution, as a real syncer does before its machine sees the header."""
         sent = self.payloads[handle]
         assert isinstance(sent, InFlightContribution)

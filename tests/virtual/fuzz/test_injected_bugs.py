@@ -201,7 +201,7 @@ def test_planted_bug_is_found(name: str) -> None:
     ("module", "condition", "seed", "invariant"),
     [
         (merging, "not gate.has_enough_contributions(state, round_, weights)", 4, 23),
-        (norm_outliers, "len(norms) == 1", 198, 24),
+        (norm_outliers, "len(norms) == 1", 31, 24),
     ],
     ids=["too few for the rule", "a lone norm passes"],
 )

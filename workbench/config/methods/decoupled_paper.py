@@ -11,6 +11,7 @@ METHOD = Method(
         "max_staleness": 0,
         "early_pull": False,
         "grace_cap_steps": 1.0,
+        "guard_norm": 10.0,  # which the paper lacks; a healthy run is the same with it
         "quarantine_after": 0,
     },
     usual=decoupled.METHOD.usual,

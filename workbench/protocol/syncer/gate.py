@@ -6,7 +6,6 @@ a weight can be 0, and the last rounds of a run need no quorum. What a merge nee
 
 from collections.abc import Sequence
 
-from workbench.algorithms.merge_orders import FAR_OUT_VERSIONS
 from workbench.config.registry import min_contributions
 from workbench.protocol.syncer.state import Member, Round, SyncerState
 
@@ -48,7 +47,7 @@ def awaits_witness(state: SyncerState, round_: Round) -> bool:
 
     It does so only if it could ruin the params, and while another learner is training.
     """
-    if state.versions[round_.p] > FAR_OUT_VERSIONS or not state.book.policy.guard_norm or is_in_last_rounds(state):
+    if not state.book.policy.guard_norm or is_in_last_rounds(state):
         return False
     if any(member.norms.get(round_.p) for member in state.members.values()):
         return False
