@@ -67,6 +67,13 @@ def test_a_what_if_without_a_change_reports_no_difference(commit, old, tmp_path)
 
 
 @pytest.mark.parametrize("commit", ["8eb6303f"])
+def test_a_what_if_of_todays_rules_keeps_the_schedule_and_lists_no_durations(commit, fresh, tmp_path):
+    answer = ask("what-if", str(fresh), "--set", "merge=mean", "--out", str(tmp_path / "answer"))["json"]
+    assert (answer["class"], answer["durations_used"], answer["durations_drawn"]) == ("arithmetic", {}, {})
+    assert answer["child"]["time_s"] == answer["parent"]["time_s"]
+
+
+@pytest.mark.parametrize("commit", ["8eb6303f"])
 def test_the_effect_of_a_kill_is_that_on_a_fresh_run(commit, old, fresh, one_worker):
     assert read_tape_rules(wb.open_tape(old)) == 17
     effects = [wb.effect(run, without="kill", pairs=4) for run in (old, fresh)]

@@ -61,13 +61,6 @@ def test_json_keys_stay(commit, tmp_path):
     assert surface.missing(FROZEN[commit]["inspect"], surface.shape(ask("inspect", "faults"))) == []
 
 
-@pytest.mark.parametrize("commit", [NEWEST])
-def test_a_what_if_that_keeps_the_schedule_lists_no_durations(commit, tmp_path):
-    answer = ask("what-if", "faults", "--set", "merge=mean", "--out", str(tmp_path / "answer"))["json"]
-    assert (answer["class"], answer["durations_used"], answer["durations_drawn"]) == ("arithmetic", {}, {})
-    assert answer["child"]["time_s"] == answer["parent"]["time_s"]
-
-
 @pytest.mark.parametrize(("commit", "run"), REPEATS)
 def test_a_repeated_run_opens_whole_and_machines_of_its_rules_decide_as_recorded(commit, run):
     tape = wb.open_tape(run)
