@@ -42,13 +42,15 @@ from workbench.algorithms.fragment_slots import (
     read_eval_params,
     rule_tag,
 )
-from workbench.algorithms.fragments import Fragmentation, TensorSpec
+from workbench.algorithms.fragments import STATISTIC, Fragmentation, TensorSpec
 from workbench.algorithms.gathered_updates import ReceivedPayload, gather_contributions
 from workbench.algorithms.gossip import merge_rows, unpack_rows
 from workbench.algorithms.jit import aligned
 from workbench.algorithms.logged.collector import LogCollector
 from workbench.algorithms.logged.entries import with_entries
 from workbench.algorithms.merge_orders import (
+    FAR_OUT_SHARE,
+    FAR_OUT_VERSIONS,
     ContributionCheck,
     DecodedContribution,
     MergeOrder,
@@ -68,9 +70,11 @@ from workbench.algorithms.merging import (
     scratch_size,
     select_rows_to_merge,
 )
+from workbench.algorithms.norms import norm
 from workbench.algorithms.outer import OUTER_OPTIMIZERS, count_state_vectors
 from workbench.algorithms.packed_states import read_state_owner, split_states
 from workbench.algorithms.rule_weights import RULE_WEIGHTS
+from workbench.algorithms.statistic_tensors import undo_negative_variances
 from workbench.algorithms.topology import Mixing
 from workbench.algorithms.update_coding import CodingBuffer, compress_update, read_newest_difference, split_memory
 from workbench.config.registry import read_part, without_options
@@ -231,7 +235,9 @@ class SyncerArithmetic:
             payload_to_gather = ReceivedPayload(codec=codec, data=data, digest=sent_digest)
         contribution = DecodedContribution(values, check.digest, payload_to_gather)
         is_finite = check.finite and check.norm < LARGEST
-        return PayloadCheck(finite=is_finite, fits=True, norm=check.norm, arrived=contribution)
+        is_early = self.version(fragment) <= FAR_OUT_VERSIONS
+        is_far_out = is_early and check.norm > FAR_OUT_SHARE * norm(self.theta(fragment))
+        return PayloadCheck(finite=is_finite, fits=True, norm=check.norm, arrived=contribution, is_far_out=is_far_out)
 
     def decode(self, fragment: int, payload: Any, codec: str, base_version: int) -> np.ndarray:
         """Decode a contribution's payload into the learner's values, float32 (size,).
@@ -285,8 +291,8 @@ class SyncerArithmetic:
 
         values = self._require_vector(fragment, values)
         squared_norm, values_digest = square_and_digest(self.origin(base), values)
-        norm = math.sqrt(squared_norm) if squared_norm >= 0 else squared_norm  # NaN is passed on unchanged
-        return ContributionCheck(finite=math.isfinite(squared_norm), digest=values_digest, norm=norm)
+        distance = math.sqrt(squared_norm) if squared_norm >= 0 else squared_norm  # NaN is passed on unchanged
+        return ContributionCheck(finite=math.isfinite(squared_norm), digest=values_digest, norm=distance)
 
     def carry_out(self, order: MergeOrder, contributions: Sequence[DecodedContribution]) -> MergeOutcome:
         """Carry out the state machine's order to merge ``contributions``, one for each of ``order.learners``.
@@ -380,6 +386,10 @@ class SyncerArithmetic:
         free_slot = slots.choose_free(self._get_current_slot(fragment))
         part_states, codec_state = split_memory(self._view_training_memory(fragment, current_version))
         job = self._build_job(fragment, new_version, rows, settings, free_slot, part_states)
+        sound_job = _leave_out_negative_variances(job)
+        if sound_job is not None:
+            job = sound_job
+            payloads = None  # a learner could not repeat the merge from them
         if self.before_job is not None:
             self.before_job(job)
 
@@ -392,6 +402,8 @@ class SyncerArithmetic:
             info, difference = gather_contributions(job, info, payloads or {})
             self._gathered.put(fragment, new_version, difference)
         info = self._add_replay_metrics(job, info)
+        if sound_job is not None or job.guards_custom_rule:
+            info = info._replace(measures={**info.measures, "guarded_statistics": True})
         info = _add_rule_weights(info, listed_learners)
 
         self._publish_slot(free_slot, job, info)
@@ -820,6 +832,20 @@ def _add_rule_weights(info: MergeInfo, learners: Sequence[int]) -> MergeInfo:
     weight_by_learner = dict(zip(info.used, info.rule_weights, strict=True))
     rule_weights = [weight_by_learner.get(learner, 0.0) for learner in learners]
     return info._replace(measures={**info.measures, RULE_WEIGHTS: rule_weights})
+
+
+def _leave_out_negative_variances(job: MergeJob) -> MergeJob | None:
+    """Return a job whose contributions have their bases in place of negative variances; None if they have none."""
+    if not (job.protects_statistics and job.settings.guards_statistics and STATISTIC in job.layout.kinds):
+        return None
+    is_change = job.inner_step is not None
+    sound_values = tuple(
+        undo_negative_variances(job.layout, values, job.theta if is_change else anchor, is_change)
+        for values, anchor in zip(job.values, job.anchors, strict=True)
+    )
+    if all(sound is sent for sound, sent in zip(sound_values, job.values, strict=True)):
+        return None
+    return job._replace(values=sound_values)
 
 
 def _read_merge_settings(order: MergeOrder) -> MergeSettings:

@@ -331,7 +331,7 @@ class JaxBackend(PayloadStore):
         self.payloads[message.handle] = decoded.theta
         return True
 
-    def check_payload(self, handle: int) -> tuple[bool, bool, float, str]:
+    def check_payload(self, handle: int) -> tuple[bool, bool, float, str, bool]:
         """Decode and check a contribution, as a real syncer does before its machine sees the header."""
         sent = self.payloads[handle]
         assert isinstance(sent, InFlightContribution)
@@ -340,7 +340,7 @@ class JaxBackend(PayloadStore):
         )
         if check.arrived is not None:  # the decoded contribution replaces the encoded one, for `merge`
             self.payloads[handle] = check.arrived
-        return check.finite, check.fits, check.norm, check.trouble
+        return check.findings
 
     # The syncer
 

@@ -2,7 +2,7 @@
 
 from workbench.protocol.details import Detail
 from workbench.protocol.records import NEVER, Kind, process_of
-from workbench.protocol.syncer import early_pulls, late_contributions, loop_end, merging
+from workbench.protocol.syncer import early_pulls, gate, late_contributions, loop_end, merging
 from workbench.protocol.syncer.state import Member, Round, RoundState, SyncerCore, SyncerState
 
 
@@ -57,6 +57,8 @@ def advance(core: SyncerCore, round_: Round) -> bool:
     if loop_end.is_round_needless(core.state, round_):
         merging.decline_round(core, round_)
         return True
+    if gate.awaits_witness(core.state, round_):
+        return False
     return merge_arrivals(core, round_, loop_end.required_quorum(core.state, round_))
 
 

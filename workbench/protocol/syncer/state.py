@@ -90,6 +90,7 @@ class Contribution(msgspec.Struct, gc=False):
     handle: int  # number under which the driver keeps the payload; -1 without one
     norm: float = 0.0  # of its difference to the current version, measured by the receiver
     nbytes: int = 0  # size of the encoded payload
+    is_far_out: bool | msgspec.UnsetType = msgspec.UNSET  # as in the event `Received`; unset for false
 
 
 def contribution_columns(contribution: Any) -> dict[str, Any]:
@@ -285,6 +286,8 @@ class Member(msgspec.Struct):
     hand_off_ema: float | msgspec.UnsetType = msgspec.UNSET  # moving average of an UPDATE's time at the transport [ns]
     counted_step: LastStep | msgspec.UnsetType = msgspec.UNSET  # only in a run with a budget, like the next
     has_stopped: bool | msgspec.UnsetType = msgspec.UNSET  # as its latest METADATA reported; unset for false
+    # Its last refused norm over the usual ones; unset once it is merged again.
+    refused_growth: float | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def uploaded_at(self) -> int:
